@@ -5,7 +5,7 @@ mod recovery;
 use std::collections::BTreeSet;
 
 use dunlin_protocol::{
-    Change, DataId, Epoch, InvalidTopology, Member, MemberChange, Moving, NodeId, Replicas, Status,
+    Change, DataId, Epoch, InvalidTopology, Mark, Member, MemberChange, Moving, NodeId, Replicas, Status,
     Topology,
 };
 
@@ -269,6 +269,7 @@ fn renew(next: &mut Topology, node: NodeId, partitions: &[Moving]) {
         if let Some(replicas) = replicas.filter(|_| !kept.contains(&moving.partition)) {
             let target: Vec<NodeId> = replicas.target().iter().map(|h| h.node).collect();
             replicas.retarget(epoch, &target, &[node]);
+            Mark::ReplicaRenewed.meet();
         }
     }
 }

@@ -85,12 +85,34 @@ marks! {
     ReplicasChanged,
     /// A request waited until its receiver knew the topology under which it was sent.
     WaitsForTopology,
+    /// A node proposed the next topology.
+    ProposesTopology,
+    /// A node learned that its proposal to move partitions was decided. Nobody else knows yet.
+    RetargetDecided,
+    /// The same for a proposal that lets old replicas go.
+    FinishDecided,
+    /// The same for a proposal that names other keepers of the topology.
+    KeepersDecided,
+    /// A node began to use a newer topology.
+    TopologyAdopted,
+    /// A partition got another target while it moved.
+    TargetChanged,
+    /// A partition that moved went back to its old replicas.
+    MoveGivenUp,
+    /// A damaged replica began anew.
+    ReplicaRenewed,
+    /// A node stored a key for a copy.
+    KeyCopied,
     /// A node copied a partition that it shall hold.
     PartitionCopied,
     /// A key was settled for a copy.
     SettledForCopy,
     /// A node held a partition already that it should copy.
     NothingToCopy,
+    /// A node reported which partitions it has copied.
+    CopiesReported,
+    /// A node told its engine to give up what it no longer holds.
+    Discards,
 }
 
 thread_local! {
@@ -108,14 +130,13 @@ impl Mark {
         MET.set(MET.get() | 1 << self as u32);
     }
 
-    /// Does `act`. Returns its result, and whether this thread took the path meanwhile.
-    pub fn watch<T>(self, act: impl FnOnce() -> T) -> (T, bool) {
-        let (before, own) = (MET.get(), 1 << self as u32);
-        MET.set(before & !own);
-        let result = act();
+    /// Does `act`. Returns a function that tells whether this thread took a path meanwhile.
+    pub fn watch(act: impl FnOnce()) -> impl Fn(Self) -> bool + 'static {
+        let before = MET.take();
+        act();
         let met = MET.get();
         MET.set(met | before);
-        (result, met & own != 0)
+        move |mark| met & 1 << mark as u32 != 0
     }
 
     /// Returns the paths that this thread took since the last call.
@@ -149,8 +170,8 @@ mod tests {
             panic!("there are many")
         };
         first.meet();
-        assert_eq!(first.watch(|| second.meet()), ((), false));
-        assert_eq!(second.watch(|| second.meet()), ((), true));
+        let was_met = Mark::watch(|| second.meet());
+        assert!(!was_met(*first) && was_met(*second));
         assert_eq!(Mark::take_met().collect::<Vec<_>>(), [*first, *second]);
     }
 }

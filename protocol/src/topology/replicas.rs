@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::id::{Epoch, NodeId};
+use crate::mark::Mark;
 use crate::topology::quorums::{Quorums, ReplicaSet};
 
 /// A replica of a partition: a member, and the epoch since which it has held the partition without
@@ -114,6 +115,11 @@ impl Replicas {
         self.silence(forgetful);
         let is_same = new.len() == self.old.len() && new.iter().all(|h| self.old.contains(h));
         self.number = epoch;
+        match (&self.new, is_same) {
+            (Some(_), true) => Mark::MoveGivenUp.meet(),
+            (Some(_), false) => Mark::TargetChanged.meet(),
+            (None, _) => {}
+        }
         if is_same {
             // Everything that was decided meanwhile is on a majority of the old ones, too.
             (self.old, self.new) = (new, None);

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use dunlin_protocol::Mark;
+
 use crate::site::Site;
 
 /// What happens to single packets, with the probability of each.
@@ -49,9 +51,12 @@ pub enum Kind {
         /// Number of the node.
         node: usize,
     },
-    /// The next node that proposes the outcome of serial operations crashes at once, before it
-    /// hears whether it was accepted. It starts again when the fault ends.
-    CrashOfProposer,
+    /// The next node that takes a path through the code crashes right after it. It starts again
+    /// when the fault ends.
+    CrashAfter {
+        /// The path.
+        mark: Mark,
+    },
     /// A node's process does nothing, and then goes on as if no time had passed.
     Pause {
         /// Number of the node.
@@ -103,7 +108,7 @@ impl Kind {
         match self {
             Self::Partition { one } | Self::OneWay { from: one } => one.clone(),
             Self::SlowNetwork { site, .. } => site.iter().copied().collect(),
-            Self::Noise { .. } | Self::CrashOfProposer => Vec::new(),
+            Self::Noise { .. } | Self::CrashAfter { .. } => Vec::new(),
             Self::Crash { node }
             | Self::Pause { node }
             | Self::Clock { node, .. }
@@ -112,6 +117,28 @@ impl Kind {
             | Self::FailingDisk { node }
             | Self::FullDisk { node }
             | Self::Rot { node } => vec![Site::Node(*node)],
+        }
+    }
+
+    /// Lets the fault hit other nodes than it names.
+    pub(crate) fn renumber(&mut self, other: impl Fn(usize) -> usize) {
+        let sites = match self {
+            Self::Partition { one } | Self::OneWay { from: one } => one.as_mut_slice(),
+            Self::SlowNetwork { site, .. } => site.as_mut_slice(),
+            Self::Noise { .. } | Self::CrashAfter { .. } => return,
+            Self::Crash { node }
+            | Self::Pause { node }
+            | Self::Clock { node, .. }
+            | Self::Drift { node, .. }
+            | Self::SlowDisk { node, .. }
+            | Self::FailingDisk { node }
+            | Self::FullDisk { node }
+            | Self::Rot { node } => return *node = other(*node),
+        };
+        for site in sites {
+            if let Site::Node(node) = site {
+                *node = other(*node);
+            }
         }
     }
 }
@@ -163,7 +190,8 @@ impl Fault {
     /// The next node that proposes the outcome of serial operations crashes right after it, and
     /// starts again at the end.
     pub fn crash_of_proposer() -> Self {
-        Self::new(Kind::CrashOfProposer)
+        let mark = Mark::Proposes;
+        Self::new(Kind::CrashAfter { mark })
     }
 
     /// A node's process stops for a while, as in a long garbage collection or a live migration.

@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use dunlin_protocol::Mark;
+
 use super::{Fault, Kind, Noise};
 use crate::site::Site;
 
@@ -56,7 +58,10 @@ impl fmt::Display for Kind {
                 by.as_millis()
             ),
             Self::Crash { node } => write!(f, "node {node} has crashed"),
-            Self::CrashOfProposer => f.write_str("the next node that proposes crashes"),
+            Self::CrashAfter {
+                mark: Mark::Proposes,
+            } => f.write_str("the next node that proposes crashes"),
+            Self::CrashAfter { mark } => write!(f, "the next node that meets {mark:?} crashes"),
             Self::Pause { node } => write!(f, "the process of node {node} is paused"),
             Self::Clock { node, millis } => {
                 let (by, way) = (millis.unsigned_abs(), side(*millis));

@@ -46,6 +46,9 @@ use crate::trace::seconds;
 /// Pause before another start of a node that refused to start.
 const NEXT_TRY: Duration = Duration::from_millis(500);
 
+/// The marks after which the next node crashes, each with the number of its fault.
+pub(crate) type Hunted = Rc<RefCell<Vec<(Mark, usize)>>>;
+
 /// What a machine is made of.
 pub(crate) struct Parts {
     pub(crate) number: usize,
@@ -58,8 +61,7 @@ pub(crate) struct Parts {
     pub(crate) medium: Medium,
     pub(crate) clock: SimClock,
     pub(crate) random: Random,
-    /// The fault that crashes the next node that proposes.
-    pub(crate) hunted: Rc<Cell<By>>,
+    pub(crate) hunted: Hunted,
 }
 
 pub(crate) struct Machine {
@@ -72,7 +74,7 @@ pub(crate) struct Machine {
     clock: SimClock,
     hardware: RefCell<Hardware>,
     power: RefCell<Power>,
-    hunted: Rc<Cell<By>>,
+    hunted: Hunted,
     /// Delay before the first start.
     delay: Cell<Duration>,
     probe: RefCell<Option<Probe>>,
@@ -239,8 +241,11 @@ impl Machine {
                     repair = None;
                 }
                 let running = process.get_or_insert_with(|| Process::start(self.clone()));
-                let ((), has_proposed) = Mark::Proposes.watch(|| running.poll(context));
-                if has_proposed && let Some(fault) = self.hunted.take() {
+                let was_met = Mark::watch(|| running.poll(context));
+                let hit = self.hunted.borrow().iter().position(|(m, _)| was_met(*m));
+                if let Some(hit) = hit {
+                    let (_, fault) = self.hunted.borrow_mut().remove(hit);
+                    self.network.lock().hit(fault, 1);
                     self.crash(Some(fault));
                     continue;
                 }

@@ -5,8 +5,10 @@ use std::collections::BTreeSet;
 
 use dunlin_protocol::{Action, Edit, Mark, Mutation, Status};
 
+use super::operator::PHASES;
 use super::run::Run;
 use super::run::finished::Finished;
+use super::scenario::NODES;
 use super::scenario::calendar::GRACE;
 use crate::faults::{Fault, Kind};
 
@@ -102,10 +104,9 @@ const SIGHTS: [Sight; 17] = [
             *hits > 0 && matches!(fault.kind, Kind::Clock { node, .. } if restarts(fault, node))
         })
     }),
-    ("a node crashes right after it has proposed", |run| {
-        run.faults
-            .iter()
-            .any(|(fault, hits)| fault.kind == Kind::CrashOfProposer && *hits > 0)
+    ("a node that has joined crashes", |run| {
+        let is_new = |fault: &Fault| matches!(fault.kind, Kind::Crash { node } if node > NODES);
+        run.faults.iter().any(|(f, hits)| *hits > 0 && is_new(f))
     }),
     ("an operation is refused for overload", |run| {
         run.finished
@@ -159,12 +160,18 @@ fn increments_again(run: &Run) -> bool {
         })
 }
 
+/// Returns the name of the mark for a crash right after another one.
+fn crash_after(mark: Mark) -> String {
+    format!("a node crashes right after {mark:?}")
+}
+
 /// Returns the names of all marks.
 pub fn all() -> BTreeSet<String> {
     SIGHTS
         .iter()
         .map(|(name, _)| (*name).to_owned())
         .chain(Mark::ALL.iter().map(|mark| format!("{mark:?}")))
+        .chain(PHASES.into_iter().chain([Mark::Proposes]).map(crash_after))
         .collect()
 }
 
@@ -174,6 +181,11 @@ pub(crate) fn met(run: &Run) -> BTreeSet<String> {
         .iter()
         .filter(|(_, is_seen)| is_seen(run))
         .map(|(name, _)| (*name).to_owned());
+    let crashes = run.faults.iter().filter_map(|(f, hits)| match f.kind {
+        Kind::CrashAfter { mark } if *hits > 0 => Some(crash_after(mark)),
+        _ => None,
+    });
     seen.chain(run.marks.iter().map(|mark| format!("{mark:?}")))
+        .chain(crashes)
         .collect()
 }

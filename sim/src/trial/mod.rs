@@ -29,6 +29,7 @@ use crate::faults::{Drawing, Fault, Kind, Pace};
 use crate::machine::settings::Settings;
 use crate::random::Random;
 use crate::timeline::Timeline;
+use crate::world::trouble::Origin;
 
 /// Runs a seed of the trial and judges the result. `verbose` prints every event to stderr.
 pub fn simulate(seed: u64, verbose: bool) -> Verdict {
@@ -81,15 +82,28 @@ fn faults_of(scenario: &Scenario, random: &Random) -> Vec<Fault> {
         pace: Pace::Within(FIRST..HEALED),
     };
     let mut faults = drawing.draw(&mut random.fork("faults", 0));
-    if !scenario.changes.is_empty() {
-        // A damaged replica stays silent for ever. If another one is lost, too, so are data.
+    if scenario.loses_machines {
+        // If a replica is damaged while another one is lost, so are data.
         faults.retain(|fault| !matches!(fault.kind, Kind::Rot { .. }));
     }
     if scenario.is_crowded() {
         faults.extend(crashes_of_proposers(&mut random.fork("proposers", 0)));
-        faults.sort_by_key(|fault| fault.begins);
     }
+    let mut phases = random.fork("phases", 0);
+    faults.extend(operator::crashes_in_changes(&scenario.changes, &mut phases));
+    faults.sort_by_key(|fault| fault.begins);
     faults
+}
+
+/// Plays a fault on the machines that are members when it begins. Otherwise faults would spare the
+/// nodes that have joined, and hit those that have left.
+async fn hit_members(net: Net, mut fault: Fault, shift: usize) {
+    let world = net.world();
+    net.sleep((Tick(0) + fault.begins).since(world.now())).await;
+    let members = world.members();
+    let member = |node: usize| members[(node + shift) % members.len()];
+    fault.kind.renumber(member);
+    world.play(Tick(0), fault, Origin::Schedule);
 }
 
 /// Draws crashes of the node that decides the operations of a crowd.
@@ -108,9 +122,10 @@ async fn play(seed: u64, scenario: &Scenario, net: &Net, random: &Random) -> Run
     let (keys, usages): (Vec<Key>, Vec<Usage>) = scenario.keys(seed).into_iter().unzip();
     let faults = faults_of(scenario, random);
     let bursts = bursts(&faults, scenario, &mut random.fork("bursts", 0));
+    let shift = random.fork("shift", 0).index(NODES + SPARES);
     for mut fault in faults {
         (fault.begins, fault.ends) = (calendar.at(fault.begins), calendar.at(fault.ends));
-        net.inject(fault);
+        tokio::task::spawn_local(hit_members(net.clone(), fault, shift));
     }
     for rest in calendar.rests().to_vec() {
         let world = net.world().clone();
@@ -144,11 +159,7 @@ async fn play(seed: u64, scenario: &Scenario, net: &Net, random: &Random) -> Run
     for user in users {
         tokio::task::spawn_local(user.live());
     }
-    let operator = operator::operate(
-        net.clone(),
-        scenario.changes.clone(),
-        random.fork("operator", 0),
-    );
+    let operator = operator::operate(net.clone(), scenario.clone(), random.fork("operator", 0));
     tokio::task::spawn_local(operator);
     let now = || Tick(0) + net.elapsed();
     net.sleep(calendar.healed().since(now())).await;

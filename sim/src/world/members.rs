@@ -50,12 +50,10 @@ impl World {
     }
 
     /// Lets a spare machine join. If a member is named, it is lost for good, and the new one takes
-    /// its place. Does nothing without a spare machine.
-    pub(crate) async fn join(self: &Rc<Self>, gone: Option<usize>) {
+    /// its place. Returns the number of the new node, or `None` without a spare machine.
+    pub(crate) async fn join(self: &Rc<Self>, gone: Option<usize>) -> Option<usize> {
         let mut machines = self.machines.iter();
-        let Some(place) = machines.position(|m| m.role() == Role::Spare) else {
-            return;
-        };
+        let place = machines.position(|m| m.role() == Role::Spare)?;
         if let Some(gone) = gone {
             self.machine(gone).lose();
         }
@@ -78,13 +76,17 @@ impl World {
         let machine = self.machines[place].clone();
         machine.join(Topology::clone(&topology));
         tokio::task::spawn_local(machine.host());
+        Some(place + 1)
     }
 
-    /// Lets a member leave.
+    /// Lets a member leave. If it was about to replace a lost one, that one leaves, too.
     pub(crate) async fn leave(&self, node: usize) {
         let id = NodeId(node as u64);
-        let leaves = |t: &Topology| t.member(id).is_none_or(|member| member.is_leaving);
-        self.insist(&Change::Leave(id), leaves).await;
+        let replaces = self.topology().and_then(|t| *t.newcomers.get(&id)?);
+        for id in [id].into_iter().chain(replaces) {
+            let leaves = |t: &Topology| t.member(id).is_none_or(|member| member.is_leaving);
+            self.insist(&Change::Leave(id), leaves).await;
+        }
     }
 
     /// Gives a member another share of the data.

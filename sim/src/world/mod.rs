@@ -26,10 +26,9 @@ use self::witness::Witness;
 use crate::clock::SimClock;
 use crate::machine::certificates::Certificates;
 use crate::machine::member::Role;
-use crate::machine::power::By;
 use crate::machine::replicas::on_replicas;
 use crate::machine::settings::Settings;
-use crate::machine::{Machine, Parts};
+use crate::machine::{Hunted, Machine, Parts};
 use crate::network::SharedNetwork;
 use crate::network::regions::Regions;
 use crate::network::socket::Medium;
@@ -84,8 +83,7 @@ pub(crate) struct World {
     fault_host: OnceCell<UnboundedSender<trouble::Task>>,
     /// The numbers of the present faults.
     present: RefCell<BTreeSet<usize>>,
-    /// The fault that crashes the next node that proposes.
-    hunted: Rc<Cell<By>>,
+    hunted: Hunted,
     /// Whether planned faults no longer begin.
     is_calm: Cell<bool>,
     /// When the test began, after the cluster was ready.
@@ -116,7 +114,7 @@ impl World {
         let network = SharedNetwork::new(&random.fork("network", 0), regions, trace);
         let sound = "certificates from fixed keys are sound";
         let certificates = Certificates::new().expect(sound);
-        let hunted = Rc::<Cell<By>>::default();
+        let hunted = Hunted::default();
         let machine = |(i, settings): (usize, Settings)| {
             let (number, address) = (i + 1, addresses[i]);
             let tls = certificates.of_node(NodeId(number as u64), address.ip());

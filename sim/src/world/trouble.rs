@@ -163,7 +163,7 @@ impl World {
             }
             Kind::Noise { noise } => network.add(number, Effect::Noise(noise)),
             Kind::SlowNetwork { site, by } => network.add(number, Effect::Slow { site, by }),
-            Kind::CrashOfProposer => self.hunted.set(by),
+            Kind::CrashAfter { mark } => self.hunted.borrow_mut().push((mark, number)),
             other => {
                 // The machines use the network, too.
                 drop(network);
@@ -207,7 +207,7 @@ impl World {
             | Kind::OneWay { .. }
             | Kind::Noise { .. }
             | Kind::SlowNetwork { .. }
-            | Kind::CrashOfProposer => {}
+            | Kind::CrashAfter { .. } => {}
         }
     }
 
@@ -233,10 +233,9 @@ impl World {
         }
         match kind {
             Kind::Crash { node } => self.machine(node).start(by),
-            Kind::CrashOfProposer => {
-                if self.hunted.get() == by {
-                    self.hunted.set(None);
-                }
+            Kind::CrashAfter { .. } => {
+                let mut hunted = self.hunted.borrow_mut();
+                hunted.retain(|(_, fault)| *fault != number);
                 self.machines.iter().for_each(|machine| machine.start(by));
             }
             Kind::Pause { node } => self.machine(node).resume(by),

@@ -14,7 +14,7 @@ use std::time::Duration;
 use dunlin_membership::{Losses, decode_topology, encode_topology, is_void, next_topology};
 use dunlin_protocol::message::PeerRequest;
 use dunlin_protocol::{
-    Action, Attributes, Change, Condition, Content, Epoch, Holder, Key, KeyspaceId, Level, Moving,
+    Action, Attributes, Change, Condition, Content, Epoch, Holder, Key, KeyspaceId, Level, Mark, Moving,
     Mutation, NodeId, OpId, Outcome, PartitionId, Status, Tick, Topology,
 };
 
@@ -158,6 +158,7 @@ impl Coordinator {
         self.plan_copies(cx);
         let (node, partitions) = (self.me, self.take_copied());
         if !partitions.is_empty() {
+            Mark::CopiesReported.meet();
             self.tell_steward(Change::Copied { node, partitions }, cx);
         }
         if let Step::Doubting(_) = &self.steward.step {
@@ -354,6 +355,7 @@ impl Coordinator {
                 let message = format!("the topology of epoch {} holds", next.epoch);
                 // This node may have learned of it from another one before.
                 if next.epoch > cx.placement.epoch() {
+                    mark_moves(&next);
                     self.decided = Some(next);
                     self.steward.step = Step::Learning;
                 }
@@ -455,6 +457,7 @@ impl Coordinator {
                 let Some(op_id) = self.draw_for_topology(cx) else {
                     return;
                 };
+                Mark::ProposesTopology.meet();
                 let topology = next;
                 self.steward.step = Step::Writing(Box::new(Proposal { topology, op_id }));
                 let conditions = vec![condition];
@@ -473,6 +476,20 @@ impl Coordinator {
             answer(wanted.to.map(|(to, _)| to), outcome, cx);
         }
         self.next_change(cx);
+    }
+}
+
+/// Notes which moves a topology has made, so that the simulator can crash the node right then.
+fn mark_moves(decided: &Topology) {
+    let partitions = decided.assignments.iter().flat_map(|a| &a.partitions);
+    for replicas in partitions.filter(|replicas| replicas.number == decided.epoch) {
+        match replicas.new {
+            Some(_) => Mark::RetargetDecided.meet(),
+            None => Mark::FinishDecided.meet(),
+        }
+    }
+    if decided.keepers.new.is_some() {
+        Mark::KeepersDecided.meet();
     }
 }
 

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dunlin_protocol::{Change, Epoch, KeyspaceId, Moving, Now, PartitionId};
+use dunlin_protocol::{Change, Epoch, KeyspaceId, Mark, Moving, Now, PartitionId};
 
 use crate::core::outbox::Outbox;
 use crate::core::replica::Work;
@@ -117,6 +117,7 @@ impl Node {
     pub(super) fn discarded(&mut self, is_done: bool) {
         let discarding = self.healing.discarding.take();
         if let Some(discarding) = discarding.filter(|_| is_done) {
+            Mark::Discards.meet();
             self.healing.given_up.extend(discarding.pairs);
             for partition in discarding.whole {
                 self.healing.damaged.remove(&partition);

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use dunlin_membership::Placement;
 use dunlin_protocol::message::Life;
 use dunlin_protocol::{
-    DataId, HybridClock, KeyspaceId, Millis, NodeId, Now, PartitionId, Status, Tick, Times,
+    DataId, HybridClock, KeyspaceId, Mark, Millis, NodeId, Now, PartitionId, Status, Tick, Times,
 };
 use dunlin_storage::Engine;
 
@@ -348,6 +348,7 @@ impl Node {
 
     /// Goes on under a new placement.
     fn move_in(&mut self, now: Now, judging: Now, out: &mut dyn Outbox) {
+        Mark::TopologyAdopted.meet();
         self.replica.hold(self.gossip.holdings().clone());
         if self.gossip.placement().topology().member(self.id).is_none() {
             return out.stop(Status::LeftCluster, "the node has left the cluster");

@@ -36,6 +36,9 @@ const CROWDED: [Usage; 3] = [Usage::Counter, Usage::Serial, Usage::Edited];
 /// Number of groups of brief keys, if a scenario has them. The clients use one group after the
 /// other.
 const GROUPS: usize = 150;
+/// The same if there are only changes of the members. The keys then lie untouched while they move,
+/// so no later write hides a loss.
+const RESTING_GROUPS: usize = 8;
 /// Number of keys in a group.
 const GROUP: usize = 4;
 
@@ -56,6 +59,8 @@ pub(crate) struct Scenario {
     pub(crate) calendar: Calendar,
     /// When members join, leave or are replaced, in script time.
     pub(crate) changes: Vec<Duration>,
+    /// Whether machines may be lost for good, with their disks. No bits rot then.
+    pub(crate) loses_machines: bool,
     /// Number of clients.
     pub(crate) users: usize,
     /// The keys that are used during the whole run, and how each is used.
@@ -78,6 +83,7 @@ impl Scenario {
                 Calendar::default()
             },
             changes: Vec::new(),
+            loses_machines: false,
             users: USERS,
             lasting: &LASTING,
         };
@@ -97,7 +103,11 @@ impl Scenario {
         };
         let mut changes: Vec<_> = (0..count).map(|_| random.duration(FIRST, HEALED)).collect();
         changes.sort();
-        Self { changes, ..self }
+        Self {
+            changes,
+            loses_machines: count > 0 && random.chance(0.6),
+            ..self
+        }
     }
 
     /// Makes dozens of clients use one or two keys.
@@ -131,8 +141,7 @@ impl Scenario {
     /// Returns the keys of a seed and how each is used. The names depend on the seed, so that the
     /// keys are in different partitions.
     pub(crate) fn keys(&self, seed: u64) -> Vec<(Key, Usage)> {
-        let groups = if self.has_brief_keys { GROUPS } else { 0 };
-        let brief = (0..groups * GROUP).map(|i| (i / GROUP, Usage::Brief));
+        let brief = (0..self.groups().count() * GROUP).map(|i| (i / GROUP, Usage::Brief));
         let lasting = self.lasting.iter().copied().enumerate();
         let named = lasting.chain(brief).enumerate().map(|(i, (group, usage))| {
             let name = format!("{usage:?}-{group}-{i}-{seed}").to_lowercase();
@@ -148,7 +157,11 @@ impl Scenario {
 
     /// Returns the indexes of each group of brief keys.
     pub(crate) fn groups(&self) -> impl Iterator<Item = Range<usize>> {
-        let groups = if self.has_brief_keys { GROUPS } else { 0 };
+        let groups = match (self.has_brief_keys, self.changes.is_empty()) {
+            (true, _) => GROUPS,
+            (false, false) if !self.is_crowded() => RESTING_GROUPS,
+            (false, _) => 0,
+        };
         let first = self.lasting.len();
         (0..groups).map(move |group| first + group * GROUP..first + (group + 1) * GROUP)
     }

@@ -15,6 +15,7 @@ use super::run::finished::Finished;
 use super::user::{is_decided, is_told};
 use crate::checker;
 use crate::faults::Kind;
+use crate::machine::clock::EPOCH;
 use crate::machine::replicas::Holding;
 use crate::trace::seconds;
 
@@ -165,7 +166,10 @@ fn promised_success(run: &Run, fail: &mut impl FnMut(String)) {
         {
             continue;
         }
-        if !is_acknowledged(status) || status == Status::NotApplied {
+        // An earlier attempt found the condition false, and its answer was lost. The library can
+        // ask again only under a new id, and may not replace one that the client chose.
+        let was_refused = finished.attempts > 1 && !finished.op_id.is_zero();
+        if !is_acknowledged(status) || status == Status::NotApplied && !was_refused {
             let action = &finished.intent.action;
             let (at, message) = (seconds(finished.invoked), &finished.outcome.message);
             fail(format!(
@@ -184,7 +188,10 @@ fn promised_success(run: &Run, fail: &mut impl FnMut(String)) {
         );
         // A crowd asks until it is told.
         let must_be_told = asked.must_succeed || run.scenario.is_crowded();
-        if must_be_told && !is_told(status) && !is_excused(status) {
+        // The id came from a node whose clock was far ahead, and its time has not come yet.
+        let is_early = status == Status::ClockSkew
+            && finished.op_id.wall() > EPOCH + asked.returned.since(Tick(0));
+        if must_be_told && !is_told(status) && !is_excused(status) && !is_early {
             fail(format!(
                 "{status} in a healthy cluster, at {at:.3} s, to an outcome query: {message}"
             ));

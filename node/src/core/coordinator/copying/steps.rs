@@ -248,6 +248,7 @@ impl Coordinator {
                         | RegisterReply::Promise(_)
                         | RegisterReply::Reject { .. }
                 );
+                Mark::KeyCopied.meet();
                 flight.copy.take_stored(&key, is_stored);
                 self.release_key(number, &key);
             }
