@@ -10,7 +10,6 @@ fn every_status_ends_the_first_attempt_as_it_should() {
         (Status::Ok, true, true),
         (Status::NotFound, true, true),
         (Status::PreconditionFailed, true, true),
-        (Status::NotApplied, true, true),
         (Status::NotANumber, true, true),
         (Status::OpIdReused, true, true),
         (Status::OutcomeUnknown, true, true),
@@ -60,6 +59,25 @@ fn every_status_ends_the_first_attempt_as_it_should() {
             "a refusal hides no earlier attempt"
         );
     }
+}
+
+#[test]
+fn write_begins_anew_if_its_refusal_was_lost() {
+    let mut run = Run::new(cas());
+    let (_, attempt, first) = run.sent();
+    run.report(attempt, Event::Lost);
+    let (_, attempt, _) = run.sent();
+    run.answer(attempt, Status::NotApplied);
+    let (_, attempt, anew) = run.sent();
+    assert!(anew.op_id > first.op_id && !anew.tried);
+    run.answer(attempt, Status::PreconditionFailed);
+    assert_eq!(run.ending().status, Status::PreconditionFailed);
+
+    // An id that the caller chose stays.
+    let mut run = Run::with(cas(), first.op_id, 5_000);
+    let (_, attempt, _) = run.sent();
+    run.answer(attempt, Status::NotApplied);
+    assert_eq!(run.ending().status, Status::NotApplied);
 }
 
 #[test]
