@@ -153,7 +153,7 @@ impl Peers {
     }
 
     /// The replicas of a preference list by distance: first this node, then the others by round
-    /// trip.
+    /// trip. While the replicas change, those come first that make the smallest quorum.
     pub(crate) fn order(&self, list: &PreferenceList) -> Vec<usize> {
         let mut order: Vec<usize> = (0..list.nodes.len()).collect();
         order.sort_by_key(|r| {
@@ -163,6 +163,7 @@ impl Peers {
                 *r,
             )
         });
+        list.quorums.arrange(&mut order);
         order
     }
 

@@ -119,6 +119,27 @@ impl Quorums {
         ReplicaSet(self.old.0 | self.new.0)
     }
 
+    /// Reorders replicas so that the first ones are a quorum of as few as possible: those that are
+    /// both old and new, and then the old and the new ones in turn. Otherwise the order stays.
+    ///
+    /// So most reads need no replica that is still copying, and nothing has to be written back.
+    pub fn arrange(&self, order: &mut [usize]) {
+        if self.old == self.new {
+            return;
+        }
+        let (mut ranks, mut old, mut new) = ([0; MAX_REPLICAS], 1.., 1..);
+        for replica in &*order {
+            let rank = match (self.old.contains(*replica), self.new.contains(*replica)) {
+                (true, true) => Some(0),
+                (true, false) => old.next().map(|n| 2 * n),
+                (false, true) => new.next().map(|n| 2 * n + 1),
+                (false, false) => None,
+            };
+            ranks[*replica] = rank.unwrap_or(u8::MAX);
+        }
+        order.sort_by_key(|replica| ranks[*replica]);
+    }
+
     /// The number of replicas that a quorum needs, of the larger set while the replicas change.
     pub fn size(&self) -> usize {
         self.old_len.max(self.new.len()) / 2 + 1
@@ -144,5 +165,18 @@ mod tests {
         );
         assert_eq!(joint.all().len(), 5);
         assert_eq!(ReplicaSet::first(MAX_REPLICAS).len(), MAX_REPLICAS);
+    }
+
+    #[test]
+    fn smallest_quorum_comes_first() {
+        let of = |r: &[usize]| r.iter().copied().collect::<ReplicaSet>();
+        let check = |new: &[usize], nearest: &[usize], expected: &[usize]| {
+            let mut order = nearest.to_vec();
+            Quorums::joint(of(&[0, 1, 2]), 3, of(new)).arrange(&mut order);
+            assert_eq!(order, expected);
+        };
+        check(&[0, 1, 2], &[2, 0, 1], &[2, 0, 1]);
+        check(&[0, 1, 3], &[3, 2, 1, 0], &[1, 0, 2, 3]);
+        check(&[0, 3, 4], &[4, 3, 2, 1, 0], &[0, 2, 4, 1, 3]);
     }
 }
