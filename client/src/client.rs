@@ -9,6 +9,7 @@ use dunlin_protocol::{
     Change, ClusterId, KeyspaceId, NodeId, OpId, Outcome, Size, Status, Topology,
 };
 use tokio::io::AsyncRead;
+use tokio::time::{Instant, sleep};
 
 use crate::connecting::connect;
 use crate::core::Core;
@@ -16,7 +17,11 @@ use crate::error::{ConnectError, Error};
 use crate::options::Options;
 use crate::request::{Get, GetMany, GetStream, OutcomeQuery, PutStream, Update, Write, WriteMany};
 use crate::scan::Scan;
+use crate::ticks::end_of;
 use crate::value::{FromBytes, IntoBytes};
+
+/// Pause before a change is sent again in the same epoch.
+const PAUSE: Duration = Duration::from_millis(20);
 
 /// A client of one cluster.
 ///
@@ -307,17 +312,30 @@ impl Client {
     /// still move then, and the [topology](Self::refresh_topology) says which.
     ///
     /// # Errors
-    /// Fails if the change is not possible. If no answer comes in time, it may still be made. The
+    /// Fails if the change is not possible. After [`Error::Indefinite`] it may still be made. The
     /// topology shows whether it was.
     pub async fn change_members(&self, change: Change, timeout: Duration) -> Result<(), Error> {
-        let topology = self.core.topology();
-        let nodes = topology.members.iter().map(|m| m.id).collect();
-        self.administer(ClientRequest::Change(change), nodes, timeout)
-            .await?;
-        Ok(())
+        let deadline = end_of(timeout);
+        loop {
+            let topology = self.core.topology();
+            let nodes = topology.members.iter().map(|m| m.id).collect();
+            let (change, epoch) = (change.clone(), Some(topology.epoch));
+            let request = ClientRequest::Change { change, epoch };
+            let left = deadline.saturating_duration_since(Instant::now());
+            match self.administer(request, nodes, left).await {
+                Err(error) if error.status() == Status::StaleEpoch && left > 4 * PAUSE => {
+                    if self.refresh_topology().await?.epoch == topology.epoch {
+                        // The node that was asked has yet to hear of the newer one.
+                        sleep(PAUSE).await;
+                    }
+                }
+                ended => return ended.map(drop),
+            }
+        }
     }
 
-    /// Like [`change_members`](Self::change_members), through one node.
+    /// Like [`change_members`](Self::change_members), through one node and in any epoch. This is
+    /// for [`Change::Recover`], which names its epoch itself.
     ///
     /// # Errors
     /// Fails likewise.
@@ -327,8 +345,11 @@ impl Client {
         change: Change,
         timeout: Duration,
     ) -> Result<(), Error> {
-        self.administer(ClientRequest::Change(change), vec![node], timeout)
-            .await?;
+        let request = ClientRequest::Change {
+            change,
+            epoch: None,
+        };
+        self.administer(request, vec![node], timeout).await?;
         Ok(())
     }
 
@@ -357,6 +378,9 @@ impl Client {
     ) -> Result<Outcome, Error> {
         match self.core.ask(&request, nodes, timeout).await?.body {
             ReplyBody::Outcome(outcome) if outcome.status == Status::Ok => Ok(outcome),
+            ReplyBody::Outcome(outcome) if outcome.status.is_indefinite() => {
+                Err(Error::of_change(outcome))
+            }
             ReplyBody::Outcome(outcome) => Err(Error::of(outcome)),
             _ => {
                 let message = "the answer is not an outcome";

@@ -5,7 +5,7 @@ use std::io;
 use dunlin_protocol::codec::DecodeError;
 use dunlin_protocol::frame::FrameError;
 use dunlin_protocol::{
-    Counts, InvalidTopology, Key, KeyError, KeyspaceId, OpId, Outcome, Stamp, Status,
+    Counts, InvalidTopology, Key, KeyError, KeyspaceId, OpId, Outcome, Stamp, Status, Topology,
 };
 
 #[cfg(feature = "context")]
@@ -98,6 +98,18 @@ impl Error {
 
     pub(crate) fn refused(status: Status, message: impl Into<String>) -> Self {
         Self::of(Outcome::because(status, message))
+    }
+
+    /// Returns the error of a change of the topology that may have been made.
+    pub(crate) fn of_change(outcome: Outcome) -> Self {
+        Self::Indefinite(InDoubt {
+            status: outcome.status,
+            message: outcome.message,
+            counts: outcome.counts,
+            keyspace: KeyspaceId::TOPOLOGY,
+            key: Key::new(Topology::KEY).expect("it has a few bytes"),
+            op_id: OpId::ZERO,
+        })
     }
 
     /// Returns the error of a request that can be sent again without harm.

@@ -50,8 +50,11 @@ impl Client {
             name: name.to_owned(),
             settings: settings.to_vec(),
         };
-        self.decide(change, |topology| topology.keyspace_named(name).is_some())
-            .await
+        let is_made = |topology: &Topology| {
+            let keyspace = topology.keyspace_named(name);
+            keyspace.is_some_and(|keyspace| has(topology, keyspace.id, settings))
+        };
+        self.decide(change, is_made).await
     }
 
     /// Changes settings of a keyspace. The others stay as they are. Then waits until all living
@@ -139,13 +142,11 @@ impl Client {
         is_made: impl Fn(&Topology) -> bool,
     ) -> Result<(), Error> {
         let timeout = self.core.timeout();
-        if let Err(error) = self.change_members(change.clone(), timeout).await {
-            let lost = [Status::Timeout, Status::ReadTimeout, Status::Connect];
-            if !lost.contains(&error.status()) {
+        if let Err(error) = self.change_members(change, timeout).await {
+            // If only the answer was lost, the topology shows the change.
+            if !error.is_indefinite() || !self.refresh_topology().await.is_ok_and(|t| is_made(&t)) {
                 return Err(error);
             }
-            // If only the answer was lost, nothing changes now, and the cluster says so.
-            self.change_members(change, PATIENCE).await?;
         }
         let deadline = end_of(timeout);
         while Instant::now() < deadline {

@@ -1,5 +1,6 @@
 //! Tests of the client with simple nodes that a closure controls.
 
+mod changes;
 mod cluster;
 mod doubt;
 mod large;

@@ -203,9 +203,11 @@ impl ClientRequest {
                 })
             }
             Self::Status => write_frame(out, Opcode::ClientStatus, request_id, |_| ()),
-            Self::Change(change) => write_frame(out, Opcode::ClientChange, request_id, |out| {
-                encode_body(out, change)
-            }),
+            Self::Change { change, epoch } => {
+                write_frame(out, Opcode::ClientChange, request_id, |out| {
+                    encode_body(out, &(change, epoch))
+                })
+            }
             Self::Join(joining) => write_frame(out, Opcode::ClientJoin, request_id, |out| {
                 encode_body(out, joining)
             }),
@@ -225,7 +227,8 @@ impl ClientRequest {
                 decode_body(opcode, &frame.body).map(|epoch| Self::Topology { epoch })
             }
             Opcode::ClientStatus => empty(frame).map(|()| Self::Status),
-            Opcode::ClientChange => decode_body(opcode, &frame.body).map(Self::Change),
+            Opcode::ClientChange => decode_body(opcode, &frame.body)
+                .map(|(change, epoch)| Self::Change { change, epoch }),
             Opcode::ClientJoin if frame.body.len() > MAX_JOIN_LEN => Err(DecodeError::TooLong {
                 opcode,
                 len: frame.body.len(),

@@ -1,5 +1,6 @@
 //! `Core`: the state that all clones of a client share. It sends the requests.
 
+mod asking;
 mod transfer;
 
 use std::future::{Future, poll_fn};
@@ -9,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Poll;
 use std::time::Duration;
 
-use dunlin_protocol::message::{ClientReply, ClientRequest, ReplyBody, ScanRequest};
+use dunlin_protocol::message::{ClientRequest, ReplyBody, ScanRequest};
 use dunlin_protocol::{
     Epoch, KeyspaceId, Millis, NodeId, OpId, Operation, Outcome, SplitMix, Stamp, Status, Tick,
     Topology, UploadId,
@@ -17,7 +18,7 @@ use dunlin_protocol::{
 use tokio::sync::Semaphore;
 
 use crate::attempts::{Attempts, Event, Step};
-use crate::error::{ConnectError, Error, ProtocolError};
+use crate::error::{Error, ProtocolError};
 use crate::jitter::Jitter;
 use crate::net::connection::{Closed, Connection, PendingReply};
 use crate::net::dial::Dialer;
@@ -312,93 +313,6 @@ impl Core {
         }
     }
 
-    /// Sends a request that changes nothing to one node after the other until one answers.
-    ///
-    /// If none does, the error says why there was no connection, as far as that is known.
-    pub(crate) async fn ask(
-        &self,
-        request: &ClientRequest,
-        nodes: Vec<NodeId>,
-        timeout: Duration,
-    ) -> Result<ClientReply, Error> {
-        let deadline = self.ticks.now() + timeout;
-        let (mut refusal, mut failure) = (None, None::<Arc<ConnectError>>);
-        let mut is_sent = false;
-        loop {
-            let mut order = nodes.clone();
-            self.prefer_connected(&mut order);
-            {
-                let (now, session) = (self.ticks.now(), self.session());
-                order.sort_by_key(|node| {
-                    session.is_silent(*node, now) || session.is_tried(*node, now)
-                });
-            }
-            for node in order {
-                let left = deadline.since(self.ticks.now());
-                if left.is_zero() {
-                    break;
-                }
-                let patience = left.min(Self::patience(timeout, nodes.len()));
-                let now = self.ticks.now();
-                self.session().tries(node, now, now + patience);
-                match tokio::time::timeout(patience, self.ask_node(request, node, &mut is_sent))
-                    .await
-                {
-                    Ok(Ok(reply)) => match retryable(&reply) {
-                        Some(outcome) => refusal = Some(outcome),
-                        None => return Ok(reply),
-                    },
-                    unanswered => {
-                        let now = self.ticks.now();
-                        self.session().unanswered(node, now);
-                        // An answer, even a refusal, explains more than a timeout.
-                        if let Ok(Err(Some(error))) = unanswered
-                            && (failure.is_none() || error.is_final())
-                        {
-                            failure = Some(error);
-                        }
-                    }
-                }
-            }
-            // Every node was asked and too few replicas are alive. Whether to wait is the caller's
-            // choice.
-            let unavailable = refusal
-                .as_ref()
-                .is_some_and(|outcome| outcome.status == Status::Unavailable);
-            if unavailable || deadline.since(self.ticks.now()) <= PAUSE {
-                let outcome = refusal.unwrap_or_else(|| match failure {
-                    Some(error) => Outcome::because(error.status(), error.to_string()),
-                    None if is_sent => Outcome::of(Status::ReadTimeout),
-                    None => Outcome::of(Status::Connect),
-                });
-                return Err(Error::of(outcome));
-            }
-            tokio::time::sleep(PAUSE).await;
-        }
-    }
-
-    /// Fails with the reason if no connection can be made, and with `None` if it is lost. Sets
-    /// `is_sent` once the request is on its way.
-    async fn ask_node(
-        &self,
-        request: &ClientRequest,
-        node: NodeId,
-        is_sent: &mut bool,
-    ) -> Result<ClientReply, Option<Arc<ConnectError>>> {
-        let connection = self.connect(&self.pool, node).await?;
-        let sent = self.ticks.now();
-        let Ok(pending) = connection.ask(request) else {
-            return Err(None);
-        };
-        *is_sent = true;
-        let Ok(reply) = pending.await else {
-            return Err(None);
-        };
-        let now = self.ticks.now();
-        self.session().replied(node, sent, now, &reply);
-        Ok(reply)
-    }
-
     /// Puts the nodes first to which there is a connection. Otherwise requests would wait for one
     /// to a node that may be gone. It is made meanwhile, for later requests.
     fn prefer_connected(&self, nodes: &mut [NodeId]) {
@@ -534,28 +448,6 @@ pub(crate) fn decode_topology(bytes: &[u8]) -> Result<Topology, ProtocolError> {
     let topology: Topology = rmp_serde::from_slice(bytes)?;
     topology.validate()?;
     Ok(topology)
-}
-
-/// Returns the outcome of a refusal that another node, or a later attempt, may not repeat.
-fn retryable(reply: &ClientReply) -> Option<Outcome> {
-    let ReplyBody::Outcome(outcome) = &reply.body else {
-        return None;
-    };
-    let again = matches!(
-        outcome.status,
-        Status::Unavailable
-            | Status::ReadTimeout
-            | Status::StaleEpoch
-            | Status::NotReplica
-            | Status::Suspect
-            | Status::Overloaded
-            | Status::TooManyRequests
-            | Status::ClockSkew
-            | Status::NotReady
-            | Status::StorageFailed
-            | Status::ShuttingDown
-    );
-    again.then(|| outcome.clone())
 }
 
 /// The attempts of one operation that wait for a reply or for a connection.

@@ -23,7 +23,7 @@ impl RequestKind {
             ClientRequest::Scan(scan) => Some(Self::of_scan(scan, topology)),
             ClientRequest::Topology { .. }
             | ClientRequest::Status
-            | ClientRequest::Change(_)
+            | ClientRequest::Change { .. }
             | ClientRequest::Join(_)
             | ClientRequest::Drain(_) => None,
         }

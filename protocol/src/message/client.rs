@@ -91,7 +91,13 @@ pub enum ClientRequest {
     /// Tell how the node and its cluster are.
     Status,
     /// Change the topology. The reply comes once that is decided, and data may still move then.
-    Change(Change),
+    Change {
+        /// The change.
+        change: Change,
+        /// The only epoch in which it may be made. In any other one it gets `STALE_EPOCH`, unless
+        /// nothing is left to change. So an attempt that is late undoes no later change.
+        epoch: Option<Epoch>,
+    },
     /// Let a new machine join. Its invitation is all that it needs.
     Join(Joining),
     /// Serve no clients from now on, because the node is about to be stopped, or serve them again.
@@ -114,7 +120,7 @@ impl ClientRequest {
             }
             Self::Scan(scan) => Some((scan.keyspace.owner(), Right::Read)),
             Self::Drain(_) => Some((KeyspaceId::SYSTEM, Right::Admin)),
-            Self::Change(change) => Some(change.needs()),
+            Self::Change { change, .. } => Some(change.needs()),
             Self::Topology { .. } | Self::Status | Self::Join(_) => None,
         }
     }

@@ -13,7 +13,10 @@ use super::generate::level;
 /// A request of an administrator.
 pub(crate) fn change_request() -> impl Strategy<Value = ClientRequest> {
     prop_oneof![
-        change().prop_map(ClientRequest::Change),
+        (change(), any::<Option<u64>>()).prop_map(|(change, epoch)| ClientRequest::Change {
+            change,
+            epoch: epoch.map(Epoch)
+        }),
         any::<bool>().prop_map(ClientRequest::Drain),
     ]
 }

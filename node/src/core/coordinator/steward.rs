@@ -14,8 +14,8 @@ use std::time::Duration;
 use dunlin_membership::{Losses, decode_topology, encode_topology, is_void, next_topology};
 use dunlin_protocol::message::PeerRequest;
 use dunlin_protocol::{
-    Action, Attributes, Change, Condition, Content, Epoch, Holder, Key, KeyspaceId, Level, Mark, Moving,
-    Mutation, NodeId, OpId, Outcome, PartitionId, Status, Tick, Topology,
+    Action, Attributes, Change, Condition, Content, Epoch, Holder, Key, KeyspaceId, Level, Mark,
+    Moving, Mutation, NodeId, OpId, Outcome, PartitionId, Status, Tick, Topology,
 };
 
 use self::recovery::refuse_recovery;
@@ -41,8 +41,16 @@ const MOST_WAITS: u32 = 5;
 /// A change that somebody wants.
 struct Wanted {
     change: Change,
-    /// The client that waits for it, and since when.
-    to: Option<(ReplyTo, Tick)>,
+    to: Option<Waiter>,
+}
+
+/// A client that waits for a change.
+#[derive(Clone, Copy)]
+pub(crate) struct Waiter {
+    pub(crate) to: ReplyTo,
+    pub(crate) since: Tick,
+    /// The only epoch in which its change may be made.
+    pub(crate) epoch: Option<Epoch>,
 }
 
 /// Changes that wait, and what members have copied.
@@ -97,12 +105,7 @@ enum Step {
 
 impl Coordinator {
     /// Takes a change of the topology.
-    pub(crate) fn want_change(
-        &mut self,
-        change: Change,
-        to: Option<ReplyTo>,
-        cx: &mut Context<'_>,
-    ) {
+    pub(crate) fn want_change(&mut self, change: Change, to: Option<Waiter>, cx: &mut Context<'_>) {
         if let Change::Copied { node, partitions } = &change {
             for moving in partitions {
                 self.steward
@@ -140,7 +143,6 @@ impl Coordinator {
             let message = "too many changes of the topology wait";
             return answer(to, Outcome::because(Status::Overloaded, message), cx);
         }
-        let to = to.map(|to| (to, cx.now.tick));
         self.steward.wanted.push_back(Wanted { change, to });
         self.next_change(cx);
         self.drain_inbox(cx);
@@ -421,7 +423,7 @@ impl Coordinator {
         let Some(wanted) = self.steward.wanted.front() else {
             return;
         };
-        if let Some((_, since)) = wanted.to
+        if let Some(Waiter { since, .. }) = wanted.to
             && cx.now.tick.since(since) > LONGEST_WAIT
         {
             // Whoever asked for it has given up, and may have done something else meanwhile.
@@ -434,6 +436,7 @@ impl Coordinator {
             return self.end_change(refusal, cx);
         }
         let is_alter = |change: &Change| matches!(change, Change::AlterKeyspace { .. });
+        let epoch = wanted.to.and_then(|waiter| waiter.epoch);
         let peers = &*cx.peers;
         let missing = |topology: &Topology| {
             Losses::with_only(topology, |node| peers.is_alive(node)).missing_quorums()
@@ -443,6 +446,10 @@ impl Coordinator {
             Err(error) => {
                 let outcome = Outcome::because(error.status(), error.to_string());
                 self.end_change(outcome, cx);
+            }
+            Ok(Some(_)) if epoch.is_some_and(|epoch| epoch != present.epoch) => {
+                let message = "the topology has changed meanwhile: try again";
+                self.end_change(Outcome::because(Status::StaleEpoch, message), cx);
             }
             Ok(Some(next)) if is_alter(&wanted.change) && missing(&next) > missing(present) => {
                 let message = "partitions would have no quorum, because nodes are down: start or replace those first";
@@ -473,7 +480,7 @@ impl Coordinator {
     /// Answers whoever wanted the first change, and goes on with the next one.
     fn end_change(&mut self, outcome: Outcome, cx: &mut Context<'_>) {
         if let Some(wanted) = self.steward.wanted.pop_front() {
-            answer(wanted.to.map(|(to, _)| to), outcome, cx);
+            answer(wanted.to, outcome, cx);
         }
         self.next_change(cx);
     }
@@ -493,8 +500,8 @@ fn mark_moves(decided: &Topology) {
     }
 }
 
-fn answer(to: Option<ReplyTo>, outcome: Outcome, cx: &mut Context<'_>) {
-    if let Some(to) = to {
+fn answer(to: Option<Waiter>, outcome: Outcome, cx: &mut Context<'_>) {
+    if let Some(Waiter { to, .. }) = to {
         reply::tell(to, outcome, cx);
     } else if outcome.status != Status::Ok {
         tracing::warn!(status = %outcome.status, "the topology did not change: {}", outcome.message);

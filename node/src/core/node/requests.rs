@@ -9,7 +9,7 @@ use dunlin_protocol::message::{
 use dunlin_protocol::register::RegisterRequest;
 use dunlin_protocol::{Change, Epoch, KeyspaceId, NodeId, Now, Operation, Outcome, Rights, Status};
 
-use crate::core::coordinator::{Caller, Requester};
+use crate::core::coordinator::{Caller, Requester, Waiter};
 use crate::core::counters::RequestKind;
 use crate::core::outbox::Outbox;
 use crate::core::replica::{Answered, Asker, Done, ReadDone, refuse};
@@ -125,9 +125,8 @@ impl Node {
     ) {
         let is_work = match &request {
             ClientRequest::Operate(_) | ClientRequest::Scan(_) => true,
-            // There may be no other node that could do this.
-            ClientRequest::Change(Change::Recover { .. }) => false,
-            ClientRequest::Change(_) => true,
+            // There may be no other node that could do a recovery.
+            ClientRequest::Change { change, .. } => !matches!(change, Change::Recover { .. }),
             _ => false,
         };
         let refusal = match self.is_stopping || self.is_drained && is_work {
@@ -171,8 +170,10 @@ impl Node {
                 };
                 self.reply_client(now, to, ReplyBody::Topology(topology), out);
             }
-            ClientRequest::Change(change) => {
-                self.with_coordinator(now, out, |c, cx| c.want_change(change, Some(to), cx));
+            ClientRequest::Change { change, epoch } => {
+                let since = now.tick;
+                let client = Some(Waiter { to, since, epoch });
+                self.with_coordinator(now, out, |c, cx| c.want_change(change, client, cx));
             }
             ClientRequest::Drain(is_drained) => {
                 self.is_drained = is_drained;
@@ -209,13 +210,17 @@ impl Node {
         let name = match (known, request) {
             (Some(keyspace), _) => &*keyspace.name,
             // It was dropped before, so nothing changes.
-            (None, ClientRequest::Change(Change::DropKeyspace(id)))
-                if !self.gossip.placement().topology().may_get(*id) =>
-            {
+            (
+                None,
+                ClientRequest::Change {
+                    change: Change::DropKeyspace(id),
+                    ..
+                },
+            ) if !self.gossip.placement().topology().may_get(*id) => {
                 return None;
             }
             // The newest topology may have the keyspace, and the steward goes by that one.
-            (None, ClientRequest::Change(_)) => "*",
+            (None, ClientRequest::Change { .. }) => "*",
             // The coordinator refuses requests for a keyspace that does not exist.
             (None, _) => return None,
         };

@@ -238,7 +238,10 @@ impl Probe {
                     request_id: 0,
                 },
                 rights: Rights::all(),
-                request: ClientRequest::Change(change),
+                request: ClientRequest::Change {
+                    change,
+                    epoch: None,
+                },
             });
         }
     }

@@ -106,7 +106,6 @@ impl Outbox for Out {
 }
 
 type Hold = Box<dyn Fn(&Message) -> bool>;
-type Open = Box<dyn Fn(&Arc<MemoryDisk>) -> Arc<Engine>>;
 
 /// A founded cluster whose time advances only when a test says so.
 pub(crate) struct Net {
@@ -128,8 +127,8 @@ pub(crate) struct Net {
     /// Nodes that were told to stop, because they have left the cluster.
     pub(crate) stopped: BTreeSet<usize>,
     placement: Placement,
-    /// Opens the engine on a disk.
-    open: Open,
+    /// The options of the engines.
+    options: Options,
     /// What each node was started with.
     configs: Vec<NodeConfig>,
     millis: u64,
@@ -183,19 +182,15 @@ impl Net {
         };
         let topology = founders.draft(replicas).expect("a topology");
         let disks: Vec<_> = (0..count).map(|_| Arc::new(MemoryDisk::new())).collect();
-        let open = move |disk: &Arc<MemoryDisk>| {
-            let options = Options {
-                cache_bytes: 0,
-                segment_bytes,
-                pending_limit_bytes: segment_bytes,
-                disk_reserve_bytes: (64 << 10).min(segment_bytes / 4),
-                shards: 4,
-                ..Options::default()
-            };
-            let (engine, _) = Engine::open(disk.clone(), options).expect("an engine");
-            Arc::new(engine)
+        let options = Options {
+            cache_bytes: 0,
+            segment_bytes,
+            pending_limit_bytes: segment_bytes,
+            disk_reserve_bytes: (64 << 10).min(segment_bytes / 4),
+            shards: 4,
+            ..Options::default()
         };
-        let engines: Vec<_> = disks.iter().map(open).collect();
+        let engines: Vec<_> = disks.iter().map(|disk| open(disk, options)).collect();
         let config = |i: usize| {
             let mut config = NodeConfig {
                 node: NodeId(i as u64 + 1),
@@ -230,7 +225,7 @@ impl Net {
             millis: 0,
             queue: VecDeque::new(),
             held: Vec::new(),
-            open: Box::new(open),
+            options,
             left: (0..count).map(|_| Out::default()).collect(),
             hold: Box::new(|_| false),
             last_request: 0,
@@ -571,6 +566,11 @@ impl Net {
             Body::Request(..) => None,
         }
     }
+}
+
+fn open(disk: &Arc<MemoryDisk>, options: Options) -> Arc<Engine> {
+    let (engine, _) = Engine::open(disk.clone(), options).expect("an engine");
+    Arc::new(engine)
 }
 
 fn key_of(key: &str) -> Key {

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use dunlin_node::{Node, NodeConfig, Standing};
 use dunlin_protocol::message::ClientRequest;
 use dunlin_protocol::{Change, DataId, Member, Millis, NodeId, Outcome, Status, Topology};
-use dunlin_storage::MemoryDisk;
+use dunlin_storage::{MemoryDisk, Sync};
 
-use super::{Net, Out};
+use super::{Net, Out, open};
 use crate::transport::life;
 
 impl Net {
@@ -35,7 +35,7 @@ impl Net {
             return false;
         }
         let disk = Arc::new(MemoryDisk::new());
-        let engine = (self.open)(&disk);
+        let engine = open(&disk, self.options);
         let config = NodeConfig {
             node: id,
             data: DataId(7 + new as u128),
@@ -86,10 +86,35 @@ impl Net {
         self.wait_for(request)
     }
 
+    /// Makes a change that has to succeed.
+    #[track_caller]
+    pub(crate) fn decide(&mut self, node: usize, change: Change) {
+        let changed = self.change(node, change);
+        assert_eq!(changed.status, Status::Ok, "{}", changed.message);
+    }
+
+    /// Passes this many seconds, in small steps.
+    pub(crate) fn pass_seconds(&mut self, seconds: u64) {
+        (0..seconds * 10).for_each(|_| self.pass(100));
+    }
+
+    /// Lets the nodes that join from now on sync their logs only if they have to.
+    pub(crate) fn join_without_syncs(&mut self) {
+        self.options.sync = Sync::Never;
+    }
+
+    /// Restarts a node without what its disk had not synced.
+    pub(crate) fn lose_power(&mut self, node: usize) {
+        self.disks[node].crash(0);
+        self.engines[node] = open(&self.disks[node], self.options);
+        self.restart(node);
+    }
+
     /// Asks a node for a change of the topology, and returns the number of the request.
     /// Delivers no messages.
     pub(crate) fn begin_change(&mut self, node: usize, change: Change) -> u64 {
-        self.send(node, ClientRequest::Change(change))
+        let epoch = None;
+        self.send(node, ClientRequest::Change { change, epoch })
     }
 
     /// Passes time until no partition moves any more, as a node sees it.

@@ -1,0 +1,144 @@
+//! Requests that are no operations on a key: they go to one node after the other.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use dunlin_protocol::message::{ClientReply, ClientRequest, ReplyBody};
+use dunlin_protocol::{NodeId, Outcome, Status};
+
+use super::{Core, PAUSE};
+use crate::error::{ConnectError, Error};
+
+impl Core {
+    /// Sends a request that can be repeated to one node after the other until one answers.
+    ///
+    /// If none does, the error says why there was no connection, as far as that is known. It is
+    /// indefinite if a node got a change of the topology and has not answered.
+    pub(crate) async fn ask(
+        &self,
+        request: &ClientRequest,
+        nodes: Vec<NodeId>,
+        timeout: Duration,
+    ) -> Result<ClientReply, Error> {
+        let deadline = self.ticks.now() + timeout;
+        let (mut refusal, mut failure) = (None, None::<Arc<ConnectError>>);
+        let is_change = matches!(request, ClientRequest::Change { .. });
+        let mut is_open = false;
+        loop {
+            let mut order = nodes.clone();
+            self.prefer_connected(&mut order);
+            {
+                let (now, session) = (self.ticks.now(), self.session());
+                order.sort_by_key(|node| {
+                    session.is_silent(*node, now) || session.is_tried(*node, now)
+                });
+            }
+            for node in order {
+                let left = deadline.since(self.ticks.now());
+                if left.is_zero() {
+                    break;
+                }
+                let patience = left.min(Self::patience(timeout, nodes.len()));
+                let now = self.ticks.now();
+                self.session().tries(node, now, now + patience);
+                let mut is_sent = false;
+                match tokio::time::timeout(patience, self.ask_node(request, node, &mut is_sent))
+                    .await
+                {
+                    Ok(Ok(reply)) => match retryable(&reply, is_change) {
+                        Some(outcome) => refusal = Some(outcome),
+                        None if is_change && is_open && !is_ok(&reply) => return Err(open_change()),
+                        None => return Ok(reply),
+                    },
+                    unanswered => {
+                        is_open |= is_sent;
+                        let now = self.ticks.now();
+                        self.session().unanswered(node, now);
+                        // An answer, even a refusal, explains more than a timeout.
+                        if let Ok(Err(Some(error))) = unanswered
+                            && (failure.is_none() || error.is_final())
+                        {
+                            failure = Some(error);
+                        }
+                    }
+                }
+            }
+            // Every node was asked and too few replicas are alive. Whether to wait is the caller's
+            // choice.
+            let unavailable = refusal
+                .as_ref()
+                .is_some_and(|outcome| outcome.status == Status::Unavailable);
+            if unavailable || deadline.since(self.ticks.now()) <= PAUSE {
+                if is_change && is_open {
+                    return Err(open_change());
+                }
+                let outcome = refusal.unwrap_or_else(|| match failure {
+                    Some(error) => Outcome::because(error.status(), error.to_string()),
+                    None if is_open => Outcome::of(Status::ReadTimeout),
+                    None => Outcome::of(Status::Connect),
+                });
+                return Err(Error::of(outcome));
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+    }
+
+    /// Fails with the reason if no connection can be made, and with `None` if it is lost. Sets
+    /// `is_sent` once the request is on its way.
+    async fn ask_node(
+        &self,
+        request: &ClientRequest,
+        node: NodeId,
+        is_sent: &mut bool,
+    ) -> Result<ClientReply, Option<Arc<ConnectError>>> {
+        let connection = self.connect(&self.pool, node).await?;
+        let sent = self.ticks.now();
+        let Ok(pending) = connection.ask(request) else {
+            return Err(None);
+        };
+        *is_sent = true;
+        let Ok(reply) = pending.await else {
+            return Err(None);
+        };
+        let now = self.ticks.now();
+        self.session().replied(node, sent, now, &reply);
+        Ok(reply)
+    }
+}
+
+fn is_ok(reply: &ClientReply) -> bool {
+    matches!(&reply.body, ReplyBody::Outcome(outcome) if outcome.status == Status::Ok)
+}
+
+/// Returns the error of a change that a node has not answered. Refusals by others say nothing about
+/// that attempt.
+fn open_change() -> Error {
+    let message = "a node got the change and has not answered, so it may have been made";
+    Error::of_change(Outcome::because(Status::Timeout, message))
+}
+
+/// Returns the outcome of a refusal that another node, or a later attempt, may not repeat.
+fn retryable(reply: &ClientReply, is_change: bool) -> Option<Outcome> {
+    let ReplyBody::Outcome(outcome) = &reply.body else {
+        return None;
+    };
+    if is_change && outcome.status == Status::StaleEpoch {
+        // The request itself names that epoch.
+        return None;
+    }
+    let again = matches!(
+        outcome.status,
+        Status::Unavailable
+            | Status::ReadTimeout
+            | Status::StaleEpoch
+            | Status::NotReplica
+            | Status::Suspect
+            | Status::Overloaded
+            | Status::TooManyRequests
+            | Status::ClockSkew
+            | Status::NotReady
+            | Status::StorageFailed
+            | Status::ShuttingDown
+    );
+    again.then(|| outcome.clone())
+}
