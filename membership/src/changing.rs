@@ -5,8 +5,8 @@ mod recovery;
 use std::collections::BTreeSet;
 
 use dunlin_protocol::{
-    Change, DataId, Epoch, InvalidTopology, Mark, Member, MemberChange, Moving, NodeId, Replicas, Status,
-    Topology,
+    Change, DataId, Epoch, InvalidTopology, Mark, Member, MemberChange, Moving, NodeId, Replicas,
+    Status, Topology,
 };
 
 use crate::founding::{FoundingError, check_member};
@@ -254,10 +254,8 @@ fn renew(next: &mut Topology, node: NodeId, partitions: &[Moving]) {
             continue;
         };
         let is_old = |since: Epoch| since <= moving.number;
-        let is_spare = match &replicas.new {
-            Some(_) => replicas.old.iter().all(|h| h.node != node),
-            None => replicas.old.len() > 2,
-        };
+        let others = replicas.voters().filter(|h| h.node != node).count();
+        let is_spare = others == replicas.voters().count() || others > replicas.old.len() / 2;
         match replicas.since(node).is_some_and(is_old) {
             true if is_spare => renewed.push(*moving),
             true => drop(kept.insert(moving.partition)),

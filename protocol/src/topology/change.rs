@@ -44,8 +44,8 @@ pub enum Change {
         /// The partitions.
         partitions: Vec<Moving>,
     },
-    /// A member may have lost something of these partitions, and begins anew. This waits while
-    /// their replicas change, and needs a majority of others.
+    /// A member may have lost something of these partitions, and begins anew. This needs a
+    /// majority of other old replicas.
     Renew {
         /// The member.
         node: NodeId,

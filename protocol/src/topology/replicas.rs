@@ -144,12 +144,14 @@ impl Replicas {
     }
 
     /// Goes on without replicas that are lost for good. They never count again, even if they come
-    /// back. If the others are no quorum, what only the lost ones had is lost.
+    /// back. If the others are no majority of the old ones, what only the lost ones had is lost.
+    /// The caller then names another target.
     pub fn give_up(&mut self, epoch: Epoch, gone: &[NodeId]) {
         if !self.nodes().any(|node| gone.contains(&node)) {
             return;
         }
-        if self.has_quorum(|node| !gone.contains(&node)) {
+        let left = self.voters().filter(|h| !gone.contains(&h.node));
+        if left.count() > self.old.len() / 2 {
             self.number = epoch;
             return self.silence(gone);
         }

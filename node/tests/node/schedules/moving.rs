@@ -6,9 +6,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use dunlin_node::Input;
-use dunlin_protocol::message::{PeerReplyBody, PeerRequest};
+use dunlin_protocol::message::{ClientRequest, PeerReplyBody, PeerRequest};
 use dunlin_protocol::register::{RegisterReply, RegisterRequest};
-use dunlin_protocol::{Change, Content, Epoch, KeyspaceId, Level, NodeId, Status};
+use dunlin_protocol::{Change, Content, Epoch, KeyspaceId, Level, NodeId, Setting, Status};
 
 use super::net::{Body, Message, Net, newcomer, put, read, swap, value};
 
@@ -259,4 +259,43 @@ fn first_keeper_may_hang() {
     net.settle(new);
     let found = net.operate(new, read("k", Level::Quorum));
     assert_eq!(value(&found), Some(&b"1"[..]), "{}", found.message);
+}
+
+/// Two of the three old replicas are sound, and one of the two new ones.
+#[test]
+fn damaged_replica_heals_while_the_replicas_get_fewer() {
+    let mut net = Net::new(3);
+    let own = net.nodes[0].placement().topology().own_partition();
+    let mut keys = (0..).map(|i| format!("k{i}"));
+    let key = keys.find(|key| net.partition(key) != own).expect("a key");
+    let written = net.operate(0, put(&key, "1", Level::All));
+    assert_eq!(written.status, Status::Ok, "{}", written.message);
+    let partition = net.partition(&key);
+    net.engines[0].mark_suspect(partition).expect("marked");
+    net.decide(1, Change::Leave(NodeId(3)));
+    net.pass_seconds(1);
+    net.settle(1);
+    let found = net.operate(1, read(&key, Level::Quorum));
+    assert_eq!(value(&found), Some(&b"1"[..]), "{}", found.message);
+}
+
+/// A client sends a change through a second node, because the first one is slow.
+#[test]
+fn late_attempt_at_a_change_does_not_undo_a_later_one() {
+    let mut net = Net::new(3);
+    let alter = |millis| Change::AlterKeyspace {
+        keyspace: KeyspaceId::DEFAULT,
+        settings: vec![Setting::Ttl(millis)],
+    };
+    net.hold(|m| m.from == 0 && m.register().is_some());
+    let (change, epoch) = (alter(5_000), Some(epoch(&net, 0)));
+    let slow = net.send(0, ClientRequest::Change { change, epoch });
+    net.pass_seconds(1);
+    net.decide(1, alter(5_000));
+    net.decide(1, alter(0));
+    net.let_go();
+    assert_eq!(net.wait_for(slow).status, Status::StaleEpoch);
+    let topology = net.nodes[0].placement().topology();
+    let keyspace = topology.keyspace(KeyspaceId::DEFAULT).expect("it exists");
+    assert_eq!(keyspace.ttl_millis, 0);
 }

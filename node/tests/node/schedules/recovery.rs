@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 
 use dunlin_node::Input;
+use dunlin_protocol::message::PeerRequest;
 use dunlin_protocol::register::RegisterRequest;
 use dunlin_protocol::{Change, Epoch, KeyspaceId, Level, NodeId, Status};
 
-use super::net::{Net, newcomer, put, read, swap, value};
+use super::net::{Body, Message, Net, newcomer, put, read, swap, value};
 
 const KEYS: [&str; 4] = ["a", "b", "c", "d"];
 
@@ -177,4 +178,34 @@ fn earlier_change_does_not_undo_the_recovery() {
     assert_eq!(joined.status, Status::Ok, "{}", joined.message);
     // The lost nodes may have let another one join.
     assert_eq!(members(&net, 0), [1, 101]);
+}
+
+/// Three of the five old replicas are left, and only two of the four new ones.
+#[test]
+fn recovery_loses_nothing_while_the_old_replicas_have_a_majority() {
+    let is_copy = |m: &Message| {
+        matches!(
+            m.body,
+            Body::Request(_, PeerRequest::Scan(_) | PeerRequest::FindEmpty(_))
+        )
+    };
+    let is_cut = |m: &Message| m.from >= 3 || m.to >= 3;
+    let mut net = Net::replicated(5, 5, |_| {});
+    net.hold(|m| m.to < 2 && matches!(m.register(), Some(RegisterRequest::Write { .. })));
+    let written = net.operate(2, put("k", "1", Level::Quorum));
+    assert_eq!(written.status, Status::Ok, "{}", written.message);
+    net.hold(is_copy);
+    net.decide(0, Change::Leave(NodeId(3)));
+    net.pass_seconds(5);
+    // The node that leaves is slow to answer copies.
+    net.hold(move |m| is_cut(m) || m.to == 2 && is_copy(m));
+    net.lose(3);
+    net.lose(4);
+    let (gone, epoch) = (vec![NodeId(4), NodeId(5)], net.nodes[0].placement().epoch());
+    net.decide(0, Change::Recover { gone, epoch });
+    net.pass_seconds(60);
+    net.hold(is_cut);
+    net.settle(0);
+    let found = net.operate(0, read("k", Level::Quorum));
+    assert_eq!(value(&found), Some(&b"1"[..]), "{}", found.message);
 }
