@@ -101,6 +101,10 @@ marks! {
     MoveGivenUp,
     /// A damaged replica began anew.
     ReplicaRenewed,
+    /// A copy skipped keys, because their digests were equal.
+    DigestsAgree,
+    /// A copy compared keys one by one, because their digests differed.
+    DigestsDiffer,
     /// A node stored a key for a copy.
     KeyCopied,
     /// A node copied a partition that it shall hold.

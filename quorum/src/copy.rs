@@ -3,11 +3,15 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use dunlin_protocol::message::{PageEntry, ReplicaPage};
+use dunlin_protocol::message::{PageDigest, PageEntry, ReplicaPage};
 use dunlin_protocol::register::{RegisterRequest, View, Want, combine};
-use dunlin_protocol::{Ballot, ChunkKey, Key, Quorums, RecordHead, ReplicaSet};
+use dunlin_protocol::{Ballot, ChunkKey, Key, Mark, Quorums, RecordHead, ReplicaSet};
 
 use crate::settled::whole_in;
+
+/// How many pages a digest should cover. If digests differ, that many pages are compared key by
+/// key.
+pub const PAGES_IN_DIGEST: u32 = 8;
 
 /// What a [`PartitionCopy`] wants done. Each request is answered with the function that it names.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -20,6 +24,8 @@ pub enum CopyEffect {
         after: Option<Key>,
         /// How much to show of each record.
         want: Want,
+        /// Whether to ask only for the digest of the page, which may then be a larger one.
+        digest_only: bool,
     },
     /// Read a whole register from a replica: [`PartitionCopy::take_view`].
     Fetch {
@@ -60,6 +66,9 @@ pub enum CopyState {
 /// Copies what a majority of the old replicas hold of a keyspace in one partition, in the order of
 /// the keys. It writes only to this node's own replica.
 ///
+/// While that replica has most keys already, it compares digests first, and skips the keys for
+/// which they are equal.
+///
 /// The driver answers each effect, and calls [`poll`](Self::poll) until there is none.
 #[derive(Debug)]
 pub struct PartitionCopy {
@@ -77,8 +86,14 @@ pub struct PartitionCopy {
     feeds: BTreeMap<usize, Feed>,
     /// The last key that was looked at.
     at: Option<Key>,
+    /// The last key that was looked at before those that are being copied.
+    before_open: Option<Key>,
     /// Whether this node lacked most of the last keys. Pages then bring the values, too.
     lacks_most: bool,
+    /// How many pages to compare key by key before digests are tried again.
+    pages_left: u32,
+    /// Whether the feeds hold digests.
+    has_digests: bool,
     /// The keys that are being copied.
     open: BTreeMap<Key, OpenKey>,
     state: CopyState,
@@ -94,6 +109,8 @@ struct Feed {
     /// Whether they reach the end of the partition.
     is_complete: bool,
     is_asked: bool,
+    /// The digest of the keys up to `upto`, if that was asked for.
+    digest: Option<PageDigest>,
 }
 
 impl Feed {
@@ -130,7 +147,10 @@ impl PartitionCopy {
             failed: ReplicaSet::EMPTY,
             feeds: BTreeMap::new(),
             at: None,
+            before_open: None,
             lacks_most: !is_old,
+            pages_left: 0,
+            has_digests: is_old,
             open: BTreeMap::new(),
             state: CopyState::Working,
             effects: VecDeque::new(),
@@ -154,6 +174,18 @@ impl PartitionCopy {
         self.advance();
     }
 
+    /// Lets the copy fail. After [`resume`](Self::resume), it looks again at the keys that were
+    /// being copied. The driver must answer no earlier effect.
+    pub fn interrupt(&mut self) {
+        if !self.open.is_empty() {
+            self.at = self.before_open.take();
+        }
+        self.open.clear();
+        self.feeds.clear();
+        self.effects.clear();
+        self.state = CopyState::Failed;
+    }
+
     /// How far the copy is.
     pub fn state(&self) -> CopyState {
         self.state
@@ -174,7 +206,7 @@ impl PartitionCopy {
         match (self.feeds.get_mut(&replica), page) {
             (Some(feed), Some(page)) if feed.is_asked => {
                 feed.is_asked = false;
-                feed.is_complete = page.done;
+                (feed.is_complete, feed.digest) = (page.done, page.digest);
                 feed.upto = page
                     .entries
                     .last()
@@ -233,13 +265,43 @@ impl PartitionCopy {
     fn advance(&mut self) {
         while self.state == CopyState::Working && self.open.is_empty() {
             if !self.choose() {
+                self.feeds.clear();
                 self.state = CopyState::Failed;
                 return;
             }
             if !self.ask() {
                 return;
             }
-            self.merge();
+            match self.has_digests {
+                true => self.compare_digests(),
+                false => self.merge(),
+            }
+            let has_most = self.own.is_some() && !self.lacks_most;
+            let wants_digests = has_most && self.pages_left == 0;
+            if std::mem::replace(&mut self.has_digests, wants_digests) || wants_digests {
+                // All digests have to begin at the same key, and so do the pages after them.
+                self.feeds.clear();
+            }
+        }
+    }
+
+    /// Skips the keys that the digests cover, if this node holds just what the others hold.
+    fn compare_digests(&mut self) {
+        let own = self.own.and_then(|own| self.feeds.get(&own));
+        let is_same = |own: &&Feed| {
+            let mut feeds = self.feeds.values();
+            own.digest.is_some_and(|digest| !digest.is_undecided)
+                && feeds.all(|feed| feed.digest == own.digest)
+        };
+        let Some(own) = own.filter(is_same) else {
+            Mark::DigestsDiffer.meet();
+            self.pages_left = PAGES_IN_DIGEST;
+            return;
+        };
+        Mark::DigestsAgree.meet();
+        self.at = own.upto.clone();
+        if self.feeds.values().all(|feed| feed.is_complete) {
+            self.state = CopyState::Done;
         }
     }
 
@@ -278,6 +340,7 @@ impl PartitionCopy {
                     } else {
                         Want::HEAD
                     },
+                    digest_only: self.has_digests,
                 });
             }
         }
@@ -286,6 +349,8 @@ impl PartitionCopy {
 
     /// Looks at the keys that all pages cover.
     fn merge(&mut self) {
+        self.pages_left = self.pages_left.saturating_sub(1);
+        self.before_open.clone_from(&self.at);
         let open = self.feeds.values().filter(|feed| !feed.is_complete);
         let limit = open.filter_map(|feed| feed.upto.clone()).min();
         let mut found = BTreeMap::<Key, OpenKey>::new();
@@ -294,7 +359,8 @@ impl PartitionCopy {
             while let Some(PageEntry { key, view, .. }) =
                 feed.entries.pop_front_if(|e| is_covered(e))
             {
-                let open = found.entry(key).or_insert_with(OpenKey::new);
+                let open = found.entry(key);
+                let open = open.or_insert_with(|| OpenKey::new(self.chosen.len()));
                 match self.chosen.contains(*replica) {
                     true => open.views.push((*replica, view)),
                     false => open.own = Some(view),
@@ -410,9 +476,9 @@ impl PartitionCopy {
 }
 
 impl OpenKey {
-    fn new() -> Self {
+    fn new(replicas: usize) -> Self {
         Self {
-            views: Vec::new(),
+            views: Vec::with_capacity(replicas),
             own: None,
             asked: ReplicaSet::EMPTY,
             promise: Ballot::ZERO,

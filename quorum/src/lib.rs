@@ -22,7 +22,7 @@ mod settled;
 mod target;
 mod write;
 
-pub use copy::{CopyEffect, CopyState, PartitionCopy};
+pub use copy::{CopyEffect, CopyState, PAGES_IN_DIGEST, PartitionCopy};
 pub use effect::Effect;
 pub use latency::Latency;
 pub use read::{Read, ReadEffect, ReadEnding};

@@ -280,6 +280,7 @@ fn page(bytes: usize) -> PeerReply {
         view: View::absent(),
     });
     let body = PeerReplyBody::Page(ReplicaPage {
+        digest: None,
         entries: entries.collect(),
         done: true,
     });

@@ -16,8 +16,8 @@ pub use client::{
 pub use hello::{Hello, Life, Version, Welcome};
 pub use joining::{Admission, Joining};
 pub use peer::{
-    PageEntry, Partitions, PeerReply, PeerReplyBody, PeerRequest, RegisterCall, ReplicaPage,
-    ReplicaScan,
+    PageDigest, PageEntry, Partitions, PeerReply, PeerReplyBody, PeerRequest, RegisterCall,
+    ReplicaPage, ReplicaScan,
 };
 
 /// The kind of message in a frame. The numbers are part of the wire format and are never reused.

@@ -59,6 +59,8 @@ pub struct ReplicaScan {
     pub limit_bytes: u32,
     /// How much to show of each record.
     pub want: Want,
+    /// Whether to send only the [digest](ReplicaPage::into_digest) of the page.
+    pub digest_only: bool,
 }
 
 /// One key in the page of a replica.
@@ -79,9 +81,48 @@ pub struct ReplicaPage {
     pub entries: Vec<PageEntry>,
     /// Whether the page reaches the end of the range.
     pub done: bool,
+    /// The digest of all entries, if that was asked for. Only the last entry is sent then.
+    pub digest: Option<PageDigest>,
+}
+
+/// What tells whether two replicas hold the same in a page, without its entries.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct PageDigest {
+    /// The number of entries.
+    pub keys: u32,
+    /// A cryptographic hash of their keys, stamps, ballots and promises.
+    #[serde(with = "serde_bytes")]
+    pub hash: [u8; 32],
+    /// Whether a key has a pending, or a promise and no ballot. Only a proposer can tell what it
+    /// holds, even if all replicas agree.
+    pub is_undecided: bool,
 }
 
 impl ReplicaPage {
+    /// Replaces all entries but the last by their digest.
+    #[must_use]
+    pub fn into_digest(mut self) -> Self {
+        let (mut bytes, mut is_undecided) = (Vec::new(), false);
+        for PageEntry { key, view, .. } in &self.entries {
+            bytes.extend((key.as_bytes().len() as u32).to_le_bytes());
+            bytes.extend(key.as_bytes());
+            for stamp in [view.record.head.stamp, view.ballot, view.promised] {
+                bytes.extend(stamp.to_bits().to_le_bytes());
+            }
+            is_undecided |= view.pending.is_some() || view.is_serial() && view.ballot.is_zero();
+        }
+        let digest = PageDigest {
+            keys: self.entries.len() as u32,
+            hash: blake3::hash(&bytes).into(),
+            is_undecided,
+        };
+        Self {
+            entries: Vec::from_iter(self.entries.pop()),
+            done: self.done,
+            digest: Some(digest),
+        }
+    }
+
     /// The number of bytes that the page takes in memory.
     pub fn byte_len(&self) -> usize {
         let of = |entry: &PageEntry| {

@@ -254,6 +254,7 @@ fn replica_scan() -> impl Strategy<Value = ReplicaScan> {
                 limit,
                 limit_bytes,
                 want,
+                digest_only: limit % 2 == 0,
             },
         )
 }
@@ -278,7 +279,14 @@ fn replica_page() -> impl Strategy<Value = ReplicaPage> {
         key,
         view,
     });
-    (vec(entry, 0..3), any::<bool>()).prop_map(|(entries, done)| ReplicaPage { entries, done })
+    (vec(entry, 0..3), any::<(bool, bool)>()).prop_map(|(entries, (done, is_digest))| {
+        let page = ReplicaPage {
+            entries,
+            done,
+            digest: None,
+        };
+        if is_digest { page.into_digest() } else { page }
+    })
 }
 
 fn size() -> impl Strategy<Value = Size> {

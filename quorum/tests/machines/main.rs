@@ -2,6 +2,7 @@
 //! at once.
 
 mod cluster;
+mod copy;
 mod model;
 mod proposer;
 mod read;

@@ -95,6 +95,7 @@ fn page(held: &Held, request: &PageRequest) -> ReplicaPage {
         });
     let entries: Vec<_> = entries.collect();
     ReplicaPage {
+        digest: None,
         entries,
         done: left.next().is_none(),
     }
@@ -324,6 +325,7 @@ fn failures_are_replaced_or_end_it() {
         stuck.handle_page(
             replica,
             Ok(ReplicaPage {
+                digest: None,
                 entries: vec![],
                 done: false,
             }),

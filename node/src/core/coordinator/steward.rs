@@ -158,11 +158,7 @@ impl Coordinator {
         self.steward.round_at = cx.now.tick + ROUND;
         cx.peers.forget_resting();
         self.plan_copies(cx);
-        let (node, partitions) = (self.me, self.take_copied());
-        if !partitions.is_empty() {
-            Mark::CopiesReported.meet();
-            self.tell_steward(Change::Copied { node, partitions }, cx);
-        }
+        self.report_copies(cx);
         if let Step::Doubting(_) = &self.steward.step {
             self.ask_what_became(cx);
             self.drain_inbox(cx);
@@ -179,6 +175,7 @@ impl Coordinator {
             }
             let keepers = &cx.placement.topology().keepers;
             if !partitions.is_empty() || keepers.new.is_some() {
+                let node = self.me;
                 let change = Change::Copied { node, partitions };
                 self.steward.wanted.push_front(Wanted { change, to: None });
                 self.next_change(cx);

@@ -276,6 +276,9 @@ impl Node {
             }
             done @ (Done::Swept(_) | Done::Removed) => self.replica.collected(now, done),
             Done::Discarded(is_done) => self.discarded(is_done),
+            Done::Synced(is_synced) => {
+                self.with_coordinator(now, out, |c, cx| c.handle_synced(is_synced, cx));
+            }
             done => {
                 let placement = self.gossip.placement().clone();
                 if let Some(answered) =

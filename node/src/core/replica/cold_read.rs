@@ -71,6 +71,8 @@ pub(crate) enum Work {
         pairs: Vec<(PartitionId, KeyspaceId)>,
         whole: Vec<PartitionId>,
     },
+    /// Syncs what the log has written.
+    Sync,
 }
 
 /// What was read, with the request that needs it.
@@ -101,6 +103,8 @@ pub(crate) enum Done {
     Removed,
     /// Whether the engine has given up what it was told to.
     Discarded(bool),
+    /// Whether the log is synced.
+    Synced(bool),
 }
 
 /// All that another thread has done for a call that changes a key.
@@ -205,6 +209,13 @@ impl ColdRead {
                     tracing::warn!(%error, "what the node has forgotten still takes up space");
                 }
                 Done::Discarded(discarded.is_ok())
+            }
+            Work::Sync => {
+                let synced = self.store.engine.sync_written();
+                if let Err(error) = &synced {
+                    tracing::warn!(%error, "what the node has copied cannot be synced");
+                }
+                Done::Synced(synced.is_ok())
             }
         }))
     }

@@ -241,7 +241,11 @@ impl Replica {
                     page.and_then(|page| self.check_scan(wall, placement, &scan).map(|()| page));
                 (asker, page.map_err(Stop::Refused))
             }
-            Done::Checked { .. } | Done::Swept(_) | Done::Removed | Done::Discarded(_) => {
+            Done::Checked { .. }
+            | Done::Swept(_)
+            | Done::Removed
+            | Done::Discarded(_)
+            | Done::Synced(_) => {
                 return None;
             }
         };

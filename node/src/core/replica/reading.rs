@@ -231,7 +231,15 @@ impl Reading<'_> {
                 view,
             });
         }
-        Ok((ReplicaPage { entries, done }, position))
+        let page = ReplicaPage {
+            entries,
+            done,
+            digest: None,
+        };
+        Ok(match scan.digest_only {
+            true => (page.into_digest(), position),
+            false => (page, position),
+        })
     }
 
     /// Translates an error of the engine. Marks the partition of a damaged record as suspect,

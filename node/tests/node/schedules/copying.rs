@@ -1,16 +1,19 @@
 //! How the new replicas of a partition copy it.
 
 use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use dunlin_node::Input;
 use dunlin_protocol::message::{PeerReplyBody, PeerRequest};
 use dunlin_protocol::register::{RegisterReply, RegisterRequest, Want};
-use dunlin_protocol::{KeyspaceId, Level, Millis, Stamp, Status};
+use dunlin_protocol::{
+    Change, KeyspaceId, Level, Millis, NodeId, Operation, Setting, Stamp, Status,
+};
 use dunlin_storage::KeyRef;
 
 use super::chunks::Upload;
-use super::net::{Body, Net, put};
+use super::net::{Body, Net, newcomer, put, read, value};
 
 /// A page does not show values of this length. They are fetched one by one.
 const LARGE: usize = 70_000;
@@ -173,4 +176,114 @@ fn new_replica_knows_what_the_old_ones_have_promised() {
     let new = net.join(0, Some(1));
     net.settle(new);
     assert!(promised(&mut net, new) >= ballot);
+}
+
+/// Creates a keyspace with one replica, and one with several that is copied after it.
+fn cache_and_orders(net: &mut Net) -> [KeyspaceId; 2] {
+    [("cache", 1), ("orders", 5)].map(|(named, replicas)| {
+        let (name, settings) = (named.to_owned(), vec![Setting::Replicas(replicas)]);
+        net.decide(0, Change::CreateKeyspace { name, settings });
+        net.pass_seconds(1);
+        let topology = net.nodes[0].placement().topology();
+        topology.keyspace_named(named).expect("it exists").id
+    })
+}
+
+/// The dead node had the only replica of a third of `cache`. Nobody can copy that.
+#[test]
+fn partitions_without_a_majority_do_not_hold_others_up() {
+    let mut net = Net::new(3);
+    let [_, keyspace] = cache_and_orders(&mut net);
+    let write = put("k", "1", Level::All);
+    let written = net.operate(0, Operation { keyspace, ..write });
+    assert_eq!(written.status, Status::Ok, "{}", written.message);
+    net.hold(|message| message.from == 1 || message.to == 1);
+    net.lose(1);
+    let new = net.join(0, Some(1));
+    net.await_share(new, 0);
+    net.pass_seconds(60);
+    let topology = net.nodes[0].placement().topology();
+    let replicas = topology.replicas(keyspace, topology.partition_of(keyspace, b"k"));
+    assert_eq!(replicas.expect("placed").new, None, "two of three live");
+}
+
+/// The node with the only replica of a third of `cache` dies while its values are being fetched.
+#[test]
+fn copies_that_lose_their_majority_half_way_do_not_hold_others_up() {
+    let mut net = Net::new(3);
+    let [cache, orders] = cache_and_orders(&mut net);
+    let topology = net.nodes[0].placement().topology().clone();
+    let mut store = |keyspace, key: &str, value: &str| {
+        let write = put(key, value, Level::All);
+        let written = net.operate(0, Operation { keyspace, ..write });
+        assert_eq!(written.status, Status::Ok, "{}", written.message);
+    };
+    store(orders, "k", "1");
+    let mut filled = BTreeSet::new();
+    for key in (0..2_000).map(|i| format!("k{i}")) {
+        let partition = topology.partition_of(cache, key.as_bytes());
+        let replicas = topology.replicas(cache, partition).expect("placed");
+        if replicas.since(NodeId(2)).is_some() && filled.insert(partition) {
+            store(cache, &key, &"x".repeat(LARGE));
+        }
+    }
+    assert!(filled.len() >= 16);
+    // It answers for pages, and no more.
+    net.hold(move |m| {
+        m.to == 1
+            && matches!(&m.body, Body::Request(_, PeerRequest::Register(c)) if c.keyspace == cache)
+    });
+    let (gone, by) = (NodeId(2), newcomer(3));
+    net.decide(0, Change::Replace { gone, by });
+    while !net.start(0) {
+        net.pass(10);
+    }
+    net.await_share(3, 3);
+    net.pass_seconds(3);
+    net.hold(|m| m.from == 1 || m.to == 1);
+    net.lose(1);
+    net.pass_seconds(90);
+    let topology = net.nodes[0].placement().topology();
+    let replicas = topology.replicas(orders, topology.partition_of(orders, b"k"));
+    assert_eq!(replicas.expect("placed").new, None, "two of three live");
+}
+
+/// The old replica forgets what it had, so the copy is all that is left.
+#[test]
+fn copies_survive_a_loss_of_power_without_syncs() {
+    let mut net = Net::replicated(5, 1, |_| {});
+    let keys: Vec<String> = (0..200).map(|i| format!("k{i}")).collect();
+    for key in &keys {
+        let written = net.operate(0, put(key, "1", Level::Quorum));
+        assert_eq!(written.status, Status::Ok, "{}", written.message);
+    }
+    // It does not keep the topology, for which it would sync anyway.
+    net.join_without_syncs();
+    let new = net.join(0, None);
+    net.settle(new);
+    net.lose_power(new);
+    net.pass_seconds(3);
+    for key in &keys {
+        let found = net.operate(0, read(key, Level::Quorum));
+        assert_eq!(value(&found), Some(&b"1"[..]), "{key}: {}", found.message);
+    }
+}
+
+#[test]
+fn reads_do_without_a_replica_that_still_copies() {
+    let mut net = Net::new(3);
+    let written = net.operate(0, put("k", "1", Level::All));
+    assert_eq!(written.status, Status::Ok, "{}", written.message);
+    let writes = Rc::new(Cell::new(0));
+    let seen = writes.clone();
+    net.hold(move |message| {
+        let is_write = matches!(message.register(), Some(RegisterRequest::Write { .. }));
+        seen.set(seen.get() + i32::from(is_write));
+        matches!(message.body, Body::Request(_, PeerRequest::Scan(_)))
+    });
+    let new = net.join(0, Some(2));
+    net.await_share(new, new);
+    net.pass_seconds(2);
+    let found = net.operate(new, read("k", Level::Quorum));
+    assert_eq!((value(&found), writes.get()), (Some(&b"1"[..]), 0));
 }

@@ -13,11 +13,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use dunlin_protocol::{
-    Key, KeyspaceId, Moving, NodeId, PreferenceList, Quorums, ReplicaSet, Tick, Topology,
+    Change, Key, KeyspaceId, Mark, Moving, NodeId, PreferenceList, Quorums, ReplicaSet, Tick,
+    Topology,
 };
 use dunlin_quorum::{CopyEffect, PartitionCopy};
 
 use super::{Context, Coordinator};
+use crate::core::replica::Work;
 use gate::Gate;
 use vacancies::Search;
 
@@ -41,13 +43,25 @@ pub(super) struct Copies {
     /// Those that are not, and the keyspaces in which they hold something.
     waiting: BTreeMap<Moving, Vec<KeyspaceId>>,
     running: BTreeMap<u64, CopyFlight>,
+    /// The running ones that too few replicas answer for. They leave their places to others.
+    failed: BTreeSet<u64>,
     /// Those that are complete, until the topology says so.
-    done: BTreeSet<Moving>,
-    /// The keys that a proposer settles, by the number of the read.
-    settling: BTreeMap<u64, Key>,
+    done: BTreeMap<Moving, Safety>,
+    /// Whether the log is being synced for some of them.
+    is_syncing: bool,
+    /// The keys that a proposer settles, by the numbers of the copy and of the read.
+    settling: BTreeMap<(u64, u64), Key>,
     /// The nodes that did not answer in time, and are asked last.
     silent: BTreeSet<NodeId>,
     gate: Gate,
+}
+
+/// Whether a complete copy would survive a loss of power.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Safety {
+    Written,
+    Syncing,
+    Synced,
 }
 
 /// One partition that is being copied.
@@ -93,6 +107,17 @@ impl CopyFlight {
 }
 
 impl Copies {
+    /// Whether one more copy may be at work.
+    fn has_room(&self) -> bool {
+        self.running.len() - self.failed.len() < MAX_COPIES
+    }
+
+    /// Moves all complete copies from one step of their sync to another.
+    fn advance(&mut self, from: Safety, to: Safety) {
+        let copies = self.done.values_mut().filter(|safety| **safety == from);
+        copies.for_each(|safety| *safety = to);
+    }
+
     /// Whether a request or a timer with this number belongs to a copy.
     pub(super) fn has(&self, number: u64) -> bool {
         let search = self.search.as_ref();
@@ -149,7 +174,7 @@ impl Coordinator {
                 || keyspaces.any(|keyspace| !belongs(*keyspace, flight.moving, topology))
         });
         let over: Vec<u64> = over.map(|(number, _)| *number).collect();
-        copies.done.retain(|moving| wanted.contains(moving));
+        copies.done.retain(|moving, _| wanted.contains(moving));
         copies.waiting.retain(|moving, _| wanted.contains(moving));
         for (number, flight) in &copies.running {
             if !over.contains(number) {
@@ -158,7 +183,7 @@ impl Coordinator {
         }
         let search = copies.search.as_ref();
         wanted.retain(|moving| {
-            !copies.done.contains(moving)
+            !copies.done.contains_key(moving)
                 && !copies.waiting.contains_key(moving)
                 && !search.is_some_and(|search| search.has(moving))
         });
@@ -170,14 +195,44 @@ impl Coordinator {
         self.begin_copies(cx);
     }
 
-    /// The partitions that this node has copied, and that still change.
-    pub(super) fn take_copied(&self) -> Vec<Moving> {
-        self.copies.done.iter().copied().collect()
+    /// Reports the partitions that this node has copied, and that still change.
+    ///
+    /// It syncs the log first, even if the node otherwise does that late or never. The old replicas
+    /// forget their data after the report, so a loss of power would cost more than recent writes.
+    pub(super) fn report_copies(&mut self, cx: &mut Context<'_>) {
+        let copies = &mut self.copies;
+        let is_written = copies.done.values().any(|s| *s == Safety::Written);
+        if is_written && !copies.is_syncing && cx.replica.defer(Work::Sync).is_ok() {
+            copies.is_syncing = true;
+            return copies.advance(Safety::Written, Safety::Syncing);
+        }
+        self.report_synced(cx);
+    }
+
+    /// Goes on after the log was synced, or could not be.
+    pub(crate) fn handle_synced(&mut self, is_synced: bool, cx: &mut Context<'_>) {
+        let safety = match is_synced {
+            true => Safety::Synced,
+            false => Safety::Written,
+        };
+        self.copies.is_syncing = false;
+        self.copies.advance(Safety::Syncing, safety);
+        self.report_synced(cx);
+    }
+
+    fn report_synced(&mut self, cx: &mut Context<'_>) {
+        let done = self.copies.done.iter();
+        let synced = done.filter(|(_, safety)| **safety == Safety::Synced);
+        let (node, partitions) = (self.me, Vec::from_iter(synced.map(|(moving, _)| *moving)));
+        if !partitions.is_empty() {
+            Mark::CopiesReported.meet();
+            self.tell_steward(Change::Copied { node, partitions }, cx);
+        }
     }
 
     /// Begins the next copies, if there is room.
     fn begin_copies(&mut self, cx: &mut Context<'_>) {
-        while self.copies.running.len() < MAX_COPIES
+        while self.copies.has_room()
             && let Some((moving, mut keyspaces)) = self.copies.waiting.pop_first()
         {
             // Some may have been dropped since, or have another assignment.
@@ -190,7 +245,7 @@ impl Coordinator {
                 topology.replicas(*keyspace, moving.partition)
             });
             let (Some(list), Some(replicas)) = (list.cloned(), replicas) else {
-                self.copies.done.insert(moving);
+                self.copies.done.insert(moving, Safety::Written);
                 continue;
             };
             let voters = replicas.voters().filter_map(|h| list.number_of(h.node));
@@ -243,6 +298,7 @@ impl Coordinator {
         if let Some(flight) = self.copies.running.remove(&number) {
             self.timers.remove(&(flight.timer, number));
             self.copies.gate.forget(number);
+            self.copies.failed.remove(&number);
         }
     }
 }

@@ -5,9 +5,9 @@ use std::time::Duration;
 use dunlin_protocol::message::{PeerRequest, RegisterCall, ReplicaScan};
 use dunlin_protocol::register::{RegisterReply, RegisterRequest, Want};
 use dunlin_protocol::{Action, Answer, Key, Level, Mark, NodeId, Outcome, Stamp, Status};
-use dunlin_quorum::{CopyEffect, CopyState};
+use dunlin_quorum::{CopyEffect, CopyState, PAGES_IN_DIGEST};
 
-use super::{Asked, GATE, LISTED_KEY_BYTES, PATIENCE, resume};
+use super::{Asked, GATE, LISTED_KEY_BYTES, PATIENCE, Safety, resume};
 use crate::core::coordinator::flight::Requester;
 use crate::core::coordinator::launch::own_operation;
 use crate::core::coordinator::{Context, Coordinator, Reply};
@@ -17,6 +17,8 @@ const PAGE_BYTES: u32 = 64 << 10;
 /// Maximum number of keys in a page. The node stores all of them in one go, and clients wait for
 /// that.
 const PAGE_ENTRIES: u32 = 64;
+/// What each key in a digest counts for the rate.
+const HASHED_KEY_BYTES: usize = LISTED_KEY_BYTES as usize / 2;
 /// Pause before something that was refused is tried again.
 const PAUSE: Duration = Duration::from_secs(1);
 
@@ -40,7 +42,7 @@ impl Coordinator {
                 Mark::PartitionCopied.meet();
                 let moving = flight.moving;
                 self.remove_copy(number);
-                self.copies.done.insert(moving);
+                self.copies.done.insert(moving, Safety::Written);
                 self.begin_copies(cx);
             }
             CopyState::Done => {
@@ -58,6 +60,8 @@ impl Coordinator {
                 flight.asked.clear();
                 flight.paused.clear();
                 self.copies.gate.forget(number);
+                self.copies.settling.retain(|(copy, _), _| *copy != number);
+                self.copies.failed.insert(number);
                 self.set_copy_timer(number, cx.now.tick + PAUSE);
             }
         }
@@ -104,8 +108,15 @@ impl Coordinator {
         effect: CopyEffect,
         cx: &mut Context<'_>,
     ) {
-        let (CopyEffect::Page { after, want, .. }, Some(flight)) =
-            (&effect, self.copies.running.get_mut(&number))
+        let (
+            CopyEffect::Page {
+                after,
+                want,
+                digest_only,
+                ..
+            },
+            Some(flight),
+        ) = (&effect, self.copies.running.get_mut(&number))
         else {
             return;
         };
@@ -120,9 +131,10 @@ impl Coordinator {
             prefix: Default::default(),
             start: Default::default(),
             end: Default::default(),
-            limit: PAGE_ENTRIES,
+            limit: PAGE_ENTRIES * if *digest_only { PAGES_IN_DIGEST } else { 1 },
             limit_bytes: PAGE_BYTES,
             want: *want,
+            digest_only: *digest_only,
         };
         let id = flight.ask(number, node, cx.now.tick, effect);
         let request = PeerRequest::Scan(scan);
@@ -162,7 +174,7 @@ impl Coordinator {
         };
         let keyspace = flight.keyspace();
         let row = self.draw_number();
-        self.copies.settling.insert(row, key.clone());
+        self.copies.settling.insert((number, row), key.clone());
         let op_id = match self.draw_read_id(Stamp::ZERO, cx) {
             Ok(op_id) => op_id,
             Err(refused) => return self.copy_settled(number, row, &refused, cx),
@@ -181,11 +193,16 @@ impl Coordinator {
         outcome: &Outcome,
         cx: &mut Context<'_>,
     ) {
-        let key = self.copies.settling.remove(&row);
+        let key = self.copies.settling.remove(&(number, row));
         let (Some(key), Some(flight)) = (key, self.copies.running.get_mut(&number)) else {
             return;
         };
         if !matches!(outcome.status, Status::Ok | Status::NotFound) {
+            if !flight.list.quorums.is_quorum(cx.peers.alive(&flight.list)) {
+                // This may last, and other partitions need its place.
+                flight.copy.interrupt();
+                return self.drive_copy(number, cx);
+            }
             // The others of the partition need not wait for it.
             return self.pause_copy(number, CopyEffect::Settle { key, len: 0 }, cx);
         }
@@ -212,7 +229,10 @@ impl Coordinator {
         };
         let bytes = match &reply {
             _ if node == self.me => 0,
-            Reply::Page(page) => page.byte_len() + page.entries.len() * LISTED_KEY_BYTES as usize,
+            Reply::Page(page) => match page.digest {
+                Some(digest) => digest.keys as usize * HASHED_KEY_BYTES,
+                None => page.byte_len() + page.entries.len() * LISTED_KEY_BYTES as usize,
+            },
             Reply::Answer(Answer::Reply(RegisterReply::View(view))) => view.byte_len(),
             _ => 0,
         };
@@ -313,11 +333,14 @@ impl Coordinator {
         if number == GATE {
             return self.open_gate(cx);
         }
+        if self.copies.failed.contains(&number) && !self.copies.has_room() {
+            return self.set_copy_timer(number, cx.now.tick + PAUSE);
+        }
         let Some(flight) = self.copies.running.get_mut(&number) else {
             return self.end_search(cx);
         };
         let mut paused = std::mem::take(&mut flight.paused);
-        if flight.copy.state() == CopyState::Failed {
+        if self.copies.failed.remove(&number) {
             resume(flight, &self.copies.silent, cx);
         } else if paused.is_empty() {
             let mut fetched = Vec::new();

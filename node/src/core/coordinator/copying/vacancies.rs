@@ -7,6 +7,7 @@ use std::time::Duration;
 use dunlin_protocol::message::{Partitions, PeerRequest};
 use dunlin_protocol::{KeyspaceId, Mark, Moving, NodeId, PartitionId, Topology};
 
+use super::Safety;
 use crate::core::coordinator::{Context, Coordinator, Reply};
 
 /// Maximum number of partitions that are looked at at the same time.
@@ -162,7 +163,7 @@ impl Coordinator {
             filled.retain(|keyspace| !is_empty(keyspace));
             if filled.is_empty() {
                 Mark::NothingToCopy.meet();
-                self.copies.done.insert(moving);
+                self.copies.done.insert(moving, Safety::Written);
             } else {
                 self.copies.waiting.insert(moving, filled);
             }

@@ -101,6 +101,7 @@ impl Coordinator {
         };
         let request = &scan.request;
         let call = ReplicaScan {
+            digest_only: false,
             keyspace: request.keyspace,
             epoch: cx.placement.epoch(),
             number: run.number,

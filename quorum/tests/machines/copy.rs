@@ -1,0 +1,158 @@
+//! Tests of `PartitionCopy`: digests may save work, and must change nothing else.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use dunlin_protocol::message::{PageEntry, ReplicaPage};
+use dunlin_protocol::register::{PendingView, RegisterRequest, View};
+use dunlin_protocol::{Content, Key, Millis, PartitionId, Quorums, Record, Stamp};
+use dunlin_quorum::{CopyEffect, CopyState, PAGES_IN_DIGEST, PartitionCopy};
+use proptest::collection::vec;
+use proptest::prelude::*;
+
+const KEYS: usize = 100;
+const PAGE: usize = 2;
+
+type Held = BTreeMap<Key, View>;
+
+fn key(number: usize) -> Key {
+    Key::new(format!("k{number:03}")).expect("a key")
+}
+
+/// Returns one of the states in which a key can be. State 0 is the absent key.
+fn view(state: u8) -> Option<View> {
+    let stamp = |n| Stamp::new(Millis(n), 0, 1);
+    let record = |n| Record::plain(stamp(n), Content::Tombstone, Millis::NONE).into();
+    let with = |record, ballot: Option<u64>, promised: Option<u64>| View {
+        record,
+        ballot: ballot.map_or(Stamp::ZERO, stamp),
+        promised: promised.map_or(Stamp::ZERO, stamp),
+        pending: None,
+    };
+    let (ballot, proposed) = (stamp(9), record(8));
+    Some(match state {
+        0 => return None,
+        1 => with(record(1), None, None),
+        2 => with(record(2), None, None),
+        3 => with(record(1), None, Some(5)),
+        4 => with(record(3), Some(5), Some(6)),
+        5 => with(record(3), Some(5), Some(9)),
+        6 => with(record(3), Some(6), Some(6)),
+        _ => View {
+            pending: Some(Box::new(PendingView {
+                ballot,
+                record: proposed,
+            })),
+            ..with(record(3), Some(5), Some(9))
+        },
+    })
+}
+
+/// What a copy did.
+#[derive(PartialEq, Debug, Default)]
+struct Work {
+    /// Keys that it installed, promised or settled, with that word.
+    changed: BTreeSet<(Key, &'static str)>,
+    /// Number of entries that it got in whole pages.
+    listed: usize,
+}
+
+/// Lets replica 0 copy from itself and replica 1. Without `has_digests`, they send none.
+fn copy(replicas: &[Held; 2], has_digests: bool) -> Work {
+    interrupted_copy(replicas, has_digests, usize::MAX)
+}
+
+/// Like [`copy`], and interrupts it in place of the effect with the number `interrupt`.
+fn interrupted_copy(replicas: &[Held; 2], has_digests: bool, interrupt: usize) -> Work {
+    let mut copy = PartitionCopy::new(Quorums::majority(3), Some(0));
+    let mut work = Work::default();
+    copy.resume(vec![0, 1, 2]);
+    let mut numbers = 0..;
+    while let Some(effect) = copy.poll() {
+        match effect {
+            _ if numbers.next() == Some(interrupt) => {
+                copy.interrupt();
+                copy.resume(vec![0, 1, 2]);
+            }
+            CopyEffect::Page {
+                replica,
+                after,
+                digest_only,
+                ..
+            } => {
+                let held = replicas[replica].iter();
+                let mut rest = held.filter(|(key, _)| Some(*key) > after.as_ref());
+                let limit = PAGE
+                    * if digest_only {
+                        PAGES_IN_DIGEST as usize
+                    } else {
+                        1
+                    };
+                let entries = rest.by_ref().take(limit).map(|(key, view)| PageEntry {
+                    partition: PartitionId(0),
+                    key: key.clone(),
+                    view: view.clone(),
+                });
+                let mut page = ReplicaPage {
+                    entries: entries.collect(),
+                    done: rest.next().is_none(),
+                    digest: None,
+                };
+                match digest_only && has_digests {
+                    true => page = page.into_digest(),
+                    false => work.listed += page.entries.len(),
+                }
+                copy.take_page(replica, Some(page));
+            }
+            CopyEffect::Install { key, request } => {
+                copy.take_stored(&key, true);
+                let is_promise = matches!(request, RegisterRequest::Prepare { .. });
+                work.changed
+                    .insert((key, if is_promise { "promised" } else { "installed" }));
+            }
+            CopyEffect::Settle { key, .. } => {
+                copy.take_settled(&key);
+                work.changed.insert((key, "settled"));
+            }
+            CopyEffect::Fetch { .. } => unreachable!("the pages have whole records"),
+        }
+    }
+    assert_eq!(copy.state(), CopyState::Done);
+    work
+}
+
+fn held(states: &[u8]) -> Held {
+    let views = states.iter().enumerate();
+    views
+        .filter_map(|(number, state)| Some((key(number), view(*state)?)))
+        .collect()
+}
+
+#[test]
+fn only_keys_near_a_difference_are_listed() {
+    let mut states = [1; KEYS];
+    let own = held(&states);
+    assert_eq!(copy(&[own.clone(), own.clone()], true), Work::default());
+    states[40] = 2;
+    let expected = Work {
+        changed: [(key(40), "installed")].into(),
+        listed: 2 * PAGE * PAGES_IN_DIGEST as usize,
+    };
+    assert_eq!(copy(&[own, held(&states)], true), expected);
+}
+
+proptest! {
+    #[test]
+    fn digests_and_interruptions_hide_no_difference(
+        interrupt in 0..60usize,
+        common in vec(prop::sample::select(vec![0, 1, 4]), KEYS),
+        others in vec((0..KEYS, 0..8u8, 0..8u8), 0..5),
+    ) {
+        let (mut own, mut other) = (common.clone(), common);
+        for (number, one, two) in others {
+            (own[number], other[number]) = (one, two);
+        }
+        let replicas = [held(&own), held(&other)];
+        let work = interrupted_copy(&replicas, true, interrupt);
+        prop_assert_eq!(work.changed, copy(&replicas, false).changed);
+    }
+}
