@@ -48,6 +48,19 @@ impl Machine {
         self.probe.borrow().as_ref()?.topology()
     }
 
+    /// Says in the trace how far the node's topology is.
+    pub(super) fn remark_topology(&self) {
+        let Some(topology) = self.topology() else {
+            return;
+        };
+        self.network.lock().trace.remark(self.clock.now(), || {
+            let partitions = topology.assignments.iter().flat_map(|a| &a.partitions);
+            let moving = partitions.filter(|replicas| replicas.new.is_some()).count();
+            let (node, epoch) = (self.number, topology.epoch);
+            format!("node {node} has epoch {epoch}, in which {moving} partitions move")
+        });
+    }
+
     /// Asks the running node for a change of the topology.
     pub(crate) fn change(&self, change: Change) {
         if let Some(probe) = &*self.probe.borrow() {

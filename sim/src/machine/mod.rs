@@ -242,6 +242,9 @@ impl Machine {
                 }
                 let running = process.get_or_insert_with(|| Process::start(self.clone()));
                 let was_met = Mark::watch(|| running.poll(context));
+                if was_met(Mark::TopologyAdopted) {
+                    self.remark_topology();
+                }
                 let hit = self.hunted.borrow().iter().position(|(m, _)| was_met(*m));
                 if let Some(hit) = hit {
                     let (_, fault) = self.hunted.borrow_mut().remove(hit);

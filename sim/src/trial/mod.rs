@@ -160,10 +160,12 @@ async fn play(seed: u64, scenario: &Scenario, net: &Net, random: &Random) -> Run
         tokio::task::spawn_local(user.live());
     }
     let operator = operator::operate(net.clone(), scenario.clone(), random.fork("operator", 0));
-    tokio::task::spawn_local(operator);
+    let operator = tokio::task::spawn_local(operator);
     let now = || Tick(0) + net.elapsed();
     net.sleep(calendar.healed().since(now())).await;
-    net.healed().await;
+    net.world().heal();
+    operator.await.expect("a panic ends the run");
+    net.world().whole().await;
     net.sleep(calendar.end().since(now())).await;
     observation::observe(scenario.clone(), keys, &record)
 }

@@ -200,6 +200,8 @@ impl User {
             }
         };
         self.record.unfinished.set(self.record.unfinished.get() + 1);
+        // A lost machine is one of all replicas until its partitions have moved.
+        let lacks_replica = intent.level == Level::All && self.record.net.world().has_lost_member();
         let before = client.attempts_sent();
         // A write under an id of the client is always serial, so others leave it to the library.
         let chosen = match intent.action.is_conditional() && self.random.chance(0.2) {
@@ -212,6 +214,8 @@ impl User {
         let returned = self.record.stamp();
         self.learn(&intent, &outcome);
         let attempts = u32::try_from(client.attempts_sent() - before).unwrap_or(u32::MAX);
+        let must_succeed =
+            must_succeed && !(lacks_replica && outcome.status == Status::Unavailable);
         let finished = Finished {
             client: self.number,
             intent,

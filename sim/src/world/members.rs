@@ -40,6 +40,13 @@ impl World {
         })
     }
 
+    /// Whether a machine that is lost for good is still a member for a running node.
+    pub(crate) fn has_lost_member(&self) -> bool {
+        let mut known = self.machines.iter().filter_map(|m| m.topology());
+        let is_lost = |member: &Member| self.machine(member.id.0 as usize).role() == Role::Gone;
+        known.any(|topology| topology.members.iter().any(is_lost))
+    }
+
     /// Whether no data are lost if a machine is lost now, although others fail for a while.
     pub(crate) fn can_lose_one(&self) -> bool {
         let has_copies = |topology: &Topology| topology.assignments.iter().all(|a| a.factor > 2);

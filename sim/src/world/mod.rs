@@ -234,6 +234,10 @@ impl World {
 
     /// Keeps a remark of the test.
     pub(crate) fn note(&self, text: String) {
+        self.network
+            .lock()
+            .trace
+            .remark(self.now(), || text.clone());
         self.notes.borrow_mut().push((self.now(), text));
     }
 

@@ -105,7 +105,7 @@ impl Scenario {
         changes.sort();
         Self {
             changes,
-            loses_machines: count > 0 && random.chance(0.6),
+            loses_machines: count > 0 && random.fork("losses", 0).chance(0.6),
             ..self
         }
     }
