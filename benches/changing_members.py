@@ -6,7 +6,7 @@ Usage: benches/changing_members.py [--keys N] [--share S] PROGRAM, for example t
 Three nodes hold two million keys, or N, and some large values. Puts at `quorum` and reads at
 `serial` are sent at half of the rate that the cluster can take, or at the share S of it. Then two
 nodes join, one is killed and replaced, and one leaves. The script prints the p99 of each phase, all
-errors, and what a join and the leave copy. The data lies below target/.
+errors, and how many bytes each change has copied. The data lies below target/.
 
 All nodes share this machine. Five of them need more of it than three, so a machine with few cores
 needs a smaller share to have time left. A virtual machine loses time to others, too. The script
@@ -21,11 +21,15 @@ import socket
 import sys
 import tempfile
 import threading
+import tomllib
 from collections import Counter
+from contextlib import contextmanager
 from statistics import median
+from urllib.request import urlopen
 
 from dunlin_dev import Cluster, Processes, folder_on_disk
 
+KEY_AND_VALUE_BYTES = 24 + 100
 LOADS = {
     "quorum": ["put", "--level", "quorum"],
     "serial": ["serial", "--keys", "10000", "--stored"],
@@ -91,14 +95,28 @@ class Load:
 class Members:
     """Changes the members. Each change returns once nothing moves any more."""
 
-    def __init__(self, cluster):
-        self.cluster = cluster
+    def __init__(self, cluster, data_bytes):
+        self.cluster, self.data_bytes, self.told = cluster, data_bytes, None
+        self.configs = {n: os.path.join(cluster.data, f"n{n}", "config.toml") for n in (1, 2, 3)}
 
-    def plan(self, *change):
-        plan = self.cluster.ask("ring", "plan", *change)
-        copied, data = plan["copied_replicas"], plan["copied_bytes"] / 1e6
-        ideal = sum(max(0, node["then"] - node["replicas"]) for node in plan["members"])
-        print(f"  {' '.join(change)}: copies {copied} replicas with {data:.0f} MB, ideal {ideal}")
+    def copied(self):
+        """Returns how many bytes the running nodes have copied so far."""
+        total = 0
+        for path in self.configs.values():
+            with open(path, "rb") as file:
+                address = tomllib.load(file)["http"]["listen"]
+            with urlopen(f"http://{address}/metrics") as page:
+                lines = [line for line in page if line.startswith(b"dunlin_copied_bytes_total")]
+            total += sum(float(line.split()[-1]) for line in lines)
+        return total
+
+    @contextmanager
+    def counting(self, shares):
+        """Notes what a change copies. Ideally that is these shares of one node among five."""
+        before = self.copied()
+        yield
+        copied, ideal = self.copied() - before, self.data_bytes * 3 / 5 * shares
+        self.told = f"  copied {copied / 1e6:.0f} MB, ideal {ideal / 1e6:.0f} MB"
 
     def admit(self, *invite):
         """Invites a node, lets it join, and starts it."""
@@ -107,22 +125,26 @@ class Members:
         joined = self.cluster.ask("node", "join", token, "--address", address)
         config = joined["serve"].split()[-1]
         self.cluster.start("serve", "--stop-with-stdin", "--config", config)
+        self.configs[max(self.configs) + 1] = config
 
     def join_two(self):
-        self.plan("join")
-        self.admit("invite")
-        self.admit("invite")
-        self.cluster.ask("node", "wait")
+        with self.counting(shares=2):
+            self.admit("invite", "--zone", "z4")
+            self.admit("invite", "--zone", "z5")
+            self.cluster.ask("node", "wait")
 
     def replace(self, node):
-        with open(os.path.join(self.cluster.data, f"n{node}", "pid")) as pid:
-            os.kill(int(pid.read()), signal.SIGKILL)
-        self.admit("replace", str(node), "--force")
-        self.cluster.ask("node", "wait")
+        del self.configs[node]
+        with self.counting(shares=1):
+            with open(os.path.join(self.cluster.data, f"n{node}", "pid")) as pid:
+                os.kill(int(pid.read()), signal.SIGKILL)
+            self.admit("replace", str(node), "--force")
+            self.cluster.ask("node", "wait")
 
     def leave(self, node):
-        self.plan("leave", str(node))
-        self.cluster.ask("node", "leave", str(node), "--yes")
+        del self.configs[node]
+        with self.counting(shares=1):
+            self.cluster.ask("node", "leave", str(node), "--yes")
 
 
 def main():
@@ -143,13 +165,17 @@ def main():
         for number in range(large):
             cluster.ask("put", f"large:{number}", "--file", value, "--timeout", "60s")
         cluster.ask("bench", "get", "--keys", keys, "--seconds", 1)
-        load, members = Load(cluster, keys, seconds, arguments.share), Members(cluster)
+        load = Load(cluster, keys, seconds, arguments.share)
+        members = Members(cluster, keys * KEY_AND_VALUE_BYTES + large * len(content))
         print(f"{keys} keys, {large} values of 16 MiB; requests per second: {load.rates}")
         load.during("before")
         load.during("two nodes join", members.join_two)
+        print(members.told)
         load.during("with five nodes")
         load.during("a node is killed and replaced", lambda: members.replace(2))
+        print(members.told)
         load.during("a node leaves", lambda: members.leave(1))
+        print(members.told)
         load.during("after")
         for number in range(large):
             if cluster.start("get", f"large:{number}").stdout.read() != content:

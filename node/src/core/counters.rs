@@ -87,6 +87,8 @@ pub struct Counters {
     pub refused_ballots: u64,
     /// Records that peers installed here because this replica had an older one or none.
     pub repairs: u64,
+    /// Size of the keys and values that this replica got by copying partitions.
+    pub copied_bytes: u64,
 }
 
 impl Counters {

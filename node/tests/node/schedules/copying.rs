@@ -66,6 +66,12 @@ fn large_values_are_copied_within_a_budget() {
     let new = net.join(0, Some(2));
     net.settle(new);
     assert_eq!(most.get(), 3);
+    let copied = [0, 1, new].map(|node| net.nodes[node].counters().copied_bytes / LARGE as u64);
+    assert_eq!(
+        copied,
+        [0, 12, 12],
+        "only what a node lacks is copied, and only once"
+    );
 }
 
 /// A proposer would find the values, too. But it would make their keys serial.

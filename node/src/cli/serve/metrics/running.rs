@@ -109,6 +109,11 @@ fn write_requests(page: &mut Page, node: &NodeMetrics) {
         "Records that this replica lacked and got from reads",
         node.counters.repairs,
     );
+    page.counter(
+        "dunlin_copied_bytes",
+        "Keys and values that this replica got by copying partitions",
+        node.counters.copied_bytes,
+    );
     page.gauge(
         "dunlin_requests_under_way",
         "Requests of clients that are not answered yet",

@@ -258,7 +258,11 @@ impl Coordinator {
                 flight.copy.take_view(&key, replica, view);
                 self.release_key(number, &key);
             }
-            (CopyEffect::Install { key, .. }, Reply::Answer(Answer::Reply(reply))) => {
+            (CopyEffect::Install { key, request }, Reply::Answer(Answer::Reply(reply))) => {
+                if let RegisterRequest::Install { record, .. } = &request {
+                    let value = record.content.carried().map_or(0, |value| value.len());
+                    cx.counters.copied_bytes += (key.as_bytes().len() + value) as u64;
+                }
                 // A chunk that is here already counts as written. And a refused promise means that
                 // a higher one is here.
                 let is_stored = matches!(
