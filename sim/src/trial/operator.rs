@@ -87,7 +87,7 @@ pub(super) async fn operate(net: Net, scenario: Scenario, mut random: Random) {
                     world.leave(new).await;
                 }
             }
-            _ if scenario.loses_machines && world.can_lose_one() => {
+            _ if scenario.loses_machines && world.can_lose(one) => {
                 world.note(format!("an operator replaces node {one}"));
                 world.join(Some(one)).await;
             }

@@ -47,13 +47,14 @@ impl World {
         known.any(|topology| topology.members.iter().any(is_lost))
     }
 
-    /// Whether no data are lost if a machine is lost now, although others fail for a while.
-    pub(crate) fn can_lose_one(&self) -> bool {
+    /// Whether a node is still a member, and no data are lost if its machine is lost now, although
+    /// others fail for a while.
+    pub(crate) fn can_lose(&self, node: usize) -> bool {
         let has_copies = |topology: &Topology| topology.assignments.iter().all(|a| a.factor > 2);
         self.is_settled()
             && self
                 .topology()
-                .is_some_and(|topology| has_copies(&topology))
+                .is_some_and(|t| has_copies(&t) && t.member(NodeId(node as u64)).is_some())
     }
 
     /// Lets a spare machine join. If a member is named, it is lost for good, and the new one takes
