@@ -34,6 +34,8 @@ const PATIENCE: Duration = Duration::from_secs(5);
 const ROUND: Duration = Duration::from_secs(1);
 /// How long all members report to the same keeper.
 const TURN: Duration = Duration::from_secs(10);
+/// Time between two reads of the stored topology while a member is down.
+const LOOK: Duration = Duration::from_secs(5);
 /// Maximum number of rounds for which finished partitions wait for others. Each epoch costs all
 /// nodes some work.
 const MOST_WAITS: u32 = 5;
@@ -64,6 +66,8 @@ pub(super) struct Steward {
     damaged: BTreeMap<(u16, PartitionId), BTreeMap<NodeId, Damaged>>,
     /// When the next round of reports is due.
     round_at: Tick,
+    /// When the stored topology may next be read without a change.
+    look_at: Tick,
     /// When the first new member was seen to run, while one waits for its share.
     newcomer_since: Option<Tick>,
     /// The number of partitions that could be finished in the last round.
@@ -174,7 +178,7 @@ impl Coordinator {
                 (self.steward.finished, self.steward.waits) = (0, 0);
             }
             let keepers = &cx.placement.topology().keepers;
-            if !partitions.is_empty() || keepers.new.is_some() {
+            if !partitions.is_empty() || keepers.new.is_some() || self.has_to_look(cx) {
                 let node = self.me;
                 let change = Change::Copied { node, partitions };
                 self.steward.wanted.push_front(Wanted { change, to: None });
@@ -191,6 +195,18 @@ impl Coordinator {
         if matches!(self.steward.step, Step::Idle) {
             self.settle_newcomers(cx);
         }
+    }
+
+    /// Returns whether to read the stored topology now, although nothing is to be changed. A member
+    /// that is down may have decided a later one, and told nobody.
+    fn has_to_look(&mut self, cx: &Context<'_>) -> bool {
+        if cx.now.tick < self.steward.look_at {
+            return false;
+        }
+        self.steward.look_at = cx.now.tick + LOOK;
+        let (topology, is_alive) = (cx.placement.topology(), |node| cx.peers.is_alive(node));
+        let is_one_down = topology.members.iter().any(|member| !is_alive(member.id));
+        is_one_down && cx.clock.is_confirmed() && topology.keepers.has_quorum(is_alive)
     }
 
     /// The damaged replicas that may forget what they hold, by member: all others have been alive

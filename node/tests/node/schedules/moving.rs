@@ -299,3 +299,17 @@ fn late_attempt_at_a_change_does_not_undo_a_later_one() {
     let keyspace = topology.keyspace(KeyspaceId::DEFAULT).expect("it exists");
     assert_eq!(keyspace.ttl_millis, 0);
 }
+
+/// A node that has decided its own removal stops at once, for example.
+#[test]
+fn change_becomes_known_although_its_node_is_lost() {
+    let mut net = Net::new(3);
+    net.hold(|m| m.from == 2 && has_topology(m));
+    let (name, settings) = ("logs".to_owned(), Vec::new());
+    net.decide(2, Change::CreateKeyspace { name, settings });
+    net.hold(|m| m.from == 2 || m.to == 2);
+    net.lose(2);
+    assert_eq!([epoch(&net, 0), epoch(&net, 1)], [Epoch(1); 2]);
+    net.pass_seconds(10);
+    assert_eq!([epoch(&net, 0), epoch(&net, 1)], [Epoch(2); 2]);
+}
