@@ -27,7 +27,7 @@ use dunlin_node::transport::Socket;
 use dunlin_node::transport::tls::NodeTls;
 use dunlin_node::{Environment, Probe, Server, WriterPlace};
 use dunlin_protocol::message::{Health, ReplyBody};
-use dunlin_protocol::{DataId, Mark, Tick};
+use dunlin_protocol::{DataId, Mark, Status, Tick};
 use dunlin_storage::Engine;
 
 use self::hardware::Hardware;
@@ -345,6 +345,8 @@ impl Machine {
                     Err(error) => self.refuse(error.to_string()).await,
                 }
             }
+            // It crashed between storing its removal and stopping.
+            Err(error) if error.status() == Status::LeftCluster => self.role.set(Role::Gone),
             Err(error) => self.refuse(error.to_string()).await,
         }
     }
