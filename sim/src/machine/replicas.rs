@@ -10,6 +10,8 @@ use dunlin_storage::{Engine, KeyRef};
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Holding {
     pub(crate) version: Stamp,
+    /// The operation that made the record.
+    pub(crate) op_id: OpId,
     /// The record is a tombstone.
     pub(crate) deleted: bool,
     /// The record has a time to live, which may be over.
@@ -27,6 +29,7 @@ pub(crate) fn held(engine: &Engine, key: KeyRef<'_>) -> Holding {
         .map_or(register.head(), |(_, held)| held.head);
     Holding {
         version: head.version,
+        op_id: head.op_id,
         deleted: head.tombstone,
         expires: head.expires_at.is_some(),
     }

@@ -292,7 +292,13 @@ fn convergence(run: &Run, fail: &mut impl FnMut(String)) {
         let version = last.outcome.version;
         // The client library returns no version for a missing value.
         let is_absent = last.outcome.status == Status::NotFound && version.is_zero();
-        let agreed = |held: &Holding| replicas.iter().filter(|(_, other)| other == held).count();
+        let agreed = |held: &Holding| {
+            let content = |held: &Holding| (held.version, held.deleted, held.expires);
+            replicas
+                .iter()
+                .filter(|(_, other)| content(other) == content(held))
+                .count()
+        };
         let holders = match is_absent {
             true => replicas
                 .iter()
@@ -308,9 +314,12 @@ fn convergence(run: &Run, fail: &mut impl FnMut(String)) {
         };
         // After this look, a scan may have found a write in doubt at one replica and brought it to
         // the others.
+        let is_made_by = |held: &Holding, f: &Finished| {
+            f.op_id == held.version || !f.op_id.is_zero() && f.op_id == held.op_id
+        };
         let is_in_doubt = |held: &Holding| {
             run.finished.iter().any(|f| {
-                f.intent.key == number && f.op_id == held.version && f.settled().is_indefinite()
+                f.intent.key == number && is_made_by(held, f) && f.settled().is_indefinite()
             })
         };
         let surfaced = replicas.iter().filter(|(_, held)| is_in_doubt(held));
