@@ -1,19 +1,19 @@
 //! How the new replicas of a partition copy it.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use dunlin_node::Input;
-use dunlin_protocol::message::{PeerReplyBody, PeerRequest};
+use dunlin_protocol::message::{PeerReply, PeerReplyBody, PeerRequest};
 use dunlin_protocol::register::{RegisterReply, RegisterRequest, Want};
 use dunlin_protocol::{
-    Change, KeyspaceId, Level, Millis, NodeId, Operation, Setting, Stamp, Status,
+    Change, Epoch, KeyspaceId, Level, Millis, NodeId, Operation, Setting, Stamp, Status,
 };
 use dunlin_storage::KeyRef;
 
 use super::chunks::Upload;
-use super::net::{Body, Net, newcomer, put, read, value};
+use super::net::{Body, Message, Net, newcomer, put, read, value};
 
 /// A page does not show values of this length. They are fetched one by one.
 const LARGE: usize = 70_000;
@@ -292,4 +292,42 @@ fn reads_do_without_a_replica_that_still_copies() {
     net.pass_seconds(2);
     let found = net.operate(new, read("k", Level::Quorum));
     assert_eq!((value(&found), writes.get()), (Some(&b"1"[..]), 0));
+}
+
+/// Both old replicas are busy for a long time, and then they take turns.
+#[test]
+fn copy_ends_although_one_replica_is_always_busy() {
+    let mut net = Net::new(3);
+    let written = net.operate(0, put("k", "1", Level::All));
+    assert_eq!(written.status, Status::Ok, "{}", written.message);
+    let pages = Rc::new(RefCell::new(Vec::new()));
+    let held = pages.clone();
+    net.hold(move |m| {
+        let is_page = matches!(m.body, Body::Request(_, PeerRequest::Scan(_)));
+        held.borrow_mut().extend(is_page.then(|| m.clone()));
+        is_page
+    });
+    let new = net.join(0, Some(2));
+    for second in 0..90 {
+        net.pass_seconds(1);
+        let is_busy = |m: &Message| second < 20 || m.to == second % 2;
+        let (refused, served): (Vec<_>, Vec<_>) = pages.take().into_iter().partition(is_busy);
+        for Message { from, to, body } in refused {
+            let (Body::Request(id, _) | Body::Reply(id, _)) = body;
+            let reply = PeerReply {
+                now: net.wall(),
+                epoch: Epoch(1),
+                body: PeerReplyBody::Refused {
+                    status: Status::Overloaded,
+                    message: String::new(),
+                    seen: Stamp::ZERO,
+                },
+            };
+            let (from, to, body) = (to, from, Body::Reply(id, reply));
+            net.deliver(Message { from, to, body });
+        }
+        net.queue.extend(served);
+        net.run();
+    }
+    assert!(!net.moves(new));
 }

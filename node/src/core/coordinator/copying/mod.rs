@@ -317,5 +317,7 @@ fn resume(flight: &mut CopyFlight, silent: &BTreeSet<NodeId>, cx: &Context<'_>) 
     let order = order.filter(|r| old.contains(*r) && cx.peers.is_alive(nodes[*r]));
     let mut order: Vec<usize> = order.collect();
     order.sort_by_key(|r| silent.contains(&nodes[*r]));
+    // Otherwise the first replica that is busy would void the answers of the others again.
+    flight.busy_since = None;
     flight.copy.resume(order);
 }
