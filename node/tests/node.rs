@@ -26,6 +26,8 @@ mod program;
 mod schedules;
 #[path = "node/server.rs"]
 mod server;
+#[path = "node/snapshot.rs"]
+mod snapshot;
 #[path = "node/strangers.rs"]
 mod strangers;
 #[path = "node/transport/mod.rs"]

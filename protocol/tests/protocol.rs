@@ -7,6 +7,7 @@ mod protocol {
     mod decoders;
     mod explorer;
     mod generate;
+    mod golden;
     mod joining;
     mod scans;
 }

@@ -40,6 +40,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
         ],
     ),
     ("hunt", &["sim"]),
+    ("compat", &["client", "sim"]),
     (
         "benches",
         &[

@@ -10,6 +10,8 @@ mod bench;
 mod certificate;
 mod cluster;
 mod command;
+#[cfg(test)]
+mod compatibility;
 mod completions;
 mod context;
 mod copy;

@@ -1,0 +1,18 @@
+//! Programs that were written against earlier releases, and must compile and pass with every later
+//! one.
+//!
+//! Each module is named after the commit of its release, and is frozen. If it fails, mend the
+//! library and not the module. A new release gets a module of its own for what it adds.
+
+#![cfg(test)]
+#![allow(deprecated, reason = "deprecated names have to work, too")]
+
+#[macro_use]
+mod shapes;
+
+mod release_2bbb64f {
+    mod client;
+    mod client_types;
+    mod sim;
+    mod sim_types;
+}

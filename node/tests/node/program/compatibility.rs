@@ -1,0 +1,157 @@
+//! JSON fields, routes, settings and metrics of a release stay in every later one.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::Path;
+
+use dunlin_client::Context;
+use dunlin_node::config::Config;
+use serde_json::Value;
+
+use super::Home;
+use super::metrics::get;
+use crate::snapshot::assert_kept;
+
+/// Command lines with their exit codes, in the order in which they run.
+const COMMANDS: &[(&str, i32)] = &[
+    ("put a 1 --ttl 1h --attr type=text --receipt", 0),
+    ("get a --receipt", 0),
+    ("get a --version", 0),
+    ("get nothing", 3),
+    ("get a --level 9", 2),
+    ("cas a 2 --if-value 1", 0),
+    ("cas a 3 --if-value 1", 4),
+    ("incr n", 0),
+    ("append log line", 0),
+    ("expire a 2h", 0),
+    ("scan", 0),
+    ("cp d/dev.toml dunlin://default/file", 0),
+    ("cp dunlin://default/file copy", 0),
+    ("delete log", 0),
+    (
+        "keyspace create logs --ttl 1d --partition-by / --max-keys 9",
+        0,
+    ),
+    (
+        "keyspace alter logs --max-bytes 1MiB --max-value 1KiB --max-requests 9",
+        0,
+    ),
+    ("keyspace list", 0),
+    ("token create shop --write default --ttl 1d", 0),
+    ("token list", 0),
+    ("token revoke shop", 0),
+    ("status", 0),
+    ("ring", 0),
+    ("recover", 0),
+    ("node wait", 0),
+    ("certificate authority", 0),
+    ("certificate node 1", 0),
+    ("certificate client", 0),
+    ("certificate delegate --authority d", 0),
+    ("node invite --yes", 0),
+    ("bench put --seconds 1 --clients 1 --keys 9", 0),
+    ("verify --data d/n1/data", 0),
+];
+
+/// Notes the path and the type of every field.
+fn note_fields(path: &str, value: &Value, fields: &mut BTreeSet<String>) {
+    let kind = match value {
+        Value::Object(object) => {
+            for (name, value) in object {
+                note_fields(&format!("{path}.{name}"), value, fields);
+            }
+            "object"
+        }
+        Value::Array(all) => {
+            for value in all {
+                note_fields(&format!("{path}[]"), value, fields);
+            }
+            "array"
+        }
+        Value::String(_) => "string",
+        Value::Number(_) => "number",
+        Value::Bool(_) => "boolean",
+        Value::Null => "null",
+    };
+    fields.insert(path.to_owned());
+    fields.insert(format!("{path} {kind}"));
+}
+
+/// The members of a JSON object. Anything else has none.
+fn members(value: &Value) -> impl Iterator<Item = (&String, &Value)> {
+    value.as_object().into_iter().flatten()
+}
+
+/// Notes the names of all properties in a schema.
+fn note_properties(name: &str, schema: &Value, lines: &mut BTreeSet<String>) {
+    let properties = members(&schema["properties"]);
+    lines.extend(properties.map(|(property, _)| format!("schema {name}.{property}")));
+    let lists = ["allOf", "oneOf"].map(|list| schema[list].as_array());
+    for part in lists.into_iter().flatten().flatten() {
+        note_properties(name, part, lines);
+    }
+}
+
+/// The routes of an OpenAPI document with their parameters and responses, and its schemas.
+fn routes(document: &Value) -> BTreeSet<String> {
+    let mut lines = BTreeSet::new();
+    for (path, methods) in members(&document["paths"]) {
+        for (method, operation) in members(methods) {
+            let route = format!("{method} {path}");
+            for parameter in operation["parameters"].as_array().into_iter().flatten() {
+                lines.insert(format!("{route} {} {}", parameter["in"], parameter["name"]));
+            }
+            for (status, response) in members(&operation["responses"]) {
+                lines.insert(format!("{route} {status}"));
+                let headers = members(&response["headers"]);
+                lines.extend(headers.map(|(header, _)| format!("{route} {status} {header}")));
+            }
+        }
+    }
+    for (name, schema) in members(&document["components"]["schemas"]) {
+        note_properties(name, schema, &mut lines);
+    }
+    lines
+}
+
+/// The names and types of the metrics on a page, and the names of their labels.
+fn metrics(page: &str) -> impl Iterator<Item = String> {
+    let types = page.lines().filter_map(|line| line.strip_prefix("# TYPE "));
+    let samples = page.lines().filter(|line| !line.starts_with('#'));
+    let labels = samples.filter_map(|line| line.split_once('{'));
+    let labels = labels.flat_map(|(name, labels)| {
+        let labels = labels.split(',').filter_map(|label| label.split_once('='));
+        labels.map(move |(label, _)| format!("{name} label {label}"))
+    });
+    types.map(str::to_owned).chain(labels)
+}
+
+#[test]
+fn json_fields_routes_and_metrics_stay() {
+    let home = Home::new();
+    let dev = home.dev(2);
+    let mut fields = BTreeSet::new();
+    for (line, code) in COMMANDS {
+        let told = home.dunlin(&format!("{line} --json")).expect(*code).json();
+        note_fields(&format!("{line}: "), &told, &mut fields);
+    }
+    assert_kept("json.txt", &fields);
+    let context = Context::load(home.path("d/context.toml")).expect("it is valid");
+    let document = serde_json::from_str(&get(&context.http[0], "/openapi.json"));
+    assert_kept("routes.txt", &routes(&document.expect("it is JSON")));
+    // Nobody knows which of the nodes got the requests.
+    let pages: String = context.http.iter().map(|at| get(at, "/metrics")).collect();
+    assert_kept("metrics.txt", &metrics(&pages).collect());
+    dev.stop();
+}
+
+#[test]
+fn settings_stay() {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../compat/snapshots");
+    let config = Config::load(&folder.join("node.toml"), None).expect("every setting is known");
+    assert_eq!(config[0].storage.segment_bytes, 32 << 20);
+    assert_eq!(config[0].network.patience.as_secs(), 20);
+    let text = fs::read_to_string(folder.join("context.toml")).expect("there");
+    let context: Context = toml::from_str(&text).expect("every setting is known");
+    assert_eq!(context.max_mtu, Some(1_400));
+}
