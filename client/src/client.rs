@@ -79,6 +79,12 @@ pub struct ClusterStatus {
     pub health: Health,
     /// Why the node is not ready, and what to do about it. Empty if it is ready.
     pub reason: String,
+    /// The same as [`disk_bytes`](Self::disk_bytes).
+    #[deprecated(note = "use `disk_bytes`")]
+    pub segment_bytes: u64,
+    /// Whether the node has started, and coordinates operations.
+    #[deprecated(note = "use `health`")]
+    pub ready: bool,
 }
 
 impl Client {
@@ -442,7 +448,10 @@ impl Client {
                 reason,
             } => {
                 let epoch = reply.epoch;
+                #[allow(deprecated)]
                 Ok(ClusterStatus {
+                    segment_bytes: disk_bytes,
+                    ready: !matches!(health, Health::Starting | Health::Drained),
                     cluster,
                     node,
                     epoch,

@@ -148,6 +148,7 @@ mod connecting;
 #[cfg(feature = "context")]
 mod context;
 mod core;
+mod deprecated;
 mod error;
 mod found;
 mod jitter;
@@ -177,6 +178,8 @@ pub use chunks::Download;
 pub use client::{Client, ClusterStatus};
 #[cfg(feature = "context")]
 pub use context::{Context, ContextError, Pointer};
+#[allow(deprecated)]
+pub use deprecated::{CaError, Route};
 pub use error::{ConnectError, Error, InDoubt, ProtocolError};
 pub use found::{Entry, Found};
 pub use keyspaces::KeyspaceStatus;

@@ -9,11 +9,11 @@ const MAX_OTHERS: usize = 4;
 
 /// The nodes to ask for one partition, in order of preference.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Route {
+pub struct Route {
     /// Epoch of the topology that the route comes from.
-    pub(crate) epoch: Epoch,
+    pub epoch: Epoch,
     /// The nodes, replicas first.
-    pub(crate) nodes: Vec<NodeId>,
+    pub nodes: Vec<NodeId>,
     /// The number of replicas among them.
     pub(crate) replicas: usize,
 }
@@ -23,7 +23,7 @@ impl Route {
     ///
     /// Serial operations go to the first replica, so that those on one key queue up in one place.
     /// Plain operations start at the replica with number `turn`, which spreads them.
-    pub(crate) fn of(operation: &Operation, topology: &Topology, turn: usize) -> Self {
+    pub fn of(operation: &Operation, topology: &Topology, turn: usize) -> Self {
         let partition = topology.partition_of(operation.keyspace, operation.key.as_bytes());
         let turn = if is_serial(operation, topology) {
             0
@@ -43,7 +43,7 @@ impl Route {
 
     /// Returns the route to a partition: its replicas, starting with number `turn`, and then some
     /// other nodes.
-    fn to_partition(
+    pub fn to_partition(
         topology: &Topology,
         keyspace: KeyspaceId,
         partition: PartitionId,

@@ -10,6 +10,8 @@
 #[macro_use]
 mod shapes;
 
+mod release_70e4cc7;
+
 mod release_2bbb64f {
     mod client;
     mod client_types;

@@ -47,6 +47,16 @@ impl Level {
     /// Level `three`: three replicas.
     pub const Three: Self = Self::Count(NonZeroU8::MIN.saturating_add(2));
 
+    /// The same as [`One`](Self::One).
+    #[deprecated(note = "use `Level::One`")]
+    pub const ONE: Self = Self::One;
+    /// The same as [`Two`](Self::Two).
+    #[deprecated(note = "use `Level::Two`")]
+    pub const TWO: Self = Self::Two;
+    /// The same as [`Three`](Self::Three).
+    #[deprecated(note = "use `Level::Three`")]
+    pub const THREE: Self = Self::Three;
+
     /// Whether the level follows the rules of a quorum, for keys with this many replicas.
     pub fn is_quorum(self, replicas: usize) -> bool {
         match self {

@@ -85,7 +85,7 @@ macro_rules! owned {
     )*};
 }
 
-owned! { Bytes Vec<u8> Box<[u8]> String }
+owned! { Bytes bytes::BytesMut Vec<u8> Box<[u8]> String }
 
 macro_rules! numbers {
     ($($type:ty)*) => {$(

@@ -60,7 +60,7 @@ const FLOORS: &[(&str, &[&str])] = &[
     (
         "client/src",
         &[
-            "load",
+            "deprecated load",
             "client keyspaces request scan",
             "chunks",
             "connecting",
