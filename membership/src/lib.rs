@@ -14,6 +14,7 @@
 //! partitions of fixed size, the third strategy of Dynamo (DeCandia et al. 2007, section 6.2).
 
 mod changing;
+mod first_format;
 mod founding;
 mod keepers;
 mod keyspaces;
@@ -26,6 +27,7 @@ mod swim;
 mod topology_codec;
 
 pub use changing::{ChangeError, impose, is_void, next_topology};
+pub use first_format::decode_first_format;
 pub use founding::{Founders, FoundingError};
 pub use keepers::choose_keepers;
 pub use keyspaces::{KeyspaceError, MAX_KEYSPACES};

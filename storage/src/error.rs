@@ -167,7 +167,9 @@ pub enum OpenError {
         source: io::Error,
     },
     /// A file has a newer format. This program is too old for the directory.
-    #[error("{file} has format version {found}, and this program knows versions up to {known}")]
+    #[error(
+        "{file} has format version {found}, and this program knows versions up to {known}: a newer release has written it, so use that one"
+    )]
     Version {
         /// The file.
         file: String,
@@ -248,7 +250,9 @@ pub enum FileError {
     #[error("damaged: {0}")]
     Damaged(Damage),
     /// The file has a newer format.
-    #[error("{file} has format version {found}, and this program knows versions up to {known}")]
+    #[error(
+        "{file} has format version {found}, and this program knows versions up to {known}: a newer release has written it, so use that one"
+    )]
     Version {
         /// The file.
         file: String,

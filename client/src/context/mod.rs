@@ -124,8 +124,12 @@ impl Context {
             reason,
         };
         let text = std::fs::read_to_string(file).map_err(|e| wrong(e.to_string()))?;
-        let mut context: Self =
-            toml::from_str(&text).map_err(|e| wrong(e.to_string().trim_end().to_owned()))?;
+        let mut context: Self = toml::from_str(&text).map_err(|error| match error.message() {
+            "missing field `cert`" => wrong(
+                "it has no `cert`, and every client needs a certificate: create one with `dunlin certificate client`, and name its files as `cert` and `key`".to_owned(),
+            ),
+            _ => wrong(error.to_string().trim_end().to_owned()),
+        })?;
         if context.nodes.is_empty() {
             return Err(wrong(
                 "`nodes` is empty, but needs the address of at least one node".to_owned(),

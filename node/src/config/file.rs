@@ -31,7 +31,7 @@ pub struct ConfigFile {
     /// IP address and UDP port to listen on. `0.0.0.0:7400` means all addresses of the machine.
     /// The second node of a list has the next port, and so on.
     /// Default: the node's `address` in `cluster.founders` if that is a loopback address. Otherwise
-    /// this field is required.
+    /// `0.0.0.0:7400` if it has that port, and with any other port this field is required.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub listen: Option<SocketAddr>,
     /// The cluster and its founders.
@@ -119,6 +119,12 @@ pub fn host_of(address: &str) -> &str {
     address.rsplit_once(':').map_or(address, |(host, _)| host)
 }
 
+/// Returns where a node listens whose address has the usual port, and `None` for another port.
+fn usual_port(address: &str) -> Option<SocketAddr> {
+    let everywhere = SocketAddr::from(([0, 0, 0, 0], 7400));
+    address.ends_with(":7400").then_some(everywhere)
+}
+
 fn default_weight() -> u16 {
     256
 }
@@ -174,7 +180,7 @@ impl ConfigFile {
                 listen.set_port(port as u16);
                 Some(listen)
             }
-            None => own.and_then(loopback),
+            None => own.and_then(|own| loopback(own).or_else(|| usual_port(own))),
         };
         let listen = listen.ok_or_else(|| match own {
             Some(address) => ConfigProblem::Listen {

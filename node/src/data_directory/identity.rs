@@ -15,6 +15,8 @@ const NAME: &str = "IDENTITY";
 /// | 60 | 1 if the cluster is known, otherwise 0 |
 /// | 61..77 | cluster, or 0 |
 const LEN: usize = 77;
+/// Where the format is, in this and every later one.
+const FORMAT_AT: usize = 40;
 
 /// Whose data directory this is (docs/protocol.md 2.4). It is written before the node's first vote,
 /// and again when the cluster is founded. It is stored as the [blob](store_blob) IDENTITY.
@@ -54,16 +56,21 @@ impl Identity {
                 affected: Affected::Nothing,
             })
         };
-        let bytes: &[u8; LEN] = bytes.as_slice().try_into().map_err(|_| malformed())?;
-        let identity = Self::decode(bytes).ok_or_else(malformed)?;
-        match identity.format {
-            1..=Self::FORMAT => Ok(Some(identity)),
-            found => Err(FileError::Version {
-                file: NAME.to_owned(),
-                found,
-                known: Self::FORMAT,
-            }),
+        // A newer format may lay out everything else in another way.
+        let format = bytes.get(FORMAT_AT..).and_then(<[u8]>::first_chunk);
+        match format.map(|format| u32::from_le_bytes(*format)) {
+            Some(1..=Self::FORMAT) => {}
+            None | Some(0) => return Err(malformed()),
+            Some(found) => {
+                return Err(FileError::Version {
+                    file: NAME.to_owned(),
+                    found,
+                    known: Self::FORMAT,
+                });
+            }
         }
+        let bytes: &[u8; LEN] = bytes.as_slice().try_into().map_err(|_| malformed())?;
+        Self::decode(bytes).ok_or_else(malformed).map(Some)
     }
 
     /// Stores the identity durably, and replaces the earlier one.
@@ -135,19 +142,30 @@ mod tests {
     #[test]
     fn what_is_no_identity() {
         let disk = MemoryDisk::new();
-        for bytes in [&[0; LEN - 1][..], &[0; LEN + 1], &[2; LEN]] {
+        let mut unclear = [2; LEN];
+        unclear[FORMAT_AT..][..4].copy_from_slice(&Identity::FORMAT.to_le_bytes());
+        for bytes in [
+            &[0; LEN - 1][..],
+            &[0; LEN + 1],
+            &unclear,
+            &unclear[..LEN - 1],
+        ] {
             store_blob(&disk, NAME, bytes).expect("stores");
             assert!(matches!(Identity::load(&disk), Err(FileError::Damaged(_))));
         }
-        let newer = Identity {
-            format: 2,
-            ..IDENTITY
-        };
-        newer.store(&disk).expect("stores");
-        assert!(matches!(
-            Identity::load(&disk),
-            Err(FileError::Version { found: 2, .. })
-        ));
+    }
+
+    #[test]
+    fn a_newer_format_is_no_damage_whatever_its_length() {
+        let disk = MemoryDisk::new();
+        let newer = Identity::FORMAT + 1;
+        for len in [FORMAT_AT + 4, LEN, LEN + 9] {
+            let mut bytes = vec![2; len];
+            bytes[FORMAT_AT..][..4].copy_from_slice(&newer.to_le_bytes());
+            store_blob(&disk, NAME, &bytes).expect("stores");
+            let refused = Identity::load(&disk);
+            assert!(matches!(refused, Err(FileError::Version { found, .. }) if found == newer));
+        }
     }
 
     proptest! {

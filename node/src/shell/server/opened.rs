@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use dunlin_membership::RollCall;
+use dunlin_membership::{RollCall, TopologyError, decode_first_format};
 use dunlin_protocol::{DataId, Epoch, NodeId};
 use dunlin_storage::{Disk, Engine, FileError, OpenError, Recovery, load_blob};
 
@@ -102,7 +102,7 @@ impl Opened {
             .store(&**disk)?;
         }
         let stored = load_blob(&**disk, TOPOLOGY)?
-            .map(|bytes| Standing::decode(&bytes))
+            .map(|bytes| decode_standing(config, &bytes))
             .transpose()?;
         let draft = || config.founders.draft(config.replication);
         let standing = match stored {
@@ -159,6 +159,22 @@ impl Opened {
             clock,
         })
     }
+}
+
+/// Decodes the file TOPOLOGY. One of the first format is converted at every start, until the
+/// cluster decides its next topology. So there is no step that a crash could interrupt.
+fn decode_standing(config: &Config, bytes: &[u8]) -> Result<Standing, TopologyError> {
+    let Some(mut topology) = decode_first_format(bytes, config.replication).transpose()? else {
+        return Standing::decode(bytes);
+    };
+    // That format names no machines.
+    for member in &mut topology.members {
+        let mut founders = config.founders.members.iter();
+        if let Some(founder) = founders.find(|founder| founder.id == member.id) {
+            member.host.clone_from(&founder.host);
+        }
+    }
+    Ok(Standing::new(config.id, topology))
 }
 
 /// Loads what is known of the members' lives. A damaged file counts as empty, because the peers

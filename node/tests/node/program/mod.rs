@@ -14,6 +14,7 @@ mod machines;
 mod maintenance;
 mod members;
 mod metrics;
+mod releases;
 mod renewal;
 mod session;
 mod terminal;

@@ -24,12 +24,16 @@ const DAY: Duration = Duration::from_secs(86_400);
 const INVITED: &str = "dunlin:invited";
 /// Number of authorities that may stand between the cluster's authority and a certificate.
 const BETWEEN: u8 = 1;
+/// How the name of an authority begins. Those that commit 70e4cc7 made have no more than this.
+const NAME: &str = "Dunlin cluster CA";
 
 /// The certificate authority of a cluster, with its private key.
 #[derive(Debug)]
 pub struct ClusterCa {
     cert_pem: String,
     key: KeyPair,
+    /// The common name in its certificate.
+    name: String,
     expiry: Expiry,
     /// Validity of the certificates that it issues.
     lasting: Duration,
@@ -63,7 +67,7 @@ impl ClusterCa {
     /// Creates an authority that is valid for `days`.
     pub fn create_for(days: u32) -> Result<Self, TlsError> {
         let key = KeyPair::generate()?;
-        let mut params = authority_params(&key, BETWEEN)?;
+        let mut params = authority_params(&name_of(&key), BETWEEN)?;
         set_validity(&mut params, system_time() + DAY * days);
         Self::load(&params.self_signed(&key)?.pem(), &key.serialize_pem())
     }
@@ -72,10 +76,10 @@ impl ClusterCa {
     /// nodes and clients, but no other authority.
     pub fn delegate(&self) -> Result<Self, TlsError> {
         let key = KeyPair::generate()?;
-        let mut params = authority_params(&key, 0)?;
+        let mut params = authority_params(&name_of(&key), 0)?;
         params.use_authority_key_identifier_extension = true;
         set_validity(&mut params, self.expiry.at());
-        let issuer = Issuer::new(authority_params(&self.key, BETWEEN)?, &self.key);
+        let issuer = Issuer::new(authority_params(&self.name, BETWEEN)?, &self.key);
         let cert = params.signed_by(&key, &issuer)?;
         Self::load_delegate(&cert.pem(), &key.serialize_pem())
     }
@@ -93,17 +97,21 @@ impl ClusterCa {
         let key = KeyPair::from_pem(key_pem)?;
         // Certificates that we issue name the authority like this, so its own must say the same.
         let given = roots(cert_pem)?;
-        let ours = roots(&authority_params(&key, 0)?.self_signed(&key)?.pem())?;
-        let (given, ours) = (&given.roots[0], &ours.roots[0]);
-        if given.subject_public_key_info != ours.subject_public_key_info {
-            return Err(TlsError::CaKey);
-        }
-        if given.subject != ours.subject {
-            return Err(TlsError::ForeignCa);
+        let mut known = None;
+        for name in [name_of(&key), NAME.to_owned()] {
+            let ours = roots(&authority_params(&name, 0)?.self_signed(&key)?.pem())?;
+            let (given, ours) = (&given.roots[0], &ours.roots[0]);
+            if given.subject_public_key_info != ours.subject_public_key_info {
+                return Err(TlsError::CaKey);
+            }
+            if given.subject == ours.subject {
+                known = Some(name);
+            }
         }
         Ok(Self {
             cert_pem: cert_pem.to_owned(),
             key,
+            name: known.ok_or(TlsError::ForeignCa)?,
             expiry: Expiry::of_pem(cert_pem)?,
             lasting: DAY * CERTIFICATE_DAYS,
             is_delegate: false,
@@ -280,7 +288,7 @@ impl ClusterCa {
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = usages;
         set_validity(&mut params, end.min(self.expiry.at()));
-        let issuer = Issuer::new(authority_params(&self.key, 0)?, &self.key);
+        let issuer = Issuer::new(authority_params(&self.name, 0)?, &self.key);
         let mut chain = params.signed_by(key, &issuer)?.pem();
         if self.is_delegate {
             chain.push_str(&self.cert_pem);
@@ -289,16 +297,18 @@ impl ClusterCa {
     }
 }
 
-/// What the certificate of the authority with this key says, apart from its validity. `between` is
-/// the number of authorities that may stand between this one and the certificates of others.
-fn authority_params(key: &KeyPair, between: u8) -> Result<CertificateParams, TlsError> {
-    let mut params = CertificateParams::new(Vec::new())?;
-    // Each authority has a name of its own. A certificate of another one then fails with "unknown
-    // issuer", not with "bad signature".
+/// Returns the name of a new authority. Each has its own. A certificate of another one then fails
+/// with "unknown issuer", not with "bad signature".
+fn name_of(key: &KeyPair) -> String {
     let mark = &blake3::hash(key.public_key_raw()).to_hex()[..8];
-    params
-        .distinguished_name
-        .push(DnType::CommonName, format!("Dunlin cluster CA {mark}"));
+    format!("{NAME} {mark}")
+}
+
+/// What the certificate of the authority with this name says, apart from its validity. `between` is
+/// the number of authorities that may stand between this one and the certificates of others.
+fn authority_params(name: &str, between: u8) -> Result<CertificateParams, TlsError> {
+    let mut params = CertificateParams::new(Vec::new())?;
+    params.distinguished_name.push(DnType::CommonName, name);
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(between));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     Ok(params)
