@@ -15,6 +15,7 @@ mod config;
 mod effect;
 #[cfg(test)]
 mod explore;
+mod fingerprint;
 mod judge;
 mod lineage;
 mod memory;

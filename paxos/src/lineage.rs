@@ -5,11 +5,16 @@ use std::collections::BTreeMap;
 use dunlin_protocol::register::RecordView;
 use dunlin_protocol::{Ancestor, Mark, Millis, OpId, Stamp};
 
+use crate::fingerprint::Fingerprint;
+
 /// The operations up to a record. The one that made the record is among them.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Lineage {
     /// The stamp at which each operation was applied. Zero means that it never will be.
     operations: BTreeMap<OpId, Stamp>,
+    /// The fingerprints of applied writes that counted as tried, as all do whose id an application
+    /// chose.
+    fingerprints: BTreeMap<OpId, Fingerprint>,
     /// Operations with ids up to this one may have been forgotten.
     reach: Stamp,
 }
@@ -19,11 +24,14 @@ impl Lineage {
     pub(crate) fn of(record: &RecordView) -> Option<Self> {
         let head = &record.head;
         let mut lineage = Self {
-            operations: BTreeMap::new(),
             reach: head.reach,
+            ..Self::default()
         };
         for ancestor in record.lineage.as_ref()? {
-            lineage.add(ancestor.op_id, ancestor.stamp);
+            match Fingerprint::in_stamp(ancestor.stamp) {
+                Some(fingerprint) => lineage.add_fingerprint(ancestor.op_id, fingerprint),
+                None => lineage.add(ancestor.op_id, ancestor.stamp),
+            }
         }
         // An absent record has no operation. Neither has one that no operation made, such as that
         // of an expiry.
@@ -52,6 +60,40 @@ impl Lineage {
         *known = stamp.max(*known);
     }
 
+    /// Returns the fingerprint of an applied write, if it is known.
+    pub(crate) fn fingerprint(&self, op_id: OpId) -> Option<Fingerprint> {
+        self.fingerprints.get(&op_id).copied()
+    }
+
+    pub(crate) fn add_fingerprint(&mut self, op_id: OpId, fingerprint: Fingerprint) {
+        self.fingerprints.insert(op_id, fingerprint);
+    }
+
+    /// Returns the number of operations and fingerprints together.
+    pub(crate) fn pairs(&self) -> usize {
+        self.operations.len() + self.fingerprints.len()
+    }
+
+    /// Adds the fingerprints of `made_by` and of the operations in `carried`, until it has `most`
+    /// pairs.
+    ///
+    /// Each is a second pair with the id of its operation. A proposer that knows no fingerprints
+    /// takes the higher stamp of two pairs with one id, which is the true one.
+    pub(crate) fn add_fingerprints_to(
+        &self,
+        carried: &mut Vec<Ancestor>,
+        made_by: OpId,
+        most: usize,
+    ) {
+        let ids = std::iter::once(made_by).chain(carried.iter().map(|pair| pair.op_id));
+        let pairs = ids.filter_map(|op_id| {
+            let stamp = self.fingerprint(op_id)?.to_stamp();
+            Some(Ancestor { op_id, stamp })
+        });
+        let pairs: Vec<_> = pairs.take(most.saturating_sub(carried.len())).collect();
+        carried.extend(pairs);
+    }
+
     #[cfg(test)]
     pub(crate) fn with_reach(self, reach: Stamp) -> Self {
         Self { reach, ..self }
@@ -60,6 +102,7 @@ impl Lineage {
     /// Takes back what [`add`](Self::add) did.
     pub(crate) fn remove(&mut self, op_id: OpId) {
         self.operations.remove(&op_id);
+        self.fingerprints.remove(&op_id);
     }
 
     /// Forgets the operations before `oldest`, except for the last `least` ones. Forgets more if
@@ -70,6 +113,7 @@ impl Lineage {
             && (first.key().wall() < oldest || self.len() > most)
         {
             let (op_id, _) = self.operations.pop_first().expect("just seen");
+            self.fingerprints.remove(&op_id);
             self.reach = self.reach.max(op_id);
         }
     }
@@ -125,6 +169,41 @@ mod tests {
             op_id: at(op),
             stamp: at(stamp),
         }
+    }
+
+    #[test]
+    fn fingerprints_travel_beside_their_operations_as_far_as_there_is_room() {
+        let fingerprint = |bits| Fingerprint::in_stamp(Stamp::from_hlc(0, bits)).expect("no time");
+        let mut lineage = Lineage::default();
+        for op in [100, 200, 300] {
+            lineage.add(at(op), at(op + 10));
+            lineage.add_fingerprint(at(op), fingerprint(op));
+        }
+        let (mut carried, _) = lineage.carried(at(300), 2, Millis(0));
+        lineage.add_fingerprints_to(&mut carried, at(300), 4);
+        let head = RecordHead {
+            stamp: at(310),
+            op_id: at(300),
+            ..RecordHead::ABSENT
+        };
+        // This is how a proposer reads them that knows no fingerprints.
+        let mut older = Lineage::default();
+        carried.iter().for_each(|a| older.add(a.op_id, a.stamp));
+        older.add(head.op_id, head.stamp);
+        assert_eq!(older.operations, lineage.operations);
+
+        let record = RecordView {
+            head,
+            lineage: Some(carried),
+            content: None,
+        };
+        let read = Lineage::of(&record).expect("whole");
+        assert_eq!(read.operations, lineage.operations);
+        let found = [100, 200, 300].map(|op| read.fingerprint(at(op)));
+        assert_eq!(
+            found,
+            [None, Some(fingerprint(200)), Some(fingerprint(300))]
+        );
     }
 
     /// Checks what the record of operation 300 carries after one with this stamp, operation, reach

@@ -5,6 +5,7 @@ use dunlin_protocol::register::RecordView;
 use dunlin_protocol::{Ancestor, Millis, OpId, Stamp};
 
 use crate::config::Config;
+use crate::fingerprint::Fingerprint;
 use crate::lineage::Lineage;
 
 /// Maximum number of operations that a record carries. The storage engine takes no more.
@@ -65,6 +66,11 @@ impl Memory {
         self.added.push(op_id);
     }
 
+    /// Notes the fingerprint of a write that was added.
+    pub(crate) fn add_fingerprint(&mut self, op_id: OpId, fingerprint: Fingerprint) {
+        self.lineage.add_fingerprint(op_id, fingerprint);
+    }
+
     /// Takes back what was added since the present record.
     pub(crate) fn withdraw(&mut self) {
         for op_id in self.added.drain(..) {
@@ -87,7 +93,10 @@ impl Memory {
         // may be behind.
         let times = &config.times;
         let oldest = now.minus(times.op_lifetime + 2 * times.max_clock_skew);
-        self.lineage.carried(made_by, self.carried(config), oldest)
+        let (mut carried, reach) = self.lineage.carried(made_by, self.carried(config), oldest);
+        self.lineage
+            .add_fingerprints_to(&mut carried, made_by, MOST_CARRIED);
+        (carried, reach)
     }
 
     /// Notes that the last proposal was chosen.

@@ -11,6 +11,7 @@ use dunlin_protocol::{
 };
 
 use crate::effect::Ending;
+use crate::fingerprint::Fingerprint;
 use crate::lineage::Lineage;
 
 use self::writing::{Change, Stop};
@@ -278,7 +279,11 @@ impl Case<'_> {
     fn already_applied(&self, version: Stamp, mutation: &Mutation) -> Ending {
         Mark::AlreadyApplied.meet();
         let is_current = self.head().op_id == self.op_id;
-        if is_current && self.differs(mutation) {
+        let is_other = match self.lineage.fingerprint(self.op_id) {
+            Some(known) => Fingerprint::of(self.action) != Some(known),
+            None => is_current && self.differs(mutation),
+        };
+        if is_other {
             return Ending::Reused;
         }
         let (number, expires_at) = match mutation {

@@ -6,6 +6,7 @@ use dunlin_protocol::{Ballot, Content, DrawError, Mark, Record, ReplicaSet, Stam
 
 use crate::config::Context;
 use crate::effect::Ending;
+use crate::fingerprint::Fingerprint;
 use crate::judge::{Case, Draft, Judgement, Reply};
 
 use super::Proposer;
@@ -206,10 +207,18 @@ impl Proposer {
                 ending: answer.ending(present),
                 is_sure: shortcut && attempt.need <= self.quorums.size(),
             },
-            Judgement::Propose { draft, answer } => Step::Follows {
-                record: self.follow(cx, attempt.op_id, present, draft)?,
-                answer,
-            },
+            Judgement::Propose { draft, answer } => {
+                let record = self.follow(cx, attempt.op_id, present, draft)?;
+                // Only an id that an application chose can come again with another write, and such
+                // an id always counts as tried.
+                if attempt.tried
+                    && record.head.op_id == attempt.op_id
+                    && let Some(fingerprint) = Fingerprint::of(&attempt.action)
+                {
+                    self.memory.add_fingerprint(attempt.op_id, fingerprint);
+                }
+                Step::Follows { record, answer }
+            }
         })
     }
 

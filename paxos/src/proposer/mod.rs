@@ -264,7 +264,7 @@ impl Proposer {
         let pair = size_of::<Ancestor>();
         let of = |next: &Next| next.record.content.byte_len() + next.record.lineage.len() * pair;
         // The nodes of a map are half full at worst.
-        let memory = self.memory.lineage().len() * 2 * pair;
+        let memory = self.memory.lineage().pairs() * 2 * pair;
         size_of::<Self>() + memory + self.next.as_ref().map_or(0, of)
     }
 

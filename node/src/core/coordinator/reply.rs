@@ -135,7 +135,10 @@ pub(super) fn of_serial(ending: SerialEnding, operation: &Operation, in_doubt: b
                 ..Outcome::because(Status::Redraw, message)
             }
         }
-        SerialEnding::Reused => Outcome::of(Status::OpIdReused),
+        SerialEnding::Reused => Outcome::because(
+            Status::OpIdReused,
+            "that write was applied, and had another value, condition or time to live",
+        ),
         SerialEnding::Crowded => crowded(in_doubt),
         SerialEnding::Failed(failure) => of_failure(failure, operation.action.is_write()),
         SerialEnding::Clock(error) => undecided(Status::NotReady, error.to_string(), in_doubt),

@@ -57,6 +57,27 @@ fn an_append_that_is_sent_again_is_applied_once() {
     assert_eq!(reused.status, Status::OpIdReused);
 }
 
+/// Later writes have replaced what the id made, and the node that decided it has forgotten all.
+#[test]
+fn another_write_under_an_id_is_refused_by_the_next_proposer() {
+    let mut net = Net::new(3);
+    let first = with_id(&net, 7, append("log", "ab"));
+    assert_eq!(net.operate(0, first.clone()).status, Status::Ok);
+    assert_eq!(net.operate(0, append("log", "b")).status, Status::Ok);
+    let proposer = net.replicas("log")[0];
+    net.restart(proposer);
+    net.pass_seconds(3);
+    let action = append("log", "b").action;
+    let other = Operation {
+        action,
+        ..first.clone()
+    };
+    assert_eq!(net.operate(0, other).status, Status::OpIdReused);
+    assert_eq!(net.operate(0, first).status, Status::Ok);
+    let found = net.operate(0, read("log", Level::Serial));
+    assert_eq!(value(&found), Some(&b"abb"[..]));
+}
+
 /// Any attempt under such an id may be the second one, whatever the client says. After a failed
 /// condition, no other attempt may still apply the write.
 #[test]
