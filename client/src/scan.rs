@@ -9,11 +9,13 @@ use bytes::Bytes;
 use dunlin_protocol::message::{ClientRequest, ReplyBody, ScanCursor, ScanPage, ScanRequest};
 use dunlin_protocol::{KeyspaceId, Level, Stamp, Status};
 use futures_core::Stream;
+use tokio::time::Instant;
 
 use crate::client::Client;
 use crate::core::Core;
 use crate::error::Error;
 use crate::found::Entry;
+use crate::ticks::end_of;
 use crate::value::IntoBytes;
 
 /// A scan of a keyspace. It is a `Stream` of entries, and has a [`next`](Self::next) of its own.
@@ -65,6 +67,8 @@ pub struct Pages {
     /// Number of entries that may still come.
     left: u64,
     timeout: Duration,
+    /// Whether the time in which the scan passes over keys without a value counts.
+    has_own_timeout: bool,
     /// Whether the request has the id of the keyspace.
     known: bool,
     ended: bool,
@@ -82,6 +86,8 @@ enum Reading {
 type Fetched = (Pages, Result<Option<Vec<Entry>>, Error>);
 
 const PAGE: u32 = 256;
+/// Pause after a page that has not advanced.
+const PAUSE: Duration = Duration::from_millis(20);
 
 impl Scan {
     pub(crate) fn new(client: Client) -> Self {
@@ -103,6 +109,7 @@ impl Scan {
             request,
             left: u64::MAX,
             timeout,
+            has_own_timeout: false,
             known: false,
             ended: false,
             mistake: None,
@@ -152,7 +159,7 @@ impl Scan {
         self
     }
 
-    /// Ends the scan after this many keys.
+    /// Ends the scan after this many keys. With 0, it returns none.
     pub fn limit(mut self, limit: u64) -> Self {
         self.pages.left = limit;
         self
@@ -164,9 +171,14 @@ impl Scan {
         self
     }
 
-    /// Sets the time limit of each page.
+    /// Sets the time limit of each page, including the time in which the scan passes over deleted
+    /// and expired keys.
+    ///
+    /// By default, a scan goes on as long as it advances. It fails only if it does not for the time
+    /// limit of the client.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.pages.timeout = timeout;
+        self.pages.has_own_timeout = true;
         self
     }
 
@@ -226,19 +238,55 @@ impl Pages {
     /// Returns the next page, which is never empty. Returns `None` at the end.
     ///
     /// # Errors
-    /// Fails if the page does not arrive in time. Another call continues at the same place.
+    /// Fails if the page does not arrive in time, see [`Scan::timeout`]. Another call continues at
+    /// the [`cursor`](Self::cursor), which may have advanced.
     pub async fn next(&mut self) -> Result<Option<Vec<Entry>>, Error> {
+        loop {
+            match self.advance().await? {
+                Some(entries) if entries.is_empty() && self.has_own_timeout => {
+                    let message = "the scan has passed over deleted and expired keys, and found no \
+                                   other one yet: go on at its cursor, or allow more time";
+                    return Err(Error::refused(Status::ReadTimeout, message));
+                }
+                Some(entries) if entries.is_empty() => {}
+                page => return Ok(page),
+            }
+        }
+    }
+
+    /// Returns the next page within the time limit. It is empty if the scan has only passed over
+    /// deleted and expired keys in that time: the [`cursor`](Self::cursor) has advanced then.
+    /// Returns `None` at the end.
+    ///
+    /// # Errors
+    /// Fails if the scan does not advance in time. Another call continues at the cursor.
+    pub async fn advance(&mut self) -> Result<Option<Vec<Entry>>, Error> {
         if let Some(mistake) = &self.mistake {
             return Err(mistake.clone());
         }
-        while !self.ended && self.left > 0 {
-            let page = self.fetch().await?;
+        let (deadline, mut has_advanced) = (end_of(self.timeout), false);
+        while !self.is_over() {
+            // A node that gets too little time to answer would be taken for a silent one.
+            if has_advanced && time_until(deadline) <= self.timeout / 4 {
+                return Ok(Some(Vec::new()));
+            }
+            let page = match self.fetch(deadline).await {
+                Err(Error::TimedOut { .. }) if has_advanced => return Ok(Some(Vec::new())),
+                page => page?,
+            };
             let done = page.next.is_none();
             if page.next == self.request.cursor && !done {
-                return Err(Error::refused(
-                    Status::BadFrame,
-                    "the node returned a page that leads back to itself",
-                ));
+                // Older nodes send an empty one if the replicas change under a slow page.
+                if !page.entries.is_empty() {
+                    let message = "the node returned a page that leads back to itself";
+                    return Err(Error::refused(Status::BadFrame, message));
+                }
+                if time_until(deadline) <= PAUSE && !has_advanced {
+                    let message = "the scan does not advance";
+                    return Err(Error::refused(Status::ReadTimeout, message));
+                }
+                tokio::time::sleep(PAUSE).await;
+                continue;
             }
             let mut entries: Vec<_> = page.entries.into_iter().map(Entry::from).collect();
             entries.truncate(usize::try_from(self.left).unwrap_or(usize::MAX));
@@ -248,8 +296,15 @@ impl Pages {
             if !entries.is_empty() {
                 return Ok(Some(entries));
             }
+            has_advanced = true;
         }
         Ok(None)
+    }
+
+    /// Returns whether no page follows, because the scan has reached its end or its
+    /// [`limit`](Scan::limit).
+    pub fn is_over(&self) -> bool {
+        self.ended || self.left == 0
     }
 
     /// Returns where the next page begins, for [`Scan::resume`]. Returns `None` at the beginning,
@@ -260,33 +315,38 @@ impl Pages {
         self.request.cursor.as_ref()
     }
 
-    async fn fetch(&mut self) -> Result<ScanPage, Error> {
-        let page = self.fetch_once().await;
+    async fn fetch(&mut self, deadline: Instant) -> Result<ScanPage, Error> {
+        let page = self.fetch_once(deadline).await;
         if let Err(error) = &page
             && error.status() == Status::UnknownKeyspace
             && self.request.cursor.is_none()
         {
             // There may be a new keyspace of the same name.
-            self.client.refresh_topology().await?;
+            let epoch = self.client.topology().epoch;
+            self.client
+                .core
+                .refresh(epoch, time_until(deadline))
+                .await?;
             let before = std::mem::take(&mut self.known);
             if before {
-                return self.fetch_once().await;
+                return self.fetch_once(deadline).await;
             }
         }
         page
     }
 
-    async fn fetch_once(&mut self) -> Result<ScanPage, Error> {
+    async fn fetch_once(&mut self, deadline: Instant) -> Result<ScanPage, Error> {
         let core = &self.client.core;
         if !self.known {
             let name = self.client.keyspace();
-            self.request.keyspace = core.keyspace(name, self.timeout).await?;
+            self.request.keyspace = core.keyspace(name, time_until(deadline)).await?;
             self.known = true;
         }
         let nodes = core.route_to_page(&self.request);
         self.request.seen = core.seen();
-        // After this time the node sends what it has read so far.
-        let patience = Core::patience(self.timeout, nodes.len());
+        // Within this time the node sends what it has read so far.
+        let timeout = time_until(deadline);
+        let patience = Core::patience(timeout, nodes.len());
         self.request.timeout_millis = u32::try_from(patience.as_millis()).unwrap_or(u32::MAX);
         let limit = u32::try_from(self.left).unwrap_or(u32::MAX);
         let request = ScanRequest {
@@ -296,11 +356,7 @@ impl Pages {
         let observer = core.options().observer.as_deref();
         let number = observer.map_or(0, |observer| observer.page_began(&request));
         let request = ClientRequest::Scan(request);
-        let page = match core
-            .ask(&request, nodes, self.timeout)
-            .await
-            .map(|r| r.body)
-        {
+        let page = match core.ask(&request, nodes, timeout).await.map(|r| r.body) {
             Ok(ReplyBody::Page(page)) => Ok(page),
             Ok(ReplyBody::Outcome(outcome)) => Err(Error::of(outcome)),
             Ok(_) => Err(Error::refused(Status::BadFrame, "the answer is not a page")),
@@ -311,4 +367,8 @@ impl Pages {
         }
         page
     }
+}
+
+fn time_until(deadline: Instant) -> Duration {
+    deadline.saturating_duration_since(Instant::now())
 }

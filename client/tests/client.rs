@@ -4,6 +4,7 @@ mod changes;
 mod cluster;
 mod doubt;
 mod large;
+mod scans;
 
 use std::future::IntoFuture;
 use std::time::Duration;

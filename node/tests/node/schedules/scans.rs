@@ -1,4 +1,4 @@
-//! Which partitions a scan asks for.
+//! Which partitions a scan asks for, and how far a page gets in its time.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -7,10 +7,11 @@ use dunlin_protocol::message::{
     ClientRequest, PeerRequest, ReplicaScan, ReplyBody, ScanCursor, ScanPage, ScanRequest,
 };
 use dunlin_protocol::{
-    Change, KeyPrefix, KeyspaceId, Level, Operation, PartitionId, Setting, Stamp, Status,
+    Action, Change, KeyPrefix, KeyspaceId, Level, Mutation, NodeId, Operation, PartitionId,
+    Setting, Stamp, Status,
 };
 
-use super::net::{Body, Net, put};
+use super::net::{Body, Message, Net, operation, put};
 
 /// A cluster with a keyspace that is partitioned by the part of a key before the first slash.
 struct Chat {
@@ -178,4 +179,108 @@ fn cursors_of_other_partitions_lead_to_the_group() {
         assert_eq!(page.entries.len(), expected, "{cursor:?}");
         assert_eq!(page.next, None, "{cursor:?}");
     }
+}
+
+fn is_scan(message: &Message) -> bool {
+    message.from == 0 && matches!(message.body, Body::Request(_, PeerRequest::Scan(_)))
+}
+
+/// Asks the first node for a page of the default keyspace, with a time limit of four seconds.
+fn begin_page(net: &mut Net, cursor: Option<ScanCursor>, limit: u32) -> u64 {
+    let scan = ScanRequest {
+        keyspace: KeyspaceId::DEFAULT,
+        level: Some(Level::Quorum),
+        cursor,
+        prefix: Default::default(),
+        start: Default::default(),
+        end: Default::default(),
+        limit,
+        keys_only: true,
+        timeout_millis: 4_000,
+        seen: Stamp::ZERO,
+    };
+    net.send(0, ClientRequest::Scan(scan))
+}
+
+#[track_caller]
+fn page_of(net: &Net, request: u64) -> ScanPage {
+    match net.reply(request).map(|reply| &reply.body) {
+        Some(ReplyBody::Page(page)) => page.clone(),
+        other => panic!("not a page: {other:?}"),
+    }
+}
+
+/// Returns a cluster of three with this many deleted keys, and three others.
+fn with_deleted_keys(count: usize) -> Net {
+    let mut net = Net::new(3);
+    let delete = Action::Write {
+        conditions: Vec::new(),
+        mutation: Mutation::Delete,
+    };
+    let deletes = (0..count).map(|n| operation(&n.to_string(), delete.clone(), Level::All));
+    for write in deletes.chain(["a", "b", "c"].map(|key| put(key, "1", Level::All))) {
+        assert_eq!(net.operate(0, write).status, Status::Ok);
+    }
+    net
+}
+
+#[test]
+fn slow_page_goes_on_when_its_replicas_change() {
+    let mut net = with_deleted_keys(0);
+    net.hold(is_scan);
+    let from = ScanCursor {
+        partition: PartitionId(0),
+        after: None,
+    };
+    let request = begin_page(&mut net, Some(from.clone()), 8);
+    (0..21).for_each(|_| net.pass(100));
+    let epoch = net.nodes[0].placement().epoch();
+    net.decide(0, Change::Leave(NodeId(3)));
+    assert!(net.nodes[0].placement().epoch() > epoch);
+    net.let_go();
+    (0..10).for_each(|_| net.pass(100));
+    assert_ne!(page_of(&net, request).next, Some(from));
+}
+
+#[test]
+fn small_limit_passes_over_deleted_keys_in_long_strides() {
+    let mut net = with_deleted_keys(300);
+    let asked = Rc::new(RefCell::new(0));
+    let count = asked.clone();
+    net.hold(move |message| {
+        *count.borrow_mut() += usize::from(is_scan(message));
+        false
+    });
+    let (mut keys, mut cursor) = (Vec::new(), None);
+    loop {
+        let request = begin_page(&mut net, cursor, 1);
+        net.run();
+        let page = page_of(&net, request);
+        assert!(page.entries.len() <= 1, "{page:?}");
+        keys.extend(page.entries.iter().map(|entry| entry.key.to_string()));
+        cursor = page.next;
+        if cursor.is_none() {
+            break;
+        }
+    }
+    keys.sort();
+    assert_eq!(keys, ["a", "b", "c"]);
+    assert!(asked.take() <= 12, "one round trip for each deleted key");
+}
+
+/// The replicas answer once, with a deleted key, and then no more.
+#[test]
+fn page_that_has_advanced_ends_with_its_cursor_in_time() {
+    let mut net = with_deleted_keys(300);
+    net.hold(|message| {
+        let is_later = matches!(&message.body, Body::Request(_, PeerRequest::Scan(scan))
+            if scan.after.is_some());
+        is_scan(message) && is_later
+    });
+    let request = begin_page(&mut net, None, 1);
+    net.run();
+    (0..35).for_each(|_| net.pass(100));
+    let page = page_of(&net, request);
+    assert_eq!(page.entries, []);
+    assert!(page.next.is_some_and(|next| next.after.is_some()));
 }

@@ -22,8 +22,16 @@ pub(in super::super) struct ScanFlight {
     pub(super) request: ScanRequest,
     pub(super) level: Level,
     pub(super) deadline: Tick,
-    /// From this time on an incomplete page is sent, too. The client goes on from its cursor.
+    /// From this time on nothing new is begun for a page that has advanced. The client goes on from
+    /// its cursor.
     pub(super) good_enough: Tick,
+    /// From this time on a page that has advanced no longer waits for what is under way.
+    pub(super) last_call: Tick,
+    /// Where the client asked the page to begin.
+    pub(super) asked_from: ScanCursor,
+    /// Minimum number of keys that the next machine asks for. It grows while the scan passes over
+    /// keys without a value.
+    pub(super) stride: u32,
     /// Where the page begins.
     pub(super) start: ScanCursor,
     /// Where the next machine starts, or `None` at the end.
@@ -115,6 +123,18 @@ impl ScanFlight {
         self.found >= self.request.limit as usize || self.found_bytes >= PAGE_BYTES
     }
 
+    /// Whether a page that is sent now has a key, or a cursor behind the one that was asked for.
+    pub(super) fn has_advanced(&self) -> bool {
+        match self.rows.first().map(|row| &row.state) {
+            Some(RowState::Found(_) | RowState::Gone) => true,
+            Some(RowState::Unread | RowState::Reading) => self.start != self.asked_from,
+            None => {
+                let next = self.run.as_ref().map(|run| &run.from);
+                next.or(self.at.as_ref()) != Some(&self.asked_from)
+            }
+        }
+    }
+
     /// Completes a row.
     pub(super) fn fill(&mut self, row: usize, entry: EntryView) {
         self.found += 1;
@@ -145,6 +165,11 @@ impl ScanFlight {
         if self.found_bytes >= PAGE_BYTES && before() >= PAGE_BYTES {
             return None;
         }
+        let limit = self.request.limit as usize;
+        let is_found = |row: &&Row| matches!(row.state, RowState::Found(_));
+        if self.found >= limit && self.rows[..at].iter().filter(is_found).count() >= limit {
+            return None;
+        }
         self.unread = at + 1;
         self.reading += 1;
         self.rows[at].state = RowState::Reading;
@@ -157,6 +182,13 @@ impl ScanFlight {
         let (mut entries, mut bytes) = (Vec::with_capacity(self.found), 0);
         let (mut last, seen) = (Some(self.start), self.op_id);
         for row in self.rows {
+            if entries.len() == self.request.limit as usize {
+                return ScanPage {
+                    entries,
+                    next: last,
+                    seen,
+                };
+            }
             match row.state {
                 RowState::Found(entry) => {
                     bytes += entry_bytes(&entry);
@@ -185,7 +217,7 @@ impl ScanFlight {
         }
         ScanPage {
             entries,
-            next: self.at,
+            next: self.run.map(|run| run.from).or(self.at),
             seen,
         }
     }

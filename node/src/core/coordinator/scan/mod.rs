@@ -77,6 +77,9 @@ impl Coordinator {
             level,
             deadline: cx.now.tick + timeout,
             good_enough: cx.now.tick + timeout / 2,
+            last_call: cx.now.tick + timeout * 3 / 4,
+            asked_from: start.clone(),
+            stride: 0,
             at: Some(start.clone()).filter(|start| start.partition <= last),
             last,
             start,
@@ -234,6 +237,10 @@ impl Coordinator {
             .as_ref()
             .and_then(|run| run.machine.poll_timeout())
             .map_or(scan.deadline, |t| t.min(scan.deadline));
+        let wanted = match cx.now.tick < scan.last_call {
+            true => wanted.min(scan.last_call),
+            false => wanted,
+        };
         let wanted = wanted.max(cx.now.tick + super::drive::SOONEST);
         if scan.timer != Some(wanted) {
             if let Some(old) = scan.timer.replace(wanted) {
@@ -248,10 +255,14 @@ impl Coordinator {
         let Some(scan) = self.scans.get_mut(&number) else {
             return false;
         };
-        if cx.now.tick >= scan.deadline
-            && (scan.run.is_some() || scan.reading > 0)
-            && scan.failed.is_none()
-        {
+        let has_advanced = scan.has_advanced();
+        if has_advanced && cx.now.tick >= scan.last_call && scan.failed.is_none() {
+            self.close_with_page(number, cx);
+            return false;
+        }
+        // A page that has not advanced would lead the client back to where it is.
+        let goes_on = !has_advanced || cx.now.tick < scan.good_enough;
+        if cx.now.tick >= scan.deadline && scan.failed.is_none() {
             scan.failed = Some(Outcome::because(
                 Status::ReadTimeout,
                 "the page was not complete in time",
@@ -274,7 +285,7 @@ impl Coordinator {
                 None => false,
             };
         }
-        if let Some((row, key)) = scan.next_to_read() {
+        if goes_on && let Some((row, key)) = scan.next_to_read() {
             self.read_row(number, row, key, cx);
             return true;
         }
@@ -285,7 +296,7 @@ impl Coordinator {
             .iter()
             .any(|row| matches!(row.state, RowState::Unread));
         match scan.at.clone() {
-            Some(at) if all_read && !scan.is_full() && cx.now.tick < scan.good_enough => {
+            Some(at) if all_read && !scan.is_full() && goes_on => {
                 self.start_run(number, at, cx);
                 true
             }

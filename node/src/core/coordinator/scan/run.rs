@@ -7,9 +7,14 @@ use dunlin_protocol::message::{EntryView, PeerRequest, ReplicaScan, ScanCursor};
 use dunlin_protocol::{Action, Key, Mark, Outcome, PartitionId, Status};
 use dunlin_quorum::{PageRequest, Scan, ScanEnding, ScanItem, ScanPlan, Target};
 
+use super::PAGE_ENTRIES;
 use super::flight::{PAGE_BYTES, Row, RowState, Run};
 use crate::core::coordinator::launch::own_operation;
 use crate::core::coordinator::{Context, Coordinator, RequestId, Requester, reply};
+
+/// Minimum number of keys that a machine asks for, once the scan has passed over keys without a
+/// value.
+const LEAST_STRIDE: u32 = 256;
 
 impl Coordinator {
     /// Starts a machine over the next partitions that have the same replicas.
@@ -36,7 +41,7 @@ impl Coordinator {
             (last, highest) = (partition, highest.max(next.number));
         }
         let (order, alive) = (cx.peers.order(&list), cx.peers.alive(&list));
-        let limit = (scan.request.limit as usize - scan.found) as u32;
+        let limit = scan.stride.max(scan.request.limit - scan.found as u32);
         let from = at.clone();
         let after = at.after.map(|key| (at.partition, key));
         let target = Target {
@@ -99,6 +104,12 @@ impl Coordinator {
             Some((partition, key)) => (partition, Some(key)),
             None => (at.partition, None),
         };
+        // A long stride must not make a scan fail for lack of room that its own page would find.
+        let room = (self.config.max_in_flight_bytes).saturating_sub(self.in_flight_bytes);
+        let limit_bytes = match scan.stride {
+            0 => PAGE_BYTES,
+            _ => PAGE_BYTES.min(room / (2 * run.list.nodes.len())),
+        };
         let request = &scan.request;
         let call = ReplicaScan {
             digest_only: false,
@@ -113,7 +124,7 @@ impl Coordinator {
             start: request.start.clone(),
             end: request.end.clone(),
             limit: page.limit,
-            limit_bytes: PAGE_BYTES as u32,
+            limit_bytes: limit_bytes as u32,
             want: page.want,
         };
         Self::send(
@@ -142,6 +153,10 @@ impl Coordinator {
                 return;
             }
         };
+        if complete_upto.is_some() {
+            // If the page needs another machine, there were keys without a value.
+            scan.stride = (scan.stride * 4).clamp(LEAST_STRIDE, PAGE_ENTRIES);
+        }
         scan.at = match complete_upto {
             Some((partition, key)) => Some(ScanCursor {
                 partition,
