@@ -20,6 +20,7 @@ use tokio::time::{Instant, Sleep, sleep, timeout_at};
 use crate::budget::{Budget, Reserved};
 use crate::problem::Problem;
 use crate::pulse::Busy;
+use crate::wire::Tap;
 
 /// A client has to send or to read this much within the stall timeout.
 const PIECE: usize = 64 << 10;
@@ -167,14 +168,21 @@ impl AsyncRead for Source {
 }
 
 /// Returns a value as the body of a response. It keeps its part of the budget until it is sent.
-pub(crate) fn send(value: dunlin_client::Download, reserved: Reserved) -> Body {
-    Body::from_stream(Sent {
+///
+/// This waits for the first piece, so that a value that cannot be read gets the status of an error.
+pub(crate) async fn send(
+    mut value: dunlin_client::Download,
+    reserved: Reserved,
+) -> Result<Body, Problem> {
+    Ok(Body::from_stream(Sent {
+        first: value.next().await.transpose()?,
         value,
         _reserved: reserved,
-    })
+    }))
 }
 
 struct Sent {
+    first: Option<Bytes>,
     value: dunlin_client::Download,
     _reserved: Reserved,
 }
@@ -183,7 +191,10 @@ impl Stream for Sent {
     type Item = Result<Bytes, dunlin_client::Error>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        Pin::new(&mut self.value).poll_next(context)
+        match self.first.take() {
+            Some(first) => Poll::Ready(Some(Ok(first))),
+            None => Pin::new(&mut self.value).poll_next(context),
+        }
     }
 }
 
@@ -269,6 +280,19 @@ pub(crate) struct Download {
     /// What is left of the latest frame.
     rest: Bytes,
     busy: Arc<Busy>,
+    framing: Framing,
+    /// The error of the body, and the number of flushes before it.
+    failure: Option<(axum::Error, u64)>,
+}
+
+/// How a client knows where a response ends.
+pub(crate) enum Framing {
+    /// By the frames of HTTP/2.
+    Stream,
+    /// By its length, or by the last chunk.
+    Marked(Tap),
+    /// By the end of the connection. That is so with HTTP/1.0, if the length is not known.
+    Closing(Tap),
 }
 
 struct Piece {
@@ -277,12 +301,26 @@ struct Piece {
 }
 
 impl Download {
-    pub(crate) fn new(body: Body, busy: Arc<Busy>) -> Self {
+    pub(crate) fn new(body: Body, busy: Arc<Busy>, framing: Framing) -> Self {
+        if let Framing::Closing(tap) = &framing {
+            tap.reset_unless_finished();
+        }
         Self {
             body,
             rest: Bytes::new(),
             busy,
+            framing,
+            failure: None,
         }
+    }
+
+    /// Ends a body that has failed, after all that it sent before. The server discards what it has
+    /// buffered when it gets an error.
+    fn poll_failure(&mut self, context: &Context<'_>) -> Poll<Option<axum::Error>> {
+        if let (Framing::Marked(tap), Some((_, flushes))) = (&self.framing, &self.failure) {
+            ready!(tap.poll_flushed(*flushes, context));
+        }
+        Poll::Ready(self.failure.take().map(|(error, _)| error))
     }
 }
 
@@ -295,12 +333,21 @@ impl HttpBody for Download {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         while !self.rest.has_remaining() {
+            if self.failure.is_some() {
+                return self.poll_failure(context).map(|error| error.map(Err));
+            }
             match ready!(Pin::new(&mut self.body).poll_frame(context)) {
                 Some(Ok(frame)) => match frame.into_data() {
                     Ok(data) => self.rest = data,
                     Err(trailers) => return Poll::Ready(Some(Ok(trailers))),
                 },
-                ended => return Poll::Ready(ended),
+                Some(Err(error)) => match &self.framing {
+                    Framing::Stream => return Poll::Ready(Some(Err(error))),
+                    Framing::Marked(tap) => self.failure = Some((error, tap.flushes())),
+                    // A reset could overtake the last line, which says what has failed.
+                    Framing::Closing(_) => return Poll::Ready(None),
+                },
+                None => return Poll::Ready(None),
             }
         }
         let len = self.rest.len().min(PIECE);
@@ -312,7 +359,7 @@ impl HttpBody for Download {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.rest.is_empty() && self.body.is_end_stream()
+        self.rest.is_empty() && self.failure.is_none() && self.body.is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {

@@ -8,6 +8,7 @@ use dunlin_client::Status;
 use dunlin_protocol::WHOLE_LEN;
 use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
 
+use crate::deadline::Deadline;
 use crate::problem::Problem;
 
 /// How long a request waits for memory. The queue is short: most requests take milliseconds.
@@ -17,28 +18,28 @@ const UNIT: usize = 1_024;
 
 /// Memory for the values of requests under way.
 ///
-/// A quarter of it is for requests that need little. They take milliseconds, and must not wait for
-/// large values, which may take hours on a slow line. The clients of one address get at most half.
+/// Transfers of large values and long lists may take hours on a slow line. They get three quarters
+/// at most. The last quarter is for requests that need little. Lists, batches and ranges, which
+/// need more for a moment, may borrow half of it.
 #[derive(Clone, Debug)]
 pub(crate) struct Budget {
     little: Pool,
+    /// The part of `little` that may be borrowed.
+    spare: Pool,
     much: Pool,
+    deadline: Option<Deadline>,
 }
 
 #[derive(Clone, Debug)]
 struct Pool {
-    units: Arc<Semaphore>,
+    /// Its own units, and then those of the pools that it is a part of.
+    units: Arc<[Arc<Semaphore>]>,
     total: usize,
-    /// The units of the pool that this one is a part of.
-    whole: Option<Arc<Semaphore>>,
 }
 
 /// Reserved memory. It returns when this is dropped.
 #[derive(Debug)]
-pub(crate) struct Reserved {
-    own: OwnedSemaphorePermit,
-    whole: Option<OwnedSemaphorePermit>,
-}
+pub(crate) struct Reserved(Vec<OwnedSemaphorePermit>);
 
 /// Bytes that keep their memory reserved until their last copy is dropped.
 struct Held {
@@ -52,41 +53,78 @@ impl Budget {
     pub(crate) const LITTLE: usize = WHOLE_LEN;
 
     pub(crate) fn new(bytes: usize) -> Self {
-        let (total, little) = (bytes / UNIT, bytes / UNIT / 4);
+        let total = bytes / UNIT;
+        let little = Pool::new(total / 4, &[]);
         Self {
-            little: Pool::new(little, None),
-            much: Pool::new(total - little, None),
+            spare: Pool::new(little.total / 2, &little.units),
+            much: Pool::new(total - little.total, &[]),
+            little,
+            deadline: None,
         }
     }
 
-    /// Returns the budget of one address, which is at most half of this one.
-    pub(crate) fn half(&self) -> Self {
+    /// Returns the budget of one address, which is this many percent of the whole one.
+    pub(crate) fn share(&self, percent: usize) -> Self {
+        let part = |pool: &Pool| pool.total * percent / 100;
+        let little = Pool::new(part(&self.little), &self.little.units);
+        let outer = [&self.spare.units[..1], &little.units].concat();
         Self {
-            little: self.little.half(),
-            much: self.much.half(),
+            spare: Pool::new(part(&self.spare), &outer),
+            much: Pool::new(part(&self.much), &self.much.units),
+            little,
+            deadline: None,
+        }
+    }
+
+    /// Returns the same budget for a request that waits no longer than until its deadline.
+    pub(crate) fn until(&self, deadline: Deadline) -> Self {
+        Self {
+            deadline: Some(deadline),
+            ..self.clone()
         }
     }
 
     /// Returns the number of bytes that are reserved.
     pub(crate) fn used(&self) -> usize {
-        let used = |pool: &Pool| pool.total - pool.units.available_permits();
-        (used(&self.little) + used(&self.much)) * UNIT
+        (self.little.used() + self.much.used()) * UNIT
     }
 
-    /// Reserves memory, and waits for a moment if there is none left.
+    /// Whether transfers take so little that a new one may have more than it needs.
+    pub(crate) fn is_ample(&self) -> bool {
+        let is_free = |units: &Arc<Semaphore>| units.available_permits() > self.much.total * 3 / 4;
+        self.much.units.iter().all(is_free)
+    }
+
+    /// Reserves memory for a request that is soon over. Waits for a moment if there is none left.
     pub(crate) async fn reserve(&self, bytes: usize) -> Result<Reserved, Problem> {
-        let pool = match bytes <= Self::LITTLE {
-            true => &self.little,
-            false => &self.much,
+        if bytes <= Self::LITTLE {
+            return self.wait(self.little.acquire(bytes)).await;
+        }
+        let either = async {
+            tokio::select! {
+                biased;
+                reserved = self.much.acquire(bytes) => reserved,
+                reserved = self.spare.acquire(bytes) => reserved,
+            }
         };
-        let units = bytes.div_ceil(UNIT).min(pool.total);
-        let units = u32::try_from(units).unwrap_or(u32::MAX);
-        let acquired = tokio::time::timeout(PATIENCE, pool.acquire(units));
-        match acquired.await {
+        self.wait(either).await
+    }
+
+    /// Reserves memory for a transfer, which takes as long as the client does.
+    pub(crate) async fn reserve_for_transfer(&self, bytes: usize) -> Result<Reserved, Problem> {
+        self.wait(self.much.acquire(bytes)).await
+    }
+
+    async fn wait(
+        &self,
+        acquiring: impl Future<Output = Result<Reserved, AcquireError>>,
+    ) -> Result<Reserved, Problem> {
+        let left = self.deadline.map_or(PATIENCE, Deadline::left);
+        match tokio::time::timeout(PATIENCE.min(left), acquiring).await {
             Ok(Ok(reserved)) => Ok(reserved),
             _ => Err(Problem::of(
                 Status::Overloaded,
-                "other requests take up the memory of the HTTP interface, or the half of it that \
+                "other requests take up the memory of the HTTP interface, or the share of it that \
                  one address may have",
             )),
         }
@@ -94,35 +132,36 @@ impl Budget {
 }
 
 impl Pool {
-    fn new(total: usize, whole: Option<Arc<Semaphore>>) -> Self {
+    fn new(total: usize, outer: &[Arc<Semaphore>]) -> Self {
+        let own = [Arc::new(Semaphore::new(total))];
         Self {
-            units: Arc::new(Semaphore::new(total)),
+            units: [&own, outer].concat().into(),
             total,
-            whole,
         }
     }
 
-    fn half(&self) -> Self {
-        Self::new(self.total / 2, Some(self.units.clone()))
+    fn used(&self) -> usize {
+        self.total - self.units[0].available_permits()
     }
 
-    async fn acquire(&self, units: u32) -> Result<Reserved, AcquireError> {
-        let own = self.units.clone().acquire_many_owned(units).await?;
-        let whole = match &self.whole {
-            Some(whole) => Some(whole.clone().acquire_many_owned(units).await?),
-            None => None,
-        };
-        Ok(Reserved { own, whole })
+    async fn acquire(&self, bytes: usize) -> Result<Reserved, AcquireError> {
+        let count = bytes.div_ceil(UNIT).min(self.total);
+        let count = u32::try_from(count).unwrap_or(u32::MAX);
+        let mut permits = Vec::with_capacity(self.units.len());
+        for units in self.units.iter() {
+            permits.push(units.clone().acquire_many_owned(count).await?);
+        }
+        Ok(Reserved(permits))
     }
 }
 
 impl Reserved {
     /// Returns what exceeds this many bytes to the budget.
     pub(crate) fn shrink(&mut self, bytes: usize) {
-        let surplus = self.own.num_permits();
-        let surplus = surplus.saturating_sub(bytes.div_ceil(UNIT));
-        drop(self.own.split(surplus));
-        drop(self.whole.as_mut().and_then(|whole| whole.split(surplus)));
+        for permits in &mut self.0 {
+            let surplus = permits.num_permits().saturating_sub(bytes.div_ceil(UNIT));
+            drop(permits.split(surplus));
+        }
     }
 
     /// Ties the reservation to these bytes. It returns once nobody has them any more.
@@ -169,23 +208,39 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn large_values_leave_room_for_small_ones() {
         let budget = Budget::new(1 << 20);
-        let large = budget.reserve(1 << 20).await.expect("it is free");
-        assert!(budget.reserve(Budget::LITTLE + 1).await.is_err());
+        let transfer = |bytes| budget.reserve_for_transfer(bytes);
+        let large = transfer(1 << 20).await.expect("it is free");
+        assert!(transfer(Budget::LITTLE + 1).await.is_err());
         assert!(budget.reserve(Budget::LITTLE).await.is_ok());
-        drop(large);
-        assert!(budget.reserve(Budget::LITTLE + 1).await.is_ok());
+        // A list borrows half of what is left, and a second one gets no more.
+        let list = budget.reserve(1 << 20).await.expect("it may borrow");
+        assert!(budget.reserve(1 << 20).await.is_err());
+        assert!(budget.reserve(Budget::LITTLE / 2).await.is_ok());
+        assert_eq!(budget.used(), (1 << 20) - Budget::LITTLE / 2);
+        drop((large, list));
+        assert!(transfer(Budget::LITTLE + 1).await.is_ok());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_request_waits_no_longer_than_its_time_limit() {
+        let budget = Budget::new(1 << 20);
+        let _all = budget.reserve(Budget::LITTLE).await.expect("it is free");
+        let (limit, began) = (Duration::from_millis(100), tokio::time::Instant::now());
+        let bounded = budget.until(Deadline::after(limit));
+        assert!(bounded.reserve(1).await.is_err());
+        assert_eq!(began.elapsed(), limit);
     }
 
     #[tokio::test(start_paused = true)]
     async fn an_address_gets_half() {
         let budget = Budget::new(4 * 8 * UNIT);
-        let (one, other) = (budget.half(), budget.half());
+        let (one, other) = (budget.share(50), budget.share(50));
         let mut first = one.reserve(8 * UNIT).await.expect("it is free");
         assert!(one.reserve(1).await.is_err());
         let second = other.reserve(8 * UNIT).await.expect("half is free");
-        assert!(budget.half().reserve(1).await.is_err());
+        assert!(budget.share(50).reserve(1).await.is_err());
         first.shrink(3 * UNIT);
-        assert!(one.reserve(1).await.is_ok() && budget.half().reserve(1).await.is_ok());
+        assert!(one.reserve(1).await.is_ok() && budget.share(50).reserve(1).await.is_ok());
         drop((first, second));
         assert!(budget.reserve(8 * UNIT).await.is_ok());
     }

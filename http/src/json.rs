@@ -1,10 +1,11 @@
-//! How keys, values and cursors are written in JSON.
+//! How keys, values and attributes are written in JSON.
+
+use std::collections::BTreeMap;
 
 use base64::Engine;
-use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use dunlin_client::{Key, ScanCursor};
-use dunlin_protocol::PartitionId;
+use dunlin_client::{Attributes, Millis};
 
 pub(crate) use crate::binary::write;
 use crate::problem::Problem;
@@ -27,26 +28,21 @@ pub(crate) fn read(
     }
 }
 
-/// Writes a cursor as text that fits into an address.
-pub(crate) fn write_cursor(cursor: &ScanCursor) -> String {
-    let after = cursor.after.as_ref().map_or(&[][..], Key::as_bytes);
-    let bytes = [&cursor.partition.0.to_be_bytes()[..], after].concat();
-    URL_SAFE_NO_PAD.encode(bytes)
+/// Returns attributes as an object. The values of a repeated name are joined as in a header.
+pub(crate) fn attributes(attributes: &Attributes) -> BTreeMap<String, String> {
+    let mut object = BTreeMap::<String, String>::new();
+    for (name, value) in &attributes.0 {
+        let joined = object.entry(name.clone());
+        joined
+            .and_modify(|joined| joined.extend([", ", value]))
+            .or_insert_with(|| value.clone());
+    }
+    object
 }
 
-/// Reads what [`write_cursor`] wrote.
-pub(crate) fn read_cursor(text: &[u8]) -> Result<ScanCursor, Problem> {
-    let wrong = || Problem::invalid("the cursor is not one that a page of this keyspace named");
-    let bytes = URL_SAFE_NO_PAD.decode(text).map_err(|_| wrong())?;
-    let (partition, after) = bytes.split_first_chunk().ok_or_else(wrong)?;
-    let after = match after {
-        [] => None,
-        after => Some(Key::new(after.to_vec()).map_err(|_| wrong())?),
-    };
-    Ok(ScanCursor {
-        partition: PartitionId(u16::from_be_bytes(*partition)),
-        after,
-    })
+/// Returns when a value expires, in milliseconds since 1970, or `None` if it never does.
+pub(crate) fn expiry(at: Millis) -> Option<u64> {
+    at.is_some().then_some(at.0)
 }
 
 #[cfg(test)]
@@ -54,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_and_cursors_come_back() {
+    fn bytes_come_back() {
         for bytes in [&b""[..], b"a\0\"", b"\xff\0"] {
             let (text, base64) = write(bytes);
             assert_eq!(read("key", text, base64).expect("valid"), bytes);
@@ -62,15 +58,6 @@ mod tests {
         for (text, base64) in [(None, None), (Some("a"), Some("YQ==")), (None, Some("a"))] {
             let (text, base64) = (text.map(str::to_owned), base64.map(str::to_owned));
             assert!(read("key", text, base64).is_err());
-        }
-        for after in [None, Some(Key::new("a\0").expect("a key"))] {
-            let partition = PartitionId(0x1ff);
-            let cursor = ScanCursor { partition, after };
-            let text = write_cursor(&cursor);
-            assert_eq!(read_cursor(text.as_bytes()).expect("valid"), cursor);
-        }
-        for text in ["", "a", "%", "AA"] {
-            assert!(read_cursor(text.as_bytes()).is_err(), "{text}");
         }
     }
 }

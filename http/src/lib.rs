@@ -7,6 +7,8 @@
 mod binary;
 mod body;
 mod budget;
+mod cursor;
+mod deadline;
 mod json;
 mod link;
 mod metrics;
@@ -17,7 +19,9 @@ mod request;
 mod routes;
 mod server;
 mod settings;
+mod wire;
 
+pub use cursor::{Cursor, ParseCursorError};
 pub use link::Cluster;
 pub use routes::BatchItem;
 pub use server::Server;

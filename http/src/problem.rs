@@ -3,7 +3,7 @@
 use axum::http::header::{CONTENT_TYPE, ETAG, RETRY_AFTER};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
-use dunlin_client::{Counts, Error, Stamp, Status};
+use dunlin_client::{Counts, Error, OpId, Stamp, Status};
 use dunlin_protocol::Forbidden;
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -37,6 +37,9 @@ pub(crate) struct Problem {
     /// The present value, if a condition failed and the request asked for it.
     #[serde(skip_serializing_if = "Option::is_none")]
     current: Option<Current>,
+    /// Where a list that has failed goes on. Pass it as `cursor`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cursor: Option<String>,
     #[serde(skip)]
     #[schema(ignore)]
     headers: HeaderMap,
@@ -93,6 +96,21 @@ impl Problem {
         self
     }
 
+    /// Creates the problem of a write that was not sent, although an earlier request with its id
+    /// may have been.
+    pub(crate) fn in_doubt(op_id: OpId, message: &str) -> Self {
+        let message = format!("{message}, but an earlier attempt may have been applied");
+        Self {
+            operation_id: Some(op_id.to_string()),
+            ..Self::of(Status::Timeout, message)
+        }
+    }
+
+    /// Says where a list goes on.
+    pub(crate) fn with_cursor(self, cursor: Option<String>) -> Self {
+        Self { cursor, ..self }
+    }
+
     pub(crate) fn with_header(mut self, name: HeaderName, value: HeaderValue) -> Self {
         self.headers.insert(name, value);
         self
@@ -122,6 +140,21 @@ pub(crate) fn json_line(object: &impl Serialize) -> Vec<u8> {
     let mut line = serde_json::to_vec(object).unwrap_or_default();
     line.push(b'\n');
     line
+}
+
+/// Returns the text of an error. Where the Rust client or the command line has a way out that HTTP
+/// has not, this names the one of HTTP.
+fn detail_of(error: &Error) -> String {
+    let text = error.to_string();
+    let status = error.status();
+    match status {
+        Status::UnknownKeyspace => text.replace("`dunlin keyspace list`", "GET /v1/keyspaces"),
+        Status::Overloaded | Status::Timeout if text.contains("`max_bytes_in_flight`") => format!(
+            "{} (the HTTP interface has too many requests under way)",
+            status.sentence()
+        ),
+        _ => text,
+    }
 }
 
 impl From<Error> for Problem {
@@ -157,12 +190,13 @@ impl From<Error> for Problem {
         Self {
             status: status.http(),
             code: status.code(),
-            detail: error.to_string(),
+            detail: detail_of(&error),
             need: is_counted.then_some(counts.need),
             got: is_counted.then_some(counts.got),
             alive: is_counted.then_some(counts.alive),
             operation_id,
             current: shown,
+            cursor: None,
             headers,
         }
     }

@@ -6,7 +6,7 @@ use dunlin_client::{Error, Receipt, Write, Written};
 
 use crate::problem::Problem;
 
-const HEADER: HeaderName = HeaderName::from_static("x-dunlin-receipt");
+pub(crate) const HEADER: HeaderName = HeaderName::from_static("x-dunlin-receipt");
 
 /// Sends a write, and asks for its receipt if that is wanted.
 pub(crate) async fn send(

@@ -20,11 +20,14 @@ pub struct Settings {
     pub max_connections_per_address: usize,
     /// Memory in bytes for the values of all requests under way. Further requests wait for a
     /// moment, and are then refused. A quarter is for requests that need at most 256 KiB.
-    /// The clients of one address get at most half.
+    /// The clients of one address get half, or their share of the connections if that is more.
     pub memory: usize,
-    /// A client loses its connection if it takes longer than this to agree on TLS, to send a
-    /// request, to send the next 64 KiB of a value, or to read as much of a response.
+    /// A client loses its connection if it takes longer than this to agree on TLS, to send its
+    /// first request, to send the next 64 KiB of a value, or to read as much of a response.
     pub stall_timeout: Duration,
+    /// How long a connection stays open between two requests. The default is longer than proxies
+    /// and load balancers keep their connections.
+    pub idle_timeout: Duration,
     /// Longest time limit that a request can ask for.
     pub longest_timeout: Duration,
 }
@@ -40,6 +43,7 @@ impl Settings {
             max_connections_per_address: 512,
             memory: 256 << 20,
             stall_timeout: Duration::from_secs(30),
+            idle_timeout: Duration::from_secs(620),
             longest_timeout: Duration::from_secs(60),
         }
     }

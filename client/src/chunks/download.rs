@@ -50,6 +50,8 @@ pub struct Download {
     /// The chunks from the beginning of `rest` on. They are fetched even while nobody reads, so a
     /// slow reader does not take up the time that a fetch has.
     ahead: VecDeque<Task<Result<Bytes, Error>>>,
+    /// Maximum number of chunks in `ahead`.
+    most_ahead: usize,
     /// What is left of a piece that did not fit into a reader's buffer.
     left: Bytes,
 }
@@ -93,6 +95,7 @@ impl Download {
             body,
             rest: 0..len,
             ahead: VecDeque::new(),
+            most_ahead: AHEAD,
             left: Bytes::new(),
         })
     }
@@ -123,6 +126,14 @@ impl Download {
         self.rest = start..end.min(self.len);
         self.ahead.clear();
         self.left.clear();
+        self
+    }
+
+    /// Fetches at most this many pieces at the same time, from 1 to the default of 4. Fewer take
+    /// less memory, and more time on a long line.
+    #[must_use]
+    pub fn read_ahead(mut self, pieces: usize) -> Self {
+        self.most_ahead = pieces.clamp(1, AHEAD);
         self
     }
 
@@ -186,7 +197,7 @@ impl Download {
         let chunk_len = u64::from(manifest.chunk_len());
         let first = self.rest.start / chunk_len;
         let end = self.rest.end.div_ceil(chunk_len);
-        while self.ahead.len() < AHEAD && first + (self.ahead.len() as u64) < end {
+        while self.ahead.len() < self.most_ahead && first + (self.ahead.len() as u64) < end {
             let index = (first + self.ahead.len() as u64) as u32;
             let (place, manifest, version) = (place.clone(), manifest.clone(), self.version);
             let fetching = async move { place.fetch(&manifest, index, version).await };

@@ -1,9 +1,9 @@
 //! Headers that are kept with a value, as its attributes.
 
-use axum::http::HeaderMap;
 use axum::http::header::{
     CONTENT_DISPOSITION, CONTENT_ENCODING, CONTENT_LANGUAGE, CONTENT_TYPE, HeaderName, HeaderValue,
 };
+use axum::http::{HeaderMap, Version};
 use dunlin_client::Attributes;
 
 use crate::problem::Problem;
@@ -16,11 +16,27 @@ const KEPT: [HeaderName; 4] = [
     CONTENT_DISPOSITION,
 ];
 /// Headers with this prefix are attributes with the rest of the name.
-const PREFIX: &str = "x-dunlin-attr-";
+pub(super) const PREFIX: &str = "x-dunlin-attr-";
+/// Says how many attributes the headers of a response leave out.
+const OMITTED: HeaderName = HeaderName::from_static("x-dunlin-attrs-omitted");
+/// Maximum number of attributes as headers. Python's `http.client` and others read at most 100
+/// headers, and a response has up to 17 others.
+const MAX_COUNT: usize = 80;
+/// Maximum size of the attributes as headers, behind a proxy. By default nginx reads 4 KiB of
+/// headers, and the others take up to 750 bytes.
+const MAX_PROXIED_BYTES: usize = 3_300;
+/// Headers that proxies add to a request.
+const FORWARDED: [&str; 5] = [
+    "via",
+    "forwarded",
+    "x-forwarded-for",
+    "x-forwarded-proto",
+    "x-real-ip",
+];
 
 /// Returns the attributes in the headers of an upload.
 pub(crate) fn of(headers: &HeaderMap) -> Result<Vec<(String, String)>, Problem> {
-    let mut attributes = Vec::new();
+    let mut attributes: Vec<(String, String)> = Vec::new();
     for (header, value) in headers {
         let name = match header.as_str().strip_prefix(PREFIX) {
             Some("") => return Err(Problem::invalid(format!("{PREFIX} needs a name behind it"))),
@@ -33,7 +49,23 @@ pub(crate) fn of(headers: &HeaderMap) -> Result<Vec<(String, String)>, Problem> 
                 "the header {header} is not UTF-8"
             )));
         };
-        attributes.push((name.to_owned(), value.to_owned()));
+        let before = attributes.iter().find(|(known, _)| known == name);
+        match before.filter(|_| is_single(name)) {
+            None => attributes.push((name.to_owned(), value.to_owned())),
+            Some((_, same)) if same == value => {}
+            Some(_) => {
+                return Err(Problem::invalid(format!(
+                    "the header {name} is there twice"
+                )));
+            }
+        }
+    }
+    if attributes.len() > MAX_COUNT {
+        let message = format!(
+            "{} headers would be kept, and at most {MAX_COUNT} can be: many clients read no more",
+            attributes.len()
+        );
+        return Err(Problem::invalid(message));
     }
     let attributes = Attributes(attributes);
     let (len, most) = (attributes.byte_len(), Attributes::MAX_LEN);
@@ -44,17 +76,42 @@ pub(crate) fn of(headers: &HeaderMap) -> Result<Vec<(String, String)>, Problem> 
     Ok(attributes.0)
 }
 
-/// Adds the attributes of a value to the headers of its response.
+/// Whether a response can have only one header of this name.
+fn is_single(name: &str) -> bool {
+    name == CONTENT_TYPE || name == CONTENT_DISPOSITION
+}
+
+/// Whether a request seems to come through a proxy. nginx speaks HTTP/1.0 by default.
+pub(crate) fn is_proxied(version: Version, request: &HeaderMap) -> bool {
+    version < Version::HTTP_11 || FORWARDED.iter().any(|name| request.contains_key(*name))
+}
+
+/// Adds the attributes of a value to the headers of its response, as far as clients and proxies can
+/// read them. A further header counts those that are left out.
 ///
-/// Attributes that were stored by other interfaces may have names or values that no header can
-/// have. They are left out.
-pub(crate) fn show(attributes: &Attributes, headers: &mut HeaderMap) {
-    for (name, value) in &attributes.0 {
-        let kept = KEPT.iter().find(|header| header.as_str() == name).cloned();
-        let header = kept.or_else(|| format!("{PREFIX}{name}").parse().ok());
-        if let (Some(header), Ok(value)) = (header, HeaderValue::from_bytes(value.as_bytes())) {
+/// Other interfaces can store more attributes, and names or values that no header can have.
+pub(crate) fn show(attributes: &Attributes, is_proxied: bool, headers: &mut HeaderMap) {
+    let kept = |name: &str| KEPT.into_iter().find(|header| header.as_str() == name);
+    let mut all: Vec<_> = attributes.0.iter().collect();
+    // These say how to read the value, so they come first.
+    all.sort_by_key(|(name, _)| kept(name).is_none());
+    let (mut count, mut bytes) = (0, 0);
+    for (name, value) in all {
+        let header = kept(name).or_else(|| format!("{PREFIX}{name}").parse().ok());
+        // Clients of HTTP/2 refuse a response with space around a value.
+        let value = HeaderValue::from_bytes(value.trim_matches([' ', '\t']).as_bytes());
+        let (Some(header), Ok(value)) = (header, value) else {
+            continue;
+        };
+        let len = header.as_str().len() + value.len() + ": \r\n".len();
+        let fits = count < MAX_COUNT && (!is_proxied || bytes + len <= MAX_PROXIED_BYTES);
+        if fits && !(is_single(name) && headers.contains_key(&header)) {
+            (count, bytes) = (count + 1, bytes + len);
             headers.append(header, value);
         }
+    }
+    if count < attributes.0.len() {
+        headers.insert(OMITTED, (attributes.0.len() - count).into());
     }
 }
 
@@ -77,7 +134,7 @@ mod tests {
         let attributes = Attributes(of(&sent).expect("valid"));
         assert_eq!(attributes.0.len(), 4);
         let mut shown = HeaderMap::new();
-        show(&attributes, &mut shown);
+        show(&attributes, false, &mut shown);
         assert_eq!(shown, kept);
     }
 
@@ -90,8 +147,9 @@ mod tests {
         let pair = |name: &str, value: &str| (name.to_owned(), value.to_owned());
         let attributes = vec![pair("a b", "1"), pair("a", "1\n2"), pair("B", "3")];
         let mut shown = HeaderMap::new();
-        show(&Attributes(attributes), &mut shown);
-        assert_eq!(shown.len(), 1);
+        show(&Attributes(attributes), false, &mut shown);
+        assert_eq!(shown.len(), 2);
+        assert_eq!(shown[OMITTED], "2");
         assert_eq!(shown["x-dunlin-attr-b"], "3");
     }
 }

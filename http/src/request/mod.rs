@@ -1,12 +1,15 @@
 //! What a request says: its key, its parameters and its headers. Nothing here does I/O.
 
+mod accept;
 pub(crate) mod attributes;
 mod conditions;
+pub(crate) mod headers;
 pub(crate) mod operation_id;
 mod query;
 mod range;
 mod target;
 
+pub(crate) use accept::prefers;
 pub(crate) use conditions::{Conditions, Verdict, allow_range};
 pub(crate) use query::Query;
 pub(crate) use range::{Selected, select};

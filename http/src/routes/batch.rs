@@ -1,6 +1,6 @@
 //! `POST /v1/kv/{keyspace}:batch`: many reads and writes with one request.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
 
 use axum::body::Body;
@@ -8,22 +8,28 @@ use axum::http::HeaderValue;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use dunlin_client::{Client, Status};
+use dunlin_client::{Client, Level, OpId, Status};
 use http_body_util::channel::Channel;
 use serde::Deserialize;
 use tokio::task::JoinHandle;
+use tokio::time::Instant;
 use utoipa::ToSchema;
 
-use super::item::{Item, ItemResult, Op, Task};
+use super::TIMEOUT;
+use super::item::{Bounds, Item, ItemResult, Op, Task, VALUE_BYTES};
 use crate::budget::Reserved;
-use crate::problem::Problem;
+use crate::deadline::Deadline;
+use crate::problem::{Problem, json_line};
 
 /// Maximum number of items.
 const MAX_ITEMS: usize = 1_000;
 /// Number of items under way at the same time. Their values are in memory until they are sent.
 const UNDER_WAY: usize = 16;
-/// Maximum size of a value that an item reads or writes.
-pub(super) const VALUE_BYTES: usize = 1 << 20;
+/// Maximum size of a value that a [`BatchItem`] reads.
+const OWN_VALUE_BYTES: usize = 16 << 20;
+/// Distance between the ids of two writes of one key in a batch. It is far from the steps in which
+/// applications count their ids, and small enough to leave the time of an id as it is.
+const ID_STEP: u128 = 0x9e37_79b9_7f4b;
 
 /// Reads and writes that are carried out at the same time. Each succeeds or fails by itself.
 #[derive(Deserialize, ToSchema)]
@@ -41,9 +47,23 @@ impl Batch {
 
     /// Returns how much memory the values take that are under way at the same time.
     pub(super) fn memory(&self) -> usize {
-        self.items.len().min(UNDER_WAY) * VALUE_BYTES
+        let all: usize = self.items.iter().map(Item::memory).sum();
+        all.min(UNDER_WAY * VALUE_BYTES)
     }
 }
+
+/// What the request says about all items.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Terms {
+    pub(super) level: Option<Level>,
+    /// The id of the first write of each key.
+    pub(super) op_id: Option<OpId>,
+    /// The end of the whole batch, if the request names a time limit.
+    pub(super) deadline: Option<Deadline>,
+}
+
+/// The result of an item, and whether it has failed for lack of time.
+type Ended = (Vec<u8>, bool);
 
 /// The results, in the order of the items.
 #[derive(ToSchema)]
@@ -70,7 +90,12 @@ impl BatchItem {
 
     /// Carries it out. Returns its status, and its result as a line of JSON.
     pub async fn carry_out(self, client: &Client) -> (Status, Vec<u8>) {
-        self.0.carry_out(client).await
+        let bounds = Bounds {
+            level: None,
+            timeout: None,
+            max_len: OWN_VALUE_BYTES,
+        };
+        self.0.carry_out(client, bounds).await
     }
 }
 
@@ -84,6 +109,7 @@ impl std::fmt::Debug for BatchItem {
 pub(super) fn answer(
     client: Client,
     batch: Batch,
+    terms: Terms,
     reserved: Reserved,
 ) -> Result<Response, Problem> {
     if batch.items.len() > MAX_ITEMS {
@@ -94,30 +120,33 @@ pub(super) fn answer(
         return Err(Problem::invalid(message));
     }
     // A mistake in one item is no reason to carry out the others.
+    let mut next_ids = BTreeMap::new();
     let tasks = batch.items.into_iter().enumerate().map(|(at, item)| {
-        let task = item.check(&client);
+        let task = check(item, &client, terms.op_id, &mut next_ids);
         task.map_err(|problem| problem.at(&format!("items[{at}]")))
     });
-    let mut tasks: VecDeque<Task> = tasks.collect::<Result<_, _>>()?;
+    let mut tasks: VecDeque<_> = tasks.collect::<Result<_, _>>()?;
     let (mut out, body) = Channel::<Bytes, Infallible>::new(1);
     tokio::spawn(async move {
         let _reserved = reserved;
-        let mut under_way: VecDeque<JoinHandle<Vec<u8>>> = VecDeque::new();
+        let mut under_way: VecDeque<JoinHandle<Ended>> = VecDeque::new();
+        let mut is_late = false;
         let mut lead = &b"{\"results\":["[..];
         loop {
             while under_way.len() < UNDER_WAY
-                && let Some(task) = tasks.pop_front()
+                && let Some((task, op_id)) = tasks.pop_front()
             {
-                let client = client.clone();
-                under_way.push_back(tokio::spawn(async move { task.carry_out(&client).await.1 }));
+                let ending = carry_out(client.clone(), task, op_id, terms, is_late);
+                under_way.push_back(tokio::spawn(ending));
             }
             let Some(first) = under_way.pop_front() else {
                 break;
             };
-            let result = match first.await {
-                Ok(result) => result,
+            let (result, has_timed_out) = match first.await {
+                Ok(ended) => ended,
                 Err(join) => std::panic::resume_unwind(join.into_panic()),
             };
+            is_late |= has_timed_out;
             if out
                 .send_data([lead, &result].concat().into())
                 .await
@@ -138,4 +167,56 @@ pub(super) fn answer(
     });
     let kind = HeaderValue::from_static("application/json");
     Ok(([(CONTENT_TYPE, kind)], Body::new(body)).into_response())
+}
+
+/// Checks an item. If the batch has an id, a write gets one by its place among the writes of its
+/// key. `next_ids` has the next one for each key.
+fn check(
+    item: Item,
+    client: &Client,
+    first_id: Option<OpId>,
+    next_ids: &mut BTreeMap<Bytes, OpId>,
+) -> Result<(Task, Option<OpId>), Problem> {
+    let key = item.key();
+    match (item.check(client)?, first_id) {
+        (Task::Write(write), Some(first_id)) => {
+            let next = next_ids.entry(key?).or_insert(first_id);
+            let op_id = *next;
+            *next = OpId::from_bits(op_id.to_bits().wrapping_add(ID_STEP));
+            Ok((Task::Write(Box::new(write.op_id(op_id))), Some(op_id)))
+        }
+        (task, _) => Ok((task, None)),
+    }
+}
+
+/// Carries out an item, unless the time is over. `is_late` says that an item before it has run out
+/// of time.
+async fn carry_out(
+    client: Client,
+    task: Task,
+    op_id: Option<OpId>,
+    terms: Terms,
+    is_late: bool,
+) -> Ended {
+    let timeout = terms.deadline.map_or(TIMEOUT, Deadline::left);
+    if is_late || timeout.is_zero() {
+        let message = "the time of the batch was over before this item began";
+        let problem = match op_id {
+            Some(op_id) => Problem::in_doubt(op_id, message),
+            None => Problem::of(Status::ReadTimeout, message),
+        };
+        return (json_line(&problem), true);
+    }
+    let bounds = Bounds {
+        level: terms.level,
+        timeout: Some(timeout),
+        max_len: VALUE_BYTES,
+    };
+    let began = Instant::now();
+    let (status, result) = task.carry_out(&client, bounds).await;
+    // The last refusal is the error, whatever its status, and comes a little before the end.
+    (
+        result,
+        status.http() >= 500 && began.elapsed() >= timeout * 9 / 10,
+    )
 }

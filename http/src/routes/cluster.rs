@@ -1,6 +1,6 @@
 //! `/v1/cluster`: the cluster as this node sees it.
 
-use axum::extract::State;
+use axum::extract::{RawQuery, State};
 use axum::response::Response;
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -8,6 +8,7 @@ use utoipa::ToSchema;
 use super::openapi::Refused;
 use super::{App, json_response};
 use crate::problem::Problem;
+use crate::request::Query;
 
 /// The cluster as one of its nodes sees it.
 #[derive(Serialize, ToSchema)]
@@ -58,7 +59,11 @@ struct Member {
     tag = "Cluster",
     responses((status = 200, description = "The cluster", body = Cluster), Refused)
 )]
-pub(super) async fn status(State(app): State<App>) -> Result<Response, Problem> {
+pub(super) async fn status(
+    State(app): State<App>,
+    RawQuery(query): RawQuery,
+) -> Result<Response, Problem> {
+    Query::of(query.as_deref())?.end()?;
     let status = app.link.status().await?;
     let keyspaces = &app.link.client()?.topology().keyspaces;
     let members = status.members.into_iter().map(|member| Member {

@@ -4,13 +4,16 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dunlin_client::{Client, Error, Stamp, Status, Write};
+use dunlin_client::{Client, Error, Level, Stamp, Status, Write};
 use dunlin_protocol::{number_in, parse_duration, parse_ttl};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::json;
 use crate::problem::{Problem, json_line};
+
+/// Maximum size of a value that an item of a request reads.
+pub(super) const VALUE_BYTES: usize = 1 << 20;
 
 /// A read or a write of one key. All conditions must hold.
 #[derive(Deserialize, ToSchema)]
@@ -111,6 +114,9 @@ pub(super) struct ItemResult {
     /// The version that was read or written.
     #[serde(skip_serializing_if = "Option::is_none")]
     version: Option<String>,
+    /// When the value that was read expires, in milliseconds since 1970. Missing if it never does.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    expires_at_millis: Option<u64>,
     /// The attributes of the value that was read.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     attributes: BTreeMap<String, String>,
@@ -123,13 +129,33 @@ pub(super) enum Task {
 }
 
 impl Item {
+    /// Returns how much memory the item and the value that it may bring take.
+    pub(super) fn memory(&self) -> usize {
+        let texts = [
+            &self.key,
+            &self.key_base64,
+            &self.value,
+            &self.value_base64,
+            &self.if_value,
+            &self.if_value_base64,
+        ];
+        let own: usize = texts.into_iter().flatten().map(String::len).sum();
+        let brings_value = self.op == Some(Op::Get) || self.return_current;
+        size_of::<Write>() + own + if brings_value { VALUE_BYTES } else { 0 }
+    }
+
+    /// Returns the key.
+    pub(super) fn key(&self) -> Result<Bytes, Problem> {
+        json::read("key", self.key.clone(), self.key_base64.clone())
+    }
+
     /// Checks an item of a batch.
     pub(super) fn check(mut self, client: &Client) -> Result<Task, Problem> {
         match self.op.take() {
             None => Err(Problem::invalid("an item needs an `op`")),
             Some(Op::Get) => {
                 self.check_fields(Op::Get)?;
-                json::read("key", self.key, self.key_base64).map(Task::Get)
+                self.key().map(Task::Get)
             }
             Some(op) => Ok(Task::Write(Box::new(self.write(op, client)?))),
         }
@@ -143,7 +169,11 @@ impl Item {
             ));
         }
         self.check_fields(op)?;
-        let key = json::read("key", self.key, self.key_base64)?;
+        if self.ttl.is_some() && self.ttl_if_new.is_some() {
+            let message = "`ttl` also holds for a new value: leave out either it or `ttl_if_new`";
+            return Err(Problem::invalid(message));
+        }
+        let key = self.key()?;
         let value = match op {
             Op::Put | Op::Append => json::read("value", self.value, self.value_base64)?,
             Op::Get | Op::Delete | Op::Incr | Op::Expire => Bytes::new(),
@@ -240,38 +270,72 @@ fn duration(name: &str, text: &str) -> Result<Duration, Problem> {
     parse_duration(text).map_err(|error| Problem::invalid(format!("`{name}` {error}")))
 }
 
+/// How an item is carried out.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Bounds {
+    pub(super) level: Option<Level>,
+    /// `None` stands for the time limit of the client.
+    pub(super) timeout: Option<Duration>,
+    /// Maximum length of a value that is read.
+    pub(super) max_len: usize,
+}
+
 impl Task {
     /// Returns the status, and the result as JSON.
-    pub(super) async fn carry_out(self, client: &Client) -> (Status, Vec<u8>) {
+    pub(super) async fn carry_out(self, client: &Client, bounds: Bounds) -> (Status, Vec<u8>) {
         let result = match self {
-            Self::Get(key) => client.get(key).await.and_then(|found| {
-                let found = found.ok_or(Error::Refused {
-                    status: Status::NotFound,
-                    message: String::new(),
-                    counts: dunlin_client::Counts::default(),
-                })?;
-                let (value, value_base64) = json::write(&found.value);
-                Ok(ItemResult {
-                    status: 200,
-                    value,
-                    value_base64,
-                    number: None,
-                    version: Some(found.version.to_string()),
-                    attributes: found.attributes.0.into_iter().collect(),
+            Self::Get(key) => read(client, key, bounds).await,
+            Self::Write(write) => {
+                let write = write.level(bounds.level);
+                let write = bounds.timeout.into_iter().fold(write, Write::timeout);
+                write.await.map(|written| ItemResult {
+                    status: 204,
+                    value: None,
+                    value_base64: None,
+                    number: written.number,
+                    version: Some(written.version.to_string()),
+                    expires_at_millis: None,
+                    attributes: BTreeMap::new(),
                 })
-            }),
-            Self::Write(write) => (*write).await.map(|written| ItemResult {
-                status: 204,
-                value: None,
-                value_base64: None,
-                number: written.number,
-                version: Some(written.version.to_string()),
-                attributes: BTreeMap::new(),
-            }),
+            }
         };
         match result {
             Ok(result) => (Status::Ok, json_line(&result)),
             Err(error) => (error.status(), json_line(&Problem::from(error))),
         }
     }
+}
+
+async fn read(client: &Client, key: Bytes, bounds: Bounds) -> Result<ItemResult, Error> {
+    let refused = |status, message| Error::Refused {
+        status,
+        message,
+        counts: dunlin_client::Counts::default(),
+    };
+    let mut read = client.get_stream(key).level(bounds.level);
+    if let Some(timeout) = bounds.timeout {
+        read = read.timeout(timeout);
+    }
+    let found = read.await?;
+    let found = found.ok_or_else(|| refused(Status::NotFound, String::new()))?;
+    if found.len > bounds.max_len as u64 {
+        let message = format!(
+            "the value has {} bytes, and an item of a batch reads at most {}: read this key by \
+             itself",
+            found.len, bounds.max_len
+        );
+        return Err(refused(Status::InvalidArgument, message));
+    }
+    let (version, expires_at) = (found.version, found.expires_at);
+    let attributes = json::attributes(&found.attributes);
+    let (value, value_base64) = json::write(&found.into_bytes().await?);
+    Ok(ItemResult {
+        status: 200,
+        value,
+        value_base64,
+        number: None,
+        version: Some(version.to_string()),
+        expires_at_millis: json::expiry(expires_at),
+        attributes,
+    })
 }

@@ -2,8 +2,9 @@
 
 use axum::Extension;
 use axum::body::HttpBody;
-use axum::extract::{Path, Request, State};
+use axum::extract::{Path, RawQuery, Request, State};
 use axum::http::StatusCode;
+use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
 use dunlin_client::{KeyPrefix, KeyspaceStatus, Level, Setting};
 use dunlin_protocol::{Right, Rights, parse_ttl};
@@ -15,7 +16,7 @@ use super::post::{parse, receive_json};
 use super::{App, json_response};
 use crate::budget::Budget;
 use crate::problem::Problem;
-use crate::request::Query;
+use crate::request::{Query, headers};
 
 /// Maximum length of the JSON of settings.
 const SETTINGS_LEN: usize = 4 << 10;
@@ -142,6 +143,12 @@ impl From<KeyspaceStatus> for Keyspace {
     }
 }
 
+/// Fails if a request to change a keyspace has parameters or conditions. None would be heeded.
+fn check_change(head: &Parts) -> Result<(), Problem> {
+    Query::of(head.uri.query())?.end()?;
+    headers::refuse_conditions(&head.headers, "keyspaces have no versions, so leave it out")
+}
+
 /// Lists the keyspaces that the client may read
 #[utoipa::path(
     get,
@@ -152,7 +159,9 @@ impl From<KeyspaceStatus> for Keyspace {
 pub(super) async fn list(
     State(app): State<App>,
     Extension(rights): Extension<Rights>,
+    RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
+    Query::of(query.as_deref())?.end()?;
     let keyspaces = app.link.client()?.keyspaces().await?.into_iter();
     let readable = keyspaces.filter(|k| rights.check(&k.keyspace.name, Right::Read).is_ok());
     Ok(json_response(&Keyspaces {
@@ -197,7 +206,7 @@ pub(super) async fn create(
 ) -> Result<Response, Problem> {
     rights.check("*", Right::Admin)?;
     let (head, body) = request.into_parts();
-    Query::of(head.uri.query())?.end()?;
+    check_change(&head)?;
     let settings = match body.is_end_stream() {
         true => Settings::default(),
         false => parse(&receive_json(&app, &budget, &head.headers, body, SETTINGS_LEN).await?)?,
@@ -240,7 +249,7 @@ pub(super) async fn alter(
 ) -> Result<Response, Problem> {
     rights.check(&name, Right::Admin)?;
     let (head, body) = request.into_parts();
-    Query::of(head.uri.query())?.end()?;
+    check_change(&head)?;
     let body = receive_json(&app, &budget, &head.headers, body, SETTINGS_LEN).await?;
     let settings = parse::<Settings>(&body)?.check()?;
     if !settings.iter().all(Setting::is_own) {
@@ -265,8 +274,10 @@ pub(super) async fn drop(
     State(app): State<App>,
     Extension(rights): Extension<Rights>,
     Path(name): Path<String>,
+    head: Parts,
 ) -> Result<Response, Problem> {
     rights.check(&name, Right::Admin)?;
+    check_change(&head)?;
     app.link.client()?.drop_keyspace(&name).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }

@@ -7,10 +7,13 @@ mod health;
 mod item;
 mod key;
 mod keyspaces;
+mod lines;
 mod metrics;
 mod openapi;
 mod post;
 mod scan;
+mod unheeded;
+mod value;
 mod write;
 
 use std::time::Duration;
@@ -82,6 +85,7 @@ pub(crate) fn router(
         .route("/readyz", get(health::ready))
         .fallback(unknown)
         .method_not_allowed_fallback(not_allowed)
+        .layer(from_fn_with_state(app.clone(), unheeded::refuse))
         .layer(from_fn_with_state(access, access::check))
         .layer(from_fn_with_state(app.clone(), metrics::count))
         .with_state(app)

@@ -14,7 +14,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use utoipa::ToSchema;
 
-use super::batch::{self, Batch, Results};
+use super::batch::{self, Batch, Results, Terms};
 use super::item::{Item, Op};
 use super::openapi::{
     Choices, KeyspacePath, NoKeyspace, NotJson, NotWritten, Refused, Retries, WithReceipt,
@@ -22,14 +22,17 @@ use super::openapi::{
 use super::{App, TIMEOUT, json_response, unknown};
 use crate::body::receive;
 use crate::budget::Budget;
+use crate::deadline::Deadline;
 use crate::problem::Problem;
 use crate::receipt;
-use crate::request::{Conditions, Query, Target, operation_id};
+use crate::request::{Query, Target, headers, operation_id};
 
 /// Maximum length of the JSON of a batch.
 const BATCH_LEN: usize = 8 << 20;
 /// Maximum length of the JSON of a single write.
 const WRITE_LEN: usize = 2 << 20;
+/// What to do in place of the headers `If-Match` and `If-None-Match`.
+const IN_THE_BODY: &str = "conditions are fields of the body here, such as `if_version`";
 
 /// A write that was applied.
 #[derive(Serialize, ToSchema)]
@@ -67,18 +70,25 @@ pub(super) async fn post(
 /// Reads and writes many keys
 ///
 /// The items are carried out at the same time, and each succeeds or fails by itself. The results
-/// are in the order of the items.
+/// are in the order of the items. `timeout` is the limit of the whole batch. Without it, each item
+/// has five seconds, and no further one begins once an item has run out of time.
 #[utoipa::path(
     post,
     path = "/v1/kv/{keyspace}:batch",
     tag = "Keyspaces",
-    params(KeyspacePath),
+    params(KeyspacePath, Choices, Retries),
     request_body = Batch,
     responses(
         (status = 200, description = "What became of each item", body = Results),
         (
             status = 413,
             description = "The body is too large",
+            body = Problem,
+            content_type = "application/problem+json"
+        ),
+        (
+            status = 410,
+            description = "The Idempotency-Key has expired",
             body = Problem,
             content_type = "application/problem+json"
         ),
@@ -95,16 +105,30 @@ pub(super) async fn batch(
     request: Request,
 ) -> Result<Response, Problem> {
     let (head, body) = request.into_parts();
-    Query::of(head.uri.query())?.end()?;
-    let client = app.link.keyspace(keyspace, rights, Right::Read).await?;
-    let body = receive_json(&app, budget, &head.headers, body, BATCH_LEN).await?;
-    let batch: Batch = parse(&body)?;
-    drop(body);
+    let mut query = Query::of(head.uri.query())?;
+    let (level, timeout) = (query.level()?, query.timeout(app.longest_timeout)?);
+    query.end()?;
+    headers::refuse_conditions(&head.headers, IN_THE_BODY)?;
+    let op_id = operation_id::of(&head.headers)?;
+    let mut deadline = Deadline::after(timeout.unwrap_or(TIMEOUT));
+    let client = app.link.keyspace(keyspace, rights, Right::Read);
+    let client = deadline.bound(client).await??;
+    let bounded = budget.until(deadline);
+    let receiving = receive_json(&app, &bounded, &head.headers, body, BATCH_LEN);
+    let batch: Batch = parse(&deadline.suspend(receiving).await?)?;
     if batch.has_writes() {
         rights.check(keyspace, Right::Write)?;
+        if let Some((op_id, now)) = op_id.zip(client.cluster_time()) {
+            operation_id::check(op_id, now)?;
+        }
     }
-    let reserved = budget.reserve(batch.memory()).await?;
-    batch::answer(client, batch, reserved)
+    let reserved = budget.until(deadline).reserve(batch.memory()).await?;
+    let terms = Terms {
+        level,
+        op_id,
+        deadline: timeout.map(|_| deadline),
+    };
+    batch::answer(client, batch, terms, reserved)
 }
 
 /// Writes a key under conditions and limits
@@ -145,28 +169,27 @@ pub(super) async fn write(
     request: Request,
 ) -> Result<Response, Problem> {
     let (head, body): (Parts, Body) = request.into_parts();
-    let client = app.link.keyspace(keyspace, rights, Right::Write).await?;
-    let body = receive_json(&app, budget, &head.headers, body, WRITE_LEN).await?;
-    let item: Item = parse(&body)?;
-    drop(body);
-    // For the value that a failed condition brings.
-    let _reserved = budget.reserve(batch::VALUE_BYTES).await?;
     let mut query = Query::of(head.uri.query())?;
     let timeout = query.timeout(app.longest_timeout)?.unwrap_or(TIMEOUT);
-    let mut write = item.write(op, &client)?.level(query.level()?);
-    let wants_receipt = query.wants_receipt()?;
+    let (level, wants_receipt) = (query.level()?, query.wants_receipt()?);
     query.end()?;
-    if Conditions::of(&head.headers)? != Conditions::default() {
-        let message = "conditions are fields of the body here, such as `if_version`";
-        return Err(Problem::invalid(message));
-    }
+    headers::refuse_conditions(&head.headers, IN_THE_BODY)?;
+    let mut deadline = Deadline::after(timeout);
+    let client = app.link.keyspace(keyspace, rights, Right::Write);
+    let client = deadline.bound(client).await??;
+    let bounded = budget.until(deadline);
+    let receiving = receive_json(&app, &bounded, &head.headers, body, WRITE_LEN);
+    let item: Item = parse(&deadline.suspend(receiving).await?)?;
+    let _reserved = budget.until(deadline).reserve(item.memory()).await?;
+    let mut write = item.write(op, &client)?.level(level);
     if let Some(op_id) = operation_id::of(&head.headers)? {
         if let Some(now) = client.cluster_time() {
             operation_id::check(op_id, now)?;
         }
         write = write.op_id(op_id);
     }
-    let (written, receipt) = receipt::send(write.timeout(timeout), wants_receipt).await;
+    let write = write.timeout(deadline.left());
+    let (written, receipt) = receipt::send(write, wants_receipt).await;
     let answer = written.map(|written| {
         json_response(&Written {
             number: written.number,
@@ -195,6 +218,7 @@ pub(super) async fn receive_json(
         let message = "the request needs `Content-Type: application/json`";
         return Err(Problem::http(StatusCode::UNSUPPORTED_MEDIA_TYPE, message));
     }
+    headers::refuse_encoding(headers)?;
     receive(headers, body, max_len, budget, app.stall_timeout).await
 }
 

@@ -3,38 +3,36 @@
 use std::collections::BTreeMap;
 
 use axum::Extension;
-use axum::body::Body;
 use axum::extract::{Request, State};
-use axum::http::header::{ACCEPT, CONTENT_TYPE};
-use axum::http::{HeaderMap, HeaderValue};
+use axum::http::HeaderValue;
+use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
-use bytes::Bytes;
-use dunlin_client::Scan;
+use dunlin_client::Pages;
 use dunlin_protocol::{Right, Rights};
-use http_body_util::channel::Channel;
 use serde::Serialize;
 use utoipa::ToSchema;
 
+use super::lines::{self, LINES, Lines};
 use super::openapi::{Choices, KeyspacePath, NoKeyspace, Refused};
 use super::{App, TIMEOUT};
-use crate::budget::{Budget, Reserved};
+use crate::budget::Budget;
+use crate::cursor::Cursor;
+use crate::deadline::Deadline;
 use crate::json;
 use crate::problem::{Problem, json_line};
-use crate::request::{Query, Target};
+use crate::request::{Query, Target, prefers};
 
 /// Memory for a page and its JSON. A page has 1 MiB, and control characters take six times their
 /// size in JSON.
 const PAGE_BYTES: usize = 8 << 20;
-/// Memory for a stream, which has one page and one line of JSON at a time.
-const STREAM_BYTES: usize = 2 << 20;
 const USUAL_LIMIT: u32 = 100;
 const MAX_LIMIT: u32 = 1_000;
-const LINES: &str = "application/x-ndjson";
 
 /// A page of keys.
 #[derive(Serialize, ToSchema)]
 pub(super) struct Page {
-    /// The keys, ordered by partition, and then by their bytes.
+    /// The keys, ordered by partition, and then by their bytes. There may be none although a cursor
+    /// follows, if the time went by over deleted and expired keys.
     entries: Vec<Entry>,
     /// Pass it as `cursor` to get the next page. Missing on the last page.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -56,6 +54,9 @@ pub(super) struct Entry {
     /// The value in base64, if it is not UTF-8.
     #[serde(skip_serializing_if = "Option::is_none")]
     value_base64: Option<String>,
+    /// `true` if the value is left out because it is large. Read it by its key.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value_omitted: Option<bool>,
     /// Length of the value in bytes.
     value_len: u64,
     /// The version, which is the ETag without its quotes.
@@ -71,8 +72,9 @@ pub(super) struct Entry {
 /// Lists the keys of a keyspace
 ///
 /// The answer is a page. With `Accept: application/x-ndjson` it is a stream of all keys instead,
-/// with one object a line. The keys are in order if the keyspace keeps all keys with the prefix
-/// together (`partition_by`).
+/// with one object a line. If it fails, its last line is the error. The keys are in order if the
+/// keyspace keeps all keys with the prefix together (`partition_by`). Values above 256 KiB are left
+/// out.
 #[utoipa::path(
     get,
     path = "/v1/kv/{keyspace}",
@@ -89,6 +91,10 @@ pub(super) struct Entry {
         ),
         ("cursor" = Option<String>, Query, description = "Where the page before has ended"),
         ("keys_only" = Option<bool>, Query, description = "Whether to leave out the values"),
+        (
+            "summary" = Option<bool>, Query,
+            description = "Only for a stream: with `true`, its last line says that it is complete"
+        ),
     ),
     responses(
         (status = 200, description = "The keys", body = Page),
@@ -105,16 +111,26 @@ pub(super) async fn list(
     let mut query = Query::of(request.uri().query())?;
     let target = Target::of(request.uri().path())?;
     let (level, limit) = (query.level()?, query.parsed::<u32>("limit")?);
-    let timeout = query.timeout(app.longest_timeout)?.unwrap_or(TIMEOUT);
+    let timeout = query.timeout(app.longest_timeout)?;
     let keys_only = query.parsed::<bool>("keys_only")?.unwrap_or(false);
+    let has_summary = query.parsed::<bool>("summary")?.unwrap_or(false);
     let [prefix, start, end] = ["prefix", "start", "end"].map(|name| query.bytes(name));
-    let cursor = query.bytes("cursor");
-    let cursor = cursor.map(|text| json::read_cursor(&text)).transpose()?;
+    let cursor = query.parsed::<Cursor>("cursor")?.map(Into::into);
     query.end()?;
+    let wants_lines = prefers(request.headers(), LINES);
+    if !wants_lines && has_summary {
+        let message = format!("only a stream has a `summary`: add `Accept: {LINES}`");
+        return Err(Problem::invalid(message));
+    }
+    if !wants_lines && limit == Some(0) {
+        let message = format!("`limit` is at least 1: a page has up to {MAX_LIMIT} keys");
+        return Err(Problem::invalid(message));
+    }
 
+    let deadline = Deadline::after(timeout.unwrap_or(TIMEOUT));
     let client = app.link.keyspace(&target.keyspace, &rights, Right::Read);
-    let client = client.await?;
-    let mut scan = client.scan().level(level).timeout(timeout).resume(cursor);
+    let client = deadline.bound(client).await??;
+    let mut scan = client.scan().level(level).resume(cursor);
     scan = scan.prefix(prefix.unwrap_or_default());
     scan = scan
         .start(start.unwrap_or_default())
@@ -122,65 +138,41 @@ pub(super) async fn list(
     if keys_only {
         scan = scan.keys_only();
     }
-    if wants_lines(request.headers()) {
-        let reserved = budget.reserve(STREAM_BYTES).await?;
+    let budget = budget.until(deadline);
+    if wants_lines {
         let scan = scan.limit(limit.map_or(u64::MAX, u64::from));
-        return Ok(stream(scan, keys_only, reserved));
+        let lines = Lines {
+            pages: scan.timeout(timeout.unwrap_or(TIMEOUT)).pages(),
+            keys_only,
+            has_summary,
+            patience: timeout.map_or(app.longest_timeout / 2, |timeout| timeout / 2),
+        };
+        return lines::answer(lines, &budget).await;
     }
     let reserved = budget.reserve(PAGE_BYTES).await?;
     let limit = limit.unwrap_or(USUAL_LIMIT).min(MAX_LIMIT);
-    let mut pages = scan.page_size(limit).pages();
-    let entries = pages.next().await?.unwrap_or_default();
+    let mut pages = scan.page_size(limit).timeout(deadline.left()).pages();
+    let entries = pages.advance().await?.unwrap_or_default();
     let page = Page {
         entries: entries
             .iter()
             .map(|entry| Entry::of(entry, keys_only))
             .collect(),
-        cursor: pages.cursor().map(json::write_cursor),
+        cursor: cursor_of(&pages),
     };
     let kind = HeaderValue::from_static("application/json");
     let body = reserved.hold(json_line(&page).into());
     Ok(([(CONTENT_TYPE, kind)], body).into_response())
 }
 
-/// Returns whether the client asks for a stream of lines. It may name other types behind that one,
-/// which it likes less.
-fn wants_lines(headers: &HeaderMap) -> bool {
-    let accepted = headers.get(ACCEPT).and_then(|types| types.to_str().ok());
-    let first = accepted.and_then(|types| types.split([',', ';']).next());
-    first.is_some_and(|first| first.trim().eq_ignore_ascii_case(LINES))
-}
-
-/// Sends a line for each key. If the scan fails, the last line is the error and the response breaks
-/// off, so that nobody takes it for complete.
-fn stream(mut scan: Scan, keys_only: bool, reserved: Reserved) -> Response {
-    let (mut lines, body) = Channel::<Bytes, std::io::Error>::new(1);
-    tokio::spawn(async move {
-        let _reserved = reserved;
-        while let Some(entry) = scan.next().await {
-            let (line, failure) = match entry {
-                Ok(entry) => (json_line(&Entry::of(&entry, keys_only)), None),
-                Err(error) => {
-                    let failure = std::io::Error::other(error.to_string());
-                    (json_line(&Problem::from(error)), Some(failure))
-                }
-            };
-            // The client may have gone.
-            if lines.send_data(line.into()).await.is_err() {
-                return;
-            }
-            if let Some(failure) = failure {
-                lines.abort(failure);
-                return;
-            }
-        }
-    });
-    let kind = HeaderValue::from_static(LINES);
-    ([(CONTENT_TYPE, kind)], Body::new(body)).into_response()
+/// Returns where the next page begins, or `None` at the beginning and after the end.
+pub(super) fn cursor_of(pages: &Pages) -> Option<String> {
+    let cursor = pages.cursor().cloned();
+    cursor.map(|cursor| Cursor::from(cursor).to_string())
 }
 
 impl Entry {
-    fn of(entry: &dunlin_client::Entry, keys_only: bool) -> Self {
+    pub(super) fn of(entry: &dunlin_client::Entry, keys_only: bool) -> Self {
         let (key, key_base64) = json::write(entry.key.as_bytes());
         // A list does not bring large values.
         let is_there = !keys_only && entry.has_value();
@@ -193,10 +185,11 @@ impl Entry {
             key_base64,
             value,
             value_base64,
+            value_omitted: (!keys_only && !is_there).then_some(true),
             value_len: entry.value_len,
             version: entry.version.to_string(),
-            expires_at_millis: entry.expires_at.is_some().then_some(entry.expires_at.0),
-            attributes: entry.attributes.0.iter().cloned().collect(),
+            expires_at_millis: json::expiry(entry.expires_at),
+            attributes: json::attributes(&entry.attributes),
         }
     }
 }

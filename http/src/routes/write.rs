@@ -5,9 +5,9 @@ use std::time::Duration;
 use axum::http::request::Parts;
 use bytes::Bytes;
 use dunlin_client::{Client, Condition, Error, Key, Level, OpId, Receipt, Stamp, Status, Write};
-use tokio::time::Instant;
 
 use super::{App, TIMEOUT};
+use crate::deadline::Deadline;
 use crate::problem::Problem;
 use crate::receipt;
 use crate::request::{Conditions, Query, Verdict, operation_id};
@@ -17,6 +17,7 @@ pub(super) struct Plan {
     pub(super) key: Bytes,
     pub(super) level: Option<Level>,
     pub(super) timeout: Duration,
+    pub(super) deadline: Deadline,
     conditions: Conditions,
     pub(super) op_id: Option<OpId>,
     wants_receipt: bool,
@@ -37,10 +38,12 @@ impl Plan {
         head: &Parts,
         mut query: Query,
     ) -> Result<Self, Problem> {
+        let timeout = query.timeout(app.longest_timeout)?.unwrap_or(TIMEOUT);
         let plan = Self {
             key,
             level: query.level()?,
-            timeout: query.timeout(app.longest_timeout)?.unwrap_or(TIMEOUT),
+            timeout,
+            deadline: Deadline::after(timeout),
             conditions: Conditions::of(&head.headers)?,
             op_id: operation_id::of(&head.headers)?,
             wants_receipt: query.wants_receipt()?,
@@ -76,7 +79,7 @@ impl Plan {
     /// writes of the key, and still sees all that have succeeded.
     async fn current(&self, client: &Client) -> Result<Stamp, Problem> {
         let read = client.get(&self.key).head_only().level(Level::Quorum);
-        let found = read.timeout(self.timeout).await?;
+        let found = read.timeout(self.deadline.left()).await?;
         Ok(found.map_or(Stamp::ZERO, |found| found.version))
     }
 
@@ -93,22 +96,31 @@ impl Plan {
         {
             operation_id::check(op_id, now)?;
         }
-        let end = Instant::now() + self.timeout;
         let mut condition = self.conditions.first();
-        if self.op_id.is_some() && !self.conditions.is_first_final() {
+        let is_derived = self.op_id.is_some() && !self.conditions.is_first_final();
+        if is_derived {
             // A write with an id of its own has only one try, so it needs the right condition.
             let current = self.current(client).await?;
             condition = self.conditions.next(current).or(condition);
         }
+        let mut too_late = "the time was over before the write was sent";
         loop {
-            let left = end.saturating_duration_since(Instant::now());
+            let left = self.deadline.left();
             if left.is_zero() {
-                let message = "other clients changed the key again and again: try again";
-                return Err(Problem::of(Status::Overloaded, message));
+                return Err(match self.op_id {
+                    Some(op_id) => Problem::in_doubt(op_id, too_late),
+                    None => Problem::of(Status::Overloaded, too_late),
+                });
             }
+            too_late = "other clients changed the key again and again: try again";
             let is_new = self.is_creation(condition.as_ref());
             let mut attempt = write.clone().level(self.level).timeout(left);
             if let Some(condition) = condition {
+                if is_derived {
+                    // The same request derives another condition when it is sent again. One that is
+                    // listed twice does not make it another write (docs/protocol.md 2.1).
+                    attempt = attempt.condition(condition.clone());
+                }
                 attempt = attempt.condition(condition);
             }
             if let Some(op_id) = self.op_id {

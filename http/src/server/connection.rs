@@ -2,12 +2,14 @@
 
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use axum::Router;
-use axum::http::header::{CACHE_CONTROL, CONTENT_LENGTH};
-use axum::http::{HeaderValue, Request, StatusCode};
+use axum::http::header::{CACHE_CONTROL, CONNECTION, CONTENT_LENGTH};
+use axum::http::{HeaderName, HeaderValue, Request, StatusCode, Version};
 use axum::response::{IntoResponse, Response};
-use hyper::body::Incoming;
+use hyper::body::{Body, Incoming};
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
@@ -17,10 +19,11 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use crate::body::{Download, Upload};
+use crate::body::{Download, Framing, Upload};
 use crate::problem::Problem;
 use crate::routes::Certified;
 use crate::settings::Settings;
+use crate::wire::{Tap, Wire};
 
 use super::places::Place;
 use super::tls::Tls;
@@ -33,6 +36,9 @@ const MAX_HEADER_BYTES: usize = 64 << 10;
 const MAX_FIELDS: usize = 100;
 /// Requests at the same time on one connection of HTTP/2.
 const MAX_STREAMS: u32 = 128;
+/// An idle connection stays open this much longer than was announced, for a request on its way.
+const GRACE: Duration = Duration::from_secs(1);
+const KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
 
 /// Serves a connection until either side closes it, or the client stalls. It takes no further
 /// requests after `stopping` says `true`, or after the certificates were replaced.
@@ -47,14 +53,16 @@ pub(super) async fn serve(
     if let Err(error) = stream.set_nodelay(true) {
         tracing::debug!(%error, "cannot turn off the delay of small packets");
     }
+    let tap = Tap::default();
     let Some(tls) = tls else {
         let stopped = async { drop(stopping.wait_for(|is_stopping| *is_stopping).await) };
-        return talk(stream, None, router, settings, place, stopped).await;
+        let stream = Wire::new(stream, tap.clone());
+        return talk(stream, tap, None, router, settings, place, stopped).await;
     };
     let mut renewed = tls.renewed();
     let accepted = tokio::select! {
         biased;
-        accepted = timeout(settings.stall_timeout, tls.accept(stream)) => accepted,
+        accepted = timeout(settings.stall_timeout, tls.accept(stream, tap.clone())) => accepted,
         // Nothing is under way yet.
         _ = stopping.wait_for(|is_stopping| *is_stopping) => return,
         () = place.lost.notified() => return,
@@ -69,7 +77,7 @@ pub(super) async fn serve(
                     _ = renewed.changed() => {}
                 }
             };
-            talk(stream, certified, router, settings, place, outdated).await;
+            talk(stream, tap, certified, router, settings, place, outdated).await;
         }
         Ok(Err(error)) => tracing::debug!(%error, "a TLS handshake failed"),
         Err(_) => tracing::debug!("a TLS handshake took too long"),
@@ -81,10 +89,31 @@ fn too_many_fields() -> Response {
     Problem::http(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, message).into_response()
 }
 
+/// Tells a client of HTTP/1 how long its connection stays open. Returns how it knows where the
+/// response ends.
+fn frame(response: &mut Response, version: Version, tap: Tap, idle_timeout: Duration) -> Framing {
+    if version >= Version::HTTP_2 {
+        return Framing::Stream;
+    }
+    let has_stalled = response.status() == StatusCode::REQUEST_TIMEOUT;
+    let has_len = response.body().size_hint().exact().is_some();
+    let headers = response.headers_mut();
+    if version < Version::HTTP_11 && !has_len && !headers.contains_key(CONTENT_LENGTH) {
+        return Framing::Closing(tap);
+    }
+    if has_stalled {
+        headers.insert(CONNECTION, HeaderValue::from_static("close"));
+    } else if let Ok(time) = format!("timeout={}", idle_timeout.as_secs()).try_into() {
+        headers.insert(KEEP_ALIVE, time);
+    }
+    Framing::Marked(tap)
+}
+
 /// Answers the requests of a connection. `certified` has the rights of the client's certificate.
 /// After `outdated`, the connection takes no further requests.
 async fn talk(
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    tap: Tap,
     certified: Option<Certified>,
     router: Router,
     settings: &Settings,
@@ -92,7 +121,10 @@ async fn talk(
     outdated: impl Future<Output = ()>,
 ) {
     let (pulse, router) = (&place.pulse, TowerToHyperService::new(router));
+    let has_asked = AtomicBool::new(false);
     let service = service_fn(|mut request: Request<Incoming>| {
+        has_asked.store(true, Ordering::Relaxed);
+        let (version, tap, idle_timeout) = (request.version(), tap.clone(), settings.idle_timeout);
         if let Some(certified) = &certified {
             request.extensions_mut().insert(certified.clone());
         }
@@ -113,7 +145,9 @@ async fn talk(
             // Some caches keep errors and lists for minutes if nobody forbids it.
             let cached = response.headers_mut().entry(CACHE_CONTROL);
             cached.or_insert(HeaderValue::from_static("no-store"));
-            Ok::<_, std::convert::Infallible>(response.map(|body| Download::new(body, busy)))
+            let framing = frame(&mut response, version, tap, idle_timeout);
+            let response = response.map(|body| Download::new(body, busy, framing));
+            Ok::<_, std::convert::Infallible>(response)
         }
     });
     let mut http = auto::Builder::new(TokioExecutor::new());
@@ -123,8 +157,21 @@ async fn talk(
         .max_concurrent_streams(MAX_STREAMS);
     let mut connection = pin!(http.serve_connection(TokioIo::new(stream), service));
     let (mut outdated, mut is_outdated) = (pin!(outdated), false);
+    // Returns since when the connection waits between two requests.
+    let resting = || {
+        pulse
+            .idle_since()
+            .filter(|_| has_asked.load(Ordering::Relaxed))
+    };
+    let end = |is_outdated: bool| match resting() {
+        Some(since) if is_outdated => since + settings.idle_timeout + 2 * GRACE,
+        Some(since) => since + settings.idle_timeout + GRACE,
+        None => pulse.end(settings),
+    };
     loop {
-        let end = pulse.end(settings);
+        // The end comes nearer when a request or a rest begins, and neither wakes this loop.
+        let soonest = settings.stall_timeout.min(settings.idle_timeout + GRACE);
+        let look = end(is_outdated).min(Instant::now() + soonest);
         tokio::select! {
             biased;
             served = connection.as_mut() => {
@@ -145,11 +192,17 @@ async fn talk(
                 // A request has just begun.
                 connection.as_mut().graceful_shutdown();
             }
-            () = sleep_until(end) => {
-                if pulse.end(settings) <= Instant::now() {
+            () = sleep_until(look) => {
+                if end(is_outdated) > Instant::now() {
+                    continue;
+                }
+                if is_outdated || resting().is_none() {
                     tracing::debug!("an HTTP client has stalled, and loses its connection");
                     return;
                 }
+                // With HTTP/2, this tells the client.
+                is_outdated = true;
+                connection.as_mut().graceful_shutdown();
             }
         }
     }

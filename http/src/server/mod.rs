@@ -24,6 +24,8 @@ use tls::Tls;
 
 /// Pause after a failed `accept`, which usually means that the process has no descriptors left.
 const PAUSE: Duration = Duration::from_millis(50);
+/// Minimum number of connections that may wait to be accepted.
+const LEAST_BACKLOG: usize = 1_024;
 /// The answer to a connection that finds no place.
 const FULL: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\nRetry-After: 1\r\n\
     Content-Length: 0\r\nConnection: close\r\n\r\n";
@@ -49,6 +51,7 @@ impl Server {
         let tls = settings.tls.then(|| Tls::new(cluster.credentials()));
         let tls = tls.transpose()?;
         let listener = TcpListener::bind(settings.listen)?;
+        widen_backlog(&listener, &settings)?;
         listener.set_nonblocking(true)?;
         let address = listener.local_addr()?;
         let runtime = tokio::runtime::Builder::new_current_thread()
@@ -111,6 +114,13 @@ impl Drop for Server {
             let _ = thread.join();
         }
     }
+}
+
+/// Lets as many connections wait to be accepted as there may be. A client that finds the queue full
+/// tries again only after a second. The kernel allows no more than `net.core.somaxconn`.
+fn widen_backlog(listener: &TcpListener, settings: &Settings) -> io::Result<()> {
+    let backlog = settings.max_connections.max(LEAST_BACKLOG);
+    socket2::SockRef::from(listener).listen(i32::try_from(backlog).unwrap_or(i32::MAX))
 }
 
 async fn dropped(mut stopping: watch::Receiver<bool>) {
@@ -208,5 +218,22 @@ async fn accept(
 async fn turn_away(mut stream: TcpStream) {
     if let Err(error) = stream.write_all(FULL).await {
         tracing::debug!(%error, "a client did not wait for its refusal");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_burst_of_connections_waits_to_be_accepted() {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+        let address = listener.local_addr().expect("it is bound");
+        widen_backlog(&listener, &Settings::new(address)).expect("it listens");
+        let most = std::fs::read_to_string("/proc/sys/net/core/somaxconn");
+        let most = most.map_or(128, |text| text.trim().parse().expect("a number"));
+        let connect = |_| std::net::TcpStream::connect_timeout(&address, Duration::from_secs(5));
+        let burst: io::Result<Vec<_>> = (0..most.min(300)).map(connect).collect();
+        burst.expect("the queue has room for all");
     }
 }

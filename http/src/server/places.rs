@@ -19,6 +19,8 @@ pub(super) struct Places {
     budget: Budget,
     total: usize,
     per_address: usize,
+    /// How much of the memory one address may have.
+    percent: usize,
     metrics: Metrics,
 }
 
@@ -49,8 +51,10 @@ pub(super) struct Place {
 
 impl Places {
     pub(super) fn new(settings: &Settings, budget: Budget, metrics: Metrics) -> Self {
+        let share = settings.max_connections_per_address.saturating_mul(100);
         Self {
             taken: Arc::default(),
+            percent: (share / settings.max_connections.max(1)).clamp(50, 100),
             budget,
             total: settings.max_connections,
             per_address: settings.max_connections_per_address,
@@ -75,7 +79,7 @@ impl Places {
         self.metrics.connections.inc();
         let own = taken.entry(address).or_insert_with(|| Taken {
             connections: Vec::new(),
-            budget: self.budget.half(),
+            budget: self.budget.share(self.percent),
         });
         let (pulse, lost) = (Pulse::new(), Arc::new(Notify::new()));
         own.connections.push(Connection {
@@ -164,6 +168,21 @@ mod tests {
         assert!(take("::ffff:192.0.2.2").is_some());
         drop(second);
         assert!(places.taken.lock().expect("no panic").is_empty());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_proxy_that_may_have_all_connections_may_have_all_memory() {
+        let usual = Settings::new(([127, 0, 0, 1], 0).into());
+        for (per_address, gets_all) in [(512, false), (1_024, true)] {
+            let places = places(&Settings {
+                max_connections_per_address: per_address,
+                ..usual.clone()
+            });
+            let place = places.take([192, 0, 2, 1].into()).expect("it is the first");
+            let half = || place.budget.reserve_for_transfer(96 << 20);
+            let _first = half().await.expect("it is free");
+            assert_eq!(half().await.is_ok(), gets_all);
+        }
     }
 
     #[tokio::test]

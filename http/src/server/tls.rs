@@ -18,6 +18,7 @@ use tokio_rustls::server::TlsStream;
 
 use crate::problem::{Problem, json_line};
 use crate::routes::Certified;
+use crate::wire::{Tap, Wire};
 
 /// How much of a plain request is read, so that the client gets to read the answer.
 const MAX_LEFTOVER: u64 = 64 << 10;
@@ -54,7 +55,8 @@ impl Tls {
     pub(super) async fn accept(
         &self,
         mut stream: TcpStream,
-    ) -> io::Result<(TlsStream<TcpStream>, Option<Certified>)> {
+        tap: Tap,
+    ) -> io::Result<(TlsStream<Wire>, Option<Certified>)> {
         let mut first = [0];
         stream.peek(&mut first).await?;
         // A method of HTTP begins with a capital, and a TLS handshake with the byte 22.
@@ -66,7 +68,9 @@ impl Tls {
             return Err(io::Error::other("the client does not speak TLS"));
         }
         let config = self.0.borrow().clone();
-        let stream = TlsAcceptor::from(config).accept(stream).await?;
+        let stream = TlsAcceptor::from(config)
+            .accept(Wire::new(stream, tap))
+            .await?;
         let shown = stream.get_ref().1.peer_certificates();
         let own = shown.and_then(<[_]>::first);
         let certified = own.map(|own| Certified(Rights::of_certificate(own)));
@@ -172,8 +176,10 @@ mod tests {
         let (client_end, server_end) = connection().await;
         let name = "localhost".try_into().expect("a name");
         let connector = client(expected);
-        let (client, server) =
-            tokio::join!(connector.connect(name, client_end), tls.accept(server_end));
+        let (client, server) = tokio::join!(
+            connector.connect(name, client_end),
+            tls.accept(server_end, Tap::default())
+        );
         client.is_ok() && server.is_ok()
     }
 

@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::time::Duration;
 
-use dunlin_client::NodeId;
+use dunlin_client::{NodeId, Options};
 use dunlin_http::{Cluster, Server, Settings};
 use dunlin_sim::Local;
 use http_body_util::Full;
@@ -42,7 +42,11 @@ pub(crate) fn settings() -> Settings {
 
 /// Starts an interface of a node of the cluster, and waits until it serves.
 pub(crate) fn serve(cluster: &Local, node: u64, settings: Settings) -> Server {
-    let options = cluster.options();
+    serve_with(cluster.options(), node, settings)
+}
+
+/// The same, with other options for its connection to the cluster.
+pub(crate) fn serve_with(options: Options, node: u64, settings: Settings) -> Server {
     let credentials = options.credentials.clone();
     let cluster = Cluster::new(vec![NodeId(node)], options, move || Ok(credentials.clone()));
     let server = Server::start(settings, cluster).expect("it starts");
@@ -126,10 +130,10 @@ impl Connection {
         let mut headers = Vec::new();
         loop {
             let line = self.line();
-            let Some((name, value)) = line.split_once(": ") else {
+            let Some((name, value)) = line.split_once(':') else {
                 break;
             };
-            headers.push((name.to_lowercase(), value.to_owned()));
+            headers.push((name.to_lowercase(), value.trim().to_owned()));
         }
         let mut response = Response {
             status,
@@ -164,6 +168,16 @@ impl Connection {
         }
     }
 
+    /// Reads all that comes. Also returns whether the connection ended with a reset.
+    pub(crate) fn rest(&mut self) -> (Vec<u8>, bool) {
+        let mut rest = Vec::new();
+        match self.stream.read_to_end(&mut rest) {
+            Ok(_) => (rest, false),
+            Err(error) if error.kind() == ErrorKind::ConnectionReset => (rest, true),
+            Err(error) => panic!("{error}"),
+        }
+    }
+
     /// Waits until the server closes the connection.
     pub(crate) fn is_closed(&mut self) -> bool {
         match std::io::copy(&mut self.stream, &mut std::io::sink()) {
@@ -187,6 +201,11 @@ impl Response {
         headers
             .find(|(other, _)| other == name)
             .map(|(_, value)| &**value)
+    }
+
+    /// Returns the number of headers.
+    pub(crate) fn header_count(&self) -> usize {
+        self.headers.len()
     }
 
     pub(crate) fn text(&self) -> &str {

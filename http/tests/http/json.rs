@@ -107,9 +107,12 @@ fn a_batch_has_a_result_for_each_item() {
         ]}),
     );
     let results = &read["results"];
+    let expiry = results[0]["expires_at_millis"]
+        .as_u64()
+        .expect("it expires");
     assert_eq!(
         results[0],
-        json!({"status": 200, "value": "1", "version": version})
+        json!({"status": 200, "value": "1", "version": version, "expires_at_millis": expiry})
     );
     assert_eq!(results[1]["value_base64"], "/g==");
     assert_eq!(results[2]["code"], "NOT_FOUND");

@@ -101,6 +101,72 @@ fn large_values_under_way_leave_memory_for_small_ones() {
     assert_eq!(large.body.len(), 1 << 20);
 }
 
+#[tokio::test]
+async fn slow_downloads_leave_memory_for_lists_batches_and_ranges() {
+    let setup = Setup::with(Settings {
+        memory: 16 << 20,
+        ..settings()
+    });
+    let client = setup.cluster.client().await.expect("it answers");
+    let put = client.put("film", vec![0; 3 << 20]).await;
+    put.expect("it is stored");
+    let film = "/v1/kv/default/film";
+    let mut slow = connect_http2(setup.server.local_addr(), 1).await;
+    let mut downloads = Vec::new();
+    loop {
+        let answer = slow.send_request(get(&setup, &format!("{film}?timeout=1s")));
+        match answer.await.expect("it answers") {
+            refused if refused.status() == 503 => break,
+            download => downloads.push(download),
+        }
+    }
+    assert!(downloads.iter().all(|download| download.status() == 200));
+    assert_eq!(
+        downloads.len(),
+        2,
+        "3 MiB for the first one, and 2 MiB for the second"
+    );
+
+    let mut http = setup.connect();
+    let json = [("Content-Type", "application/json")];
+    let lines = [("Accept", "application/x-ndjson")];
+    http.send("GET", "/v1/kv/default?limit=1", &[], b"")
+        .expect(200);
+    http.send("GET", "/v1/kv/default", &lines, b"").expect(200);
+    http.send("GET", film, &[("Range", "bytes=0-9")], b"")
+        .expect(206);
+    http.send("HEAD", film, &[], b"").expect(200);
+    let batch = br#"{"items": [{"op": "get", "key": "a"}, {"op": "get", "key": "b"}]}"#;
+    http.send("POST", "/v1/kv/default:batch", &json, batch)
+        .expect(200);
+    let incr = br#"{"key": "n", "return_current": true}"#;
+    http.send("POST", "/v1/kv/default:incr", &json, incr)
+        .expect(200);
+    http.write(b"PUT /v1/kv/default/b HTTP/1.1\r\nHost: localhost\r\n");
+    http.write(b"Transfer-Encoding: chunked\r\n\r\n1\r\nx\r\n0\r\n\r\n");
+    http.read("PUT").expect(204);
+}
+
+#[test]
+fn an_idle_connection_stays_as_long_as_is_announced() {
+    let setup = Setup::with(impatient());
+    let mut resting = setup.connect();
+    let answer = resting.send("GET", "/healthz", &[], b"");
+    assert_eq!(answer.header("keep-alive"), Some("timeout=620"));
+    // This takes as long as a client may stall.
+    assert!(setup.connect().is_closed());
+    resting.send("GET", "/healthz", &[], b"").expect(200);
+
+    let brief = Settings {
+        idle_timeout: Duration::from_millis(1),
+        ..settings()
+    };
+    let server = serve(&setup.cluster, 1, brief);
+    let mut resting = Connection::open(server.local_addr());
+    resting.send("GET", "/healthz", &[], b"").expect(200);
+    assert!(resting.is_closed());
+}
+
 fn get(setup: &Setup, path: &str) -> Request<Full<Bytes>> {
     let request = Request::get(format!("http://{}{path}", setup.server.local_addr()));
     request.body(Full::default()).expect("it is valid")

@@ -1,6 +1,7 @@
 //! Tests of the HTTP interface, over TCP and with a real cluster.
 
 mod access;
+mod attributes;
 mod client;
 mod conditions;
 mod json;
@@ -8,4 +9,8 @@ mod keys;
 mod keyspaces;
 mod limits;
 mod metrics;
+mod nginx;
 mod retries;
+mod streams;
+mod time_limits;
+mod unheeded;

@@ -89,6 +89,78 @@ async fn a_condition_with_many_tags_works_with_an_id() {
     );
 }
 
+/// The method and the end of the path, one header, and the body.
+type Write<'a> = (&'a str, Option<(&'a str, &'a str)>, &'a str);
+
+#[tokio::test]
+async fn another_write_with_the_same_key_is_refused() {
+    let setup = Setup::new();
+    let client = setup.cluster.client().await.expect("it answers");
+    let mut http = setup.connect();
+    let (large, other_large) = ("a".repeat(300 << 10), "b".repeat(300 << 10));
+    let (create, attribute) = (Some(("If-None-Match", "*")), Some(("X-Dunlin-Attr-A", "1")));
+    #[rustfmt::skip]
+    let table: [[Write<'_>; 2]; 12] = [
+        [("PUT /a", None, "1"), ("PUT /a", None, "2")],
+        [("PUT /a", None, &large), ("PUT /a", None, &other_large)],
+        [("PUT /a", None, "1"), ("PUT /a?ttl=1h", None, "1")],
+        [("PUT /a", None, "1"), ("PUT /a", attribute, "1")],
+        [("PUT /a", None, "1"), ("PUT /a", create, "1")],
+        [("PUT /a", Some(("If-Match", "*")), "1"), ("DELETE /a", None, "")],
+        [("POST :incr", None, r#"{"key":"a","by":5}"#), ("POST :incr", None, r#"{"key":"a","by":7}"#)],
+        [("POST :incr", None, r#"{"key":"a"}"#), ("POST :incr", None, r#"{"key":"a","max":0}"#)],
+        [("PUT /a", None, "1"), ("POST :incr", None, r#"{"key":"a"}"#)],
+        [("POST :append", None, r#"{"key":"a","value":"12"}"#), ("POST :append", None, r#"{"key":"a","value":"2"}"#)],
+        [("POST :expire", None, r#"{"key":"a","ttl":"1h"}"#), ("POST :expire", None, r#"{"key":"a","ttl":"2h"}"#)],
+        [("DELETE /a", None, ""), ("POST :delete", None, r#"{"key":"a","if_value":"x"}"#)],
+    ];
+    client.put("a", 0).await.expect("it is stored");
+    for (number, [first, other]) in (0..).zip(table) {
+        let id = uuid(&client, Duration::ZERO, number);
+        let mut send = |(request, header, body): Write<'_>| {
+            let (method, rest) = request.split_once(' ').expect("two words");
+            let mut headers = vec![
+                ("Idempotency-Key", &*id),
+                ("Content-Type", "application/json"),
+            ];
+            headers.extend(header);
+            let path = format!("/v1/kv/default{rest}");
+            http.send(method, &path, &headers, body.as_bytes()).status
+        };
+        let status = send(first);
+        assert!(status < 300, "{number}");
+        assert_eq!([send(other), send(first)], [409, status], "{number}");
+        client.put("a", 0).await.expect("it is stored");
+        assert_eq!([send(other), send(first)], [409, status], "{number}, later");
+    }
+}
+
+#[tokio::test]
+async fn a_batch_with_a_key_of_its_own_takes_effect_once() {
+    let setup = Setup::new();
+    let client = setup.cluster.client().await.expect("it answers");
+    let id = uuid(&client, Duration::ZERO, 1);
+    let headers = [
+        ("Idempotency-Key", &*id),
+        ("Content-Type", "application/json"),
+    ];
+    let mut http = setup.connect();
+    for (by, status) in [(5, 204), (5, 204), (7, 409)] {
+        let mut items = vec![serde_json::json!({"op": "incr", "key": "n", "by": by}); 200];
+        items.push(serde_json::json!({"op": "incr", "key": "m", "by": by}));
+        let body = serde_json::json!({"items": items}).to_string();
+        let answer = http.send("POST", "/v1/kv/default:batch", &headers, body.as_bytes());
+        let answer = answer.expect(200).json();
+        let results = answer["results"].as_array().expect("a list");
+        assert!(
+            results.iter().all(|result| result["status"] == status),
+            "{answer}"
+        );
+    }
+    assert_eq!(client.get("n").number().await, Ok(Some(1_000)));
+    assert_eq!(client.get("m").number().await, Ok(Some(5)));
+}
+
 #[tokio::test]
 async fn an_old_write_can_still_be_sent_for_two_minutes() {
     let setup = Setup::new();

@@ -244,7 +244,8 @@ their own files. These settings are optional:
              stall_timeout_millis, shutdown_millis
   [values]   max_bytes, replaced_grace_seconds, unfinished_grace_seconds
   [http]     listen, tls, open_to_everybody, max_connections,
-             max_connections_per_address, memory_bytes, stall_timeout_millis
+             max_connections_per_address, memory_bytes, stall_timeout_millis,
+             idle_timeout_millis
 
 Examples:
   dunlin serve --config /etc/dunlin/node.toml")]

@@ -2,8 +2,10 @@
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
+use std::time::Duration;
 
 use dunlin_client::{Client, Entry, Level};
+use dunlin_http::Cursor;
 use serde_json::{Map, Value};
 
 use super::command::{Common, level};
@@ -24,6 +26,9 @@ const SHOWN_BYTES: usize = 60;
 ///
 /// On a terminal, special characters are escaped and long values are cut. Otherwise each line has
 /// the key, a tab and the value, byte for byte. Values above 256 KiB are left out.
+///
+/// A scan goes on as long as it advances, also over deleted and expired keys. With --timeout, it
+/// fails if it finds no key for that long. A scan that fails names the --cursor at which to go on.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
@@ -50,6 +55,9 @@ pub(crate) struct RawScan {
     /// Stop after this many keys
     #[arg(long, value_name = "N")]
     limit: Option<u64>,
+    /// Go on where a scan with the same bounds has failed
+    #[arg(long, value_name = "CURSOR", allow_hyphen_values = true)]
+    cursor: Option<Cursor>,
     /// Leave out the values
     #[arg(long)]
     keys_only: bool,
@@ -64,6 +72,7 @@ pub(crate) struct Scan {
     pub(crate) start: Vec<u8>,
     pub(crate) end: Vec<u8>,
     pub(crate) limit: Option<u64>,
+    pub(crate) cursor: Option<Cursor>,
     pub(crate) keys_only: bool,
     pub(crate) level: Option<Level>,
 }
@@ -78,6 +87,7 @@ impl TryFrom<RawScan> for Scan {
             start: bytes(raw.start),
             end: bytes(raw.end),
             limit: raw.limit,
+            cursor: raw.cursor,
             keys_only: raw.keys_only,
             level: level(raw.level)?,
         })
@@ -85,10 +95,19 @@ impl TryFrom<RawScan> for Scan {
 }
 
 pub(crate) async fn run(common: &Common, scan: Scan, output: &mut Output) -> Result<(), Failure> {
-    with_client(common, async |client| list(client, scan, output).await).await
+    let timeout = common.own_timeout.then_some(common.timeout);
+    with_client(common, async |client| {
+        list(client, scan, timeout, output).await
+    })
+    .await
 }
 
-async fn list(client: &Client, scan: Scan, output: &mut Output) -> Result<(), Failure> {
+async fn list(
+    client: &Client,
+    scan: Scan,
+    timeout: Option<Duration>,
+    output: &mut Output,
+) -> Result<(), Failure> {
     let has_bounds = !scan.start.is_empty() || !scan.end.is_empty();
     let prefix = scan.prefix;
     let mut asked = client
@@ -96,7 +115,11 @@ async fn list(client: &Client, scan: Scan, output: &mut Output) -> Result<(), Fa
         .prefix(prefix.clone())
         .start(scan.start)
         .end(scan.end)
+        .resume(scan.cursor.map(Into::into))
         .level(scan.level);
+    if let Some(timeout) = timeout {
+        asked = asked.timeout(timeout);
+    }
     if scan.keys_only {
         asked = asked.keys_only();
     }
@@ -128,15 +151,21 @@ async fn list(client: &Client, scan: Scan, output: &mut Output) -> Result<(), Fa
         }
         output.flush()?;
     };
+    let cursor = pages.cursor().filter(|_| ended.is_err());
+    let cursor = cursor.cloned().map(Cursor::from);
     if output.is_json() {
+        let cursor = cursor
+            .as_ref()
+            .map(|cursor| format!(",\"cursor\":\"{cursor}\""));
         let (code, message) = match &ended {
             Ok(()) => ("OK", counted(count, "key")),
             Err(failure) => (failure.status.code(), failure.message.clone()),
         };
         let tail = format!(
-            "],\"count\":{count},\"code\":{},\"message\":{}}}",
+            "],\"count\":{count},\"code\":{},\"message\":{}{}}}",
             Value::from(code),
-            Value::from(message)
+            Value::from(message),
+            cursor.unwrap_or_default()
         );
         output.line(tail)?;
     }
@@ -152,12 +181,10 @@ async fn list(client: &Client, scan: Scan, output: &mut Output) -> Result<(), Fa
             prefix.escape_ascii()
         ));
     }
-    ended.map_err(|failure| {
-        if output.is_json() {
-            failure.told()
-        } else {
-            failure
-        }
+    ended.map_err(|failure| match cursor {
+        _ if output.is_json() => failure.told(),
+        Some(cursor) => failure.advice(&format!("To go on, add `--cursor {cursor}`.")),
+        None => failure,
     })
 }
 
@@ -179,6 +206,8 @@ fn write(entry: &Entry, keys_only: bool, first: bool, output: &mut Output) -> Re
         }
         if !keys_only && entry.has_value() {
             object.extend([json_bytes("value", &entry.value)]);
+        } else if !keys_only {
+            object.insert("value_omitted".to_owned(), true.into());
         }
         output.bytes(if first { b"" } else { b"," })?;
         return output.bytes(Value::Object(object).to_string().as_bytes());

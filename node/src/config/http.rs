@@ -27,14 +27,22 @@ pub struct HttpSection {
     #[serde(default = "default_connections_per_address")]
     pub max_connections_per_address: usize,
     /// Memory for the values of all requests under way, from 16 MiB. A quarter is for requests that
-    /// need at most 256 KiB. The clients of one address get at most half. Default: 256 MiB.
+    /// need at most 256 KiB. The clients of one address get half, or their share of the
+    /// connections if that is more. Default: 256 MiB.
     #[serde(default = "default_memory_bytes")]
     pub memory_bytes: usize,
-    /// A client loses its connection if it takes longer than this to agree on TLS, to send a
-    /// request, to send the next 64 KiB of a value, or to read as much of a response, 1,000 to
-    /// 600,000. Default: 30,000.
+    /// A client loses its connection if it takes longer than this to agree on TLS, to send its
+    /// first request, to send the next 64 KiB of a value, or to read as much of a response,
+    /// 1,000 to 600,000. Default: 30,000.
     #[serde(default = "default_stall_timeout_millis")]
     pub stall_timeout_millis: u64,
+    /// How long a connection stays open between two requests, 1,000 to 86,400,000. It should be
+    /// longer than a proxy keeps its connections. Default: 620,000.
+    #[serde(
+        default = "default_idle_timeout_millis",
+        skip_serializing_if = "is_default_idle_timeout"
+    )]
+    pub idle_timeout_millis: u64,
 }
 
 fn default_tls() -> bool {
@@ -57,6 +65,15 @@ fn default_stall_timeout_millis() -> u64 {
     30_000
 }
 
+fn default_idle_timeout_millis() -> u64 {
+    620_000
+}
+
+/// A file that `dunlin` writes leaves the default out, so that releases without the setting read it.
+fn is_default_idle_timeout(millis: &u64) -> bool {
+    *millis == default_idle_timeout_millis()
+}
+
 impl HttpSection {
     /// Returns the section of an interface with the default limits.
     pub fn new(listen: SocketAddr) -> Self {
@@ -68,6 +85,7 @@ impl HttpSection {
             max_connections_per_address: default_connections_per_address(),
             memory_bytes: default_memory_bytes(),
             stall_timeout_millis: default_stall_timeout_millis(),
+            idle_timeout_millis: default_idle_timeout_millis(),
         }
     }
 
@@ -80,6 +98,8 @@ impl HttpSection {
         in_range("http.memory_bytes", memory, 16 << 20, 1 << 40)?;
         let stall = self.stall_timeout_millis;
         in_range("http.stall_timeout_millis", stall, 1_000, 600_000)?;
+        let idle = self.idle_timeout_millis;
+        in_range("http.idle_timeout_millis", idle, 1_000, 86_400_000)?;
         Ok(self)
     }
 }

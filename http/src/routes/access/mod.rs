@@ -13,7 +13,9 @@ use axum::response::Response;
 use dunlin_client::Status;
 use dunlin_protocol::Rights;
 
+use crate::deadline::Deadline;
 use crate::problem::Problem;
+use crate::request::Query;
 
 pub(crate) use token_cache::TokenCache;
 
@@ -51,7 +53,10 @@ pub(super) async fn check(
                 let token = bearer(shown).ok_or_else(|| {
                     stranger("the header must have the form `Authorization: Bearer TOKEN`")
                 })?;
-                let rights = tokens.rights_of(token).await?;
+                let rights = match deadline_of(&request) {
+                    Some(deadline) => deadline.bound(tokens.rights_of(token)).await??,
+                    None => tokens.rights_of(token).await?,
+                };
                 rights.ok_or_else(|| stranger("there is no such token, or it has ended"))?
             }
             None => match request.extensions().get() {
@@ -62,6 +67,12 @@ pub(super) async fn check(
     };
     request.extensions_mut().insert(rights);
     Ok(next.run(request).await)
+}
+
+/// Returns the end of the time limit that a request names. Its handler reports mistakes.
+fn deadline_of(request: &Request) -> Option<Deadline> {
+    let mut query = Query::of(request.uri().query()).ok()?;
+    query.duration("timeout").ok()?.map(Deadline::after)
 }
 
 fn stranger(message: &str) -> Problem {

@@ -33,6 +33,7 @@ pub(super) fn start(
         max_connections_per_address: section.max_connections_per_address,
         memory: section.memory_bytes,
         stall_timeout: Duration::from_millis(section.stall_timeout_millis),
+        idle_timeout: Duration::from_millis(section.idle_timeout_millis),
         ..Settings::new(section.listen)
     };
     let cannot = |what: String| {

@@ -129,3 +129,37 @@ fn keys_with_one_prefix_are_scanned_in_order() {
     all.sort();
     assert_eq!(all, expected);
 }
+
+#[test]
+fn a_scan_goes_on_at_a_cursor_and_says_what_it_leaves_out() {
+    let home = Home::new();
+    let dev = home.dev(3);
+    home.dunlin("keyspace create chat --partition-by /")
+        .expect(0);
+    std::fs::write(home.path("large"), bytes(300 << 10, 1)).expect("written");
+    for line in ["put r/a 1", "put r/b 2", "put r/c --file large"] {
+        home.dunlin(&format!("{line} --keyspace chat")).expect(0);
+    }
+    // This is the place behind `r/a` in the first partition, and in each other one.
+    let behind = |partition: u16| {
+        let after = Some(dunlin_protocol::Key::new("r/a").expect("a key"));
+        let partition = dunlin_protocol::PartitionId(partition);
+        dunlin_http::Cursor::from(dunlin_client::ScanCursor { partition, after })
+    };
+    let scan = |partition| format!("scan r/ --keyspace chat --cursor {}", behind(partition));
+    let all = home.dunlin(&format!("{} --json", scan(0))).expect(0).json();
+    let entries = all["entries"].as_array().expect("a list");
+    let omitted: Vec<_> = entries.iter().map(|e| e["value_omitted"] == true).collect();
+    assert!(omitted.ends_with(&[false, true]), "{all}");
+    let last = home
+        .dunlin(&format!("{} --json", scan(63)))
+        .expect(0)
+        .json();
+    assert!(last["count"].as_u64() < Some(3), "{last}");
+
+    dev.kill(1);
+    dev.kill(2);
+    let failed = home.dunlin(&format!("{} --timeout 2s", scan(0))).expect(5);
+    let advice = format!("--cursor {}", behind(0));
+    assert!(failed.err.contains(&advice), "{}", failed.err);
+}

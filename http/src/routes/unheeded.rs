@@ -1,0 +1,42 @@
+//! Refuses the parts of a request that no handler would heed.
+
+use axum::body::{Body, HttpBody};
+use axum::extract::{Request, State};
+use axum::http::{Method, StatusCode};
+use axum::middleware::Next;
+use axum::response::Response;
+use tokio::time::timeout;
+
+use super::App;
+use crate::problem::Problem;
+use crate::request::headers;
+
+/// What some libraries send in place of no body.
+const EMPTY: [&[u8]; 3] = [b"", b"{}", b"null"];
+/// Maximum length of such a body, with space around it.
+const EMPTY_LEN: usize = 16;
+
+/// Checks the headers of every request, and that reads and deletes have no body.
+pub(super) async fn refuse(
+    State(app): State<App>,
+    mut request: Request,
+    next: Next,
+) -> Result<Response, Problem> {
+    let method = request.method().clone();
+    headers::check(&method, request.headers())?;
+    let needs_none = [Method::GET, Method::HEAD, Method::DELETE].contains(&method);
+    if needs_none && !request.body().is_end_stream() {
+        let body = std::mem::replace(request.body_mut(), Body::empty());
+        let Ok(body) = timeout(app.stall_timeout, axum::body::to_bytes(body, EMPTY_LEN)).await
+        else {
+            let message = "the body of the request does not arrive";
+            return Err(Problem::http(StatusCode::REQUEST_TIMEOUT, message));
+        };
+        if !body.is_ok_and(|body| EMPTY.contains(&body.trim_ascii())) {
+            return Err(Problem::invalid(format!(
+                "the body of a {method} would have no effect: use parameters and headers, or POST"
+            )));
+        }
+    }
+    Ok(next.run(request).await)
+}

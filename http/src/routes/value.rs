@@ -1,0 +1,156 @@
+//! The response that brings a value, a part of it, or what is known about it.
+
+use std::ops::Range;
+
+use axum::body::Body;
+use axum::http::header::{
+    ACCEPT_RANGES, CACHE_CONTROL, CONTENT_LENGTH, CONTENT_RANGE, CONTENT_SECURITY_POLICY,
+    CONTENT_TYPE, ETAG, RANGE, X_CONTENT_TYPE_OPTIONS,
+};
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use dunlin_client::Download;
+use dunlin_protocol::CHUNK_LEN;
+use serde::Serialize;
+
+use super::json_response;
+use crate::body::send;
+use crate::budget::{Budget, Reserved};
+use crate::json;
+use crate::problem::{Problem, etag};
+use crate::request::{Selected, allow_range, attributes, select};
+
+/// Memory for a large value on its way: four chunks that are stored or fetched, and one that is
+/// received or sent.
+pub(super) const STREAM_BYTES: usize = 5 * CHUNK_LEN as usize;
+/// Memory for a download that fetches one chunk at a time.
+const LEAN_BYTES: usize = 2 * CHUNK_LEN as usize;
+/// Says which pages may load a value, for example as a script of theirs.
+const RESOURCE_POLICY: HeaderName = HeaderName::from_static("cross-origin-resource-policy");
+/// A value may be a page or a script of anybody. Browsers must neither guess its type nor let it
+/// act as a page of this interface.
+const ISOLATED: HeaderValue = HeaderValue::from_static("default-src 'none'; sandbox");
+/// When the value expires. `Expires` would tell caches how long they may keep it.
+const EXPIRY: HeaderName = HeaderName::from_static("x-dunlin-expires-at-millis");
+
+/// All that is known about a value but its bytes.
+#[derive(Serialize)]
+struct Description<'a> {
+    version: String,
+    value_len: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    expires_at_millis: Option<u64>,
+    attributes: Vec<Attribute<'a>>,
+}
+
+#[derive(Serialize)]
+struct Attribute<'a> {
+    name: &'a str,
+    value: &'a str,
+}
+
+/// Returns the headers that a value and the news that it is unchanged have in common.
+pub(super) fn validators(found: &Download) -> HeaderMap {
+    let mut headers = HeaderMap::new();
+    headers.insert(ETAG, etag(found.version));
+    // Caches may keep a value, but have to ask whether it is still the present one.
+    headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache"));
+    if let Some(millis) = json::expiry(found.expires_at) {
+        headers.insert(EXPIRY, millis.into());
+    }
+    headers
+}
+
+/// Answers with all attributes of a value, exactly as they are stored.
+pub(super) fn describe(found: &Download) -> Response {
+    let attributes = found.attributes.0.iter();
+    let description = Description {
+        version: found.version.to_string(),
+        value_len: found.len,
+        expires_at_millis: json::expiry(found.expires_at),
+        attributes: attributes
+            .map(|(name, value)| Attribute { name, value })
+            .collect(),
+    };
+    (validators(found), json_response(&description)).into_response()
+}
+
+/// Answers with a value, or with the part of it that the request names. `reserved` is the memory of
+/// a value that came whole.
+pub(super) async fn show(
+    found: Download,
+    reserved: Reserved,
+    budget: &Budget,
+    request: &Parts,
+) -> Result<Response, Problem> {
+    let mut headers = validators(&found);
+    let is_proxied = attributes::is_proxied(request.version, &request.headers);
+    attributes::show(&found.attributes, is_proxied, &mut headers);
+    let unknown = HeaderValue::from_static("application/octet-stream");
+    headers.entry(CONTENT_TYPE).or_insert(unknown);
+    headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    headers.insert(RESOURCE_POLICY, HeaderValue::from_static("same-site"));
+    headers.insert(CONTENT_SECURITY_POLICY, ISOLATED);
+    headers.insert(ACCEPT_RANGES, HeaderValue::from_static("bytes"));
+    let (len, is_get) = (found.len, request.method == Method::GET);
+    let range = request
+        .headers
+        .get(RANGE)
+        .and_then(|range| range.to_str().ok());
+    // Only GET knows ranges.
+    let range = range.filter(|_| is_get && allow_range(&request.headers, found.version));
+    let of_all = |part: String| HeaderValue::from_str(&format!("bytes {part}/{len}"));
+    let (status, part) = match select(range, len) {
+        Selected::All => (StatusCode::OK, 0..len),
+        Selected::Part(part) => {
+            if let Ok(place) = of_all(format!("{}-{}", part.start, part.end - 1)) {
+                headers.insert(CONTENT_RANGE, place);
+            }
+            (StatusCode::PARTIAL_CONTENT, part)
+        }
+        Selected::Nothing => {
+            let message = format!("the value has {len} bytes, and the range begins behind them");
+            let problem = Problem::http(StatusCode::RANGE_NOT_SATISFIABLE, message);
+            return Err(match of_all("*".to_owned()) {
+                Ok(length) => problem.with_header(CONTENT_RANGE, length),
+                Err(_) => problem,
+            });
+        }
+    };
+    headers.insert(CONTENT_LENGTH, (part.end - part.start).into());
+    let body = match is_get {
+        true => body_of(found, part, reserved, budget).await?,
+        false => Body::empty(),
+    };
+    Ok((status, headers, body).into_response())
+}
+
+/// Returns a part of a value as a body, which takes no more memory than that part needs.
+async fn body_of(
+    found: Download,
+    part: Range<u64>,
+    mut reserved: Reserved,
+    budget: &Budget,
+) -> Result<Body, Problem> {
+    let len = usize::try_from(found.len).unwrap_or(usize::MAX);
+    let is_short = part.end - part.start <= Budget::LITTLE as u64;
+    let found = found.range(part);
+    if len <= Budget::LITTLE {
+        reserved.shrink(len);
+        return send(found, reserved).await;
+    }
+    drop(reserved);
+    if is_short {
+        // The part is cut out of its chunks, which need not wait for a slow client.
+        let reserved = budget.reserve(len.min(LEAN_BYTES)).await?;
+        let part = Bytes::copy_from_slice(&found.into_bytes().await?);
+        return Ok(reserved.hold(part).into());
+    }
+    let (found, bytes) = match budget.is_ample() {
+        true => (found, STREAM_BYTES),
+        false => (found.read_ahead(1), LEAN_BYTES),
+    };
+    send(found, budget.reserve_for_transfer(len.min(bytes)).await?).await
+}
