@@ -376,7 +376,7 @@ impl Client {
     }
 
     /// Asks one of these nodes for something that only administrators may do.
-    async fn administer(
+    pub(crate) async fn administer(
         &self,
         request: ClientRequest,
         nodes: Vec<NodeId>,

@@ -164,6 +164,7 @@ mod scan;
 mod session;
 mod task;
 mod ticks;
+mod upgrade;
 mod value;
 
 pub use dunlin_protocol::message::{Health, NodeSummary, ScanCursor, ScanRequest};
@@ -191,6 +192,7 @@ pub use request::{
     UploadError, Uploaded, Write, WriteMany, Written,
 };
 pub use scan::{Pages, Scan};
+pub use upgrade::{MemberVersion, UpgradeStatus};
 #[cfg(feature = "json")]
 pub use value::Json;
 pub use value::{FromBytes, IntoBytes, ValueError};

@@ -37,4 +37,6 @@ pub use proposal::{Move, ProposalError, plan, propose};
 pub use push_pull::{Exchange, ExchangeError, exchange};
 pub use roll_call::{Pledge, RollCall, RollConflict, RollStep};
 pub use swim::{Swim, SwimConfig, SwimEffect, SwimError};
-pub use topology_codec::{MAX_TOPOLOGY_BYTES, TopologyError, decode_topology, encode_topology};
+pub use topology_codec::{
+    MAX_TOPOLOGY_BYTES, TopologyError, decode_topology, encode_extended, encode_topology,
+};

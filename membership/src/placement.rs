@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use dunlin_protocol::{Epoch, Key, KeyspaceId, PartitionId, PreferenceList, Topology};
+use dunlin_protocol::{Epoch, Extension, Key, KeyspaceId, PartitionId, PreferenceList, Topology};
 
 /// The preference lists of one topology. A placement never changes. A new epoch has another one.
 #[derive(Clone, Debug)]
 pub struct Placement {
     topology: Arc<Topology>,
+    extension: Option<Extension>,
     /// Each list once. With few members there are few lists, and they stay in the processor's
     /// cache.
     lists: Vec<PreferenceList>,
@@ -41,9 +42,23 @@ impl Placement {
         Self {
             keepers: PreferenceList::new(&topology.keepers),
             topology,
+            extension: None,
             lists,
             rows,
         }
+    }
+
+    /// Adds the extension that belongs to the topology.
+    #[must_use]
+    pub fn extended(self, extension: Extension) -> Self {
+        let extension = Some(extension);
+        Self { extension, ..self }
+    }
+
+    /// The extension of the topology. Returns `None` if that is not known, because the topology
+    /// came through a client.
+    pub fn extension(&self) -> Option<&Extension> {
+        self.extension.as_ref()
     }
 
     /// The epoch of the topology.

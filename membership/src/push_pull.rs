@@ -1,6 +1,6 @@
 //! [`exchange`]: what a node does when a peer shows its epoch and its topology.
 
-use dunlin_protocol::{ClusterId, Epoch, Topology};
+use dunlin_protocol::{ClusterId, Epoch, Extended, Topology};
 
 use crate::topology_codec::{TopologyError, decode_topology};
 
@@ -9,7 +9,7 @@ use crate::topology_codec::{TopologyError, decode_topology};
 #[must_use]
 pub enum Exchange {
     /// Adopt the peer's topology, because it is newer.
-    Adopt(Box<Topology>),
+    Adopt(Box<Extended>),
     /// Ask the peer for its topology, because its epoch is newer.
     Ask,
     /// Send this node's topology, because the peer's is older.
@@ -71,7 +71,8 @@ pub fn exchange(own: &Topology, epoch: Epoch, bytes: &[u8]) -> Result<Exchange, 
             std::cmp::Ordering::Equal => Exchange::Nothing,
         });
     }
-    let theirs = decode_topology(bytes)?;
+    let whole = decode_topology(bytes)?;
+    let theirs = &whole.topology;
     if theirs.cluster != own.cluster {
         return Err(ExchangeError::OtherCluster {
             theirs: theirs.cluster,
@@ -89,9 +90,9 @@ pub fn exchange(own: &Topology, epoch: Epoch, bytes: &[u8]) -> Result<Exchange, 
         return Err(ExchangeError::OtherPartitioning { epoch, theirs, own });
     }
     match epoch.cmp(&own.epoch) {
-        std::cmp::Ordering::Greater => Ok(Exchange::Adopt(Box::new(theirs))),
+        std::cmp::Ordering::Greater => Ok(Exchange::Adopt(Box::new(whole))),
         std::cmp::Ordering::Less => Ok(Exchange::Answer),
-        std::cmp::Ordering::Equal if theirs == *own => Ok(Exchange::Nothing),
+        std::cmp::Ordering::Equal if theirs == own => Ok(Exchange::Nothing),
         std::cmp::Ordering::Equal => Err(ExchangeError::Conflict { epoch }),
     }
 }
@@ -101,7 +102,7 @@ mod tests {
     use super::*;
     use crate::founding::tests::{founded, founders};
     use crate::topology_codec::encode_topology;
-    use dunlin_protocol::Partitioning;
+    use dunlin_protocol::{Extension, Partitioning, Version};
     use proptest::prelude::*;
 
     fn at_epoch(epoch: u64) -> Topology {
@@ -120,7 +121,7 @@ mod tests {
         let (old, new) = (at_epoch(2), at_epoch(5));
         assert_eq!(
             show(&old, &new).expect("judged"),
-            Exchange::Adopt(Box::new(new.clone()))
+            Exchange::Adopt(Box::new(Extension::of(Version::OLDEST).extend(new.clone())))
         );
         assert_eq!(show(&new, &old).expect("judged"), Exchange::Answer);
         assert_eq!(show(&new, &new).expect("judged"), Exchange::Nothing);

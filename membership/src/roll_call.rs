@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use dunlin_protocol::{DataId, Epoch, NodeId, Topology};
+use dunlin_protocol::{DataId, Epoch, Extension, NodeId, Topology, Version};
 
-use crate::topology_codec::encode_topology;
+use crate::topology_codec::encode_extended;
 
 /// The hash of the draft to which a founder has pledged itself.
 pub type Pledge = [u8; 32];
@@ -43,6 +43,14 @@ pub enum RollConflict {
         /// The other founder.
         founder: NodeId,
     },
+    /// A founder would found the cluster at an older version.
+    #[error(
+        "founder {founder} runs an older release, and a new cluster begins at the newest version: start all founders with the same one"
+    )]
+    Version {
+        /// The other founder.
+        founder: NodeId,
+    },
 }
 
 /// One founder's part in founding a cluster (docs/protocol.md 2.4).
@@ -66,6 +74,8 @@ pub struct RollCall {
     me: NodeId,
     /// The draft, with the data directories that are known.
     draft: Topology,
+    /// The version at which the cluster begins. It is a part of the pledge.
+    version: Version,
     state: State,
     /// The pledges of the others.
     pledges: BTreeMap<NodeId, Pledge>,
@@ -87,19 +97,20 @@ impl RollCall {
     /// Creates the roll call of the founder `me` with the data directory `data`. `draft` comes from
     /// [`Founders::draft`](crate::Founders::draft) or, if this founder has pledged itself in an
     /// earlier life, from its disk.
-    pub fn new(me: NodeId, data: DataId, mut draft: Topology) -> Self {
+    pub fn new(me: NodeId, data: DataId, mut draft: Topology, version: Version) -> Self {
         let is_pledged = draft.members.iter().all(|m| m.data != DataId::UNKNOWN);
         let own = draft.members.iter_mut().find(|m| m.id == me);
         if let (Some(own), false) = (own, is_pledged) {
             own.data = data;
         }
         let (state, own_pledge) = match is_pledged {
-            true => (State::Pledged, pledge_of(&draft)),
+            true => (State::Pledged, pledge_of(&draft, version)),
             false => (State::Gathering, NO_PLEDGE),
         };
         Self {
             me,
             draft,
+            version,
             state,
             pledges: BTreeMap::new(),
             own_pledge,
@@ -151,8 +162,13 @@ impl RollCall {
             self.conflict = Some(RollConflict::Directory { founder: from });
             return Err(RollConflict::Directory { founder: from });
         } else if pledge != NO_PLEDGE && pledge != self.own_pledge {
-            self.conflict = Some(RollConflict::Pledge { founder: from });
-            return Err(RollConflict::Pledge { founder: from });
+            let mut older = (Version::OLDEST.0..self.version.0).map(Version);
+            let conflict = match older.any(|older| pledge == pledge_of(&self.draft, older)) {
+                true => RollConflict::Version { founder: from },
+                false => RollConflict::Pledge { founder: from },
+            };
+            self.conflict = Some(conflict);
+            return Err(conflict);
         }
         if self
             .conflict
@@ -169,7 +185,7 @@ impl RollCall {
         match self.state {
             State::Gathering if self.draft.members.iter().all(|m| m.data != DataId::UNKNOWN) => {
                 self.state = State::Pledging;
-                self.own_pledge = pledge_of(&self.draft);
+                self.own_pledge = pledge_of(&self.draft, self.version);
                 Some(RollStep::Pledge(self.draft.clone()))
             }
             State::Pledged if self.waits_for().is_empty() => {
@@ -219,19 +235,22 @@ impl RollConflict {
     /// The founder with which there is a conflict.
     pub fn founder(self) -> NodeId {
         match self {
-            Self::Directory { founder } | Self::Pledge { founder } => founder,
+            Self::Directory { founder } | Self::Pledge { founder } | Self::Version { founder } => {
+                founder
+            }
         }
     }
 }
 
-fn pledge_of(draft: &Topology) -> Pledge {
+fn pledge_of(draft: &Topology, version: Version) -> Pledge {
     let mut draft = draft.clone();
     // Leave out the addresses, which may change.
     draft
         .members
         .iter_mut()
         .for_each(|member| member.address.clear());
-    blake3::derive_key("dunlin pledge 1", &encode_topology(&draft))
+    let encoded = encode_extended(&draft, &Extension::of(version));
+    blake3::derive_key("dunlin pledge 1", &encoded)
 }
 
 #[cfg(test)]
@@ -276,7 +295,12 @@ mod tests {
             let drafts = [draft(count, 0), draft(count, 1)];
             let host = |i: usize| {
                 let data = DataId(i as u128 + 1);
-                let roll = RollCall::new(NodeId(i as u64 + 1), data, drafts[0].clone());
+                let roll = RollCall::new(
+                    NodeId(i as u64 + 1),
+                    data,
+                    drafts[0].clone(),
+                    Version::NEWEST,
+                );
                 Host {
                     data,
                     zone: 0,
@@ -359,7 +383,7 @@ mod tests {
                 }
                 _ => draft.clone(),
             };
-            host.roll = RollCall::new(me, host.data, draft);
+            host.roll = RollCall::new(me, host.data, draft, Version::NEWEST);
         }
 
         fn correct(&mut self, at: usize, zone: usize) {
@@ -401,7 +425,7 @@ mod tests {
         let mut world = World::new(2);
         let mut moved = draft(2, 0);
         moved.members[0].address = "elsewhere:1".into();
-        world.hosts[1].roll = RollCall::new(NodeId(2), world.hosts[1].data, moved);
+        world.hosts[1].roll = RollCall::new(NodeId(2), world.hosts[1].data, moved, Version::NEWEST);
         world.meet();
         assert_eq!(world.founded.len(), 2);
     }
@@ -474,5 +498,19 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn founders_of_two_versions_found_nothing() {
+        let mut draft = founders("versions", 2).draft(3).expect("valid");
+        for member in &mut draft.members {
+            member.data = DataId(member.id.0.into());
+        }
+        let old = RollCall::new(NodeId(1), DataId(1), draft.clone(), Version::OLDEST);
+        let mut new = RollCall::new(NodeId(2), DataId(2), draft, Version::NEWEST);
+        let ((data, pledge), founder) = (old.call(), NodeId(1));
+        let conflict = RollConflict::Version { founder };
+        assert_eq!(new.hear(founder, data, pledge), Err(conflict));
+        assert_eq!(new.step(), None);
     }
 }

@@ -1,8 +1,13 @@
 //! Encodes and decodes topologies, for messages between nodes and for the disk.
 
+use std::io::Read;
+
 use bytes::{BufMut, Bytes, BytesMut};
-use dunlin_protocol::{InvalidTopology, Topology};
-use serde::Deserialize;
+use dunlin_protocol::{
+    Extended, Extension, InvalidTopology, NeedsFinish, Status, Topology, Version,
+};
+use rmp_serde::decode::ReadReader;
+use serde::{Deserialize, Serialize};
 
 /// Maximum size of an encoded topology in bytes. This is half of the largest frame.
 pub const MAX_TOPOLOGY_BYTES: usize = 2 << 20;
@@ -28,11 +33,66 @@ pub enum TopologyError {
     /// The topology contradicts itself.
     #[error(transparent)]
     Invalid(#[from] InvalidTopology),
+    /// The topology uses more than its version has.
+    #[error(transparent)]
+    Premature(#[from] NeedsFinish),
+    /// The cluster has a version that this program does not know.
+    #[error(
+        "the cluster has version {0}, and this program knows versions up to {newest}: use a newer release",
+        newest = Version::NEWEST
+    )]
+    Newer(Version),
+    /// The topology has a field that this program would drop.
+    #[error("this program does not know the field {0:?} of the topology: use a newer release")]
+    UnknownField(String),
 }
 
-/// Encodes a topology as MessagePack with field names. Older versions skip fields that they do not
-/// know, so later ones can add some.
+impl TopologyError {
+    /// The status code of this error, for a topology that was stored.
+    pub fn status(&self) -> Status {
+        match self {
+            Self::Newer(_) | Self::UnknownField(_) => Status::VersionMismatch,
+            _ => Status::Corruption,
+        }
+    }
+}
+
+/// The field of an encoded topology that has its extension.
+#[derive(Deserialize)]
+struct Tail<T> {
+    extension: Option<T>,
+}
+
+/// What the extensions of all versions have in common.
+#[derive(Deserialize)]
+struct AnyExtension {
+    version: Version,
+}
+
+/// Encodes a topology in the terms of version 1, as MessagePack with field names. Nodes get it from
+/// [`encode_extended`].
 pub fn encode_topology(topology: &Topology) -> Bytes {
+    encode(topology)
+}
+
+/// Encodes a whole topology. The extension is one more field, which version 1 does not have.
+pub fn encode_extended(topology: &Topology, extension: &Extension) -> Bytes {
+    #[derive(Serialize)]
+    struct Whole<'a> {
+        #[serde(flatten)]
+        topology: &'a Topology,
+        extension: &'a Extension,
+    }
+    match *extension == Extension::of(Version::OLDEST) {
+        true => encode(topology),
+        false => encode(&Whole {
+            topology,
+            extension,
+        }),
+    }
+}
+
+fn encode(topology: &impl Serialize) -> Bytes {
     let mut out = BytesMut::new();
     // Writing to memory cannot fail, and every topology can be serialized.
     rmp_serde::encode::write_named(&mut (&mut out).writer(), topology)
@@ -40,25 +100,52 @@ pub fn encode_topology(topology: &Topology) -> Bytes {
     out.freeze()
 }
 
-/// Decodes and validates a topology. The bytes may come from anywhere.
-pub fn decode_topology(bytes: &[u8]) -> Result<Topology, TopologyError> {
+/// Decodes and validates a topology for a node. The bytes may come from anywhere.
+///
+/// Unlike a client, a node skips nothing that it does not know: it would pass the topology on
+/// without that, or decide the next one.
+pub fn decode_topology(bytes: &[u8]) -> Result<Extended, TopologyError> {
     if bytes.len() > MAX_TOPOLOGY_BYTES {
         return Err(TopologyError::TooLarge { len: bytes.len() });
     }
-    let mut input = bytes;
-    let topology = {
-        let mut deserializer = rmp_serde::Deserializer::new(&mut input);
-        // A topology is five levels deep. The limit keeps garbage from exhausting the stack.
-        deserializer.set_max_depth(16);
-        Topology::deserialize(&mut deserializer)?
+    // The version comes first, because a newer one explains every other error.
+    let tail = Tail::<AnyExtension>::deserialize(&mut reader(&mut &*bytes))?;
+    let extension = match tail.extension {
+        Some(AnyExtension { version }) if version > Version::NEWEST => {
+            return Err(TopologyError::Newer(version));
+        }
+        Some(_) => Tail::<Extension>::deserialize(&mut reader(&mut &*bytes))?.extension,
+        None => None,
     };
+    let (mut input, mut unknown) = (bytes, None);
+    let topology: Topology = serde_ignored::deserialize(&mut reader(&mut input), |path| {
+        let path = path.to_string();
+        if path != "extension" {
+            unknown.get_or_insert(path);
+        }
+    })?;
     if !input.is_empty() {
         return Err(TopologyError::Trailing {
             trailing: input.len(),
         });
     }
+    if let Some(field) = unknown {
+        return Err(TopologyError::UnknownField(field));
+    }
     topology.validate()?;
-    Ok(topology)
+    let extension = extension.unwrap_or(Extension::of(Version::OLDEST));
+    extension.validate()?;
+    Ok(Extended {
+        topology,
+        extension,
+    })
+}
+
+fn reader<R: Read>(input: R) -> rmp_serde::Deserializer<ReadReader<R>> {
+    let mut deserializer = rmp_serde::Deserializer::new(input);
+    // A topology is five levels deep. The limit keeps garbage from exhausting the stack.
+    deserializer.set_max_depth(16);
+    deserializer
 }
 
 #[cfg(test)]
@@ -76,7 +163,7 @@ mod tests {
     fn topologies_come_back() {
         let topology = topology();
         let bytes = encode_topology(&topology);
-        assert_eq!(decode_topology(&bytes).expect("decoded"), topology);
+        assert_eq!(decode_topology(&bytes).expect("decoded").topology, topology);
         // The field names are there, for versions that know more or fewer of them.
         assert!(bytes.windows(12).any(|w| w == b"partitioning"));
     }
@@ -86,7 +173,10 @@ mod tests {
         let mut topology = topology();
         let has_setting = |topology: &Topology| {
             let bytes = encode_topology(topology);
-            assert_eq!(decode_topology(&bytes).expect("decoded"), *topology);
+            assert_eq!(
+                decode_topology(&bytes).expect("decoded").topology,
+                *topology
+            );
             bytes.windows(12).any(|w| w == b"partition_by")
         };
         assert!(!has_setting(&topology));
@@ -95,19 +185,65 @@ mod tests {
     }
 
     #[test]
-    fn unknown_fields_are_skipped() {
-        #[derive(serde::Serialize)]
+    fn an_extension_comes_back_and_version_1_has_none() {
+        let (topology, mut extension) = (topology(), Extension::of(Version::OLDEST));
+        assert_eq!(
+            encode_extended(&topology, &extension),
+            encode_topology(&topology)
+        );
+        extension.version = Version::NEWEST;
+        extension
+            .clients
+            .insert(topology.keyspaces[1].id, Version::NEWEST);
+        let bytes = encode_extended(&topology, &extension);
+        // A client skips it.
+        assert_eq!(
+            rmp_serde::from_slice::<Topology>(&bytes).expect("decoded"),
+            topology
+        );
+        let whole = Extended {
+            topology,
+            extension,
+        };
+        assert_eq!(decode_topology(&bytes).expect("decoded"), whole);
+    }
+
+    #[test]
+    fn what_a_node_would_drop_is_refused() {
+        #[derive(Serialize)]
         struct Later {
             #[serde(flatten)]
             topology: Topology,
             comes_later: Vec<u8>,
         }
-        let later = Later {
-            topology: topology(),
+        let topology = topology();
+        let later = encode(&Later {
+            topology: topology.clone(),
             comes_later: vec![1, 2, 3],
+        });
+        // These fields have defaults, so another name makes them unknown ones.
+        let renamed = |bytes: Bytes, name: &[u8]| {
+            let mut bytes = bytes.to_vec();
+            let at = bytes.windows(name.len()).position(|w| w == name);
+            bytes[at.expect("it has the field")] = b'x';
+            Bytes::from(bytes)
         };
-        let bytes = rmp_serde::to_vec_named(&later).expect("encoded");
-        assert_eq!(decode_topology(&bytes).expect("decoded"), later.topology);
+        let newer = Extension::of(Version(Version::NEWEST.0 + 1));
+        for bytes in [
+            later,
+            renamed(encode_topology(&topology), b"is_leaving"),
+            renamed(encode_topology(&topology), b"max_keys"),
+            encode_extended(&topology, &newer),
+        ] {
+            let refused = decode_topology(&bytes).expect_err("it is not whole");
+            assert_eq!(refused.status(), Status::VersionMismatch, "{refused}");
+        }
+        let mut extension = Extension::of(Version::NEWEST);
+        extension
+            .clients
+            .insert(topology.keyspaces[1].id, Version::NEWEST);
+        let bytes = renamed(encode_extended(&topology, &extension), b"clients");
+        assert!(decode_topology(&bytes).is_err());
     }
 
     #[test]
@@ -155,7 +291,7 @@ mod tests {
             let mut bytes = encode_topology(&topology()).to_vec();
             let at = at.index(bytes.len());
             bytes[at] = with;
-            if let Ok(topology) = decode_topology(&bytes) {
+            if let Ok(Extended { topology, .. }) = decode_topology(&bytes) {
                 prop_assert_eq!(topology.validate(), Ok(()));
                 let placement = crate::Placement::new(std::sync::Arc::new(topology));
                 prop_assert!(placement.epoch().0 > 0);

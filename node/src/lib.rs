@@ -6,6 +6,8 @@
 pub mod config;
 mod core;
 pub mod data_directory;
+#[cfg(any(test, feature = "fuzzing"))]
+pub mod fuzzing;
 mod shell;
 
 pub use self::core::{

@@ -126,40 +126,36 @@ macro_rules! plain_message {
 plain_message! { Hello Welcome PeerReply ClientReply }
 
 impl PeerRequest {
+    /// The kind of its frame.
+    pub fn opcode(&self) -> Opcode {
+        match self {
+            Self::Register(_) => Opcode::PeerRegister,
+            Self::Scan(_) => Opcode::PeerScan,
+            Self::Topology { .. } => Opcode::PeerTopology,
+            Self::Ping => Opcode::PeerPing,
+            Self::Operate(_) => Opcode::PeerOperate,
+            Self::Change(_) => Opcode::PeerChange,
+            Self::FindEmpty(_) => Opcode::PeerFindEmpty,
+            Self::Found { .. } => Opcode::PeerFound,
+        }
+    }
+
     /// Appends the message as a frame.
     pub fn write(&self, out: &mut Outgoing, request_id: u64) -> Result<(), FrameError> {
-        match self {
-            Self::Register(call) => write_frame(out, Opcode::PeerRegister, request_id, |out| {
-                encode_body(out, call)
-            }),
-            Self::Scan(scan) => write_frame(out, Opcode::PeerScan, request_id, |out| {
-                encode_body(out, scan)
-            }),
+        write_frame(out, self.opcode(), request_id, |out| match self {
+            Self::Register(call) => encode_body(out, call),
+            Self::Scan(scan) => encode_body(out, scan),
             Self::Topology {
                 epoch,
                 topology,
                 mark,
-            } => write_frame(out, Opcode::PeerTopology, request_id, |out| {
-                encode_body(out, &(epoch, topology, mark))
-            }),
-            Self::Ping => write_frame(out, Opcode::PeerPing, request_id, |_| ()),
-            Self::Operate(operation) => write_frame(out, Opcode::PeerOperate, request_id, |out| {
-                encode_body(out, operation)
-            }),
-            Self::Change(change) => write_frame(out, Opcode::PeerChange, request_id, |out| {
-                encode_body(out, change)
-            }),
-            Self::FindEmpty(partitions) => {
-                write_frame(out, Opcode::PeerFindEmpty, request_id, |out| {
-                    encode_body(out, partitions)
-                })
-            }
-            Self::Found { data, pledge } => {
-                write_frame(out, Opcode::PeerFound, request_id, |out| {
-                    encode_body(out, &(data, pledge))
-                })
-            }
-        }
+            } => encode_body(out, &(epoch, topology, mark)),
+            Self::Ping => (),
+            Self::Operate(operation) => encode_body(out, operation),
+            Self::Change(change) => encode_body(out, change),
+            Self::FindEmpty(partitions) => encode_body(out, partitions),
+            Self::Found { data, pledge } => encode_body(out, &(data, pledge)),
+        })
     }
 
     /// Decodes the message in a frame.
@@ -188,33 +184,32 @@ impl PeerRequest {
 }
 
 impl ClientRequest {
+    /// The kind of its frame.
+    pub fn opcode(&self) -> Opcode {
+        match self {
+            Self::Operate(_) => Opcode::ClientOperate,
+            Self::Scan(_) => Opcode::ClientScan,
+            Self::Topology { .. } => Opcode::ClientTopology,
+            Self::Status => Opcode::ClientStatus,
+            Self::Change { .. } => Opcode::ClientChange,
+            Self::Join(_) => Opcode::ClientJoin,
+            Self::Drain(_) => Opcode::ClientDrain,
+            Self::Upgrade(_) => Opcode::ClientUpgrade,
+        }
+    }
+
     /// Appends the message as a frame.
     pub fn write(&self, out: &mut Outgoing, request_id: u64) -> Result<(), FrameError> {
-        match self {
-            Self::Operate(op) => write_frame(out, Opcode::ClientOperate, request_id, |out| {
-                encode_body(out, op)
-            }),
-            Self::Scan(scan) => write_frame(out, Opcode::ClientScan, request_id, |out| {
-                encode_body(out, scan)
-            }),
-            Self::Topology { epoch } => {
-                write_frame(out, Opcode::ClientTopology, request_id, |out| {
-                    encode_body(out, epoch)
-                })
-            }
-            Self::Status => write_frame(out, Opcode::ClientStatus, request_id, |_| ()),
-            Self::Change { change, epoch } => {
-                write_frame(out, Opcode::ClientChange, request_id, |out| {
-                    encode_body(out, &(change, epoch))
-                })
-            }
-            Self::Join(joining) => write_frame(out, Opcode::ClientJoin, request_id, |out| {
-                encode_body(out, joining)
-            }),
-            Self::Drain(is_drained) => write_frame(out, Opcode::ClientDrain, request_id, |out| {
-                encode_body(out, is_drained)
-            }),
-        }
+        write_frame(out, self.opcode(), request_id, |out| match self {
+            Self::Operate(operation) => encode_body(out, operation),
+            Self::Scan(scan) => encode_body(out, scan),
+            Self::Topology { epoch } => encode_body(out, epoch),
+            Self::Status => (),
+            Self::Change { change, epoch } => encode_body(out, &(change, epoch)),
+            Self::Join(joining) => encode_body(out, joining),
+            Self::Drain(is_drained) => encode_body(out, is_drained),
+            Self::Upgrade(step) => encode_body(out, step),
+        })
     }
 
     /// Decodes the message in a frame.
@@ -236,6 +231,7 @@ impl ClientRequest {
             }),
             Opcode::ClientJoin => decode_body(opcode, &frame.body).map(Self::Join),
             Opcode::ClientDrain => decode_body(opcode, &frame.body).map(Self::Drain),
+            Opcode::ClientUpgrade => decode_body(opcode, &frame.body).map(Self::Upgrade),
             other => Err(DecodeError::Unexpected(other)),
         }
     }

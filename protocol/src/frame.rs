@@ -4,6 +4,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use crate::message::Opcode;
 use crate::outgoing::Outgoing;
+use crate::version::Version;
 
 /// The header in front of every body. It has 16 bytes, and its numbers are little-endian:
 ///
@@ -43,6 +44,18 @@ pub struct Frame {
     pub request_id: u64,
     /// The encoded message.
     pub body: Bytes,
+}
+
+/// A frame whose opcode the version of its connection does not have.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("version {version} of the protocol has no request of the kind {opcode:#04x}")]
+pub struct Unknown {
+    /// The number of the opcode.
+    pub opcode: u8,
+    /// The id of the request.
+    pub request_id: u64,
+    /// The version of the connection.
+    pub version: Version,
 }
 
 /// The error for bytes that are no frame. The rest of the stream cannot be read.
@@ -104,6 +117,16 @@ pub fn frame_len(input: &[u8]) -> Result<Option<usize>, FrameError> {
 /// this reserves room for the rest, so a stream needs little more than [`MAX_BODY_LEN`] bytes of
 /// memory.
 pub fn read_frame(input: &mut BytesMut) -> Result<Option<Frame>, FrameError> {
+    let frame = read_frame_of(Version::NEWEST, input)?.transpose();
+    frame.map_err(|unknown| FrameError::Opcode(unknown.opcode))
+}
+
+/// Like [`read_frame`], on a connection of this version. A frame that the version does not have is
+/// taken, too, so that the next one can be read.
+pub fn read_frame_of(
+    version: Version,
+    input: &mut BytesMut,
+) -> Result<Option<Result<Frame, Unknown>>, FrameError> {
     let Some(len) = frame_len(input)? else {
         return Ok(None);
     };
@@ -113,7 +136,6 @@ pub fn read_frame(input: &mut BytesMut) -> Result<Option<Frame>, FrameError> {
         return Ok(None);
     }
     let header = FrameHeader::parse(&input[..HEADER_LEN]);
-    let opcode = Opcode::from_number(header.opcode).ok_or(FrameError::Opcode(header.opcode))?;
     let mut frame = if len > LARGE {
         let next = BytesMut::from(&input[len..]);
         std::mem::replace(input, next)
@@ -122,10 +144,20 @@ pub fn read_frame(input: &mut BytesMut) -> Result<Option<Frame>, FrameError> {
     };
     frame.truncate(len);
     frame.advance(HEADER_LEN);
-    Ok(Some(Frame {
-        opcode,
-        request_id: header.request_id,
-        body: frame.freeze(),
+    let FrameHeader {
+        opcode, request_id, ..
+    } = header;
+    Ok(Some(match Opcode::from_number(opcode) {
+        Some(opcode) if opcode.since() <= version => Ok(Frame {
+            opcode,
+            request_id,
+            body: frame.freeze(),
+        }),
+        _ => Err(Unknown {
+            opcode,
+            request_id,
+            version,
+        }),
     }))
 }
 

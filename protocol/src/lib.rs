@@ -37,6 +37,7 @@ pub mod system;
 mod time;
 mod tokens;
 mod topology;
+mod version;
 
 pub use answer::Answer;
 pub use chunk_key::ChunkKey;
@@ -66,3 +67,5 @@ pub use topology::{
     Assignment, Change, Holder, InvalidTopology, Keyspace, KeyspaceNameError, MAX_REPLICAS, Member,
     MemberChange, Moving, PreferenceList, Quorums, ReplicaSet, Replicas, Setting, Size, Topology,
 };
+pub use topology::{Extended, Extension, NeedsFinish};
+pub use version::Version;

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dunlin_protocol::message::{ClientReply, ClientRequest, ReplyBody};
-use dunlin_protocol::{NodeId, Outcome, Status};
+use dunlin_protocol::message::{ClientReply, ClientRequest, ReplyBody, Upgrade};
+use dunlin_protocol::{Epoch, Millis, NodeId, Outcome, Status};
 
 use super::{Core, PAUSE};
 use crate::error::{ConnectError, Error};
@@ -22,7 +22,10 @@ impl Core {
     ) -> Result<ClientReply, Error> {
         let deadline = self.ticks.now() + timeout;
         let (mut refusal, mut failure) = (None, None::<Arc<ConnectError>>);
-        let is_change = matches!(request, ClientRequest::Change { .. });
+        let is_change = matches!(
+            request,
+            ClientRequest::Change { .. } | ClientRequest::Upgrade(Upgrade::Finish { .. })
+        );
         let mut is_open = false;
         loop {
             let mut order = nodes.clone();
@@ -92,6 +95,17 @@ impl Core {
         is_sent: &mut bool,
     ) -> Result<ClientReply, Option<Arc<ConnectError>>> {
         let connection = self.connect(&self.pool, node).await?;
+        if request.opcode().since() > connection.version {
+            // A node of version 1 would close the connection, with all that is under way on it.
+            let why = format!("node {node} knows versions up to {}", connection.version);
+            return Ok(ClientReply {
+                now: Millis::NONE,
+                held_micros: 0,
+                quorum_micros: 0,
+                epoch: Epoch(0),
+                body: ReplyBody::Outcome(Outcome::because(Status::VersionMismatch, why)),
+            });
+        }
         let sent = self.ticks.now();
         let Ok(pending) = connection.ask(request) else {
             return Err(None);

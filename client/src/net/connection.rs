@@ -14,7 +14,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use dunlin_protocol::frame::{Frame, FrameError, read_frame};
 use dunlin_protocol::message::{ClientReply, ClientRequest, Hello, Opcode, Welcome};
-use dunlin_protocol::{ClusterId, NodeId, Operation, Outgoing, Status};
+use dunlin_protocol::{ClusterId, NodeId, Operation, Outgoing, Status, Version};
 use quinn::{RecvStream, SendStream, VarInt};
 use rustls::pki_types::CertificateDer;
 use tokio::sync::{Notify, oneshot};
@@ -30,6 +30,8 @@ const WRITE_BYTES: usize = 32 << 10;
 #[derive(Debug)]
 pub(crate) struct Connection {
     pub(crate) node: NodeId,
+    /// The version that both sides have agreed on.
+    pub(crate) version: Version,
     /// Maximum length in bytes of a value that the node takes.
     pub(crate) max_value_len: u64,
     quic: quinn::Connection,
@@ -94,6 +96,7 @@ impl Connection {
         );
         Ok(Self {
             node: welcome.node,
+            version: welcome.version,
             max_value_len: welcome.max_value_len,
             quic,
             next_id: AtomicU64::new(1),

@@ -36,7 +36,7 @@ const FLOORS: &[(&str, &[&str])] = &[
     ("paxos/src", &["proposer", "judge"]),
     (
         "node/src",
-        &["cli", "shell", "config data_directory", "core"],
+        &["cli fuzzing", "shell", "config data_directory", "core"],
     ),
     (
         "node/src/core",
@@ -55,13 +55,13 @@ const FLOORS: &[(&str, &[&str])] = &[
     ),
     (
         "sim/src/trial",
-        &["observation user verdict", "coverage", "run"],
+        &["observation upgrade user verdict", "coverage", "run"],
     ),
     (
         "client/src",
         &[
             "deprecated load",
-            "client keyspaces request scan",
+            "client keyspaces request scan upgrade",
             "chunks",
             "connecting",
             "core",

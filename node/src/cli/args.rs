@@ -169,6 +169,7 @@ Examples:
     Ring(super::cluster::RawRing),
     Node(super::members::RawNode),
     Recover(super::members::Recover),
+    Upgrade(super::upgrade::Upgrade),
     Keyspace(super::keyspace::RawKeyspace),
     Bench(super::bench::RawBench),
     Serve(RawServe),

@@ -40,6 +40,7 @@ mod terms;
 mod tests;
 mod token;
 mod transfer;
+mod upgrade;
 mod verify;
 
 use std::ffi::OsString;
@@ -117,6 +118,7 @@ async fn send(common: &Common, request: Request, output: &mut Output) -> Result<
         Request::Node(node) => members::run(common, node, output).await,
         Request::Delegate(delegate) => certificate::delegate(common, &delegate, output).await,
         Request::Recover(recover) => members::recover(common, recover, output).await,
+        Request::Upgrade(task) => upgrade::run(common, task, output).await,
         Request::Keyspace(task) => keyspace::run(common, task, output).await,
     }
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use dunlin_protocol::Version;
 use serde::{Deserialize, Serialize};
 
 use super::{ConfigProblem, in_range};
@@ -44,6 +45,8 @@ pub struct TransportSettings {
     pub patience: Duration,
     /// Seed of quinn's random generator. Only for simulations.
     pub rng_seed: Option<[u8; 32]>,
+    /// The newest version that the node knows. Only simulations lower it, to play older programs.
+    pub newest_version: Version,
 }
 
 impl Default for TransportSettings {
@@ -60,6 +63,7 @@ impl Default for TransportSettings {
             connection_memory: 32 << 20,
             patience: Duration::from_secs(30),
             rng_seed: None,
+            newest_version: Version::NEWEST,
         }
     }
 }

@@ -25,6 +25,7 @@ impl RequestKind {
             | ClientRequest::Status
             | ClientRequest::Change { .. }
             | ClientRequest::Join(_)
+            | ClientRequest::Upgrade(_)
             | ClientRequest::Drain(_) => None,
         }
     }

@@ -3,6 +3,7 @@
 //! It tells the coordinator which nodes are alive, and gives it a new placement for each epoch. It
 //! never touches records.
 
+mod encoded;
 mod spreading;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,14 +13,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use dunlin_membership::{
     Placement, Pledge, RollCall, RollConflict, RollStep, Swim, SwimConfig, SwimEffect,
-    encode_topology,
 };
 use dunlin_protocol::message::{Life, PeerReply, PeerReplyBody, PeerRequest};
 use dunlin_protocol::{
-    DataId, Epoch, Keyspace, KeyspaceId, Millis, NodeId, Now, PartitionId, Status, Tick, Times,
-    Topology,
+    DataId, Epoch, Extended, Extension, Keyspace, KeyspaceId, Millis, NodeId, Now, PartitionId,
+    Status, Tick, Times, Version,
 };
 
+use self::encoded::Encoded;
 use crate::core::holdings::{Holdings, Standing};
 use crate::core::lives::Lives;
 use crate::core::outbox::Outbox;
@@ -54,13 +55,15 @@ pub(crate) struct Gossip {
     timekeeper: Timekeeper,
     placement: Arc<Placement>,
     /// The present topology, encoded for peers and clients.
-    encoded: Bytes,
+    encoded: Encoded,
+    /// The extension that is stored with it. Only that of the placement is known to be whole.
+    extension: Extension,
     /// What this node holds under the present topology.
     holdings: Arc<Holdings>,
     /// The next topology, which counts only once it is durable, and whether the outbox has it.
     storing: Option<(Standing, bool)>,
     /// A later topology that came while another one was being stored.
-    next: Option<Topology>,
+    next: Option<Extended>,
     /// The highest epoch that anybody has named.
     heard: Epoch,
     /// The epoch for which a member that has it was asked, and when to ask another one.
@@ -96,10 +99,19 @@ impl Gossip {
         times: &Times,
         seed: u64,
     ) -> Self {
-        let Standing { topology, holdings } = standing;
-        let roll = (!topology.is_founded()).then(|| RollCall::new(me, data, topology.clone()));
-        let encoded = encode_topology(&topology);
-        let placement = Arc::new(Placement::new(Arc::new(topology)));
+        let Standing {
+            topology,
+            extension,
+            holdings,
+        } = standing;
+        let roll = (!topology.is_founded())
+            .then(|| RollCall::new(me, data, topology.clone(), extension.version));
+        // A new member got its first topology through a client, which drops what it does not know.
+        let placement = Arc::new(match topology.newcomers.contains_key(&me) {
+            true => Placement::new(Arc::new(topology)),
+            false => Placement::new(Arc::new(topology)).extended(extension.clone()),
+        });
+        let encoded = Encoded::of(&placement);
         let members = members(&placement);
         let mut swim = Swim::new(me, life.boot, seed, SwimConfig::default());
         swim.set_members(&members);
@@ -113,6 +125,7 @@ impl Gossip {
             timekeeper,
             placement,
             encoded,
+            extension,
             holdings,
             storing: None,
             next: None,
@@ -146,6 +159,9 @@ impl Gossip {
         Some(match roll.conflict() {
             Some(conflict @ RollConflict::Directory { .. }) => {
                 (Status::IdentityMismatch, conflict.to_string())
+            }
+            Some(conflict @ RollConflict::Version { .. }) => {
+                (Status::VersionMismatch, conflict.to_string())
             }
             Some(conflict @ RollConflict::Pledge { .. }) => {
                 (Status::InvalidConfig, conflict.to_string())
@@ -218,9 +234,18 @@ impl Gossip {
         self.holdings = self.holdings.without_stale(given_up).into();
     }
 
-    /// The encoded topology.
-    pub(crate) fn encoded_topology(&self) -> &Bytes {
-        &self.encoded
+    /// The encoded topology, in the terms of a client of this version.
+    pub(crate) fn encoded_topology(&self, version: Version) -> &Bytes {
+        self.encoded.for_client(version)
+    }
+
+    /// The cluster's version, as far as this node knows. A cluster that is not founded has none
+    /// yet, and the oldest one stands for that.
+    pub(crate) fn version(&self) -> Version {
+        match self.is_founded() {
+            true => self.extension.version,
+            false => Version::OLDEST,
+        }
     }
 
     /// Lets the outbox store a new topology, and what changed in the members' lives.
@@ -242,6 +267,7 @@ impl Gossip {
     pub(crate) fn connect(&mut self, out: &mut dyn Outbox) {
         let epoch = self.placement.epoch();
         if self.connected.replace(epoch) != Some(epoch) {
+            out.require(self.version());
             out.connect(&self.placement.topology().members);
         }
     }
@@ -269,12 +295,20 @@ impl Gossip {
 
     /// Makes a topology the present one.
     fn adopt(&mut self, standing: Standing) {
-        let Standing { topology, holdings } = standing;
+        let Standing {
+            topology,
+            extension,
+            holdings,
+        } = standing;
+        if extension.version != self.extension.version {
+            tracing::info!(version = %extension.version, "the cluster has another version");
+            self.connected = None;
+        }
         tracing::info!(epoch = %topology.epoch, "a newer topology is adopted");
         self.roll = None;
         self.holdings = holdings;
-        self.encoded = encode_topology(&topology);
-        self.placement = Arc::new(Placement::new(Arc::new(topology)));
+        self.placement = Arc::new(Placement::new(Arc::new(topology)).extended(extension.clone()));
+        (self.encoded, self.extension) = (Encoded::of(&self.placement), extension);
         let members = members(&self.placement);
         self.swim.set_members(&members);
         self.swim.announce_epoch(self.placement.epoch());
@@ -290,14 +324,25 @@ impl Gossip {
         if let Some(RollStep::Pledge(topology) | RollStep::Found(topology)) =
             self.roll.as_mut().and_then(RollCall::step)
         {
-            self.plan_to_store(topology);
+            self.plan_to_store(self.extension.extend(topology));
         }
     }
 
     /// Lets the next [`store`](Self::store) make a topology durable, with what the node then holds.
-    fn plan_to_store(&mut self, topology: Topology) {
+    fn plan_to_store(&mut self, whole: Extended) {
+        let Extended {
+            topology,
+            extension,
+        } = whole;
         let holdings = self.holdings.under(self.me, &topology).into();
-        self.storing = Some((Standing { topology, holdings }, false));
+        self.storing = Some((
+            Standing {
+                topology,
+                extension,
+                holdings,
+            },
+            false,
+        ));
     }
 
     pub(crate) fn timekeeper(&self) -> &Timekeeper {
@@ -363,7 +408,7 @@ impl Gossip {
         if now.tick >= self.next_round {
             self.warn_of_delay(now);
             let settled = self.timekeeper.confirmed() && self.is_founded();
-            let is_eager = !settled || self.is_behind();
+            let is_eager = !settled || self.is_behind() || !self.is_whole();
             self.next_round = now.tick + if is_eager { EAGER_ROUND } else { ROUND };
             self.asked
                 .retain(|_, (_, at)| now.tick.since(*at) < ROUND * 5);
@@ -425,7 +470,7 @@ impl Gossip {
             if known != Some(data) {
                 tracing::warn!(%from, %data, "a node uses another data directory than the one that the cluster knows");
             }
-            return topology_reply(self.encoded.clone());
+            return topology_reply(self.encoded.for_peer());
         };
         if let Err(conflict) = roll.hear(from, data, pledge)
             && !self.told.contains(&conflict)
@@ -460,7 +505,7 @@ impl Gossip {
         }
         if let PeerReplyBody::Topology { topology, sizes } = &reply.body {
             peers.set_sizes(from, sizes.clone(), self.placement.topology());
-            self.learn(reply.epoch, topology, out);
+            self.learn(from, reply.epoch, topology, out);
         }
     }
 
@@ -473,7 +518,7 @@ impl Gossip {
                 PeerRequest::Found { data, pledge }
             }
             None => PeerRequest::Topology {
-                epoch: self.placement.epoch(),
+                epoch: self.whole_epoch(),
                 topology: Bytes::new(),
                 mark: self.marks.0,
             },

@@ -4,8 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use dunlin_membership::{TopologyError, decode_topology, encode_topology};
-use dunlin_protocol::{Epoch, KeyspaceId, NodeId, PartitionId, Replicas, Topology};
+use dunlin_membership::{TopologyError, decode_topology, encode_extended};
+use dunlin_protocol::{
+    Epoch, Extension, KeyspaceId, NodeId, PartitionId, Replicas, Topology, Version,
+};
 use serde::{Deserialize, Serialize};
 
 /// The number of generations that a keyspace id has room for. The first one is used again after the
@@ -250,15 +252,18 @@ impl Holdings {
 pub struct Standing {
     /// The topology.
     pub topology: Topology,
+    /// What later versions add to it.
+    pub extension: Extension,
     /// What the node holds under it.
     pub holdings: Arc<Holdings>,
 }
 
 impl Standing {
-    /// The standing of a node that holds nothing yet.
+    /// The standing of a node that holds nothing yet, in the terms of version 1.
     pub fn new(me: NodeId, topology: Topology) -> Self {
         Self {
             holdings: Holdings::default().under(me, &topology).into(),
+            extension: Extension::of(Version::OLDEST),
             topology,
         }
     }
@@ -273,7 +278,7 @@ impl Standing {
             .expect("memory takes all holdings");
         let len = (out.len() - 4) as u32;
         out[..4].copy_from_slice(&len.to_le_bytes());
-        out.extend_from_slice(&encode_topology(&self.topology));
+        out.extend_from_slice(&encode_extended(&self.topology, &self.extension));
         out.freeze()
     }
 
@@ -282,8 +287,10 @@ impl Standing {
         let (len, rest) = bytes.split_first_chunk::<4>().unwrap_or((&[0; 4], bytes));
         let len = (u32::from_le_bytes(*len) as usize).min(rest.len());
         let (holdings, topology) = rest.split_at(len);
+        let whole = decode_topology(topology)?;
         Ok(Self {
-            topology: decode_topology(topology)?,
+            topology: whole.topology,
+            extension: whole.extension,
             holdings: Arc::new(rmp_serde::from_slice(holdings)?),
         })
     }

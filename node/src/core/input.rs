@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use dunlin_protocol::message::{ClientRequest, Life, PeerReply, PeerRequest, ReplyBody};
-use dunlin_protocol::{Millis, NodeId, Rights, Status};
+use dunlin_protocol::{Millis, NodeId, Rights, Status, Version};
 
 use crate::core::replica::ReadDone;
 use crate::core::reply_to::ReplyTo;
@@ -63,6 +63,8 @@ pub enum Input {
         reply_to: ReplyTo,
         /// What the client may do, proven by its certificate.
         rights: Rights,
+        /// The version of its connection.
+        version: Version,
         /// The request.
         request: ClientRequest,
     },
@@ -83,6 +85,9 @@ pub enum Input {
     },
     /// The topology is durable, after [`Outbox::store_topology`](crate::Outbox::store_topology).
     TopologyStored,
+    /// The data directory is locked to programs that lack this version, after
+    /// [`Outbox::store_format`](crate::Outbox::store_format).
+    FormatStored(Version),
     /// A read finished, after [`Outbox::read`](crate::Outbox::read).
     Read(ReadDone),
     /// A machine may join or not, after [`Outbox::admit`](crate::Outbox::admit).

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use dunlin_protocol::message::{ClientReply, Joining, PeerReply, PeerRequest};
-use dunlin_protocol::{Member, Millis, NodeId, Status};
+use dunlin_protocol::{Member, Millis, NodeId, Status, Version};
 
 use crate::core::replica::ColdRead;
 use crate::core::reply_to::ReplyTo;
@@ -31,6 +31,13 @@ pub trait Outbox {
 
     /// Keeps a connection to each of these members from now on, and to nobody else.
     fn connect(&mut self, members: &[Member]);
+
+    /// Has no connection to a peer that lacks this version from now on.
+    fn require(&mut self, version: Version);
+
+    /// Locks programs that lack this version out of the data directory, durably. Answered by
+    /// [`Input::FormatStored`](crate::Input::FormatStored), unless it fails.
+    fn store_format(&mut self, version: Version);
 
     /// Makes the hybrid clock's reserve durable up to this time. Answered by
     /// [`Input::Reserved`](crate::Input::Reserved).

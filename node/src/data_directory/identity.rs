@@ -1,6 +1,6 @@
 //! `Identity`: whose data directory this is.
 
-use dunlin_protocol::{ClusterId, DataId, NodeId};
+use dunlin_protocol::{ClusterId, DataId, NodeId, Version};
 use dunlin_storage::{Affected, Damage, DamageKind, Disk, FileError, load_blob, store_blob};
 
 const NAME: &str = "IDENTITY";
@@ -30,19 +30,38 @@ pub struct Identity {
     pub data: DataId,
     /// The cluster, or `None` before it is founded.
     pub cluster: Option<ClusterId>,
-    /// The format of the directory. New directories have [`Identity::FORMAT`].
+    /// The format of the directory. It is the [`Version`] that a program needs to open it, and
+    /// never falls.
     pub format: u32,
 }
 
 impl Identity {
-    /// The directory format that this version writes, and the highest that it reads.
-    pub const FORMAT: u32 = 1;
+    /// The highest format that this program reads.
+    pub const FORMAT: u32 = Version::NEWEST.0 as u32;
+    /// The format of a directory until its node knows that the cluster has a higher version.
+    pub const FIRST_FORMAT: u32 = Version::OLDEST.0 as u32;
+
+    /// Locks programs that lack this version out of a directory, durably.
+    pub fn raise(disk: &dyn Disk, version: Version) -> Result<(), FileError> {
+        let format = u32::from(version.0);
+        match Self::load(disk)? {
+            Some(identity) if identity.format < format => Self { format, ..identity }.store(disk),
+            // No program opens a directory that has lost its identity.
+            _ => Ok(()),
+        }
+    }
 
     /// Loads the identity. Returns `None` if the directory is new.
     ///
     /// # Errors
     /// [`FileError::Version`] if the directory has a newer format.
     pub fn load(disk: &dyn Disk) -> Result<Option<Self>, FileError> {
+        Self::load_upto(disk, Version::NEWEST)
+    }
+
+    /// Like [`load`](Self::load), for a program that knows versions up to `newest`.
+    pub fn load_upto(disk: &dyn Disk, newest: Version) -> Result<Option<Self>, FileError> {
+        let known = u32::from(newest.0);
         let Some(bytes) = load_blob(disk, NAME)? else {
             return Ok(None);
         };
@@ -59,13 +78,13 @@ impl Identity {
         // A newer format may lay out everything else in another way.
         let format = bytes.get(FORMAT_AT..).and_then(<[u8]>::first_chunk);
         match format.map(|format| u32::from_le_bytes(*format)) {
-            Some(1..=Self::FORMAT) => {}
             None | Some(0) => return Err(malformed()),
+            Some(found) if found <= known => {}
             Some(found) => {
                 return Err(FileError::Version {
                     file: NAME.to_owned(),
                     found,
-                    known: Self::FORMAT,
+                    known,
                 });
             }
         }

@@ -120,6 +120,10 @@ fn garbage_closes_only_the_connection_that_it_came_on() {
                 Status::BadFrame
             );
 
+            // After a greeting, this is a request of a later version, which is refused alone.
+            if garbage == no_kind {
+                continue;
+            }
             let connection = client(&ca, a.address()).await;
             let mut asker = Asker::open(&connection).await;
             asker.send.write_all(garbage).await.expect("written");

@@ -7,6 +7,7 @@ use crate::id::{BootNumber, ClusterId, Epoch, KeyspaceId, NodeId, PartitionId};
 use crate::key::Key;
 use crate::level::Level;
 use crate::message::joining::{Admission, Joining};
+use crate::message::upgrade::{Upgrade, Versions};
 use crate::operation::{Action, Operation, Outcome};
 use crate::record::Content;
 use crate::rights::Right;
@@ -103,6 +104,8 @@ pub enum ClientRequest {
     /// Serve no clients from now on, because the node is about to be stopped, or serve them again.
     /// The outcome's number says how many requests are still under way.
     Drain(bool),
+    /// Take a step of an upgrade.
+    Upgrade(Upgrade),
 }
 
 impl ClientRequest {
@@ -119,7 +122,8 @@ impl ClientRequest {
                 Some((operation.keyspace.owner(), right))
             }
             Self::Scan(scan) => Some((scan.keyspace.owner(), Right::Read)),
-            Self::Drain(_) => Some((KeyspaceId::SYSTEM, Right::Admin)),
+            Self::Upgrade(Upgrade::Show) => None,
+            Self::Drain(_) | Self::Upgrade(_) => Some((KeyspaceId::SYSTEM, Right::Admin)),
             Self::Change { change, .. } => Some(change.needs()),
             Self::Topology { .. } | Self::Status | Self::Join(_) => None,
         }
@@ -216,6 +220,8 @@ pub enum ReplyBody {
     },
     /// The reply to a machine that may join.
     Admission(Admission),
+    /// The reply to [`Upgrade::Show`] and [`Upgrade::Lock`].
+    Versions(Versions),
 }
 
 /// A node's reply to a client.

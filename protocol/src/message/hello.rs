@@ -4,26 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::{BootNumber, ClusterId, Epoch, NodeId};
 use crate::time::Millis;
-
-/// A minor version of the protocol. Minor versions only add to it. The ALPN of the connection names
-/// the major version.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
-#[serde(transparent)]
-pub struct Version(pub u16);
-
-impl Version {
-    /// The oldest version that this program supports.
-    pub const OLDEST: Self = Self(1);
-    /// The newest version that this program supports.
-    pub const NEWEST: Self = Self(1);
-
-    /// Returns the newest version that both sides support, or `None` if there is none. `theirs` has
-    /// the peer's oldest and newest version.
-    pub fn negotiate(theirs: (Self, Self)) -> Option<Self> {
-        let newest = Self::NEWEST.min(theirs.1);
-        (newest >= Self::OLDEST.max(theirs.0)).then_some(newest)
-    }
-}
+use crate::version::Version;
 
 /// One life of a data directory, from opening to closing. Peers remember the last life of each
 /// node, so that they can refuse an old copy of the directory.
@@ -39,7 +20,8 @@ pub struct Life {
     pub mark: Millis,
 }
 
-/// The first message of the side that opens a stream.
+/// The first message of the side that opens a stream. It is read before a version is agreed on, so
+/// neither it nor [`Welcome`] can ever get another field.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Hello {
     /// The oldest and the newest version that the sender supports.
@@ -85,18 +67,4 @@ pub struct Welcome {
     pub now: Millis,
     /// Maximum length in bytes of a value. So a client can refuse a larger one before it sends it.
     pub max_value_len: u64,
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_newest_common_version_is_used() {
-        let v = Version;
-        assert_eq!(Version::negotiate((v(1), v(1))), Some(v(1)));
-        assert_eq!(Version::negotiate((v(1), v(9))), Some(Version::NEWEST));
-        assert_eq!(Version::negotiate((v(0), v(0))), None);
-        assert_eq!(Version::negotiate((v(7), v(9))), None);
-    }
 }

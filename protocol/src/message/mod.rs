@@ -3,22 +3,31 @@
 //! A connection begins with a [`Hello`] and a [`Welcome`], which agree on a protocol version.
 //! Requests and replies follow, one in each [frame](crate::frame). A reply has the request id of
 //! its request. These types have no behaviour: [`codec`](crate::codec) encodes them.
+//!
+//! A body has no field names, so an older reader fails on any addition. A later version therefore
+//! adds an opcode, with its [version](Opcode::since), and sends new kinds of replies only to such
+//! requests. Replies keep their two opcodes. A node refuses a request whose opcode the connection's
+//! version lacks, and goes on with the next one.
 
 mod client;
 mod hello;
 mod joining;
 mod peer;
+mod upgrade;
 
 pub use client::{
     ClientReply, ClientRequest, EntryView, Health, NodeSummary, ReplyBody, ScanCursor, ScanPage,
     ScanRequest,
 };
-pub use hello::{Hello, Life, Version, Welcome};
+pub use hello::{Hello, Life, Welcome};
 pub use joining::{Admission, Joining};
 pub use peer::{
     PageDigest, PageEntry, Partitions, PeerReply, PeerReplyBody, PeerRequest, RegisterCall,
     ReplicaPage, ReplicaScan,
 };
+pub use upgrade::{Upgrade, Versions};
+
+pub use crate::version::Version;
 
 /// The kind of message in a frame. The numbers are part of the wire format and are never reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -43,11 +52,12 @@ pub enum Opcode {
     ClientChange = 0x44,
     ClientJoin = 0x45,
     ClientDrain = 0x46,
+    ClientUpgrade = 0x47,
     ClientReply = 0x4f,
 }
 
 impl Opcode {
-    const ALL: [Self; 19] = [
+    const ALL: [Self; 20] = [
         Self::Hello,
         Self::Welcome,
         Self::PeerRegister,
@@ -66,8 +76,35 @@ impl Opcode {
         Self::ClientChange,
         Self::ClientJoin,
         Self::ClientDrain,
+        Self::ClientUpgrade,
         Self::ClientReply,
     ];
+
+    /// The first version that has this kind of message.
+    pub fn since(self) -> Version {
+        match self {
+            Self::Hello
+            | Self::Welcome
+            | Self::PeerRegister
+            | Self::PeerScan
+            | Self::PeerTopology
+            | Self::PeerPing
+            | Self::PeerFound
+            | Self::PeerOperate
+            | Self::PeerChange
+            | Self::PeerFindEmpty
+            | Self::PeerReply
+            | Self::ClientOperate
+            | Self::ClientScan
+            | Self::ClientTopology
+            | Self::ClientStatus
+            | Self::ClientChange
+            | Self::ClientJoin
+            | Self::ClientDrain
+            | Self::ClientReply => Version(1),
+            Self::ClientUpgrade => Version(2),
+        }
+    }
 
     /// Returns the opcode with this number, if this version knows it.
     pub fn from_number(number: u8) -> Option<Self> {

@@ -2,6 +2,7 @@
 //! (docs/protocol.md 2.4).
 
 mod change;
+mod extension;
 mod keyspace;
 mod quorums;
 mod replicas;
@@ -15,6 +16,7 @@ use crate::key::Partitioning;
 use crate::key_prefix::KeyPrefix;
 
 pub use self::change::{Change, MemberChange, Moving};
+pub use self::extension::{Extended, Extension, NeedsFinish};
 pub use self::keyspace::{Keyspace, KeyspaceNameError, Setting, Size};
 pub use self::quorums::{MAX_REPLICAS, Quorums, ReplicaSet};
 pub use self::replicas::{Holder, PreferenceList, Replicas};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use dunlin_node::prepare_member;
-use dunlin_protocol::{Change, NodeId, Topology};
+use dunlin_protocol::{Change, NodeId, Topology, Version};
 use dunlin_storage::Disk;
 
 use super::Machine;
@@ -35,6 +35,17 @@ impl Machine {
         prepare_member(&disk, self.config.storage, node, hash, topology)
             .expect("the disk is new, and the node a member");
         self.role.set(Role::Member);
+    }
+
+    /// Replaces the program by one that knows versions up to this one. A node that runs goes on
+    /// with the one that it has.
+    pub(crate) fn install(&self, program: Version) {
+        self.program.set(program);
+    }
+
+    /// The newest version that the installed program knows.
+    pub(crate) fn program(&self) -> Version {
+        self.program.get()
     }
 
     /// Loses the machine for good, with its disk.

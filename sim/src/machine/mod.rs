@@ -27,7 +27,7 @@ use dunlin_node::transport::Socket;
 use dunlin_node::transport::tls::NodeTls;
 use dunlin_node::{Environment, Probe, Server, WriterPlace};
 use dunlin_protocol::message::{Health, ReplyBody};
-use dunlin_protocol::{DataId, Mark, Status, Tick};
+use dunlin_protocol::{DataId, Mark, Status, Tick, Version};
 use dunlin_storage::Engine;
 
 use self::hardware::Hardware;
@@ -67,6 +67,8 @@ pub(crate) struct Parts {
 pub(crate) struct Machine {
     number: usize,
     role: Cell<Role>,
+    /// The newest version of the program with which the node starts next.
+    program: Cell<Version>,
     config: Config,
     tls: NodeTls,
     network: SharedNetwork,
@@ -125,6 +127,7 @@ impl Machine {
         Self {
             number: parts.number,
             role: Cell::new(parts.role),
+            program: Cell::new(parts.settings.program),
             config,
             tls: parts.tls,
             network: parts.network,
@@ -361,6 +364,7 @@ impl Machine {
         let random = &mut self.hardware().random;
         let network = TransportSettings {
             rng_seed: Some(random.bytes()),
+            newest_version: self.program.get(),
             ..self.config.network.clone()
         };
         Config {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use dunlin_membership::Founders;
 use dunlin_node::config::{Config, TlsSection, TransportSettings};
 use dunlin_node::{CoordinatorConfig, ReplicaConfig, ScrubSettings};
-use dunlin_protocol::{NodeId, Times};
+use dunlin_protocol::{NodeId, Times, Version};
 use dunlin_storage::Options;
 
 /// The settings of one node.
@@ -18,6 +18,8 @@ pub(crate) struct Settings {
     pub(crate) coordinator: CoordinatorConfig,
     pub(crate) replica: ReplicaConfig,
     pub(crate) times: Times,
+    /// The newest version that the machine's first program knows.
+    pub(crate) program: Version,
     /// Whether the file system copies on write. A full disk then refuses writes at once. Others
     /// still take what is allocated ahead of the log, which is more than most tests write.
     pub(crate) copies_on_write: bool,
@@ -40,6 +42,7 @@ impl Settings {
             coordinator: CoordinatorConfig::default(),
             replica: ReplicaConfig::default(),
             times: Times::default(),
+            program: Version::NEWEST,
             copies_on_write: true,
         }
     }

@@ -15,7 +15,7 @@ use crate::faults::{Fault, Kind};
 /// A mark that the simulator sees: its name, and whether a run reached it.
 type Sight = (&'static str, fn(&Run) -> bool);
 
-const SIGHTS: [Sight; 17] = [
+const SIGHTS: [Sight; 18] = [
     ("a plain value that has ended is read", reads_ended_value),
     ("a brief key turns serial", |run| {
         let brief = |f: &Finished| !run.scenario.lasting().contains(&f.intent.key);
@@ -85,6 +85,9 @@ const SIGHTS: [Sight; 17] = [
             .rests()
             .iter()
             .any(|rest| rest.length > GRACE)
+    }),
+    ("members change while the cluster is upgraded", |run| {
+        run.scenario.is_upgraded && !run.scenario.changes.is_empty()
     }),
     ("keys have one replica", |run| run.scenario.replicas == 1),
     ("keys have five replicas", |run| run.scenario.replicas == 5),

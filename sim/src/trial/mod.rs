@@ -10,6 +10,7 @@ mod observation;
 mod operator;
 pub(crate) mod run;
 pub(crate) mod scenario;
+mod upgrade;
 mod user;
 pub(crate) mod verdict;
 
@@ -68,6 +69,7 @@ fn settings(scenario: &Scenario, random: &Random) -> Vec<Settings> {
         coordinator: scenario.coordinator(),
         replica: scenario.replica(),
         times: scenario.times(),
+        program: upgrade::first_program(scenario, node),
         copies_on_write: false,
     };
     (1..=NODES + SPARES).map(settings).collect()
@@ -161,10 +163,13 @@ async fn play(seed: u64, scenario: &Scenario, net: &Net, random: &Random) -> Run
     }
     let operator = operator::operate(net.clone(), scenario.clone(), random.fork("operator", 0));
     let operator = tokio::task::spawn_local(operator);
+    let upgrade = upgrade::upgrade(net.clone(), scenario.clone(), random.fork("upgrade", 0));
+    let upgrade = tokio::task::spawn_local(upgrade);
     let now = || Tick(0) + net.elapsed();
     net.sleep(calendar.healed().since(now())).await;
     net.world().heal();
     operator.await.expect("a panic ends the run");
+    upgrade.await.expect("a panic ends the run");
     net.world().whole().await;
     net.sleep(calendar.end().since(now())).await;
     observation::observe(scenario.clone(), keys, &record)

@@ -249,6 +249,13 @@ fn pair() -> (Swim, Bytes) {
     (swim, bytes)
 }
 
+/// Programs of version 1 send and expect these bytes.
+#[test]
+fn a_call_is_what_it_was() {
+    let hex: String = pair().1.iter().map(|byte| format!("{byte:02x}")).collect();
+    assert_eq!(hex, "010700000000000000020000000001000000000000000000000000010000000000000000");
+}
+
 #[test]
 fn lies_and_garbage_are_refused() {
     let (mut swim, call) = pair();

@@ -32,7 +32,7 @@ use std::time::Duration;
 use dunlin_membership::Placement;
 use dunlin_protocol::message::{PeerReply, PeerReplyBody, PeerRequest, ReplicaPage};
 use dunlin_protocol::{
-    Answer, HybridClock, NodeId, Now, Outcome, PartitionId, SplitMix, Status, Tick, Times, Topology,
+    Answer, Extended, HybridClock, NodeId, Now, Outcome, PartitionId, SplitMix, Status, Tick, Times,
 };
 
 use crate::core::counters::Counters;
@@ -138,7 +138,7 @@ pub(crate) struct Coordinator {
     quotas: Quotas,
     steward: Steward,
     /// A topology that was decided, and that the node should adopt.
-    decided: Option<Topology>,
+    decided: Option<Extended>,
     timers: BTreeSet<(Tick, u64)>,
     /// Answers that no machine has seen yet.
     inbox: VecDeque<(u64, Reply)>,
@@ -195,7 +195,7 @@ impl Coordinator {
     }
 
     /// Takes a topology that was decided, for the node to adopt.
-    pub(crate) fn take_decided(&mut self) -> Option<Topology> {
+    pub(crate) fn take_decided(&mut self) -> Option<Extended> {
         self.decided.take()
     }
 

@@ -5,17 +5,19 @@
 //! of the members that keep the topology. They take turns, because one that lives may still be
 //! unable to work.
 
+mod extending;
 mod newcomers;
 mod recovery;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use dunlin_membership::{Losses, decode_topology, encode_topology, is_void, next_topology};
+use dunlin_membership::{Losses, decode_topology, is_void, next_topology};
 use dunlin_protocol::message::PeerRequest;
 use dunlin_protocol::{
-    Action, Attributes, Change, Condition, Content, Epoch, Holder, Key, KeyspaceId, Level, Mark,
-    Moving, Mutation, NodeId, OpId, Outcome, PartitionId, Status, Tick, Topology,
+    Action, Attributes, Change, Condition, Content, Epoch, Extended, Holder, Key, KeyspaceId,
+    Level, Mark, Moving, Mutation, NodeId, OpId, Outcome, PartitionId, Status, Tick, Topology,
+    Version,
 };
 
 use self::recovery::refuse_recovery;
@@ -53,6 +55,8 @@ pub(crate) struct Waiter {
     pub(crate) since: Tick,
     /// The only epoch in which its change may be made.
     pub(crate) epoch: Option<Epoch>,
+    /// The version to which the cluster rises with the change.
+    pub(crate) raise: Option<Version>,
 }
 
 /// Changes that wait, and what members have copied.
@@ -80,7 +84,7 @@ pub(super) struct Steward {
 
 /// A topology that was proposed.
 struct Proposal {
-    topology: Topology,
+    next: Extended,
     op_id: OpId,
 }
 
@@ -361,17 +365,17 @@ impl Coordinator {
             // It was decided under keepers that began after it.
             Step::Writing(proposal) | Step::Asking(proposal)
                 if outcome.status == Status::Ok
-                    && is_void(proposal.topology.epoch, cx.placement.epoch()) =>
+                    && is_void(proposal.next.topology.epoch, cx.placement.epoch()) =>
             {
                 self.next_change(cx)
             }
             Step::Writing(proposal) | Step::Asking(proposal) if outcome.status == Status::Ok => {
-                let next = proposal.topology;
+                let next = &proposal.next.topology;
                 let message = format!("the topology of epoch {} holds", next.epoch);
                 // This node may have learned of it from another one before.
                 if next.epoch > cx.placement.epoch() {
-                    mark_moves(&next);
-                    self.decided = Some(next);
+                    mark_moves(next);
+                    self.decided = Some(proposal.next);
                     self.steward.step = Step::Learning;
                 }
                 self.end_change(Outcome::because(Status::Ok, message), cx);
@@ -401,19 +405,23 @@ impl Coordinator {
     /// Looks at the topology that was read, before the first change is made.
     fn change(&mut self, read: Outcome, cx: &mut Context<'_>) {
         let own = cx.placement.topology();
+        let whole = match extending::own_extension(cx.placement) {
+            Ok(extension) => || extension.extend(Topology::clone(own)),
+            Err(refusal) => return self.end_change(refusal, cx),
+        };
         let (present, condition) = match (read.status, &read.content) {
             // Nothing has changed since the founding, or since a topology was imposed.
             (Status::NotFound, _) if own.keepers.began_in(own.epoch) => {
-                (Topology::clone(own), Condition::Absent)
+                (whole(), Condition::Absent)
             }
             (Status::Ok, Some(Content::Value(value, _))) => match decode_topology(value) {
-                Ok(topology) if is_void(topology.epoch, own.epoch) => {
-                    (Topology::clone(own), Condition::Version(read.version))
+                Ok(stored) if is_void(stored.topology.epoch, own.epoch) => {
+                    (whole(), Condition::Version(read.version))
                 }
                 Ok(topology) => (topology, Condition::Version(read.version)),
                 Err(error) => {
                     let message = format!("the stored topology: {error}");
-                    return self.end_change(Outcome::because(Status::Corruption, message), cx);
+                    return self.end_change(Outcome::because(error.status(), message), cx);
                 }
             },
             (Status::NotFound, _) => {
@@ -422,7 +430,7 @@ impl Coordinator {
             }
             _ => return self.end_change(read, cx),
         };
-        if present.epoch > own.epoch {
+        if present.topology.epoch > own.epoch {
             // Its keepers may be others, and only they may decide what follows it.
             self.decided = Some(present);
             self.steward.step = Step::Learning;
@@ -432,7 +440,8 @@ impl Coordinator {
     }
 
     /// Proposes what the first change makes of the present topology.
-    fn propose_next(&mut self, present: &Topology, condition: Condition, cx: &mut Context<'_>) {
+    fn propose_next(&mut self, whole: &Extended, condition: Condition, cx: &mut Context<'_>) {
+        let present = &whole.topology;
         let Some(wanted) = self.steward.wanted.front() else {
             return;
         };
@@ -454,7 +463,9 @@ impl Coordinator {
         let missing = |topology: &Topology| {
             Losses::with_only(topology, |node| peers.is_alive(node)).missing_quorums()
         };
-        match next_topology(present, &wanted.change) {
+        let raise = wanted.to.and_then(|waiter| waiter.raise);
+        let next = next_topology(present, &wanted.change);
+        match next.map(|next| extending::extend(whole, next, raise)) {
             Ok(None) => self.end_change(Outcome::because(Status::Ok, "nothing changes"), cx),
             Err(error) => {
                 let outcome = Outcome::because(error.status(), error.to_string());
@@ -464,13 +475,19 @@ impl Coordinator {
                 let message = "the topology has changed meanwhile: try again";
                 self.end_change(Outcome::because(Status::StaleEpoch, message), cx);
             }
-            Ok(Some(next)) if is_alter(&wanted.change) && missing(&next) > missing(present) => {
+            Ok(Some(next))
+                if is_alter(&wanted.change) && missing(&next.topology) > missing(present) =>
+            {
                 let message = "partitions would have no quorum, because nodes are down: start or replace those first";
                 self.end_change(Outcome::because(Status::Unavailable, message), cx);
             }
             Ok(Some(next)) => {
+                let value = match extending::encode(&next) {
+                    Ok(value) => value,
+                    Err(refusal) => return self.end_change(refusal, cx),
+                };
                 let mutation = Mutation::Put {
-                    value: encode_topology(&next),
+                    value,
                     attributes: Attributes::default(),
                     ttl_millis: 0,
                 };
@@ -478,8 +495,7 @@ impl Coordinator {
                     return;
                 };
                 Mark::ProposesTopology.meet();
-                let topology = next;
-                self.steward.step = Step::Writing(Box::new(Proposal { topology, op_id }));
+                self.steward.step = Step::Writing(Box::new(Proposal { next, op_id }));
                 let conditions = vec![condition];
                 let action = Action::Write {
                     conditions,

@@ -1,9 +1,12 @@
 //! How a new topology gets to all members.
+//!
+//! Only whole topologies do. A new member begins with one that came through a client, and may lack
+//! its extension. It passes nothing on until a peer has sent it a whole one.
 
 use bytes::Bytes;
-use dunlin_membership::{Exchange, exchange};
+use dunlin_membership::{Exchange, decode_topology, exchange};
 use dunlin_protocol::message::PeerReplyBody;
-use dunlin_protocol::{Epoch, KeyspaceId, Millis, NodeId, Now, Size, Status, Topology};
+use dunlin_protocol::{Epoch, Extended, KeyspaceId, Millis, NodeId, Now, Size, Status};
 
 use super::{EAGER_ROUND, Gossip};
 use crate::core::outbox::Outbox;
@@ -12,8 +15,22 @@ impl Gossip {
     /// The epoch of the latest topology that this node has, durable or not.
     fn latest(&self) -> Epoch {
         let storing = self.storing.iter().map(|(standing, _)| &standing.topology);
-        let later = storing.chain(&self.next).map(|topology| topology.epoch);
+        let next = self.next.iter().map(|next| &next.topology);
+        let later = storing.chain(next).map(|topology| topology.epoch);
         later.fold(self.placement.epoch(), Epoch::max)
+    }
+
+    /// Whether the present topology is known to be whole.
+    pub(crate) fn is_whole(&self) -> bool {
+        self.placement.extension().is_some()
+    }
+
+    /// The epoch of the present topology if that is whole. Otherwise 0, so that peers send theirs.
+    pub(super) fn whole_epoch(&self) -> Epoch {
+        match self.is_whole() {
+            true => self.placement.epoch(),
+            false => Epoch(0),
+        }
     }
 
     /// Whether somebody has named a later epoch than this node knows.
@@ -52,21 +69,38 @@ impl Gossip {
         out: &mut dyn Outbox,
     ) -> PeerReplyBody {
         self.lives.raise(from, mark);
-        self.learn(epoch, topology, out);
+        self.learn(from, epoch, topology, out);
         self.hear_epoch(from, epoch, now, out);
         let topology = match self.placement.epoch() > epoch {
-            true => self.encoded.clone(),
+            true => self.encoded.for_peer(),
             false => Bytes::new(),
         };
         PeerReplyBody::Topology { topology, sizes }
     }
 
     /// Stores a peer's topology if it is a newer one of this cluster.
-    pub(super) fn learn(&mut self, epoch: Epoch, encoded: &Bytes, out: &mut dyn Outbox) {
+    pub(super) fn learn(
+        &mut self,
+        from: NodeId,
+        epoch: Epoch,
+        encoded: &Bytes,
+        out: &mut dyn Outbox,
+    ) {
+        // This node does not know yet which programs the cluster has locked out. Another new member
+        // may run one, and drop the extension.
+        let (is_whole, is_new) = (self.is_whole(), |whole: &Extended| {
+            whole.topology.newcomers.contains_key(&from)
+        });
         match exchange(self.placement.topology(), epoch, encoded) {
-            Ok(Exchange::Adopt(topology)) => {
+            Ok(Exchange::Nothing) if !is_whole && self.storing.is_none() => {
+                if let Some(whole) = decode_topology(encoded).ok().filter(|whole| !is_new(whole)) {
+                    self.plan_to_store(whole);
+                }
+            }
+            Ok(Exchange::Adopt(whole)) if !is_whole && is_new(&whole) => {}
+            Ok(Exchange::Adopt(whole)) => {
                 // A node that is no member any more stops once it has stored that.
-                let known = topology.member(self.me).map(|member| member.data);
+                let known = whole.topology.member(self.me).map(|member| member.data);
                 if known.is_some_and(|data| data != self.data) {
                     self.is_disowned = true;
                     out.stop(
@@ -75,7 +109,7 @@ impl Gossip {
                     );
                 }
                 if !self.is_disowned {
-                    self.learn_decided(*topology);
+                    self.learn_decided(*whole);
                 }
             }
             // For a later one, `hear_epoch` asks.
@@ -85,14 +119,14 @@ impl Gossip {
     }
 
     /// Stores a topology that the cluster has decided, if it is later than all that this node has.
-    pub(crate) fn learn_decided(&mut self, topology: Topology) {
-        if topology.epoch <= self.latest() {
+    pub(crate) fn learn_decided(&mut self, whole: Extended) {
+        if whole.topology.epoch <= self.latest() {
             return;
         }
         match &self.storing {
-            None => self.plan_to_store(topology),
+            None => self.plan_to_store(whole),
             // The outbox may be storing that one, and then says so.
-            Some(_) => self.next = Some(topology),
+            Some(_) => self.next = Some(whole),
         }
     }
 }

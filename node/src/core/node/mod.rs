@@ -4,6 +4,7 @@ mod healing;
 mod metrics;
 mod requests;
 mod status;
+mod upgrade;
 
 use std::io;
 use std::sync::Arc;
@@ -12,6 +13,7 @@ use dunlin_membership::Placement;
 use dunlin_protocol::message::Life;
 use dunlin_protocol::{
     DataId, HybridClock, KeyspaceId, Mark, Millis, NodeId, Now, PartitionId, Status, Tick, Times,
+    Version,
 };
 use dunlin_storage::Engine;
 
@@ -36,6 +38,8 @@ pub struct NodeConfig {
     pub node: NodeId,
     /// Id of its data directory.
     pub data: DataId,
+    /// The version that a program needs to open the directory.
+    pub format: Version,
     /// The life that begins.
     pub life: Life,
     /// What the node stored of its members' lives.
@@ -62,6 +66,8 @@ pub struct NodeConfig {
 /// threads wait for the disk.
 pub struct Node {
     id: NodeId,
+    /// The version that a program needs to open the data directory.
+    format: Version,
     life: Life,
     clock: HybridClock,
     /// The end of the clock's reserve that the outbox was last asked to store.
@@ -91,6 +97,7 @@ impl Node {
         let NodeConfig {
             node,
             data,
+            format,
             life,
             lives,
             reserve,
@@ -106,6 +113,7 @@ impl Node {
         };
         Self {
             id: node,
+            format,
             life,
             clock: HybridClock::new(node, reserve, &times),
             reserve_asked: Millis::NONE,
@@ -297,8 +305,10 @@ impl Node {
             Input::ClientRequest {
                 reply_to,
                 rights,
+                version,
                 request,
-            } => self.serve_client(judging, reply_to, &rights, request, out),
+            } => self.serve_client(judging, reply_to, (&rights, version), request, out),
+            Input::FormatStored(format) => self.format = self.format.max(format),
             Input::Datagram { from, bytes } => {
                 self.gossip
                     .handle_datagram(from, &bytes, now, &mut self.peers, out)

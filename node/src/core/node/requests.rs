@@ -7,7 +7,9 @@ use dunlin_protocol::message::{
     ClientReply, ClientRequest, PeerReply, PeerReplyBody, PeerRequest, ReplyBody,
 };
 use dunlin_protocol::register::RegisterRequest;
-use dunlin_protocol::{Change, Epoch, KeyspaceId, NodeId, Now, Operation, Outcome, Rights, Status};
+use dunlin_protocol::{
+    Change, Epoch, KeyspaceId, NodeId, Now, Operation, Outcome, Rights, Status, Version,
+};
 
 use crate::core::coordinator::{Caller, Requester, Waiter};
 use crate::core::counters::RequestKind;
@@ -119,7 +121,7 @@ impl Node {
         &mut self,
         now: Now,
         to: ReplyTo,
-        rights: &Rights,
+        (rights, version): (&Rights, Version),
         request: ClientRequest,
         out: &mut dyn Outbox,
     ) {
@@ -135,7 +137,8 @@ impl Node {
                 .gossip
                 .founding()
                 .filter(|_| request != ClientRequest::Status)
-                .or_else(|| self.missing_right(rights, &request)),
+                .or_else(|| self.missing_right(rights, &request))
+                .or_else(|| self.unknown_rules(version, &request)),
         };
         if let Some((status, why)) = refusal {
             if let Some(kind) = RequestKind::of(&request, self.gossip.placement().topology()) {
@@ -164,7 +167,7 @@ impl Node {
             ClientRequest::Topology { epoch } => {
                 let newer = self.gossip.placement().epoch() > epoch;
                 let topology = if newer {
-                    self.gossip.encoded_topology().clone()
+                    self.gossip.encoded_topology(version).clone()
                 } else {
                     Bytes::new()
                 };
@@ -172,9 +175,15 @@ impl Node {
             }
             ClientRequest::Change { change, epoch } => {
                 let since = now.tick;
-                let client = Some(Waiter { to, since, epoch });
+                let client = Some(Waiter {
+                    to,
+                    since,
+                    epoch,
+                    raise: None,
+                });
                 self.with_coordinator(now, out, |c, cx| c.want_change(change, client, cx));
             }
+            ClientRequest::Upgrade(step) => self.upgrade(now, to, step, out),
             ClientRequest::Drain(is_drained) => {
                 self.is_drained = is_drained;
                 let left = self.coordinator.serving();

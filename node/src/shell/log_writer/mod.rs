@@ -19,7 +19,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dunlin_protocol::Millis;
+use dunlin_protocol::{Millis, Version};
 use dunlin_storage::{Disk, Engine};
 
 use crate::config::ScrubSettings;
@@ -115,6 +115,12 @@ impl LogWriter {
     /// Orders a topology to be stored.
     pub(crate) fn store_topology(&self, topology: Bytes) {
         self.shared.order(|orders| orders.topology = Some(topology));
+    }
+
+    /// Orders the format of the data directory to be raised.
+    pub(crate) fn store_format(&self, version: Version) {
+        self.shared
+            .order(|orders| orders.format = orders.format.max(Some(version)));
     }
 
     /// Orders the members' lives to be stored. There is no progress for it.

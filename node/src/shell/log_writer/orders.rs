@@ -3,7 +3,7 @@
 use std::sync::{Condvar, Mutex, MutexGuard};
 
 use bytes::Bytes;
-use dunlin_protocol::Millis;
+use dunlin_protocol::{Millis, Version};
 use dunlin_storage::{FileError, WriteError};
 use tokio::sync::Notify;
 
@@ -14,6 +14,8 @@ pub(crate) struct Progress {
     pub(crate) log: bool,
     /// The clock's reserve is durable up to this time.
     pub(crate) reserved: Option<Millis>,
+    /// The data directory has this format.
+    pub(crate) format: Option<Version>,
     /// The latest topology is durable.
     pub(crate) topology: bool,
     /// Bytes that the data directory occupies.
@@ -62,6 +64,7 @@ pub(super) struct State {
 pub(super) struct Orders {
     pub(super) log: bool,
     pub(super) reserve: Option<Millis>,
+    pub(super) format: Option<Version>,
     pub(super) topology: Option<Bytes>,
     pub(super) lives: Option<Bytes>,
     /// Close the log, because no more orders will come.
@@ -72,6 +75,7 @@ impl Orders {
     pub(super) fn is_empty(&self) -> bool {
         !self.log
             && self.reserve.is_none()
+            && self.format.is_none()
             && self.topology.is_none()
             && self.lives.is_none()
             && !self.close

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dunlin_protocol::Topology;
 use dunlin_storage::{Disk, Engine, FileError, WriteError, store_blob};
 use tokio::time::Instant;
 
@@ -82,6 +81,13 @@ impl Work {
                 }
             }
         }
+        if let Some(format) = orders.format {
+            match Identity::raise(&*self.disk, format) {
+                Ok(()) => shared.report(|p| p.format = Some(format)),
+                // Whoever finishes the upgrade asks again.
+                Err(error) => tracing::warn!(%error, "older programs cannot be locked out"),
+            }
+        }
         let is_due = |(_, at): &mut (Bytes, Instant)| *at <= Instant::now();
         if let Some(topology) = orders
             .topology
@@ -109,9 +115,7 @@ impl Work {
 
     /// Stores a topology. If that fails, tries again later, as a full disk may get free space.
     fn store_topology(&mut self, topology: Bytes, shared: &Shared) {
-        match store_blob(&*self.disk, TOPOLOGY, &topology)
-            .and_then(|()| mark_founded(&*self.disk, &topology))
-        {
+        match store_standing(&*self.disk, &topology) {
             Ok(()) => {
                 self.unstored = None;
                 shared.report(|p| p.topology = true);
@@ -155,16 +159,19 @@ impl Work {
     }
 }
 
-/// Notes in the directory's identity that its cluster is founded. A start without a topology is an
-/// error from then on.
-fn mark_founded(disk: &dyn Disk, standing: &[u8]) -> Result<(), FileError> {
-    let topology = Standing::decode(standing)
-        .ok()
-        .map(|standing| standing.topology);
-    let founded = topology.filter(Topology::is_founded);
+/// Stores the file TOPOLOGY, and what follows from it for the directory's identity.
+fn store_standing(disk: &dyn Disk, encoded: &[u8]) -> Result<(), FileError> {
+    let standing = Standing::decode(encoded).ok();
+    // This comes first: an older program would read the topology, and drop its extension.
+    if let Some(standing) = &standing {
+        Identity::raise(disk, standing.extension.version)?;
+    }
+    store_blob(disk, TOPOLOGY, encoded)?;
+    // Once the cluster is founded, a start without a topology is an error.
+    let founded = standing.filter(|standing| standing.topology.is_founded());
     match (founded, Identity::load(disk)?) {
-        (Some(topology), Some(identity)) if identity.cluster.is_none() => Identity {
-            cluster: Some(topology.cluster),
+        (Some(standing), Some(identity)) if identity.cluster.is_none() => Identity {
+            cluster: Some(standing.topology.cluster),
             ..identity
         }
         .store(disk),

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dunlin_protocol::message::{ClientReply, Joining, Life, PeerReply, PeerRequest};
-use dunlin_protocol::{Epoch, Member, Millis, NodeId, Now, Status, Tick};
+use dunlin_protocol::{Epoch, Member, Millis, NodeId, Now, Status, Tick, Version};
 use dunlin_storage::Engine;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep_until, timeout};
@@ -122,6 +122,9 @@ impl Driver {
     fn take_in(&self, progress: Progress) {
         if let Some(until) = progress.reserved {
             self.receive(Input::Reserved { until });
+        }
+        if let Some(format) = progress.format {
+            self.receive(Input::FormatStored(format));
         }
         if progress.topology {
             self.receive(Input::TopologyStored);
@@ -245,6 +248,14 @@ impl Outbox for &Driver {
         };
         let wanted: Vec<_> = members.iter().map(addresses).collect();
         self.transport.want_peers(&wanted);
+    }
+
+    fn require(&mut self, version: Version) {
+        self.transport.require(version);
+    }
+
+    fn store_format(&mut self, version: Version) {
+        self.writer.store_format(version);
     }
 
     fn store_reserve(&mut self, until: Millis) {

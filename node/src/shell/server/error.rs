@@ -122,7 +122,8 @@ impl ServeError {
             Self::Left(_) => Status::LeftCluster,
             Self::Disowned { .. } => Status::OldCopy,
             Self::AlreadyRunning { .. } => Status::AlreadyRunning,
-            Self::Lost { .. } | Self::Topology(_) => Status::Corruption,
+            Self::Topology(error) => error.status(),
+            Self::Lost { .. } => Status::Corruption,
             Self::Founding(_) | Self::NoMember(_) | Self::ReadTls { .. } | Self::Tls { .. } => {
                 Status::InvalidConfig
             }

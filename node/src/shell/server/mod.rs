@@ -26,7 +26,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_protocol::message::{ClientRequest, Life, ReplyBody};
-use dunlin_protocol::{Change, ClusterId, KeyspaceId, PartitionId, Rights, Status, Tick, Topology};
+use dunlin_protocol::{
+    Change, ClusterId, KeyspaceId, PartitionId, Rights, Status, Tick, Topology, Version,
+};
 use dunlin_storage::Engine;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -63,6 +65,7 @@ impl Server {
         let life_id = (data.0 >> 64) as u64 ^ data.0 as u64;
         let Opened {
             data,
+            format,
             standing,
             lives,
             engine,
@@ -83,6 +86,7 @@ impl Server {
         let node = NodeConfig {
             node: config.id,
             data,
+            format,
             life,
             lives,
             reserve: clock.reserved(),
@@ -222,6 +226,13 @@ impl Probe {
         Some(topology)
     }
 
+    /// The cluster's version in that topology. Returns `None` if the node does not know it yet.
+    pub fn version(&self) -> Option<Version> {
+        let driver = self.driver.upgrade()?;
+        let version = driver.node.borrow().placement().extension()?.version;
+        Some(version)
+    }
+
     /// Returns the keyspace id under which the engine keeps what the node holds of a partition.
     pub fn stored(&self, keyspace: KeyspaceId, partition: PartitionId) -> Option<KeyspaceId> {
         let driver = self.driver.upgrade()?;
@@ -238,6 +249,7 @@ impl Probe {
                     request_id: 0,
                 },
                 rights: Rights::all(),
+                version: Version::NEWEST,
                 request: ClientRequest::Change {
                     change,
                     epoch: None,

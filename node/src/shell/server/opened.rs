@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use dunlin_membership::{RollCall, TopologyError, decode_first_format};
-use dunlin_protocol::{DataId, Epoch, NodeId};
+use dunlin_protocol::{DataId, Epoch, Extension, NodeId, Version};
 use dunlin_storage::{Disk, Engine, FileError, OpenError, Recovery, load_blob};
 
 use super::ServeError;
@@ -17,6 +17,7 @@ const CLOCK: &str = "CLOCK";
 /// What a node finds in its data directory.
 pub(super) struct Opened {
     pub(super) data: DataId,
+    pub(super) format: Version,
     pub(super) standing: Standing,
     pub(super) lives: Lives,
     pub(super) engine: Engine,
@@ -39,7 +40,9 @@ impl Opened {
             config.founders.founders_hash(),
             config.founders.cluster(),
         );
-        let identity = Identity::load(&**disk)?;
+        let newest = config.network.newest_version;
+        let identity = Identity::load_upto(&**disk, newest)?;
+        let format = identity.map_or(Identity::FIRST_FORMAT, |identity| identity.format);
         // Before the founding nothing is stored, so the configuration may still change.
         if let Some(Identity {
             node: owner,
@@ -97,7 +100,7 @@ impl Opened {
                 founders,
                 data,
                 cluster: None,
-                format: Identity::FORMAT,
+                format,
             }
             .store(&**disk)?;
         }
@@ -108,7 +111,8 @@ impl Opened {
         let standing = match stored {
             Some(mut standing)
                 if standing.topology.is_founded()
-                    || RollCall::is_bound(node, data, &standing.topology, &draft()?) =>
+                    || standing.extension.version == newest
+                        && RollCall::is_bound(node, data, &standing.topology, &draft()?) =>
             {
                 // Until the topology changes for the first time, the founders are where the
                 // configuration says.
@@ -122,7 +126,11 @@ impl Opened {
                 }
                 standing
             }
-            _ => Standing::new(node, draft()?),
+            // A new cluster begins at the newest version.
+            _ => Standing {
+                extension: Extension::of(newest),
+                ..Standing::new(node, draft()?)
+            },
         };
         let topology = &standing.topology;
         if topology.cluster != cluster {
@@ -153,6 +161,7 @@ impl Opened {
         }
         Ok(Self {
             data,
+            format: u16::try_from(format).map_or(newest, Version),
             standing,
             lives,
             engine,

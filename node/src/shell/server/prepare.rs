@@ -34,7 +34,7 @@ pub fn prepare_member(
         founders,
         data: member.data,
         cluster: Some(topology.cluster),
-        format: Identity::FORMAT,
+        format: Identity::FIRST_FORMAT,
     };
     let (engine, recovery) = Engine::open(disk.clone(), storage)?;
     if !recovery.is_new || Identity::load(&**disk)?.is_some() {

@@ -94,6 +94,8 @@ pub(super) struct Shared {
     /// The certificates for new connections.
     tls: RefCell<NodeTls>,
     is_draining: Cell<bool>,
+    /// The cluster's version, which every peer must have.
+    pub(super) oldest_peer: Cell<Version>,
     pub(super) table: RefCell<Table>,
     pub(super) places: Rc<Places>,
     /// The refusals of peers that were logged, by address.
@@ -122,6 +124,7 @@ impl Transport {
             dial_config: RefCell::new(dial_config),
             tls: RefCell::new(tls.clone()),
             is_draining: Cell::new(false),
+            oldest_peer: Cell::new(Version::OLDEST),
             table: RefCell::default(),
             places,
             refused: RefCell::default(),
@@ -375,23 +378,17 @@ impl Shared {
     }
 
     pub(super) fn hello(&self) -> Hello {
-        Hello::new(
-            Some(self.local.cluster),
-            Some((self.local.node, self.local.life)),
-        )
+        let node = Some((self.local.node, self.local.life));
+        let hello = Hello::new(Some(self.local.cluster), node);
+        let versions = self.peer_versions();
+        Hello { versions, ..hello }
     }
 
     /// Checks a hello and returns the answer. If the other side is refused, returns the status and
     /// reason to close the connection with.
     pub(super) fn welcome(&self, hello: &Hello) -> Result<Welcome, (Status, String)> {
-        let version = Version::negotiate(hello.versions).ok_or_else(|| {
-            let (ours, theirs) = ((Version::OLDEST.0, Version::NEWEST.0), hello.versions);
-            let what = format!(
-                "versions {} to {} asked, {} to {} spoken",
-                theirs.0.0, theirs.1.0, ours.0, ours.1
-            );
-            (Status::VersionMismatch, what)
-        })?;
+        let version = self.negotiate(hello);
+        let version = version.map_err(|why| (Status::VersionMismatch, why))?;
         if let Some(theirs) = hello.cluster.filter(|theirs| *theirs != self.local.cluster) {
             let what = match hello.node {
                 Some(_) => peer::other_cluster(self.local.cluster, theirs),
@@ -447,6 +444,10 @@ impl Shared {
         {
             tracing::error!(peer = %link.node, why, "peer refused");
             return link.close(Status::OldCopy, &why);
+        }
+        // The cluster's version may have risen since the hello.
+        if let Err(why) = self.check_peer(link.node, link.version) {
+            return link.close(Status::VersionMismatch, &why);
         }
         link.widen();
         let changes = {

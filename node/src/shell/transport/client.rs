@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use dunlin_protocol::frame::FrameError;
 use dunlin_protocol::message::{ClientReply, ClientRequest, Hello, ReplyBody};
-use dunlin_protocol::{Outcome, Rights, Status};
+use dunlin_protocol::{Outcome, Rights, Status, Version};
 use quinn::{RecvStream, SendStream};
 use slab::Slab;
 use tokio::sync::Notify;
@@ -114,7 +114,7 @@ fn is_dispensable(reply: &ClientReply) -> bool {
     match &reply.body {
         ReplyBody::Outcome(outcome) => outcome.content.is_some(),
         ReplyBody::Page(_) | ReplyBody::Topology(_) | ReplyBody::Status { .. } => true,
-        ReplyBody::Admission(_) => false,
+        ReplyBody::Admission(_) | ReplyBody::Versions(_) => false,
     }
 }
 
@@ -164,17 +164,17 @@ async fn serve_stream(
         reply_bytes: Cell::new(FIRST_EXPECTED_BYTES),
         answered: Notify::new(),
     });
-    match timeout(
+    let version = match timeout(
         HANDSHAKE_TIME,
         greet(&shared, &connection, &stream, &mut frames),
     )
     .await
     {
-        Ok(Ok(true)) => {}
-        Ok(Ok(false)) => return,
+        Ok(Ok(Some(version))) => version,
+        Ok(Ok(None)) => return,
         Ok(Err(error)) => return error.close(&connection),
         Err(_) => return close(&connection, Status::Timeout, "no hello in time"),
-    }
+    };
 
     let number = {
         let mut table = shared.table.borrow_mut();
@@ -184,7 +184,7 @@ async fn serve_stream(
     };
     let mut writer = spawn_local(stream.queue.clone().write_to(send, patience));
     let reading = async {
-        let read = read_requests(&shared, &stream, number, &mut frames).await;
+        let read = read_requests(&shared, &stream, (number, version), &mut frames).await;
         if read.is_ok() {
             stream.quiet().await;
         }
@@ -217,27 +217,27 @@ async fn serve_stream(
     stream.ended.notify_one();
 }
 
-/// Answers a client's hello. Returns `false` if the client was refused.
+/// Answers a client's hello. Returns the version of the stream, or `None` if it was refused.
 async fn greet(
     shared: &Shared,
     connection: &quinn::Connection,
     stream: &ClientStream,
     frames: &mut FrameReader,
-) -> Result<bool, ReadError> {
+) -> Result<Option<Version>, ReadError> {
     let Some(frame) = frames.next_hello().await? else {
-        return Ok(false);
+        return Ok(None);
     };
     match shared.welcome(&Hello::read(&frame)?) {
         Ok(welcome) => {
             stream
                 .queue
                 .push(|out| welcome.write(out, frame.request_id))?;
-            Ok(true)
+            Ok(Some(welcome.version))
         }
         Err((status, sentence)) => {
             tracing::info!(remote = %connection.remote_address(), %status, sentence, "client refused");
             close(connection, status, &sentence);
-            Ok(false)
+            Ok(None)
         }
     }
 }
@@ -246,7 +246,7 @@ async fn greet(
 async fn read_requests(
     shared: &Shared,
     stream: &ClientStream,
-    number: u64,
+    (number, version): (u64, Version),
     frames: &mut FrameReader,
 ) -> Result<(), ReadError> {
     loop {
@@ -257,8 +257,14 @@ async fn read_requests(
         let waiting = stream.client.wait();
         let held = stream.admit(len).await;
         drop(waiting);
-        let Some(frame) = frames.next().await? else {
-            return Ok(());
+        let frame = match frames.next(version).await? {
+            Some(Ok(frame)) => frame,
+            Some(Err(unknown)) => {
+                stream.push(unknown.request_id, &shared.refuse_client(unknown));
+                tokio::task::coop::consume_budget().await;
+                continue;
+            }
+            None => return Ok(()),
         };
         let request = ClientRequest::read(&frame)?;
         shared.asked();
@@ -273,6 +279,7 @@ async fn read_requests(
         shared.deliver(Input::ClientRequest {
             reply_to,
             rights: stream.rights.clone(),
+            version,
             request,
         });
         tokio::task::coop::consume_budget().await;

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use dunlin_protocol::codec::DecodeError;
-use dunlin_protocol::frame::{Frame, FrameError, frame_len, read_frame};
-use dunlin_protocol::{Outgoing, Status};
+use dunlin_protocol::frame::{Frame, FrameError, Unknown, frame_len, read_frame_of};
+use dunlin_protocol::{Outgoing, Status, Version};
 use quinn::{RecvStream, SendStream, VarInt, WriteError};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -96,11 +96,15 @@ impl FrameReader {
         }
     }
 
-    /// Reads the next frame. Returns `None` at the end of the stream.
-    pub(super) async fn next(&mut self) -> Result<Option<Frame>, ReadError> {
+    /// Reads the next frame of a connection of this version. Returns `None` at the end of the
+    /// stream.
+    pub(super) async fn next(
+        &mut self,
+        version: Version,
+    ) -> Result<Option<Result<Frame, Unknown>>, ReadError> {
         let mut due = None;
         loop {
-            if let Some(frame) = read_frame(&mut self.buffer)? {
+            if let Some(frame) = read_frame_of(version, &mut self.buffer)? {
                 return Ok(Some(frame));
             }
             if !self.read_on(&mut due).await? {
@@ -114,7 +118,10 @@ impl FrameReader {
     pub(super) async fn next_hello(&mut self) -> Result<Option<Frame>, ReadError> {
         match self.next_len().await? {
             Some(len) if len > MAX_HELLO_LEN => Err(ReadError::LongHello(len)),
-            _ => self.next().await,
+            _ => {
+                let frame = self.next(Version::OLDEST).await?.transpose();
+                Ok(frame.map_err(|unknown| FrameError::Opcode(unknown.opcode))?)
+            }
         }
     }
 

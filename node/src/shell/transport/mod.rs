@@ -21,6 +21,7 @@ mod peer;
 mod places;
 mod table;
 pub mod tls;
+mod versions;
 
 pub use crate::config::{ETHERNET_MTU, LARGEST_MTU, TransportSettings};
 pub use carrier::{Local, Membership, Receiver, Transport, refusal};

@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use dunlin_node::config::Config;
 use dunlin_node::data_directory::Identity;
-use dunlin_node::{ServeError, Server};
-use dunlin_protocol::{KeyspaceId, PartitionId};
-use dunlin_storage::{FileDisk, KeyRef, MemoryDisk, verify};
+use dunlin_node::{ServeError, Server, Standing};
+use dunlin_protocol::{KeyspaceId, PartitionId, Version};
+use dunlin_storage::{FileDisk, KeyRef, MemoryDisk, load_blob, verify};
 use serde_json::Value;
 
 use super::{Home, LOOKS};
@@ -61,6 +61,63 @@ fn assert_whole(home: &Home) {
     assert!(lease.text().contains("text/plain"), "{}", lease.text());
 }
 
+/// Finishes the upgrade of a cluster whose nodes all run this program.
+fn finish_upgrade(home: &Home) {
+    let format = || {
+        let disk = FileDisk::open_to_read(home.path("d/n2/data"));
+        Identity::load(&disk).expect("valid").expect("there").format
+    };
+    let shown = home.dunlin("upgrade status").expect(0);
+    assert_eq!(
+        shown.text().matches("can go back").count(),
+        3,
+        "{}",
+        shown.text()
+    );
+    assert!(
+        home.dunlin("upgrade finish")
+            .expect(2)
+            .err
+            .contains("--yes")
+    );
+    home.dunlin("certificate client reader --read * --authority d --out d")
+        .expect(0);
+    let context = fs::read_to_string(home.path("d/context.toml")).expect("there");
+    fs::write(
+        home.path("d/reader.toml"),
+        context.replace("\"client", "\"reader"),
+    )
+    .expect("written");
+    home.dunlin("upgrade finish --yes --context d/reader.toml")
+        .expect(7);
+    assert_eq!(format(), Identity::FIRST_FORMAT);
+    for _ in 0..2 {
+        let finished = home.dunlin("upgrade finish --yes --json").expect(0).json();
+        assert_eq!(finished["version"], Identity::FORMAT);
+    }
+    assert_eq!(format(), Identity::FORMAT);
+}
+
+#[test]
+fn a_new_cluster_has_the_newest_version() {
+    let home = Home::new();
+    let dev = home.dev(1);
+    let status = home.dunlin("upgrade status --json").expect(0).json();
+    assert_eq!(status["version"], Identity::FORMAT);
+    dev.stop();
+    let disk = FileDisk::open_to_read(home.path("d/n1/data"));
+    assert!(Identity::load_upto(&disk, Version::OLDEST).is_err());
+}
+
+/// A node that goes back has to read what this program stores before the finish.
+#[test]
+fn a_topology_of_version_1_is_stored_as_2bbb64f_did() {
+    let home = unpack("2bbb64f");
+    let disk = FileDisk::open_to_read(home.path("d/n1/data"));
+    let stored = load_blob(&disk, "TOPOLOGY").expect("valid").expect("there");
+    assert!(Standing::decode(&stored).expect("valid").encode() == stored);
+}
+
 fn dev_folder_opens(release: &str) {
     let home = unpack(release);
     home.dunlin("verify --data d/n1/data").expect(0);
@@ -69,8 +126,13 @@ fn dev_folder_opens(release: &str) {
     // The topology can change, and serial keys go on from where they were.
     home.dunlin("keyspace create later").expect(0);
     assert_eq!(home.dunlin("incr sum").expect(0).text().trim(), "4");
+    finish_upgrade(&home);
     dev.stop();
     let dev = home.dev(3);
+    assert_eq!(
+        home.dunlin("upgrade status --json").expect(0).json()["finished"],
+        true
+    );
     home.dunlin("cas lock third --if-value second").expect(0);
     home.dunlin("put --keyspace later a 1").expect(0);
     dev.stop();

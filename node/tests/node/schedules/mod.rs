@@ -20,3 +20,4 @@ mod recovery;
 mod room;
 mod scans;
 mod slow;
+mod upgrades;

@@ -20,7 +20,7 @@ use dunlin_protocol::message::{
 use dunlin_protocol::register::RegisterRequest;
 use dunlin_protocol::{
     DataId, Key, KeyspaceId, Member, Millis, NodeId, Now, Operation, Outcome, PartitionId,
-    Partitioning, Rights, Status, Tick,
+    Partitioning, Rights, Status, Tick, Version,
 };
 use dunlin_storage::{Engine, MemoryDisk, Options};
 
@@ -82,6 +82,12 @@ impl Outbox for Out {
     fn datagram(&mut self, _: NodeId, _: &[u8]) {}
 
     fn connect(&mut self, _: &[Member]) {}
+
+    fn require(&mut self, _: Version) {}
+
+    fn store_format(&mut self, version: Version) {
+        self.stored.push(Input::FormatStored(version));
+    }
 
     fn store_reserve(&mut self, until: Millis) {
         self.stored.push(Input::Reserved { until });
@@ -195,6 +201,7 @@ impl Net {
             let mut config = NodeConfig {
                 node: NodeId(i as u64 + 1),
                 data: DataId(7 + i as u128),
+                format: Version::OLDEST,
                 life: life(1),
                 lives: Lives::default(),
                 reserve: Millis(0),
@@ -433,6 +440,11 @@ impl Net {
 
     /// Sends a request to a node, and returns its number. Delivers no messages.
     pub(crate) fn send(&mut self, node: usize, request: ClientRequest) -> u64 {
+        self.send_as(Version::NEWEST, node, request)
+    }
+
+    /// Like [`send`](Self::send), for a client of this version.
+    pub(crate) fn send_as(&mut self, version: Version, node: usize, request: ClientRequest) -> u64 {
         self.last_request += 1;
         let reply_to = ReplyTo {
             stream: CLIENTS,
@@ -443,6 +455,7 @@ impl Net {
             Input::ClientRequest {
                 reply_to,
                 rights: Rights::all(),
+                version,
                 request,
             },
         );

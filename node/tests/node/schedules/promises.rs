@@ -180,6 +180,7 @@ fn keys_that_a_coordinator_holds_for_scans_are_bounded_by_their_bytes() {
             Input::ClientRequest {
                 reply_to,
                 rights: Rights::all(),
+                version: dunlin_protocol::Version::NEWEST,
                 request: ClientRequest::Scan(scan),
             },
         );

@@ -52,6 +52,7 @@ fn a_scan_gets_past_deleted_keys() {
             Input::ClientRequest {
                 reply_to,
                 rights: Rights::all(),
+                version: dunlin_protocol::Version::NEWEST,
                 request: ClientRequest::Scan(scan),
             },
         );

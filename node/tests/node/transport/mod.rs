@@ -4,6 +4,7 @@ mod clients;
 mod peers;
 mod raw;
 mod restarts;
+mod versions;
 
 use std::cell::RefCell;
 use std::future::Future;

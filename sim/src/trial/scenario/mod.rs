@@ -61,6 +61,8 @@ pub(crate) struct Scenario {
     pub(crate) changes: Vec<Duration>,
     /// Whether machines may be lost for good, with their disks. No bits rot then.
     pub(crate) loses_machines: bool,
+    /// Whether programs of the oldest version found the cluster, and are replaced during the run.
+    pub(crate) is_upgraded: bool,
     /// Number of clients.
     pub(crate) users: usize,
     /// The keys that are used during the whole run, and how each is used.
@@ -84,6 +86,7 @@ impl Scenario {
             },
             changes: Vec::new(),
             loses_machines: false,
+            is_upgraded: random.fork("upgrade", 0).chance(0.15),
             users: USERS,
             lasting: &LASTING,
         };
@@ -240,6 +243,7 @@ impl fmt::Display for Scenario {
             (self.is_tight, "low limits"),
             (self.has_large_values, "large values"),
             (self.has_brief_keys, "brief keys"),
+            (self.is_upgraded, "an upgrade"),
         ] {
             if is_so {
                 write!(f, ", {what}")?;

@@ -41,6 +41,10 @@ impl Coordinator {
         if !losses.keepers && (cx.clock.is_confirmed() || !losses.clocks) {
             return None;
         }
+        let extension = match super::extending::own_extension(cx.placement) {
+            Ok(extension) => extension,
+            Err(refusal) => return Some(refusal),
+        };
         if self.steward.imposed == Some(epoch) {
             return refuse("this node stores the next topology just now: try again".to_owned());
         }
@@ -61,7 +65,7 @@ impl Coordinator {
                 tracing::warn!(?gone, %epoch, "members are given up, and what only they had");
                 let message = format!("the topology of epoch {} holds", next.epoch);
                 self.steward.imposed = Some(topology.epoch);
-                self.decided = Some(next);
+                self.decided = Some(extension.extend(next));
                 Outcome::because(Status::Ok, message)
             }
             Err(error) => Outcome::because(Status::InvalidArgument, error.to_string()),

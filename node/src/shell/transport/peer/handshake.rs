@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 use dunlin_protocol::message::{Hello, Life, Welcome};
-use dunlin_protocol::{NodeId, Outgoing, Status};
+use dunlin_protocol::{NodeId, Outgoing, Status, Version};
 use quinn::{Connection, RecvStream, SendStream};
 use tokio::time::timeout;
 
@@ -21,6 +21,7 @@ pub(in super::super) struct Connected {
     connection: Connection,
     node: NodeId,
     life: Life,
+    version: Version,
     dialled: bool,
     small: Lane,
     bulk: Lane,
@@ -33,6 +34,7 @@ impl Connected {
             number,
             node: self.node,
             life: self.life,
+            version: self.version,
             dialled: self.dialled,
             connection: self.connection,
             small: Rc::default(),
@@ -49,9 +51,9 @@ pub(in super::super) async fn accept(
     shared: &Shared,
     connection: &Connection,
 ) -> Result<Connected, HandshakeError> {
-    let (small, (node, life)) = accept_lane(shared, connection).await?;
+    let (small, (node, life, version)) = accept_lane(shared, connection).await?;
     let (bulk, again) = accept_lane(shared, connection).await?;
-    if again != (node, life) {
+    if again != (node, life, version) {
         return Err(HandshakeError::Refuse(
             Status::BadFrame,
             "the two streams' hellos differ".to_owned(),
@@ -61,6 +63,7 @@ pub(in super::super) async fn accept(
         connection: connection.clone(),
         node,
         life,
+        version,
         dialled: false,
         small,
         bulk,
@@ -71,7 +74,7 @@ pub(in super::super) async fn accept(
 async fn accept_lane(
     shared: &Shared,
     connection: &Connection,
-) -> Result<(Lane, (NodeId, Life)), HandshakeError> {
+) -> Result<(Lane, (NodeId, Life, Version)), HandshakeError> {
     let (mut send, mut recv) = accept_stream(shared, connection).await?;
     let Some(frame) = recv.next_hello().await? else {
         return Err(ReadError::Truncated.into());
@@ -104,7 +107,7 @@ async fn accept_lane(
     let mut out = Outgoing::default();
     welcome.write(&mut out, frame.request_id)?;
     send.write_all(&out.to_vec()).await?;
-    Ok(((send, recv), (node, hello.life)))
+    Ok(((send, recv), (node, hello.life, welcome.version)))
 }
 
 async fn accept_stream(shared: &Shared, connection: &Connection) -> Result<Lane, HandshakeError> {
@@ -141,12 +144,13 @@ async fn greet(
     let small = open_lane(shared, connection).await?;
     let bulk = open_lane(shared, connection).await?;
     small.0.set_priority(1).map_err(|_| ReadError::Truncated)?;
-    let (small, life) = hear_welcome(shared, node, small).await?;
+    let (small, Welcome { life, version, .. }) = hear_welcome(shared, node, small).await?;
     let (bulk, _) = hear_welcome(shared, node, bulk).await?;
     Ok(Connected {
         connection: connection.clone(),
         node,
         life,
+        version,
         dialled: true,
         small,
         bulk,
@@ -170,7 +174,7 @@ async fn hear_welcome(
     shared: &Shared,
     node: NodeId,
     (send, recv): (SendStream, RecvStream),
-) -> Result<(Lane, Life), HandshakeError> {
+) -> Result<(Lane, Welcome), HandshakeError> {
     let mut frames = FrameReader::new(recv, shared.settings.patience);
     let Some(frame) = frames.next_hello().await? else {
         return Err(ReadError::Truncated.into());
@@ -186,5 +190,9 @@ async fn hear_welcome(
         let sentence = format!("node {} answers where {node} is expected", welcome.node);
         return Err(HandshakeError::Refuse(Status::IdentityMismatch, sentence));
     }
-    Ok(((send, frames), welcome.life))
+    if Version::negotiate(shared.peer_versions(), (welcome.version, welcome.version)).is_none() {
+        let sentence = format!("version {} was not offered", welcome.version);
+        return Err(HandshakeError::Refuse(Status::VersionMismatch, sentence));
+    }
+    Ok(((send, frames), welcome))
 }

@@ -20,7 +20,7 @@ use bytes::Bytes;
 use dunlin_protocol::frame::FrameError;
 use dunlin_protocol::message::{Life, Opcode, PeerReply, PeerReplyBody, PeerRequest};
 use dunlin_protocol::register::RegisterReply;
-use dunlin_protocol::{NodeId, Outgoing, Stamp, Status};
+use dunlin_protocol::{NodeId, Outgoing, Stamp, Status, Version};
 use quinn::Connection;
 use tokio::task::spawn_local;
 use tokio::time::timeout;
@@ -50,6 +50,8 @@ pub(super) struct PeerLink {
     pub(super) number: u64,
     pub(super) node: NodeId,
     pub(super) life: Life,
+    /// The version that both sides have agreed on.
+    pub(super) version: Version,
     /// Whether this node dialled.
     pub(super) dialled: bool,
     pub(super) connection: Connection,
@@ -100,9 +102,9 @@ impl PeerLink {
         true
     }
 
-    /// Queues a request. Returns `false` if it does not fit.
+    /// Queues a request. Returns `false` if it does not fit, or the peer's version lacks it.
     pub(super) fn request(&self, request_id: u64, request: &PeerRequest) -> bool {
-        if self.small.len() >= MAX_REQUEST_BYTES {
+        if self.small.len() >= MAX_REQUEST_BYTES || request.opcode().since() > self.version {
             return false;
         }
         match self.small.push(|out| request.write(out, request_id)) {
@@ -228,7 +230,15 @@ async fn read_frames(
     link: &PeerLink,
     mut frames: FrameReader,
 ) -> Result<(), ReadError> {
-    while let Some(frame) = frames.next().await? {
+    while let Some(frame) = frames.next(link.version).await? {
+        let frame = match frame {
+            Ok(frame) => frame,
+            Err(unknown) => {
+                link.reply(unknown.request_id, &shared.refuse_peer(unknown));
+                tokio::task::coop::consume_budget().await;
+                continue;
+            }
+        };
         let (from, request_id) = (link.node, frame.request_id);
         if frame.body.len() > SMALL_FRAME {
             link.widen();

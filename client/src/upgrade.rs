@@ -1,0 +1,200 @@
+//! Shows how far an upgrade of the cluster is, and finishes it (docs/upgrading.md).
+
+use std::time::Duration;
+
+use dunlin_protocol::message::{ClientRequest, ReplyBody, Upgrade};
+use dunlin_protocol::{Epoch, NodeId, Status, Version};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+use crate::client::Client;
+use crate::error::Error;
+use crate::ticks::end_of;
+
+/// Pause before the members are asked again.
+const PAUSE: Duration = Duration::from_millis(50);
+
+/// How far an upgrade of the cluster is.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct UpgradeStatus {
+    /// The cluster's version.
+    pub version: u16,
+    /// The newest version that a member or this client knows. The finish raises the cluster to it.
+    pub newest: u16,
+    /// Each member with its answer, in the order of their ids.
+    pub members: Vec<(NodeId, Result<MemberVersion, Error>)>,
+    /// The epoch of the topology that has these members.
+    epoch: Epoch,
+}
+
+/// The versions of one member.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct MemberVersion {
+    /// The release of its program. Programs of version 1 do not tell it.
+    pub program: Option<String>,
+    /// The newest version that its program knows.
+    pub newest: u16,
+    /// The version that a program needs to open its data directory.
+    pub format: u16,
+    /// The cluster's version, as far as the member knows.
+    pub cluster: u16,
+}
+
+impl UpgradeStatus {
+    /// Whether the cluster has the newest version.
+    pub fn is_finished(&self) -> bool {
+        self.version >= self.newest
+    }
+
+    /// Says for each member that keeps the upgrade from being finished why, and what to do.
+    pub fn obstacles(&self) -> Vec<String> {
+        let obstacle = |(node, answer): &(NodeId, Result<MemberVersion, Error>)| match answer {
+            Ok(member) if member.newest >= self.newest => None,
+            Ok(member) => Some(format!(
+                "node {node} knows versions up to {}: start it with the newer program",
+                member.newest
+            )),
+            Err(error) => Some(format!(
+                "node {node} does not answer ({}): start it, or remove it from the cluster",
+                error.status().code()
+            )),
+        };
+        self.members.iter().filter_map(obstacle).collect()
+    }
+
+    /// The members that have answered.
+    fn answers(&self) -> impl Iterator<Item = (NodeId, &MemberVersion)> {
+        let members = self.members.iter();
+        members.filter_map(|(node, answer)| Some((*node, answer.as_ref().ok()?)))
+    }
+}
+
+impl Client {
+    /// Asks every member for its versions.
+    ///
+    /// # Errors
+    /// Fails if no member answers.
+    pub async fn upgrade_status(&self) -> Result<UpgradeStatus, Error> {
+        self.refresh_topology().await?;
+        self.survey(Upgrade::Show).await
+    }
+
+    /// Raises the cluster to the newest version, and returns that. No node can go back to an older
+    /// program afterwards. Does nothing if the cluster has that version.
+    ///
+    /// # Errors
+    /// Fails with [`Status::PreconditionFailed`] if a member runs an older program or does not
+    /// answer. After any error, it is safe to call this again.
+    pub async fn finish_upgrade(&self, timeout: Duration) -> Result<u16, Error> {
+        let deadline = end_of(timeout);
+        let left = || deadline.saturating_duration_since(Instant::now());
+        loop {
+            let status = self.upgrade_status().await?;
+            if status.is_finished() {
+                // So that what the caller does next finds all members ready for it.
+                let is_told = status.answers().all(|(_, m)| m.cluster >= status.version);
+                if is_told || left() <= PAUSE {
+                    return Ok(status.version);
+                }
+                sleep(PAUSE).await;
+                continue;
+            }
+            let obstacles = status.obstacles();
+            if !obstacles.is_empty() {
+                let why = format!("the upgrade cannot be finished: {}", obstacles.join("; "));
+                return Err(Error::refused(Status::PreconditionFailed, why));
+            }
+            let unlocked = status.answers().find(|(_, m)| m.format < status.newest);
+            let version = Version(status.newest);
+            let failure = match unlocked {
+                Some((node, _)) => {
+                    self.lock_out(version).await?;
+                    let why = format!(
+                        "node {node} cannot write its data directory: its log says why. Mend that, and finish the upgrade again"
+                    );
+                    Error::refused(Status::PreconditionFailed, why)
+                }
+                None => {
+                    let epoch = status.epoch;
+                    let finish = ClientRequest::Upgrade(Upgrade::Finish { version, epoch });
+                    let nodes = status.answers().map(|(node, _)| node).collect();
+                    match self.administer(finish, nodes, left()).await {
+                        // There may be a new member, which has to be locked first.
+                        Err(error) if error.status() == Status::StaleEpoch => error,
+                        Err(error) => return Err(error),
+                        Ok(_) if left() <= PAUSE => return Ok(version.0),
+                        Ok(_) => continue,
+                    }
+                }
+            };
+            if left() <= PAUSE {
+                return Err(failure);
+            }
+            sleep(PAUSE).await;
+        }
+    }
+
+    /// Tells all members to lock older programs out. A later look shows which of them have done it.
+    async fn lock_out(&self, version: Version) -> Result<(), Error> {
+        self.survey(Upgrade::Lock(version)).await.map(drop)
+    }
+
+    /// Sends a step to all members at once. Fails if none of them takes it.
+    async fn survey(&self, step: Upgrade) -> Result<UpgradeStatus, Error> {
+        let (topology, mut asked) = (self.topology(), JoinSet::new());
+        for node in topology.members.iter().map(|member| member.id) {
+            let client = self.clone();
+            asked.spawn(async move { (node, client.version_of(node, step).await) });
+        }
+        let mut members = asked.join_all().await;
+        members.sort_by_key(|(node, _)| *node);
+        let answers = || {
+            members
+                .iter()
+                .filter_map(|(_, answer)| answer.as_ref().ok())
+        };
+        let version = answers().map(|member| member.cluster).max();
+        let newest = answers().map(|member| member.newest);
+        let newest = newest.fold(Version::NEWEST.0, u16::max);
+        match (version, members.first()) {
+            (None, Some((_, Err(error)))) => Err(error.clone()),
+            _ => Ok(UpgradeStatus {
+                version: version.unwrap_or_default(),
+                newest,
+                members,
+                epoch: topology.epoch,
+            }),
+        }
+    }
+
+    async fn version_of(&self, node: NodeId, step: Upgrade) -> Result<MemberVersion, Error> {
+        let (request, timeout) = (ClientRequest::Upgrade(step), self.core.timeout());
+        match self.core.ask(&request, vec![node], timeout).await?.body {
+            ReplyBody::Versions(versions) => Ok(MemberVersion {
+                program: Some(versions.program),
+                newest: versions.newest.0,
+                format: versions.format.0,
+                cluster: versions.cluster.0,
+            }),
+            // Only version 1 lacks this request.
+            ReplyBody::Outcome(outcome)
+                if outcome.status == Status::VersionMismatch && step == Upgrade::Show =>
+            {
+                let first = Version::OLDEST.0;
+                Ok(MemberVersion {
+                    program: None,
+                    newest: first,
+                    format: first,
+                    cluster: first,
+                })
+            }
+            ReplyBody::Outcome(outcome) => Err(Error::of(outcome)),
+            _ => Err(Error::refused(
+                Status::BadFrame,
+                "the answer names no versions",
+            )),
+        }
+    }
+}

@@ -1,0 +1,48 @@
+//! Carries the extension of a topology over to the next one (docs/protocol.md 2.4).
+
+use bytes::Bytes;
+use dunlin_membership::{ChangeError, MAX_TOPOLOGY_BYTES, Placement, encode_extended};
+use dunlin_protocol::{Epoch, Extended, Extension, Outcome, Status, Topology, Version};
+
+/// Returns the extension of the node's own topology. A node that does not know it decides nothing.
+pub(super) fn own_extension(placement: &Placement) -> Result<&Extension, Outcome> {
+    let why =
+        "this new node has not got the topology from another member yet: try again, or stop it";
+    let extension = placement.extension();
+    extension.ok_or_else(|| Outcome::because(Status::NotReady, why))
+}
+
+/// Returns what follows `present`, or `None` if nothing changes. `next` is what a change has made
+/// of the topology, and `raise` the version that the cluster shall have at least.
+pub(super) fn extend(
+    present: &Extended,
+    next: Option<Topology>,
+    raise: Option<Version>,
+) -> Option<Extended> {
+    let raise = raise.filter(|version| *version > present.extension.version);
+    let same = || Topology {
+        epoch: Epoch(present.topology.epoch.0 + 1),
+        ..present.topology.clone()
+    };
+    let mut next = present
+        .extension
+        .extend(next.or_else(|| raise.map(|_| same()))?);
+    next.extension.version = raise.unwrap_or(next.extension.version);
+    Some(next)
+}
+
+/// Encodes a proposal. Refuses one that no node would decode.
+pub(super) fn encode(next: &Extended) -> Result<Bytes, Outcome> {
+    if let Err(error) = next.extension.validate() {
+        return Err(Outcome::because(
+            Status::PreconditionFailed,
+            error.to_string(),
+        ));
+    }
+    let encoded = encode_extended(&next.topology, &next.extension);
+    if encoded.len() > MAX_TOPOLOGY_BYTES {
+        let error = ChangeError::TooLarge(encoded.len());
+        return Err(Outcome::because(error.status(), error.to_string()));
+    }
+    Ok(encoded)
+}

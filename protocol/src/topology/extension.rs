@@ -1,0 +1,107 @@
+//! `Extension`: what versions after the first add to a topology.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::Topology;
+use crate::id::KeyspaceId;
+use crate::version::Version;
+
+/// What versions after the first add to a [`Topology`], which programs build with literals and
+/// which can thus get no field. Nodes store, pass on and decide both as one, an [`Extended`].
+///
+/// A new field needs a new version, and is left out of the encoding while it has its default.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct Extension {
+    /// The cluster's version. No member can run a program that lacks it.
+    pub version: Version,
+    /// The keyspaces that have rules which older clients cannot know, each with the oldest version
+    /// that knows them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub clients: BTreeMap<KeyspaceId, Version>,
+}
+
+/// A whole topology.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Extended {
+    /// What all versions know.
+    pub topology: Topology,
+    /// The rest.
+    pub extension: Extension,
+}
+
+/// The error for a feature that the cluster's version does not have.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error(
+    "{feature} needs version {needed}, and the cluster has version {present}: replace the program of every node, and then run `dunlin upgrade finish`"
+)]
+pub struct NeedsFinish {
+    feature: String,
+    needed: Version,
+    present: Version,
+}
+
+impl Extension {
+    /// The extension of a cluster of this version that uses none of its features.
+    pub fn of(version: Version) -> Self {
+        let clients = BTreeMap::new();
+        Self { version, clients }
+    }
+
+    /// Checks that the cluster may use a feature which came with the version `needed`.
+    pub fn require(&self, needed: Version, feature: &str) -> Result<(), NeedsFinish> {
+        match self.version >= needed {
+            true => Ok(()),
+            false => Err(NeedsFinish {
+                feature: feature.to_owned(),
+                needed,
+                present: self.version,
+            }),
+        }
+    }
+
+    /// Checks that nothing in it is newer than its version.
+    pub fn validate(&self) -> Result<(), NeedsFinish> {
+        let mut needed = self.clients.values();
+        needed.try_for_each(|needed| self.require(*needed, "a rule of a keyspace"))
+    }
+
+    /// The oldest version of a client that may use a keyspace.
+    pub fn oldest_client(&self, keyspace: KeyspaceId) -> Version {
+        let named = self.clients.get(&keyspace.owner());
+        named.copied().unwrap_or(Version::OLDEST)
+    }
+
+    /// Extends the next topology. What concerns only keyspaces that it has dropped is left out.
+    pub fn extend(&self, topology: Topology) -> Extended {
+        let mut extension = self.clone();
+        extension
+            .clients
+            .retain(|id, _| topology.keyspace(*id).is_some());
+        Extended {
+            topology,
+            extension,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_feature_says_that_it_needs_the_finish() {
+        let mut extension = Extension::of(Version(1));
+        assert_eq!(extension.require(Version(1), "scans"), Ok(()));
+        let refusal = extension.require(Version(2), "watch").expect_err("too new");
+        let said = refusal.to_string();
+        assert!(said.starts_with("watch needs version 2") && said.contains("upgrade finish"));
+        extension.clients.insert(KeyspaceId(2), Version(2));
+        assert!(extension.validate().is_err());
+        extension.version = Version(2);
+        assert_eq!(extension.validate(), Ok(()));
+    }
+}

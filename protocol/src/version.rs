@@ -1,0 +1,47 @@
+//! `Version`: what a program can read and write, on the wire and on the disk.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+/// A version of the messages, of the topology and of the data directory (docs/upgrading.md). Each
+/// one only adds to the one before. The ALPN of a connection names the major version.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Version(pub u16);
+
+impl Version {
+    /// The oldest version that this program supports.
+    pub const OLDEST: Self = Self(1);
+    /// The newest version that this program supports.
+    pub const NEWEST: Self = Self(2);
+
+    /// Returns the newest version that both sides support, or `None` if there is none. Each pair
+    /// has the oldest and the newest version of one side.
+    pub fn negotiate(ours: (Self, Self), theirs: (Self, Self)) -> Option<Self> {
+        let newest = ours.1.min(theirs.1);
+        (newest >= ours.0.max(theirs.0)).then_some(newest)
+    }
+}
+
+impl fmt::Display for Version {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_newest_common_version_is_used() {
+        let v = Version;
+        let negotiate = |theirs| Version::negotiate((Version::OLDEST, Version::NEWEST), theirs);
+        assert_eq!(negotiate((v(1), v(1))), Some(v(1)));
+        assert_eq!(negotiate((v(1), v(9))), Some(Version::NEWEST));
+        assert_eq!(negotiate((v(0), v(0))), None);
+        assert_eq!(negotiate((v(7), v(9))), None);
+        assert_eq!(Version::negotiate((v(2), v(2)), (v(1), v(1))), None);
+    }
+}
