@@ -253,7 +253,10 @@ fn pair() -> (Swim, Bytes) {
 #[test]
 fn a_call_is_what_it_was() {
     let hex: String = pair().1.iter().map(|byte| format!("{byte:02x}")).collect();
-    assert_eq!(hex, "010700000000000000020000000001000000000000000000000000010000000000000000");
+    assert_eq!(
+        hex,
+        "010700000000000000020000000001000000000000000000000000010000000000000000"
+    );
 }
 
 #[test]
