@@ -28,12 +28,12 @@ impl SegmentId {
     }
 }
 
-/// Reads the id in a file's name: 16 hexadecimal digits before `suffix`. Returns `None` for a name
-/// that the engine never gives, such as one whose id would leave no room for later ones.
+/// Reads the id in a file's name: 16 lowercase hexadecimal digits before `suffix`. Returns `None`
+/// for a name that the engine never gives, such as one whose id would leave no room for later ones.
 pub(crate) fn id_in(name: &str, suffix: &str) -> Option<u64> {
     let digits = name.strip_suffix(suffix)?;
     let id = u64::from_str_radix(digits, 16).ok()?;
-    (digits.len() == 16 && !digits.starts_with('+') && id < LIMIT).then_some(id)
+    (digits == format!("{id:016x}") && id < LIMIT).then_some(id)
 }
 
 /// Returns the id of the table that a file is, or `None` if it is none. The name is relative to the
@@ -128,6 +128,7 @@ mod tests {
             "000000000000ab12.seg.tmp",
             "+00000000000ab12.se",
             "+00000000000ab12.seg",
+            "000000000000AB12.seg",
             "ffffffffffffffff.seg",
         ] {
             assert_eq!(SegmentId::of_file(other), None, "{other}");

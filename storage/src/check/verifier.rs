@@ -20,6 +20,7 @@ use crate::index::digest_file::DigestsId;
 use crate::manifest::{MANIFEST, Manifest};
 use crate::place::{SEGMENTS_DIR, SegmentId, TABLES_DIR};
 use crate::recovery::contents::{Contents, highest_synced};
+use crate::recovery::files::is_own;
 use crate::suspects::Suspects;
 use crate::table::TableId;
 
@@ -142,7 +143,7 @@ fn load(disk: &dyn Disk) -> Result<Result<Option<Manifest>, Damage>, OpenError> 
 fn is_empty(disk: &dyn Disk) -> Result<bool, OpenError> {
     for dir in [SEGMENTS_DIR, TABLES_DIR] {
         match disk.list(dir) {
-            Ok(names) if !names.is_empty() => return Ok(false),
+            Ok(names) if names.iter().any(|name| is_own(dir, name)) => return Ok(false),
             Ok(_) => {}
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(OpenError::io(dir)(error)),

@@ -155,10 +155,13 @@ impl Disk for FileDisk {
         let mut names = Vec::new();
         for entry in std::fs::read_dir(self.dir.join(dir))? {
             let entry = entry?;
+            // Some file systems tell the type only on request, when the file may be gone.
+            let is_file = match entry.file_type() {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => false,
+                kind => kind?.is_file(),
+            };
             // The engine makes no names that are not UTF-8.
-            if entry.file_type()?.is_file()
-                && let Ok(name) = entry.file_name().into_string()
-            {
+            if is_file && let Ok(name) = entry.file_name().into_string() {
                 names.push(name);
             }
         }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use super::{Disk, DiskFile, grow};
 use crate::error::{OpenError, WriteError, is_disk_full};
 
-const RESERVE: &str = "RESERVE";
+pub(crate) const RESERVE: &str = "RESERVE";
 
 /// The file RESERVE, as this process has allocated it.
 #[derive(Default)]

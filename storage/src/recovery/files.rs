@@ -1,8 +1,13 @@
 //! `Files`: the engine's files in a data directory.
 
-use crate::disk::Disk;
+use std::io;
+
+use super::leftovers::SUFFIX;
+use crate::disk::reserve::RESERVE;
+use crate::disk::{Disk, FileDisk, blob};
 use crate::error::OpenError;
 use crate::index::digest_file::DigestsId;
+use crate::manifest::MANIFEST;
 use crate::place::{SEGMENTS_DIR, SegmentId, TABLES_DIR};
 use crate::table::TableId;
 
@@ -43,4 +48,39 @@ impl Files {
         let digests = self.digests.iter().map(|id| id.0 + 1);
         tables.chain(digests).max().unwrap_or(0)
     }
+}
+
+/// Returns whether the engine gives this name to files in `dir`, which is the folder of segments or
+/// that of tables. Files that it has set aside as damaged count.
+pub(crate) fn is_own(dir: &str, name: &str) -> bool {
+    let name = name.strip_suffix(SUFFIX).unwrap_or(name);
+    match dir {
+        SEGMENTS_DIR => SegmentId::of_file(name).is_some(),
+        _ => TableId::of_file(name).is_some() || DigestsId::of_file(name).is_some(),
+    }
+}
+
+/// Returns the names of the engine's files, relative to the data directory. Leaves out snapshots,
+/// and whatever others have put there. A missing folder counts as empty.
+///
+/// # Errors
+/// A folder of the engine cannot be read.
+pub fn engine_files(disk: &dyn Disk) -> io::Result<Vec<String>> {
+    let list = |dir| match disk.list(dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        listed => listed,
+    };
+    let own = [
+        FileDisk::LOCK,
+        MANIFEST,
+        &blob::temporary(MANIFEST),
+        RESERVE,
+    ];
+    let mut names = list("")?;
+    names.retain(|name| own.contains(&name.as_str()));
+    for dir in [SEGMENTS_DIR, TABLES_DIR] {
+        let own = list(dir)?.into_iter().filter(|name| is_own(dir, name));
+        names.extend(own.map(|name| format!("{dir}/{name}")));
+    }
+    Ok(names)
 }

@@ -5,10 +5,11 @@
 //! the others only some do, because a damaged node that is restarted again and again would
 //! otherwise fill its disk with them.
 
+use super::files::is_own;
 use crate::disk::Disk;
 use crate::error::OpenError;
 
-const SUFFIX: &str = ".damaged";
+pub(super) const SUFFIX: &str = ".damaged";
 /// A folder with this many renamed files gets no more of those that were never listed.
 const MOST: usize = 32;
 
@@ -22,7 +23,8 @@ pub(crate) fn take_out(
     is_whole: bool,
 ) -> Result<usize, OpenError> {
     let before = disk.list(dir).map_err(OpenError::io(dir))?;
-    let mut aside = before.iter().filter(|name| name.ends_with(SUFFIX)).count();
+    let is_aside = |name: &&String| name.ends_with(SUFFIX) && is_own(dir, name);
+    let mut aside = before.iter().filter(is_aside).count();
     for (name, may_hold_lost) in names {
         let puts_aside = may_hold_lost || !is_whole && aside < MOST;
         let taken_out = match puts_aside {

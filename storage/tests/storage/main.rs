@@ -15,6 +15,7 @@ mod pinned;
 mod purge;
 mod scans;
 mod staging;
+mod strangers;
 mod support;
 mod tables;
 mod threads;
