@@ -283,6 +283,18 @@ impl Client {
         self.core.attempts_sent()
     }
 
+    /// Returns the node that answered when this client connected.
+    pub fn contacted_node(&self) -> NodeId {
+        self.core.contacted()
+    }
+
+    /// Sends operations and scans to the [contacted node](Self::contacted_node) first, instead of
+    /// to a replica of their key. Other nodes are still asked if it cannot serve them. This is for
+    /// examining one node, and costs a hop. It holds for all clones of the client.
+    pub fn prefer_contacted_node(&self) {
+        self.core.prefer_contacted();
+    }
+
     /// Returns the newest topology that this client knows.
     pub fn topology(&self) -> Arc<Topology> {
         self.core.topology()

@@ -12,6 +12,7 @@ use crate::core::{Core, decode_topology};
 use crate::error::{ConnectError, ProtocolError};
 use crate::net::connection::Connection;
 use crate::net::dial::Dialer;
+use crate::net::race::race;
 use crate::net::tls::provider;
 use crate::options::Options;
 use crate::session::Session;
@@ -88,14 +89,18 @@ async fn greet_any(
         let wait = STAGGER * u32::try_from(i).unwrap_or(u32::MAX);
         dials.spawn(async move {
             tokio::time::sleep(wait.min(left)).await;
-            let greeted = async {
-                let connection = dialer.dial(&address, None, cluster, within).await?;
-                let sent = ticks.now();
-                let reply = first_reply(&connection, &address, within).await?;
-                let received = ticks.now();
-                let topology = first_topology(&reply, &address)?;
-                Ok((Arc::new(connection), topology, reply, sent, received))
-            };
+            // A name may stand for several nodes, of which some connect but cannot answer yet.
+            let greeted = race(&address, within, |target, end| {
+                let (dialer, address) = (dialer.clone(), address.clone());
+                async move {
+                    let connection = dialer.dial_at(&address, target, None, cluster, end).await?;
+                    let sent = ticks.now();
+                    let reply = first_reply(&connection, &address, within).await?;
+                    let received = ticks.now();
+                    let topology = first_topology(&reply, &address)?;
+                    Ok((Arc::new(connection), topology, reply, sent, received))
+                }
+            });
             (i, greeted.await)
         });
     }
@@ -111,7 +116,7 @@ async fn greet_any(
         }
     }
     // Prefer an error that a retry cannot change over a timeout.
-    errors.sort_by_key(|(i, error)| (!error.is_final(), *i));
+    errors.sort_by_key(|(i, error)| (error.vagueness(), *i));
     Err(errors
         .into_iter()
         .map(|(_, error)| error)

@@ -283,6 +283,16 @@ impl ConnectError {
             _ => true,
         }
     }
+
+    /// Orders the errors of several addresses. The lowest one explains the most.
+    pub(crate) fn vagueness(&self) -> u8 {
+        match self {
+            // This machine may lack only the family of this address.
+            Self::Socket(_) => 2,
+            error if error.is_final() => 0,
+            _ => 1,
+        }
+    }
 }
 
 impl From<ConnectError> for Error {

@@ -28,7 +28,8 @@ use crate::observer::Observer;
 /// ```
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Addresses of some nodes, as `host:port`. The client learns the other ones from them.
+    /// UDP addresses of some nodes, as `host:port` or `[IPv6]:port`. Every address of a name is
+    /// tried. The client learns the other nodes from the first one that answers.
     pub contact_points: Vec<String>,
     /// The client's certificates.
     pub credentials: Credentials,

@@ -43,6 +43,10 @@ pub(crate) struct Core {
     /// with them, so they never wait behind megabytes.
     bulk: Arc<Pool>,
     dialer: Arc<Dialer>,
+    /// The contact point that answered first.
+    contacted: NodeId,
+    /// Whether requests go to that node first.
+    prefers_contacted: AtomicBool,
     session: Mutex<Session>,
     ticks: Ticks,
     topology: Mutex<Arc<Topology>>,
@@ -75,6 +79,7 @@ impl Core {
         topology: Topology,
     ) -> Self {
         let pool = Arc::new(Pool::new(dialer.clone(), options.connect_timeout));
+        let contacted = connection.node;
         pool.add(connection);
         let bulk = Arc::new(Pool::new(dialer.clone(), options.connect_timeout));
         let bytes = Semaphore::new(options.max_bytes_in_flight as usize);
@@ -84,6 +89,8 @@ impl Core {
             pool,
             bulk,
             dialer,
+            contacted,
+            prefers_contacted: AtomicBool::new(false),
             session: Mutex::new(session),
             ticks,
             topology: Mutex::new(Arc::new(topology)),
@@ -173,7 +180,27 @@ impl Core {
 
     /// Returns the nodes to ask for a page of a scan, in order of preference.
     pub(crate) fn route_to_page(&self, request: &ScanRequest) -> Vec<NodeId> {
-        Route::of_page(request, &self.topology(), self.next_turn()).nodes
+        let mut nodes = Route::of_page(request, &self.topology(), self.next_turn()).nodes;
+        self.put_preferred_first(&mut nodes);
+        nodes
+    }
+
+    pub(crate) fn contacted(&self) -> NodeId {
+        self.contacted
+    }
+
+    pub(crate) fn prefer_contacted(&self) {
+        self.prefers_contacted.store(true, Ordering::Relaxed);
+    }
+
+    /// Begins a list of nodes with the one that the program prefers, while that is a member.
+    fn put_preferred_first(&self, nodes: &mut Vec<NodeId>) {
+        if self.prefers_contacted.load(Ordering::Relaxed)
+            && self.topology().member(self.contacted).is_some()
+        {
+            nodes.retain(|node| *node != self.contacted);
+            nodes.insert(0, self.contacted);
+        }
     }
 
     fn next_turn(&self) -> usize {
@@ -225,6 +252,7 @@ impl Core {
 
         let turn = self.next_turn();
         let mut route = Route::of(&operation, &self.topology(), turn);
+        self.put_preferred_first(&mut route.nodes);
         self.prefer_connected(&mut route.nodes);
         operation.epoch = route.epoch;
         let mut attempts = Attempts::new(
@@ -263,6 +291,7 @@ impl Core {
                         .await;
                     let topology = fetched.unwrap_or_else(|_| self.topology());
                     let mut route = Route::of(attempts.operation(), &topology, turn);
+                    self.put_preferred_first(&mut route.nodes);
                     self.prefer_connected(&mut route.nodes);
                     attempts.refreshed(self.ticks.now(), route.epoch, route.nodes);
                 }

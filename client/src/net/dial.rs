@@ -12,8 +12,10 @@ use quinn::{
 };
 use rustls::AlertDescription;
 use socket2::SockRef;
+use tokio::time::Instant;
 
 use super::connection::{Connection, GreetError};
+use super::race::race;
 use super::tls::{ANY_NODE, Credentials, CredentialsError, client_crypto};
 use crate::error::ConnectError;
 
@@ -67,24 +69,39 @@ impl Dialer {
         })
     }
 
-    /// Connects to `address`. Fails if `node` is given and another node answers.
+    /// Connects to any address of `address`. Fails if `node` is given and only others answer.
     pub(crate) async fn dial(
-        &self,
+        self: &Arc<Self>,
         address: &str,
         node: Option<NodeId>,
         cluster: Option<ClusterId>,
         within: Duration,
     ) -> Result<Connection, ConnectError> {
+        race(address, within, |target, end| {
+            let (dialer, address) = (self.clone(), address.to_owned());
+            async move { dialer.dial_at(&address, target, node, cluster, end).await }
+        })
+        .await
+    }
+
+    /// Connects to `target`, which is one address of `address`.
+    pub(crate) async fn dial_at(
+        &self,
+        address: &str,
+        target: SocketAddr,
+        node: Option<NodeId>,
+        cluster: Option<ClusterId>,
+        end: Instant,
+    ) -> Result<Connection, ConnectError> {
+        let within = end.saturating_duration_since(Instant::now());
         let dialing = async {
-            let target = resolve(address).await?;
             let endpoint = self.endpoint(target).map_err(ConnectError::Socket)?;
-            let untrusted = |reason: String| ConnectError::Untrusted {
-                address: address.to_owned(),
-                reason,
-            };
             let connecting = endpoint
                 .connect_with(self.config.clone(), target, ANY_NODE)
-                .map_err(|e| untrusted(e.to_string()))?;
+                .map_err(|error| ConnectError::Address {
+                    address: address.to_owned(),
+                    source: io::Error::new(io::ErrorKind::InvalidInput, error),
+                })?;
             let quic = connecting.await.map_err(|e| lost(address, &e))?;
             let connection =
                 Connection::greet(quic, cluster)
@@ -103,10 +120,13 @@ impl Dialer {
                 _ => Ok(connection),
             }
         };
-        match tokio::time::timeout(within, dialing).await {
+        match tokio::time::timeout_at(end, dialing).await {
             Ok(dialed) => dialed,
             Err(_) => {
-                let reason = format!("it said nothing for {} ms", within.as_millis());
+                let reason = format!(
+                    "it said nothing over UDP for {} ms",
+                    within.as_micros().div_ceil(1_000)
+                );
                 Err(ConnectError::Unreachable {
                     address: address.to_owned(),
                     reason,
@@ -149,23 +169,6 @@ impl Dialer {
     }
 }
 
-async fn resolve(address: &str) -> Result<SocketAddr, ConnectError> {
-    if let Ok(address) = address.parse() {
-        return Ok(address);
-    }
-    let wrong = |source| ConnectError::Address {
-        address: address.to_owned(),
-        source,
-    };
-    let mut found = tokio::net::lookup_host(address).await.map_err(wrong)?;
-    found.next().ok_or_else(|| {
-        wrong(io::Error::new(
-            io::ErrorKind::NotFound,
-            "the name has no address",
-        ))
-    })
-}
-
 fn lost(address: &str, error: &ConnectionError) -> ConnectError {
     let address = address.to_owned();
     match error {
@@ -192,7 +195,7 @@ fn lost(address: &str, error: &ConnectionError) -> ConnectError {
         {
             // rustls uses one alert for both cases. Its text tells them apart.
             let reason = if error.reason.contains("not valid yet") {
-                "is not valid yet"
+                "is not valid yet, or a clock is wrong (all hosts need NTP)"
             } else {
                 "has expired"
             };

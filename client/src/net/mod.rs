@@ -7,4 +7,5 @@ pub(crate) mod connection;
 pub(crate) mod dial;
 pub(crate) mod dialing;
 pub(crate) mod pool;
+pub(crate) mod race;
 pub(crate) mod tls;
