@@ -32,6 +32,17 @@ pub struct Cluster {
     options: Options,
     read: Read,
     metrics: Option<ReadNode>,
+    liveness: Liveness,
+}
+
+/// Says why a node of the interface is stuck, if one is.
+#[derive(Clone)]
+struct Liveness(Arc<dyn Fn() -> Result<(), String> + Send + Sync>);
+
+impl fmt::Debug for Liveness {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Liveness").finish_non_exhaustive()
+    }
 }
 
 /// The connection to the cluster, or the reason why there is none.
@@ -39,6 +50,7 @@ pub struct Cluster {
 pub(crate) struct Link {
     nodes: Vec<NodeId>,
     state: Arc<RwLock<Result<Client, String>>>,
+    liveness: Liveness,
 }
 
 impl Cluster {
@@ -60,6 +72,7 @@ impl Cluster {
             options,
             read: Arc::new(read),
             metrics: None,
+            liveness: Liveness(Arc::new(|| Ok(()))),
         }
     }
 
@@ -69,6 +82,15 @@ impl Cluster {
         F: Future<Output = Box<dyn Collector>> + Send + 'static,
     {
         self.metrics = Some(Arc::new(move || Box::pin(read())));
+        self
+    }
+
+    /// Lets `/healthz` fail with the error of `check`, which must not block.
+    pub fn with_liveness(
+        mut self,
+        check: impl Fn() -> Result<(), String> + Send + Sync + 'static,
+    ) -> Self {
+        self.liveness = Liveness(Arc::new(check));
         self
     }
 
@@ -98,6 +120,7 @@ impl Link {
         Self {
             nodes: cluster.nodes.clone(),
             state: Arc::new(RwLock::new(Err(reason))),
+            liveness: cluster.liveness.clone(),
         }
     }
 
@@ -150,6 +173,11 @@ impl Link {
             }
         }
         other.unwrap_or_else(|| Err(Problem::of(Status::NotReady, "the interface has no node")))
+    }
+
+    /// Fails if a node of this interface is stuck.
+    pub(crate) fn check_liveness(&self) -> Result<(), Problem> {
+        (self.liveness.0)().map_err(|why| Problem::stuck(&why))
     }
 
     /// Fails unless a node of this interface can do its work.

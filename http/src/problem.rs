@@ -81,6 +81,14 @@ impl Problem {
         }
     }
 
+    /// Creates the problem of a node that is stuck. The usual advice, to wait, does not fit.
+    pub(crate) fn stuck(why: &str) -> Self {
+        Self {
+            detail: format!("{why}. If this lasts, restart the process."),
+            ..Self::of(Status::NotReady, "")
+        }
+    }
+
     /// Creates the problem of a condition that does not hold. `current` is zero if the key has no
     /// value.
     pub(crate) fn precondition(current: Stamp) -> Self {

@@ -69,12 +69,14 @@ pub(super) async fn serve(
     };
     match accepted {
         Ok(Ok((stream, certified))) => {
+            let ended = Certified::ended(certified.clone());
             // The new authority may not know the client.
             let outdated = async {
                 tokio::select! {
                     biased;
                     _ = stopping.wait_for(|is_stopping| *is_stopping) => {}
                     _ = renewed.changed() => {}
+                    () = ended => {}
                 }
             };
             talk(stream, tap, certified, router, settings, place, outdated).await;

@@ -4,7 +4,6 @@ use std::io;
 use std::sync::Arc;
 
 use dunlin_client::Credentials;
-use dunlin_protocol::Rights;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -72,8 +71,7 @@ impl Tls {
             .accept(Wire::new(stream, tap))
             .await?;
         let shown = stream.get_ref().1.peer_certificates();
-        let own = shown.and_then(<[_]>::first);
-        let certified = own.map(|own| Certified(Rights::of_certificate(own)));
+        let certified = shown.and_then(Certified::of);
         Ok((stream, certified))
     }
 }
@@ -196,6 +194,63 @@ mod tests {
         assert!(is_shown(&tls, &first).await);
         tls.renew(&second);
         assert!(is_shown(&tls, &second).await);
+    }
+
+    #[tokio::test]
+    async fn a_connection_ends_with_the_certificate_of_its_client() {
+        let mut params = rcgen::CertificateParams::default();
+        let end = rustls::pki_types::UnixTime::now().as_secs() + 2;
+        params.not_after = rcgen::date_time_ymd(1970, 1, 1) + std::time::Duration::from_secs(end);
+        let key = rcgen::KeyPair::generate().expect("made");
+        let own = params.self_signed(&key).expect("signed");
+        let server = Credentials {
+            ca_pem: own.pem(),
+            ..credentials()
+        };
+        let mut roots = RootCertStore::empty();
+        let root = CertificateDer::from_pem_slice(server.cert_pem.as_bytes());
+        roots.add(root.expect("a certificate")).expect("usable");
+        let key = PrivateKeyDer::Pkcs8(key.serialize_der().into());
+        let config = rustls::ClientConfig::builder_with_provider(provider())
+            .with_protocol_versions(&[&version::TLS13])
+            .expect("TLS 1.3")
+            .with_root_certificates(roots)
+            .with_client_auth_cert(vec![own.into()], key);
+        let connector = TlsConnector::from(Arc::new(config.expect("usable")));
+
+        let tls = Tls::new(&server).expect("they are usable");
+        let settings = Settings {
+            stall_timeout: std::time::Duration::from_secs(600),
+            ..Settings::new(([127, 0, 0, 1], 0).into())
+        };
+        let place = Places::new(&settings, Budget::new(1 << 20), Metrics::new(None))
+            .take([127, 0, 0, 1].into());
+        let place = place.expect("it is the first");
+        let (_running, stopping) = watch::channel(false);
+        let ask = async || {
+            let (client_end, server_end) = connection().await;
+            let (tls, router) = (Some(tls.clone()), axum::Router::new());
+            let serving = serve(server_end, tls, router, &settings, &place, stopping.clone());
+            let asking = async {
+                let name = "localhost".try_into().expect("a name");
+                let mut stream = connector.connect(name, client_end).await?;
+                stream
+                    .write_all(b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n")
+                    .await?;
+                let mut answer = String::new();
+                stream.read_to_string(&mut answer).await.map(|_| answer)
+            };
+            let asking = tokio::time::timeout(std::time::Duration::from_secs(20), asking);
+            tokio::join!(serving, asking).1.expect("the server ends it")
+        };
+        assert!(
+            ask()
+                .await
+                .expect("it is valid")
+                .starts_with("HTTP/1.1 404")
+        );
+        // The client would resume its session if it could.
+        ask().await.expect_err("it has ended");
     }
 
     /// A new authority is the only way to shut out the owner of a certificate.

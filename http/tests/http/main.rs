@@ -4,6 +4,7 @@ mod access;
 mod attributes;
 mod client;
 mod conditions;
+mod health;
 mod json;
 mod keys;
 mod keyspaces;

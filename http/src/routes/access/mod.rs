@@ -3,6 +3,7 @@
 //! This finds out who a client is. Each request then checks its right where it gets the client of
 //! its keyspace: [`Link::keyspace`](crate::link::Link::keyspace).
 
+mod certified;
 mod token_cache;
 
 use axum::extract::{Request, State};
@@ -17,6 +18,7 @@ use crate::deadline::Deadline;
 use crate::problem::Problem;
 use crate::request::Query;
 
+pub(crate) use certified::Certified;
 pub(crate) use token_cache::TokenCache;
 
 /// What programs need before they know any token.
@@ -30,10 +32,6 @@ pub(crate) enum Access {
     /// A client needs a token or a certificate.
     Checked(TokenCache),
 }
-
-/// The rights of the certificate that the client showed for its connection.
-#[derive(Clone, Debug)]
-pub(crate) struct Certified(pub(crate) Rights);
 
 /// Finds out the rights of a client for the handlers. Refuses clients that the cluster does not
 /// know.
@@ -59,8 +57,9 @@ pub(super) async fn check(
                 };
                 rights.ok_or_else(|| stranger("there is no such token, or it has ended"))?
             }
-            None => match request.extensions().get() {
-                Some(Certified(rights)) => rights.clone(),
+            None => match request.extensions().get().map(Certified::rights) {
+                Some(Some(rights)) => rights.clone(),
+                Some(None) => return Err(stranger("the client's certificate has expired")),
                 None => return Err(stranger("the request has neither")),
             },
         },

@@ -1,0 +1,110 @@
+//! `Certified`: what the certificate of a client allows, and until when.
+
+use std::time::Duration;
+
+use dunlin_protocol::Rights;
+use rustls::pki_types::{CertificateDer, UnixTime};
+use yasna::tags::TAG_UTCTIME;
+use yasna::{ASN1Result, BERReader, BERReaderSeq, Tag};
+
+/// Longest time between two looks at the wall clock, which may jump.
+const LOOK_AGAIN: Duration = Duration::from_secs(3_600);
+
+/// The rights of the certificate that the client showed for its connection. TLS checks its validity
+/// only in the handshake, and the connection may outlive it.
+#[derive(Clone, Debug)]
+pub(crate) struct Certified {
+    rights: Rights,
+    /// The last second, since 1970, in which all certificates of the chain are valid.
+    last_second: u64,
+}
+
+impl Certified {
+    /// Reads a chain that TLS has verified. Returns `None` if it is empty.
+    pub(crate) fn of(chain: &[CertificateDer<'_>]) -> Option<Self> {
+        let ends = chain.iter().filter_map(|der| not_after(der).ok());
+        Some(Self {
+            rights: Rights::of_certificate(chain.first()?),
+            last_second: ends.min().unwrap_or(0),
+        })
+    }
+
+    /// Returns the rights, or `None` if the certificate has ended.
+    pub(super) fn rights(&self) -> Option<&Rights> {
+        self.left().map(|_| &self.rights)
+    }
+
+    /// Waits until the certificate has ended. Waits for ever without one.
+    pub(crate) async fn ended(certified: Option<Self>) {
+        let Some(certified) = certified else {
+            return std::future::pending().await;
+        };
+        while let Some(left) = certified.left() {
+            tokio::time::sleep(left.min(LOOK_AGAIN)).await;
+        }
+    }
+
+    fn left(&self) -> Option<Duration> {
+        let seconds = self.last_second.checked_sub(UnixTime::now().as_secs())?;
+        Some(Duration::from_secs(seconds + 1))
+    }
+}
+
+/// Reads the end of a certificate's validity (RFC 5280, 4.1), in seconds since 1970.
+fn not_after(der: &[u8]) -> ASN1Result<u64> {
+    yasna::parse_der(der, |certificate| {
+        certificate.read_sequence(|parts| {
+            let end = parts.next().read_sequence(|fields| {
+                fields.read_optional(|version| {
+                    version.read_tagged(Tag::context(0), |v| v.read_u8())
+                })?;
+                for _ in ["serial number", "signature algorithm", "issuer"] {
+                    fields.next().read_der()?;
+                }
+                let end = fields.next().read_sequence(|validity| {
+                    validity.next().read_der()?;
+                    read_time(validity.next())
+                })?;
+                skip_rest(fields).map(|()| end)
+            })?;
+            skip_rest(parts).map(|()| end)
+        })
+    })
+}
+
+/// Reads a time. Certificates use the short form until 2049.
+fn read_time(time: BERReader<'_, '_>) -> ASN1Result<u64> {
+    let seconds = match time.lookahead_tag()? == TAG_UTCTIME {
+        true => time.read_utctime()?.datetime().unix_timestamp(),
+        false => time.read_generalized_time()?.datetime().unix_timestamp(),
+    };
+    Ok(u64::try_from(seconds).unwrap_or(0))
+}
+
+fn skip_rest(sequence: &mut BERReaderSeq<'_, '_>) -> ASN1Result<()> {
+    while sequence.read_optional(|field| field.read_der())?.is_some() {}
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn ending_in(year: i32) -> CertificateDer<'static> {
+        let mut params = rcgen::CertificateParams::default();
+        params.not_after = rcgen::date_time_ymd(year, 1, 1);
+        let key = rcgen::KeyPair::generate().expect("made");
+        params.self_signed(&key).expect("signed").into()
+    }
+
+    #[test]
+    fn rights_end_with_the_first_certificate_of_the_chain_that_ends() {
+        let has_rights = |years: &[i32]| {
+            let chain: Vec<_> = years.iter().copied().map(ending_in).collect();
+            Certified::of(&chain).is_some_and(|certified| certified.rights().is_some())
+        };
+        assert!(has_rights(&[2999]) && has_rights(&[2999, 4096]));
+        assert!(!has_rights(&[2001]) && !has_rights(&[2999, 2001]) && !has_rights(&[]));
+        assert_eq!(not_after(&ending_in(2001)), Ok(978_307_200));
+    }
+}
