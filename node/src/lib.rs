@@ -16,8 +16,8 @@ pub use self::core::{
     RequestKind, Standing,
 };
 pub use self::shell::{
-    Admissions, Environment, Meter, Metrics, Probe, Reminder, ServeError, Server, WriterPlace,
-    follow_certificates, install_authorities, install_certificate, prepare_member, system_time,
-    transport,
+    Admissions, Environment, Liveness, Meter, Metrics, Probe, Reminder, ServeError, Server, Stuck,
+    WriterPlace, follow_certificates, install_authorities, install_certificate, prepare_member,
+    system_time, transport,
 };
 pub use config::ScrubSettings;

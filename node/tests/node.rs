@@ -16,6 +16,8 @@ mod hosts;
 mod ledger;
 #[path = "node/limits.rs"]
 mod limits;
+#[path = "node/liveness.rs"]
+mod liveness;
 #[path = "node/old_copies.rs"]
 mod old_copies;
 #[path = "node/operator.rs"]

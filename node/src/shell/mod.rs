@@ -18,6 +18,7 @@ pub use certificate_files::{follow_certificates, install_authorities, install_ce
 pub use log_writer::WriterPlace;
 pub use reminder::Reminder;
 pub use server::{
-    Admissions, Environment, Meter, Metrics, Probe, ServeError, Server, prepare_member,
+    Admissions, Environment, Liveness, Meter, Metrics, Probe, ServeError, Server, Stuck,
+    prepare_member,
 };
 pub use wall_clock::system_time;

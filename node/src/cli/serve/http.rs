@@ -60,6 +60,8 @@ pub(super) fn start(
     };
     let cluster =
         Cluster::new(ids, options, credentials).with_metrics(move || metrics.clone().read());
+    let watched = running.clone();
+    let cluster = cluster.with_liveness(move || watched.check_liveness());
     let what = format!("cannot serve HTTP on {} (tcp)", section.listen);
     Server::start(settings, cluster).map_err(cannot(what))
 }

@@ -64,6 +64,7 @@ async fn serve(config: Config, orders: Orders) -> Result<(), Failure> {
         cluster,
         address,
         meter: server.meter(),
+        liveness: server.liveness(),
         thread: fs::read_link("/proc/thread-self")
             .map(|thread| Path::new("/proc").join(thread).join("stat"))
             .ok(),

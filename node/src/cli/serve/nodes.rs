@@ -4,15 +4,21 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
-use dunlin_node::Meter;
 use dunlin_node::config::Config;
+use dunlin_node::{Liveness, Meter};
 use dunlin_protocol::{ClusterId, NodeId};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
 use super::node::{self, Orders};
 use crate::cli::failure::Failure;
+
+/// A node is stuck if its thread has not run for this long. Its peers have given it up by then.
+const THREAD_PATIENCE: Duration = Duration::from_secs(5);
+/// It is also stuck if one write to its disk takes this long.
+const DISK_PATIENCE: Duration = Duration::from_secs(30);
 
 /// The nodes of this process. If one stops for a reason of its own, the others go on.
 pub(super) struct Nodes {
@@ -30,6 +36,7 @@ pub(super) struct Node {
     /// The address on which it listens.
     pub(super) address: SocketAddr,
     pub(super) meter: Meter,
+    pub(super) liveness: Liveness,
     /// What the system tells of its thread.
     pub(super) thread: Option<PathBuf>,
 }
@@ -99,6 +106,14 @@ impl Running {
     /// Returns the nodes in the order of their ids.
     pub(super) fn all(&self) -> Vec<Arc<Node>> {
         self.lock().values().cloned().collect()
+    }
+
+    /// Fails if any node is stuck, because only a restart of the whole process helps it.
+    pub(super) fn check_liveness(&self) -> Result<(), String> {
+        self.all().iter().try_for_each(|node| {
+            let checked = node.liveness.check(THREAD_PATIENCE, DISK_PATIENCE);
+            checked.map_err(|stuck| format!("node {} is stuck: {stuck}", node.config.id))
+        })
     }
 
     /// Lists a node until the returned value is dropped.

@@ -128,6 +128,12 @@ impl LogWriter {
         self.shared.order(|orders| orders.lives = Some(lives));
     }
 
+    /// Returns how long the writer thread has been at its present step.
+    pub(crate) fn busy_for(&self) -> Duration {
+        let since = self.shared.lock().busy_since;
+        since.map_or(Duration::ZERO, |since| since.elapsed())
+    }
+
     /// Waits for progress, and takes it.
     pub(crate) async fn progress(&self) -> Progress {
         self.shared.progressed.notified().await;

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use dunlin_protocol::{Millis, Version};
 use dunlin_storage::{FileError, WriteError};
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
 /// What the writer got done since the node was last told.
 #[derive(Debug, Default)]
@@ -57,6 +58,8 @@ pub(super) struct State {
     pub(super) upkeep: bool,
     pub(super) stop: bool,
     pub(super) progress: Progress,
+    /// When the writer thread began its present step. `None` between steps.
+    pub(super) busy_since: Option<Instant>,
 }
 
 /// What the writer is to do next.

@@ -19,7 +19,8 @@ pub(super) fn run_thread(mut work: Work, shared: &Shared) {
     loop {
         let (orders, stop) = {
             let idle = |state: &mut State| state.orders.is_empty() && !state.stop;
-            let state = shared.lock();
+            let mut state = shared.lock();
+            state.busy_since = None;
             let waited = match work.wake_at() {
                 Some(wake_at) => {
                     let time = wake_at.saturating_duration_since(Instant::now());
@@ -32,6 +33,7 @@ pub(super) fn run_thread(mut work: Work, shared: &Shared) {
                 None => shared.ordered.wait_while(state, idle).map_err(drop),
             };
             let mut state = waited.expect("no thread panics while it holds the writer's orders");
+            state.busy_since = Some(Instant::now());
             (std::mem::take(&mut state.orders), state.stop)
         };
         if orders.is_empty() && stop {

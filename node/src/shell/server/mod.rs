@@ -7,6 +7,7 @@ mod admissions;
 mod driver;
 mod environment;
 mod error;
+mod liveness;
 mod meter;
 mod opened;
 mod prepare;
@@ -14,6 +15,7 @@ mod prepare;
 pub use admissions::Admissions;
 pub use environment::Environment;
 pub use error::ServeError;
+pub use liveness::{Liveness, Stuck};
 pub use meter::{Meter, Metrics};
 pub use prepare::prepare_member;
 
@@ -153,6 +155,12 @@ impl Server {
     /// Returns a handle that reads the node's metrics.
     pub fn meter(&self) -> Meter {
         self.driver.meter.clone()
+    }
+
+    /// Starts a heartbeat, and returns a handle that tells whether the node is stuck. Needs a
+    /// `LocalSet`.
+    pub fn liveness(&self) -> Liveness {
+        Liveness::start(Rc::downgrade(&self.driver))
     }
 
     /// Returns the machines that ask this node to let them join. Without this, it lets nobody join.
