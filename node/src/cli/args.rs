@@ -2,7 +2,6 @@
 //! and gives them types.
 
 use std::ffi::OsString;
-use std::net::IpAddr;
 use std::path::PathBuf;
 
 use clap::{CommandFactory, Parser, Subcommand};
@@ -80,7 +79,8 @@ pub(crate) struct RawCommon {
         help_heading = "Common options"
     )]
     pub(crate) context: Option<OsString>,
-    /// Contact this node first, instead of those that the context names
+    /// Contact this node first, instead of those that the context names. It must answer. Requests
+    /// go to it while it can serve them, and `status` shows its view
     #[arg(
         long,
         global = true,
@@ -203,10 +203,10 @@ pub(crate) struct RawDev {
     /// follow [default: 7400, or the port of the cluster in DIR]
     #[arg(long, value_name = "PORT")]
     pub(crate) port: Option<String>,
-    /// IP address of this machine at which others reach the nodes, so that other machines can join
-    /// [default: 127.0.0.1, or that of the cluster in DIR]
-    #[arg(long, value_name = "IP", requires = "data")]
-    pub(crate) address: Option<IpAddr>,
+    /// IP address at which others reach this machine, or a name of it, so that other machines can
+    /// join [default: 127.0.0.1, or that of the cluster in DIR]
+    #[arg(long, value_name = "HOST", requires = "data")]
+    pub(crate) address: Option<String>,
     /// Regions to assign to the nodes in turn, separated by commas
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     pub(crate) regions: Vec<String>,
@@ -262,8 +262,8 @@ pub(crate) struct RawServe {
     /// Data directory, instead of the one in the configuration
     #[arg(long, value_name = "DIR")]
     pub(crate) data: Option<PathBuf>,
-    /// Address to listen on, instead of the one in the configuration
-    #[arg(long, value_name = "IP:PORT")]
+    /// Address and UDP port to listen on, instead of those in the configuration
+    #[arg(long, value_name = "HOST:PORT")]
     pub(crate) listen: Option<String>,
     /// Write the process id to this file, and delete the file at the end
     #[arg(long, value_name = "FILE")]

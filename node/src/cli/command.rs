@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use dunlin_client::Client;
+use dunlin_node::config::{check_public_address, ip_of, listen_address};
 use dunlin_protocol::{Key, Level, OpId, Stamp, Status, UploadId, parse_duration, parse_ttl};
 
 use super::args::{
@@ -81,6 +82,8 @@ pub(crate) struct Dev {
     pub(crate) data: Option<PathBuf>,
     pub(crate) port: Option<Port>,
     pub(crate) address: Option<IpAddr>,
+    /// The host name, if the address was given as one.
+    pub(crate) name: Option<String>,
     pub(crate) regions: Vec<String>,
     pub(crate) zones: Vec<String>,
 }
@@ -198,6 +201,9 @@ impl TryFrom<RawCommon> for Common {
             .as_deref()
             .map(|text| duration("--timeout", text))
             .transpose()?;
+        if let Some(Err(why)) = raw.at.as_deref().map(check_public_address) {
+            return Err(Failure::usage(format!("--at: {why}")));
+        }
         let context = raw
             .context
             .or_else(|| std::env::var_os("DUNLIN_CONTEXT"))
@@ -240,7 +246,24 @@ impl TryFrom<RawDev> for Dev {
                 }
             },
         };
-        if raw.address.is_some_and(|address| address.is_unspecified()) {
+        let name = raw.address.clone().filter(|host| ip_of(host).is_none());
+        let address = match &name {
+            Some(name) if name.contains(':') => {
+                return Err(Failure::usage(
+                    "--address takes no port: that is what --port is for",
+                ));
+            }
+            Some(name) => {
+                let found = listen_address(&format!("{name}:0"));
+                Some(
+                    found
+                        .map_err(|why| Failure::usage(format!("--address: {why}")))?
+                        .ip(),
+                )
+            }
+            None => raw.address.as_deref().and_then(ip_of),
+        };
+        if address.is_some_and(|address| address.is_unspecified()) {
             let message = "--address: name the address at which other machines reach this one";
             return Err(Failure::usage(message));
         }
@@ -255,7 +278,8 @@ impl TryFrom<RawDev> for Dev {
             nodes: raw.nodes,
             data: raw.data,
             port,
-            address: raw.address,
+            address,
+            name,
             regions: raw.regions,
             zones: raw.zones,
         })
@@ -266,15 +290,8 @@ impl TryFrom<RawServe> for Serve {
     type Error = Failure;
 
     fn try_from(raw: RawServe) -> Result<Self, Failure> {
-        let listen = match raw.listen {
-            None => None,
-            Some(text) => {
-                let parsed = text.parse();
-                Some(parsed.map_err(|_| {
-                    Failure::usage(format!("--listen must be an IP address with a port, such as 0.0.0.0:7400, not `{text}`"))
-                })?)
-            }
-        };
+        let listen = raw.listen.as_deref().map(listen_address).transpose();
+        let listen = listen.map_err(|why| Failure::usage(format!("--listen: {why}")))?;
         let RawServe {
             config,
             data,

@@ -18,7 +18,11 @@ pub(crate) fn find(named: Option<&Path>) -> Result<PathBuf, Failure> {
 /// Connects to the cluster that the common options name.
 pub(crate) async fn connect(common: &Common) -> Result<Client, Failure> {
     let context = Context::load(find(common.context.as_deref())?)?;
-    Ok(Client::connect(options(common, context)).await?)
+    let client = Client::connect(options(common, context)).await?;
+    if common.at.is_some() {
+        client.prefer_contacted_node();
+    }
+    Ok(client)
 }
 
 /// Runs `work` with the client of `common`. If there is none, connects, and closes the connections

@@ -63,7 +63,7 @@ pub enum ConfigProblem {
     /// `listen` is missing, although other hosts have to reach the node.
     #[error(
         "`listen` is not set, but other hosts have to reach this node at {address}: set it to an address of this machine, \
-         or to all of its addresses with listen = \"0.0.0.0:{port}\""
+         or to all of its addresses with listen = \"0.0.0.0:{port}\" (IPv4) or \"[::]:{port}\" (IPv4 and IPv6). The port is UDP"
     )]
     Listen {
         /// The node's public address.

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Config, ConfigProblem, HttpSection, Ids, NetworkSection, StorageSection, ValuesSection,
-    in_range, loopback,
+    host_of, in_range, loopback,
 };
 use crate::config::ids::path_of;
 
@@ -28,11 +28,14 @@ pub struct ConfigFile {
     pub id: Ids,
     /// The data directory. Created if it is missing. Only one process can use it at a time.
     pub data: PathBuf,
-    /// IP address and UDP port to listen on. `0.0.0.0:7400` means all addresses of the machine.
-    /// The second node of a list has the next port, and so on.
+    /// IP address or name, and UDP port to listen on. `[::]:7400` means all addresses of the
+    /// machine, and `0.0.0.0:7400` all those of IPv4. The second node of a list has the next port,
+    /// and so on.
     /// Default: the node's `address` in `cluster.founders` if that is a loopback address. Otherwise
-    /// `0.0.0.0:7400` if it has that port, and with any other port this field is required.
+    /// `0.0.0.0:7400` if it has that port, or `[::]:7400` if it is an IPv6 address. With any other
+    /// port this field is required.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "super::address::read_listen")]
     pub listen: Option<SocketAddr>,
     /// The cluster and its founders.
     pub cluster: ClusterSection,
@@ -76,7 +79,7 @@ pub struct ClusterSection {
 pub struct FounderSection {
     /// The node's id, from 1.
     pub id: u64,
-    /// Address at which peers and clients reach the node, `host:port`.
+    /// Address at which peers and clients reach the node over UDP, `host:port` or `[IPv6]:port`.
     pub address: String,
     /// Region of the node. Default: empty.
     #[serde(default)]
@@ -114,14 +117,12 @@ fn default_replication() -> u8 {
     3
 }
 
-/// Returns the host of an address, without the port.
-pub fn host_of(address: &str) -> &str {
-    address.rsplit_once(':').map_or(address, |(host, _)| host)
-}
-
 /// Returns where a node listens whose address has the usual port, and `None` for another port.
 fn usual_port(address: &str) -> Option<SocketAddr> {
-    let everywhere = SocketAddr::from(([0, 0, 0, 0], 7400));
+    let everywhere = match address.starts_with('[') {
+        true => SocketAddr::from(([0_u16; 8], 7400)),
+        false => SocketAddr::from(([0, 0, 0, 0], 7400)),
+    };
     address.ends_with(":7400").then_some(everywhere)
 }
 

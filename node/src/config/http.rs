@@ -10,7 +10,8 @@ use super::{ConfigProblem, in_range};
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct HttpSection {
-    /// IP address and TCP port to listen on.
+    /// IP address or name, and TCP port to listen on. `[::]` means all addresses of the machine.
+    #[serde(deserialize_with = "super::address::read_listen")]
     pub listen: SocketAddr,
     /// Whether clients connect with TLS. The node shows the certificate of `[tls]`. Without TLS,
     /// everybody on the way can read the values and the tokens. Default: true.

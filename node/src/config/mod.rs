@@ -1,8 +1,10 @@
 //! The configuration of `dunlin serve`.
 //!
 //! [`ConfigFile`] is the configuration as it is written in TOML. [`Config`] is what the node uses,
-//! after all checks. This module opens no file except the configuration itself.
+//! after all checks. This module opens no file except the configuration itself, and resolves only
+//! the names that the node listens on.
 
+mod address;
 mod error;
 mod file;
 mod http;
@@ -15,8 +17,9 @@ mod tests;
 mod text;
 mod values;
 
+pub use address::{check_public_address, host_of, ip_of, listen_address, wildcard_for};
 pub use error::{ConfigError, ConfigProblem};
-pub use file::{ClusterSection, ConfigFile, FounderSection, TlsSection, host_of};
+pub use file::{ClusterSection, ConfigFile, FounderSection, TlsSection};
 pub use http::HttpSection;
 pub use ids::Ids;
 pub use network::{ETHERNET_MTU, LARGEST_MTU, NetworkSection, TransportSettings};
@@ -33,6 +36,7 @@ use dunlin_storage::Options;
 
 pub use crate::core::LISTED_KEY_BYTES;
 use crate::core::{CoordinatorConfig, ReplicaConfig};
+use address::loopback;
 use error::in_range;
 
 /// The checked configuration of a node.
@@ -72,22 +76,19 @@ pub struct Config {
 
 impl Config {
     /// Returns the node's public address if nobody can reach it there, because the node listens on
-    /// loopback only.
+    /// loopback only, or only on the other family of addresses.
     pub fn unreachable_address(&self) -> Option<&str> {
         let own = self
             .founders
             .members
             .iter()
             .find(|member| member.id == self.id)?;
-        (self.listen.ip().is_loopback() && loopback(&own.address).is_none()).then_some(&own.address)
+        let listen = self.listen.ip();
+        let hears_both = listen.is_ipv6() && listen.is_unspecified();
+        let public = ip_of(host_of(&own.address));
+        let is_other_family =
+            !hears_both && public.is_some_and(|ip| ip.is_ipv6() != listen.is_ipv6());
+        let is_hidden = listen.is_loopback() && loopback(&own.address).is_none();
+        (is_hidden || is_other_family).then_some(&own.address)
     }
-}
-
-/// Parses a loopback address. Returns `None` for any other one.
-fn loopback(address: &str) -> Option<SocketAddr> {
-    let address = address.replace("localhost:", "127.0.0.1:");
-    address
-        .parse()
-        .ok()
-        .filter(|address: &SocketAddr| address.ip().is_loopback())
 }

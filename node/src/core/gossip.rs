@@ -449,7 +449,7 @@ impl Gossip {
             let offsets = self.timekeeper.offsets();
             tracing::warn!(
                 ?offsets,
-                "no majority confirms this node's clock, so it coordinates no operations: the offsets are the other nodes' clocks minus this one, in ms"
+                "no majority confirms this node's clock, so it coordinates no operations: check that all hosts run NTP and reach each other over UDP. The offsets are the other nodes' clocks minus this one, in ms"
             );
         }
     }

@@ -9,7 +9,7 @@ use dunlin_storage::{
     write_all,
 };
 
-const NAME: &str = "CLOCK";
+pub(super) const NAME: &str = "CLOCK";
 const TEMPORARY: &str = "CLOCK.tmp";
 /// Length of a slot in bytes. Each of the file's first two blocks begins with a slot, so no write
 /// can tear both. All numbers are little-endian:

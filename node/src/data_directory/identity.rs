@@ -3,7 +3,7 @@
 use dunlin_protocol::{ClusterId, DataId, NodeId, Version};
 use dunlin_storage::{Affected, Damage, DamageKind, Disk, FileError, load_blob, store_blob};
 
-const NAME: &str = "IDENTITY";
+pub(super) const NAME: &str = "IDENTITY";
 /// Length of the file's content in bytes. All numbers are little-endian:
 ///
 /// | bytes | field |

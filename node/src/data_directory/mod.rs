@@ -2,12 +2,15 @@
 //!
 //! [`Identity`] says whose directory it is. [`ClockFile`] holds the marks that the node must not
 //! fall behind. The others are [blobs](dunlin_storage::store_blob) whose contents other modules
-//! encode. This folder never looks at the engine's files.
+//! encode. This folder never looks into the engine's files.
 
 mod clock_file;
 mod identity;
 
-use dunlin_storage::{Damage, Disk, FileError, load_blob};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use dunlin_storage::{Damage, Disk, FileDisk, FileError, engine_files, load_blob};
 
 pub use clock_file::ClockFile;
 pub use identity::Identity;
@@ -18,6 +21,25 @@ pub(crate) const TOPOLOGY: &str = "TOPOLOGY";
 pub(crate) const LIVES: &str = "LIVES";
 /// The file that keeps where the scrubber is.
 pub(crate) const SCRUB: &str = "SCRUB";
+
+/// Returns the files of a data directory that a node or its engine has made. What others have put
+/// there, such as `lost+found` or an editor's backup, is left out. A missing folder has none.
+///
+/// # Errors
+/// Fails if the directory, or a folder of the engine, cannot be read.
+pub fn own_files(folder: &Path) -> io::Result<Vec<PathBuf>> {
+    let small = [clock_file::NAME, identity::NAME, TOPOLOGY, LIVES, SCRUB];
+    let small = small
+        .iter()
+        .flat_map(|name| [(*name).to_owned(), format!("{name}.tmp")]);
+    let small = small
+        .map(|name| folder.join(name))
+        .filter(|file| file.is_file());
+    let engine = engine_files(&FileDisk::open_to_read(folder))?;
+    Ok(small
+        .chain(engine.iter().map(|name| folder.join(name)))
+        .collect())
+}
 
 /// Checks the node's small files, and returns the damage. The node may run meanwhile. A missing
 /// file is no damage.

@@ -129,13 +129,12 @@ pub(crate) async fn status(common: &Common, output: &mut Output) -> Result<(), F
 
 /// Returns the cluster's state as seen by the node of `--at`, or by any node without it.
 async fn look(common: &Common, client: &Client) -> Result<ClusterStatus, Failure> {
-    let topology = client.topology();
-    let named = topology
-        .members
-        .iter()
-        .find(|member| common.at.as_ref() == Some(&member.address));
-    Ok(match named {
-        Some(member) => client.status_of(member.id, common.timeout).await?,
+    Ok(match common.at {
+        Some(_) => {
+            client
+                .status_of(client.contacted_node(), common.timeout)
+                .await?
+        }
         None => client.status().await?,
     })
 }

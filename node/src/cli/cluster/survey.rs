@@ -145,7 +145,7 @@ impl Survey {
             // explains more.
             Health::Ready | Health::Lagging | Health::Starting if apart.count > 0 => {
                 let mut reason = format!(
-                    "{apart} {} not reach it: check the network between them",
+                    "{apart} {} not reach it: check the network between them, which must carry UDP",
                     apart.verb("does", "do")
                 );
                 if !own.reason.is_empty() {
@@ -358,7 +358,7 @@ mod tests {
         );
         let starting = [(
             "apart",
-            "reach it: check the network between them. Besides, its own reason",
+            "reach it: check the network between them, which must carry UDP. Besides, its own reason",
         ); 2];
         let alone = |node| answer(Health::Starting, &[node]);
         check(

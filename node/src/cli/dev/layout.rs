@@ -19,8 +19,8 @@ use std::path::{Path, PathBuf};
 
 use dunlin_client::Context;
 use dunlin_node::config::{
-    ClusterSection, Config, ConfigFile, FounderSection, HttpSection, Ids, NetworkSection,
-    StorageSection, TlsSection, ValuesSection,
+    ClusterSection, ConfigFile, FounderSection, HttpSection, Ids, NetworkSection, StorageSection,
+    TlsSection, ValuesSection, host_of, ip_of,
 };
 use dunlin_node::transport::LARGEST_MTU;
 use dunlin_node::transport::tls::{CertifiedKey, ClusterCa, TlsError, hosts_of};
@@ -30,6 +30,7 @@ use rand::rngs::StdRng;
 use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 
+use super::joined::joined;
 use super::ports::{self, Probe};
 use crate::cli::command::{Dev, MAX_NODES, Port};
 use crate::cli::failure::Failure;
@@ -107,13 +108,13 @@ impl Layout {
         };
         let mut id = None;
         for node in &nodes {
-            let config = node.prepare(&ca, &cluster)?;
+            let config = node.prepare(&ca, &cluster, dev.name.as_deref())?;
             let checked = config
                 .check(&node.folder)
                 .map_err(|e| Failure::new(Status::InvalidConfig, e.to_string()))?;
             id = Some(checked[0].founders.cluster());
         }
-        nodes.extend(joined(root, begun.nodes)?);
+        nodes.extend(joined(root, begun.nodes, begun.address)?);
         let context = Context {
             cluster: id,
             ca: "ca.pem".to_owned(),
@@ -173,22 +174,25 @@ impl Begun {
         if !dev.regions.is_empty() && dev.regions != begun.regions {
             return other("--regions");
         }
+        let ip = dev.address.unwrap_or(begun.address);
         let port = match dev.port {
             None => begun.port,
             Some(Port::From(port)) => port,
             // Prefer the ports of the last run.
-            Some(Port::Auto) if ports::check(probe, begun.port, begun.nodes).is_ok() => begun.port,
-            Some(Port::Auto) => ports::find(probe, begun.nodes)?,
+            Some(Port::Auto) if ports::check(probe, ip, begun.port, begun.nodes).is_ok() => {
+                begun.port
+            }
+            Some(Port::Auto) => ports::find(probe, ip, begun.nodes)?,
         };
         begun.port = port;
-        begun.address = dev.address.unwrap_or(begun.address);
+        begun.address = ip;
         let founders: Vec<Node> = (1..=begun.nodes).map(|i| begun.node(i, root)).collect();
         let is_taken = |node: &&Node| {
             founders
                 .iter()
                 .any(|founder| founder.address == node.address)
         };
-        let joined = joined(root, begun.nodes)?;
+        let joined = joined(root, begun.nodes, begun.address)?;
         if let Some(node) = joined.iter().find(is_taken) {
             let message = format!(
                 "node {} of this cluster has the address {}: pass another --port",
@@ -196,7 +200,8 @@ impl Begun {
             );
             return Err(Failure::new(Status::AddressInUse, message));
         }
-        let is_local = |node: &&Node| node.address.starts_with("127.");
+        let is_local =
+            |node: &&Node| ip_of(host_of(&node.address)).is_some_and(|ip| ip.is_loopback());
         if !begun.address.is_loopback()
             && let Some(node) = joined.iter().find(is_local)
         {
@@ -208,18 +213,19 @@ impl Begun {
             );
             return Err(Failure::usage(message));
         }
-        ports::check(probe, begun.port, begun.nodes)?;
+        ports::check(probe, ip, begun.port, begun.nodes)?;
         Ok(begun)
     }
 
     fn anew(dev: &Dev, probe: Probe) -> Result<Self, Failure> {
         let nodes = dev.nodes.unwrap_or(NODES);
+        let address = dev.address.unwrap_or_else(loopback);
         let port = match dev.port {
-            Some(Port::Auto) => ports::find(probe, nodes)?,
+            Some(Port::Auto) => ports::find(probe, address, nodes)?,
             Some(Port::From(port)) => port,
             None => ports::DEFAULT,
         };
-        ports::check(probe, port, nodes)?;
+        ports::check(probe, address, port, nodes)?;
         // The random name gives each dev cluster its own id, so that nodes of two clusters never
         // mix.
         let name = format!("dev-{:016x}", rand::make_rng::<StdRng>().next_u64());
@@ -227,7 +233,7 @@ impl Begun {
             name,
             nodes,
             port,
-            address: dev.address.unwrap_or_else(loopback),
+            address,
             regions: dev.regions.clone(),
             zones: dev.zones.clone(),
         })
@@ -253,7 +259,12 @@ impl Begun {
 }
 
 impl Node {
-    fn prepare(&self, ca: &ClusterCa, cluster: &ClusterSection) -> Result<ConfigFile, Failure> {
+    fn prepare(
+        &self,
+        ca: &ClusterCa,
+        cluster: &ClusterSection,
+        name: Option<&str>,
+    ) -> Result<ConfigFile, Failure> {
         fs::create_dir_all(&self.folder).map_err(|e| cannot("create", &self.folder, &e))?;
         let listen: SocketAddr = self
             .address
@@ -262,7 +273,10 @@ impl Node {
         let is_local = listen.ip().is_loopback();
         let hosts: Vec<String> = match is_local {
             true => Vec::new(),
-            false => vec![listen.ip().to_string()],
+            false => {
+                let name = name.map(|name| name.trim_end_matches('.').to_owned());
+                name.into_iter().chain([listen.ip().to_string()]).collect()
+            }
         };
         let (cert, key) = (self.folder.join("cert.pem"), self.folder.join("key.pem"));
         let is_named = |text: String| {
@@ -316,37 +330,6 @@ fn remove(file: &Path) -> Result<(), Failure> {
 
 fn loopback() -> IpAddr {
     Ipv4Addr::LOCALHOST.into()
-}
-
-/// Finds the nodes that joined the founders later. `dunlin node join` has created their folders.
-fn joined(root: &Path, founders: u8) -> Result<Vec<Node>, Failure> {
-    let mut nodes = Vec::new();
-    for folder in fs::read_dir(root).map_err(|e| cannot("read", root, &e))? {
-        let folder = folder.map_err(|e| cannot("read", root, &e))?.path();
-        let config = folder.join("node.toml");
-        if !config.exists() {
-            continue;
-        }
-        // If it is for several nodes, the first one stands for them.
-        let Config {
-            id, listen, http, ..
-        } = Config::load(&config, None)?.remove(0);
-        if id.0 > founders.into() {
-            nodes.push(Node {
-                id: id.0,
-                address: listen.to_string(),
-                http: http.map(|http| http.listen),
-                region: String::new(),
-                zone: String::new(),
-                config,
-                log: folder.join("log"),
-                pid: folder.join("pid"),
-                folder,
-            });
-        }
-    }
-    nodes.sort_unstable_by_key(|node| node.id);
-    Ok(nodes)
 }
 
 /// Returns the cluster's authority. Creates one at the first start, and again when it expires soon.
@@ -442,9 +425,11 @@ impl Lock {
 
 #[cfg(test)]
 mod tests {
+    use dunlin_node::config::Config;
+
     use super::*;
 
-    const FREE: Probe = |_, _| Ok(());
+    const FREE: Probe = |_, _, _| Ok(());
 
     fn dev() -> Dev {
         let zones = vec!["a".to_owned(), "b".to_owned()];
@@ -453,6 +438,7 @@ mod tests {
             data: None,
             port: Some(Port::Auto),
             address: None,
+            name: None,
             regions: Vec::new(),
             zones,
         }

@@ -1,5 +1,6 @@
 //! `dunlin dev`: runs a cluster on this machine, with a process for each node.
 
+mod joined;
 mod layout;
 mod ports;
 mod processes;
@@ -107,7 +108,11 @@ async fn serve(
     } else {
         let mut http = layout.nodes.iter().filter_map(|node| node.http);
         if let Some(http) = http.find(|http| http.ip().is_loopback()) {
-            let url = format!("http://{http}/v1/kv/default/greeting");
+            let mut url = format!("http://{http}/v1/kv/default/greeting");
+            if http.is_ipv6() {
+                // Shells take brackets for a pattern.
+                url = format!("'{url}'");
+            }
             output.line(format!("try: echo hello | curl -T - {url}; curl {url}"))?;
         }
         output.line("ready")?;

@@ -1,7 +1,7 @@
 //! The ports of a dev cluster.
 
 use std::io;
-use std::net::{Ipv4Addr, TcpListener, UdpSocket};
+use std::net::{IpAddr, TcpListener, UdpSocket};
 
 use dunlin_protocol::Status;
 
@@ -17,42 +17,49 @@ const TCP_OFFSETS: [u16; 2] = [HTTP_OFFSET, 200];
 /// Distance between the first ports that `auto` tries. It keeps the ports of two clusters apart.
 const STEP: u16 = 300;
 
-/// Checks that all ports of a number of nodes are free, from a first port on. Fails with the first
-/// port that is taken, and the error.
-pub(super) type Probe = fn(u16, u8) -> Result<(), (u16, io::Error)>;
+/// Checks that all ports of a number of nodes are free at an address, from a first port on. Fails
+/// with the first port that is taken, and the error.
+pub(super) type Probe = fn(IpAddr, u16, u8) -> Result<(), (u16, io::Error)>;
 
 /// Returns a first port from which all ports of `nodes` nodes are free.
-pub(super) fn find(probe: Probe, nodes: u8) -> Result<u16, Failure> {
-    let bases = (DEFAULT..u16::MAX - STEP).step_by(STEP.into());
-    bases
-        .into_iter()
-        .find(|base| probe(*base, nodes).is_ok())
-        .ok_or_else(|| {
-            Failure::new(
-                Status::AddressInUse,
-                format!("cannot find free ports for {nodes} nodes: stop other programs, or pass a --port"),
-            )
-        })
+pub(super) fn find(probe: Probe, ip: IpAddr, nodes: u8) -> Result<u16, Failure> {
+    for base in (DEFAULT..u16::MAX - STEP).step_by(STEP.into()) {
+        match check(probe, ip, base, nodes) {
+            Err(failure) if failure.status == Status::AddressInUse => {}
+            checked => return checked.map(|()| base),
+        }
+    }
+    Err(Failure::new(
+        Status::AddressInUse,
+        format!("cannot find free ports for {nodes} nodes: stop other programs, or pass a --port"),
+    ))
 }
 
 /// Fails unless all ports from `base` on are free.
-pub(super) fn check(probe: Probe, base: u16, nodes: u8) -> Result<(), Failure> {
-    probe(base, nodes).map_err(|(port, error)| {
+pub(super) fn check(probe: Probe, ip: IpAddr, base: u16, nodes: u8) -> Result<(), Failure> {
+    probe(ip, base, nodes).map_err(|(port, error)| {
+        use io::ErrorKind::{AddrInUse, PermissionDenied};
+        if !matches!(error.kind(), AddrInUse | PermissionDenied) {
+            return Failure::local(format!(
+                "cannot listen on {ip}: {error}. Pass an --address that this machine has"
+            ));
+        }
+        let kind = if port - base < nodes.into() { "UDP" } else { "TCP" };
         let message = format!(
-            "port {port} on 127.0.0.1 is not free: {error}. Stop the program that uses it, or pass `--port auto`"
+            "{kind} port {port} on {ip} is not free: {error}. Stop the program that uses it, or pass `--port auto`"
         );
         Failure::new(Status::AddressInUse, message)
     })
 }
 
 /// Tries to bind each port on this machine.
-pub(super) fn probe(base: u16, nodes: u8) -> Result<(), (u16, io::Error)> {
+pub(super) fn probe(ip: IpAddr, base: u16, nodes: u8) -> Result<(), (u16, io::Error)> {
     for i in 0..u16::from(nodes) {
         let port = base.saturating_add(i);
-        UdpSocket::bind((Ipv4Addr::LOCALHOST, port)).map_err(|e| (port, e))?;
+        UdpSocket::bind((ip, port)).map_err(|e| (port, e))?;
         for offset in TCP_OFFSETS {
             let port = port.saturating_add(offset);
-            TcpListener::bind((Ipv4Addr::LOCALHOST, port)).map_err(|e| (port, e))?;
+            TcpListener::bind((ip, port)).map_err(|e| (port, e))?;
         }
     }
     Ok(())
@@ -62,7 +69,9 @@ pub(super) fn probe(base: u16, nodes: u8) -> Result<(), (u16, io::Error)> {
 mod tests {
     use super::*;
 
-    fn taken(base: u16, nodes: u8) -> Result<(), (u16, io::Error)> {
+    const IP: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
+
+    fn taken(_: IpAddr, base: u16, nodes: u8) -> Result<(), (u16, io::Error)> {
         let port = DEFAULT + 1;
         if (base..base + u16::from(nodes)).contains(&port) {
             Err((port, io::ErrorKind::AddrInUse.into()))
@@ -73,19 +82,33 @@ mod tests {
 
     #[test]
     fn a_taken_port_is_named_and_auto_goes_around_it() {
-        let failure = check(taken, DEFAULT, 3).expect_err("taken");
+        let failure = check(taken, IP, DEFAULT, 3).expect_err("taken");
         assert_eq!(failure.status, Status::AddressInUse);
-        assert!(failure.message.contains("port 7401 "), "{failure}");
-        assert_eq!(find(taken, 3).ok(), Some(DEFAULT + STEP));
-        assert_eq!(find(taken, 1).ok(), Some(DEFAULT));
-        assert!(find(|base, _| Err((base, io::ErrorKind::AddrInUse.into())), 1).is_err());
+        assert!(failure.message.contains("UDP port 7401 "), "{failure}");
+        assert_eq!(find(taken, IP, 3).ok(), Some(DEFAULT + STEP));
+        assert_eq!(find(taken, IP, 1).ok(), Some(DEFAULT));
+        assert!(
+            find(
+                |_, base, _| Err((base, io::ErrorKind::AddrInUse.into())),
+                IP,
+                1
+            )
+            .is_err()
+        );
+    }
+
+    #[test]
+    fn an_address_of_another_machine_is_no_taken_port() {
+        let foreign: Probe = |_, base, _| Err((base, io::ErrorKind::AddrNotAvailable.into()));
+        let failure = find(foreign, IP, 3).expect_err("not ours");
+        assert!(failure.message.contains("Pass an --address"), "{failure}");
     }
 
     #[test]
     fn a_port_in_use_is_found_out() {
-        let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).expect("any port");
+        let socket = UdpSocket::bind((IP, 0)).expect("any port");
         let port = socket.local_addr().expect("bound").port();
-        let (found, error) = probe(port, 1).expect_err("taken");
+        let (found, error) = probe(IP, port, 1).expect_err("taken");
         assert_eq!((found, error.kind()), (port, io::ErrorKind::AddrInUse));
     }
 }

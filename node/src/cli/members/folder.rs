@@ -9,14 +9,14 @@
 //! If there are several nodes, `cert.pem`, `key.pem` and `data/` of each one are in a folder that
 //! has its id as the name.
 
-use std::fs::{self, DirEntry};
-use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::{fs, io};
 
 use dunlin_client::{Context, NodeId};
-use dunlin_node::config::{Config, ConfigFile, Ids, TlsSection, host_of};
+use dunlin_node::config::{Config, ConfigFile, Ids, TlsSection, host_of, ip_of, wildcard_for};
+use dunlin_node::data_directory::own_files;
 use dunlin_node::prepare_member;
 use dunlin_node::transport::tls::draw_key;
 use dunlin_protocol::{Status, Topology};
@@ -29,6 +29,8 @@ use crate::cli::context::find;
 use crate::cli::failure::Failure;
 use crate::cli::transfer::replace;
 
+/// How the name of a [`mark`] begins.
+const MARK: &str = ".dunlin-join-";
 /// The end of a key in a PEM text.
 const END: &str = "-----END PRIVATE KEY-----\n";
 
@@ -108,7 +110,9 @@ impl Folder {
         let expected = out.of(node);
         if !is_free(&expected, &mark) {
             let folder = expected.display();
-            let message = format!("{folder} is not empty: pass another folder as --out");
+            let message = format!(
+                "{folder} is not empty, it has files of a node or certificates: pass another folder as --out"
+            );
             return Err(Failure::local(message));
         }
         let begun = match &out {
@@ -146,13 +150,20 @@ impl Folder {
 
     /// Fills the folder for nodes that have joined. Returns where it is.
     pub(super) fn finish(self, entered: Entered) -> Result<PathBuf, Failure> {
-        let (node, folder) = (entered.nodes[0].0, &self.begun);
+        let (node, mut folder) = (entered.nodes[0].0, &self.begun);
         let out = self.out.of(node);
         let is_elsewhere = *folder != out;
         let again = |failure| go_on(node, failure);
         if is_elsewhere && !is_free(&out, &self.mark) {
             let message = format!("{} is not empty: move it away", out.display());
             return Err(again(Failure::local(message)));
+        }
+        // A folder that exists may be a mount point, or have files of others. It has to stay.
+        let mark = out.join(&self.mark);
+        if is_elsewhere && out.is_dir() {
+            let copied = fs::copy(folder.join(&self.mark), &mark);
+            copied.map_err(|e| again(cannot("write", &mark, &e)))?;
+            folder = &out;
         }
         let config = settings(&entered).map_err(again)?;
         let text = toml::to_string(&config).map_err(|e| Failure::local(e.to_string()))?;
@@ -167,22 +178,22 @@ impl Folder {
             let file = folder.join(name);
             replace(&file, text.as_bytes()).map_err(|e| again(cannot("write", &file, &e)))?;
         }
-        if is_elsewhere {
+        let advice = "Delete it yourself. Everything else is done, and the machine can serve";
+        if *folder != out {
             fs::rename(folder, &out).map_err(|e| again(cannot("create", &out, &e)))?;
+        } else if is_elsewhere {
+            let removed = fs::remove_dir_all(&self.begun);
+            removed.map_err(|e| cannot("remove", &self.begun, &e).advice(advice))?;
         }
         // Another attempt needs the keys in this file, so it goes last.
-        let mark = out.join(&self.mark);
-        fs::remove_file(&mark).map_err(|e| {
-            let advice = "Delete it yourself. Everything else is done, and the machine can serve";
-            cannot("remove", &mark, &e).advice(advice)
-        })?;
+        fs::remove_file(&mark).map_err(|e| cannot("remove", &mark, &e).advice(advice))?;
         Ok(out)
     }
 }
 
 /// Returns the name of the file that has the new keys while an invitation is being used.
 pub(super) fn mark(secret: &[u8]) -> String {
-    format!(".dunlin-join-{}", &blake3::hash(secret).to_hex()[..16])
+    format!("{MARK}{}", &blake3::hash(secret).to_hex()[..16])
 }
 
 /// Adds to a failure how to go on although `node` is a member already.
@@ -197,8 +208,8 @@ pub(super) fn go_on(node: NodeId, failure: Failure) -> Failure {
 fn fill(config: &Config, key: &str, certificate: &str, topology: &Topology) -> Result<(), Failure> {
     // An earlier attempt may have been interrupted here.
     let data = &config.data;
-    if data.exists() {
-        fs::remove_dir_all(data).map_err(|e| cannot("remove", data, &e))?;
+    for file in own_files(data).map_err(|e| cannot("read", data, &e))? {
+        fs::remove_file(&file).map_err(|e| cannot("remove", &file, &e))?;
     }
     let disk: Arc<dyn Disk> = Arc::new(
         FileDisk::open(data).map_err(|e| Failure::local(format!("cannot create its data: {e}")))?,
@@ -218,15 +229,27 @@ fn cannot(what: &str, file: &Path, error: &io::Error) -> Failure {
     Failure::local(format!("cannot {what} {}: {error}", file.display()))
 }
 
-/// Returns whether a folder is missing, is empty, or has the beginning of a node with this mark.
+/// Returns whether a folder has nothing of a node, or only the beginning of one with this mark.
+/// Other files, such as `lost+found`, do not count and stay as they are.
 fn is_free(folder: &Path, mark: &str) -> bool {
-    // Every new file system has this folder.
-    let is_empty = |file: &io::Result<DirEntry>| {
-        let name = file.as_ref().map(DirEntry::file_name);
-        name.is_ok_and(|name| name == "lost+found")
+    if folder.join(mark).exists() {
+        return !folder.join("node.toml").exists();
+    }
+    let has_node = |folder: &Path| {
+        let has = |name| folder.join(name).symlink_metadata().is_ok();
+        ["node.toml", "ca.pem", "cert.pem", "key.pem"]
+            .iter()
+            .any(has)
+            || [folder.to_owned(), folder.join("data")]
+                .iter()
+                .any(|data| own_files(data).is_ok_and(|files| !files.is_empty()))
     };
-    let has_files = fs::read_dir(folder).is_ok_and(|mut files| !files.all(|file| is_empty(&file)));
-    !has_files || folder.join(mark).exists() && !folder.join("node.toml").exists()
+    let mut entries = fs::read_dir(folder).into_iter().flatten().flatten();
+    let is_taken = |entry: fs::DirEntry| {
+        let name = entry.file_name().to_string_lossy().into_owned();
+        name.starts_with(MARK) || name.parse::<u64>().is_ok() && has_node(&entry.path())
+    };
+    !has_node(folder) && !entries.any(is_taken)
 }
 
 /// Returns the configuration of the new nodes. It has the settings of the node that let them in,
@@ -245,10 +268,11 @@ fn settings(entered: &Entered) -> Result<ConfigFile, Failure> {
         .next()
         .and_then(|port| port.parse().ok());
     let port = port.unwrap_or(like.listen.port());
-    let ip = |ip: IpAddr| match host_of(address).trim_matches(['[', ']']) {
-        _ if ip.is_unspecified() => ip,
-        "localhost" => Ipv4Addr::LOCALHOST.into(),
-        host => host.parse().unwrap_or(Ipv4Addr::UNSPECIFIED.into()),
+    let ip = |like: IpAddr| match ip_of(host_of(address)) {
+        _ if like.is_unspecified() => wildcard_for(address, like),
+        Some(own) => own,
+        None if host_of(address).eq_ignore_ascii_case("localhost") => Ipv4Addr::LOCALHOST.into(),
+        None => wildcard_for(address, like),
     };
     let http = file.http.clone().map(|mut http| {
         let distance = http.listen.port().wrapping_sub(like.listen.port());
@@ -341,6 +365,63 @@ mod tests {
     }
 
     #[test]
+    fn a_new_node_listens_on_the_family_of_its_address() {
+        let has_ipv6 = std::net::UdpSocket::bind("[::]:0").is_ok();
+        let both = if has_ipv6 { "[::]" } else { "0.0.0.0" };
+        for (like, address, expected) in [
+            ("0.0.0.0", "[fd00::4]:7400", both),
+            ("0.0.0.0", "10.0.0.4:7400", "0.0.0.0"),
+            ("[::]", "10.0.0.4:7400", both),
+            ("10.0.0.1", "[fd00::4]:7400", "[fd00::4]"),
+        ] {
+            let own = format!("listen = '{like}:7400'\n[http]\nlisten = '{like}:7480'\n[cluster]");
+            let entered = Entered {
+                address: address.to_owned(),
+                settings: SETTINGS.replace("[cluster]", &own),
+                ..entered(2..=2)
+            };
+            let settings = settings(&entered).expect("valid");
+            let (quic, http) = (settings.listen.expect("set"), settings.http.expect("set"));
+            assert_eq!(quic.to_string(), format!("{expected}:7400"));
+            assert_eq!(http.listen.to_string(), format!("{expected}:7480"));
+        }
+    }
+
+    #[test]
+    fn files_of_others_neither_stop_a_join_nor_are_deleted() {
+        let strangers = [
+            ".DS_Store",
+            "node.toml~",
+            "data/lost+found/#12",
+            "data/tables/notes",
+        ];
+        for is_named in [true, false] {
+            let root = tempfile::tempdir().expect("a folder");
+            let folder = root.path().join("n2");
+            for file in strangers.map(|name| folder.join(name)) {
+                fs::create_dir_all(file.parent().expect("a folder")).expect("created");
+                fs::write(file, "theirs").expect("written");
+            }
+            let begin = |secret: &[u8]| {
+                let out = match is_named {
+                    true => Out::Named(folder.clone()),
+                    false => Out::Dev(root.path().to_owned()),
+                };
+                Folder::begin_at(out, secret, NodeId(2), 1)
+            };
+            let begun = begin(b"one").expect("it is free");
+            assert_eq!(begun.finish(entered(2..=2)).expect("finished"), folder);
+            assert!(strangers.iter().all(|name| folder.join(name).exists()));
+            assert_eq!(fs::read_dir(root.path()).expect("there").count(), 1);
+            // The data alone is reason enough to refuse another join.
+            for name in ["node.toml", "ca.pem", "cert.pem", "key.pem"] {
+                fs::remove_file(folder.join(name)).expect(name);
+            }
+            assert!(begin(b"two").is_err());
+        }
+    }
+
+    #[test]
     fn a_named_folder_stays_and_an_interrupted_attempt_goes_on_in_it() {
         let folder = tempfile::tempdir().expect("a folder");
         fs::create_dir(folder.path().join("lost+found")).expect("created");
@@ -369,15 +450,15 @@ mod tests {
             let out = Out::Dev(root.path().to_owned());
             Folder::begin_at(out, b"one", NodeId(2), 1).expect("it is free")
         };
-        // Nothing can replace a folder that has files.
-        let taken = root.path().join("n2/lost+found");
-        fs::create_dir_all(&taken).expect("created");
+        // A folder cannot replace a file.
+        let taken = root.path().join("n2");
+        fs::write(&taken, "").expect("created");
         let first = begin();
         let keys = first.keys().to_vec();
         first.finish(entered(2..=2)).expect_err("it has no place");
         let again = begin();
         assert_eq!(again.keys(), keys);
-        fs::remove_dir(taken).expect("removed");
+        fs::remove_file(taken).expect("removed");
         let out = again.finish(entered(2..=2)).expect("finished");
         assert_eq!(out, root.path().join("n2"));
         assert!(!out.join(mark(b"one")).exists(), "it has the keys");

@@ -80,7 +80,11 @@ pub(super) async fn invite(
         (None, None) => return Err(Failure::local("there is no issuer")),
     };
     let (token, ends_at) = create(client, &context, &issuer, &purpose, lasting).await?;
-    let address = suggestion(&topology);
+    let mut address = suggestion(&topology);
+    if address.starts_with('[') {
+        // Shells take brackets for a pattern.
+        address = format!("'{address}'");
+    }
     let command = format!("dunlin node join --address {address} {}", token.text());
     if output.is_json() {
         let mut object = done("a new node is invited");

@@ -7,6 +7,7 @@ mod invitations;
 mod invite;
 mod join;
 mod join_token;
+mod machine;
 mod recovery;
 mod setting;
 mod waiting;
@@ -19,7 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_client::{Client, ClusterStatus, NodeId};
-use dunlin_node::config::host_of;
+use dunlin_node::config::{check_public_address, host_of};
 use dunlin_protocol::{Change, Status, Topology};
 use tokio::time::{Instant, sleep};
 
@@ -46,9 +47,6 @@ const LASTING: Duration = Duration::from_secs(3_600);
 
 /// Maximum number of nodes on a machine.
 const MAX_NODES: u16 = 64;
-/// Maximum number that `--nodes auto` chooses. The connections between all nodes cost much beyond
-/// it.
-const MOST_BY_ITSELF: u16 = 16;
 
 /// Add, remove and replace nodes
 ///
@@ -102,11 +100,11 @@ enum RawTask {
     Join {
         /// Token that `dunlin node invite` printed, a file that has it, or `-` for stdin
         token: String,
-        /// Address at which other nodes and clients reach this node
+        /// Address and UDP port at which other nodes and clients reach this node
         #[arg(long, value_name = "HOST:PORT", required_unless_present = "config")]
         address: Option<String>,
-        /// Number of nodes on this machine, or `auto`: one for every two cores, at most 16. They
-        /// run in one process, on consecutive ports [default: 1]
+        /// Number of nodes on this machine, or `auto`: one for every two cores, as far as the
+        /// memory allows, at most 16. They run in one process, on consecutive ports [default: 1]
         #[arg(long, value_name = "N")]
         nodes: Option<String>,
         /// More names and IP addresses of the node, separated by commas. Clients of the HTTP
@@ -224,6 +222,8 @@ impl TryFrom<RawNode> for Node {
                         return Err(Failure::usage(message));
                     }
                     (None, Some(Ok(port @ 1..))) if port <= u16::MAX - (nodes - 1) => {
+                        check_public_address(&address)
+                            .map_err(|why| Failure::usage(format!("--address: {why}")))?;
                         What::New(New {
                             address,
                             nodes,
@@ -277,8 +277,7 @@ fn count(text: &str) -> Result<u16, Failure> {
     if text == "auto" {
         let cores = std::thread::available_parallelism();
         let cores = cores.map_err(|e| Failure::local(format!("cannot count the cores: {e}")))?;
-        let pairs = u16::try_from(cores.get() / 2).unwrap_or(MOST_BY_ITSELF);
-        return Ok(pairs.clamp(1, MOST_BY_ITSELF));
+        return Ok(machine::nodes_for(cores.get(), machine::memory()));
     }
     let count = text
         .parse()

@@ -2,7 +2,7 @@
 
 use dunlin_client::{Client, NodeId};
 use dunlin_membership::Losses;
-use dunlin_node::config::host_of;
+use dunlin_node::config::{check_public_address, host_of};
 use dunlin_protocol::{Change, MemberChange, Status, Topology};
 
 use super::{confirm, decide, is_alive, patience};
@@ -15,7 +15,7 @@ use crate::cli::output::Output;
 pub(super) struct RawSet {
     /// Id of the node
     id: u64,
-    /// Address at which other nodes and clients reach the node from now on
+    /// Address and UDP port at which other nodes and clients reach the node from now on
     #[arg(long, value_name = "HOST:PORT")]
     address: Option<String>,
     /// Region of the node
@@ -51,6 +51,9 @@ impl TryFrom<RawSet> for Set {
     type Error = Failure;
 
     fn try_from(raw: RawSet) -> Result<Self, Failure> {
+        if let Some(Err(why)) = raw.address.as_deref().map(check_public_address) {
+            return Err(Failure::usage(format!("--address: {why}")));
+        }
         let to = MemberChange {
             address: raw.address,
             region: raw.region,

@@ -1,7 +1,7 @@
 //! How the program connects to its own node, with the node's certificate.
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr};
 
 use dunlin_client::{Credentials, Options};
 use dunlin_node::config::{Config, TlsSection};
@@ -35,10 +35,8 @@ pub(super) fn read(tls: &TlsSection) -> io::Result<Credentials> {
 /// Returns an address at which this machine reaches a node that listens on `address`.
 pub(super) fn reachable(mut address: SocketAddr) -> SocketAddr {
     if address.ip().is_unspecified() {
-        address.set_ip(match address {
-            SocketAddr::V4(_) => IpAddr::V4(Ipv4Addr::LOCALHOST),
-            SocketAddr::V6(_) => IpAddr::V6(Ipv6Addr::LOCALHOST),
-        });
+        // `::` includes IPv4, and some containers have no `::1`.
+        address.set_ip(Ipv4Addr::LOCALHOST.into());
     }
     address
 }

@@ -100,7 +100,7 @@ pub enum ServeError {
         source: TlsError,
     },
     /// The node cannot listen on its address.
-    #[error("cannot listen on {address}: {source}")]
+    #[error("cannot listen on {address} (UDP): {source}")]
     Bind {
         /// The address.
         address: SocketAddr,

@@ -13,15 +13,16 @@ use dunlin_protocol::message::{
 };
 use dunlin_protocol::{BootNumber, ClusterId, Epoch, Millis, NodeId, Status};
 use quinn::crypto::rustls::HandshakeData;
-use quinn::{ConnectionError, Endpoint, Incoming};
+use quinn::{Endpoint, Incoming};
 use tokio::sync::Notify;
 use tokio::task::spawn_local;
 use tokio::time::timeout;
 
-use super::endpoint::{self, Socket};
+use super::endpoint::{self, OtherFamily};
 use super::frames::close;
 use super::peer::{Dialer, PeerLink};
 use super::places::{Handshake, Places, TransportMetrics};
+use super::socket::Socket;
 use super::table::{Change, Stream, Table};
 use super::tls::{ALPN_CLIENT, ALPN_PEER, NodeTls};
 use super::{client, peer};
@@ -88,6 +89,7 @@ pub struct Transport {
 
 pub(super) struct Shared {
     pub(super) endpoint: Endpoint,
+    pub(super) other_family: OtherFamily,
     pub(super) local: Local,
     pub(super) settings: TransportSettings,
     pub(super) dial_config: RefCell<quinn::ClientConfig>,
@@ -119,6 +121,7 @@ impl Transport {
         let places = Rc::new(Places::new(&settings));
         let shared = Shared {
             endpoint,
+            other_family: OtherFamily::default(),
             local,
             settings,
             dial_config: RefCell::new(dial_config),
@@ -298,8 +301,13 @@ impl Transport {
         for slot in self.shared.table.borrow_mut().peers.values_mut() {
             slot.dialer = None;
         }
-        self.shared.endpoint.close(code(status), reason.as_bytes());
-        self.shared.endpoint.wait_idle().await;
+        let endpoints = [Some(&self.shared.endpoint), self.shared.other_family.get()];
+        for endpoint in endpoints.iter().flatten() {
+            endpoint.close(code(status), reason.as_bytes());
+        }
+        for endpoint in endpoints.iter().flatten() {
+            endpoint.wait_idle().await;
+        }
     }
 }
 
@@ -570,16 +578,4 @@ impl Shared {
 /// The application error code of a status.
 fn code(status: Status) -> quinn::VarInt {
     quinn::VarInt::from_u32(u32::from(u16::from(status)))
-}
-
-/// Returns the status and reason with which the other side closed the connection, if it gave one.
-pub fn refusal(error: &ConnectionError) -> Option<(Status, String)> {
-    let ConnectionError::ApplicationClosed(closed) = error else {
-        return None;
-    };
-    let number = u16::try_from(closed.error_code.into_inner()).ok()?;
-    Some((
-        Status::try_from(number).ok()?,
-        String::from_utf8_lossy(&closed.reason).into_owned(),
-    ))
 }

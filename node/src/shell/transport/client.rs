@@ -1,7 +1,9 @@
 //! Connections of clients: any number of streams, each with requests in and replies out.
 
 use std::cell::{Cell, RefCell};
+use std::pin::pin;
 use std::rc::Rc;
+use std::time::Duration;
 
 use dunlin_protocol::frame::FrameError;
 use dunlin_protocol::message::{ClientReply, ClientRequest, Hello, ReplyBody};
@@ -14,6 +16,7 @@ use tokio::time::timeout;
 
 use super::budget::Held;
 use super::carrier::{HANDSHAKE_TIME, Shared};
+use super::ending::CertificateEnd;
 use super::frames::{FrameReader, ReadError, SendError, SendQueue, close};
 use super::places::Client;
 use super::table::Stream;
@@ -27,6 +30,9 @@ const MAX_IN_FLIGHT: usize = 1_024;
 const WAITING_BYTES: usize = 1 << 20;
 /// Expected size in bytes of a stream's first replies.
 const FIRST_EXPECTED_BYTES: usize = 1 << 20;
+/// How long an invited machine, whose certificate has no rights, keeps its connection after the
+/// invitation has ended. It may have been admitted at the last moment, and wait for the answer.
+const INVITED_GRACE: Duration = Duration::from_secs(60);
 
 /// A client's stream.
 pub(super) struct ClientStream {
@@ -35,6 +41,8 @@ pub(super) struct ClientStream {
     pub(super) ended: Notify,
     client: Rc<Client>,
     rights: Rights,
+    /// When the rights end.
+    end: CertificateEnd,
     /// Unanswered requests, by the number that the node gets as request id.
     in_flight: RefCell<Slab<Asked>>,
     /// The size of the largest recent reply, decaying.
@@ -132,11 +140,17 @@ pub(super) async fn serve(shared: Rc<Shared>, connection: quinn::Connection) {
         );
     };
     let rights = tls::rights_of(&connection);
+    let mut end = CertificateEnd::of(&connection);
+    if rights.are_none() {
+        end = end.later_by(INVITED_GRACE);
+    }
+    let mut ending = pin!(end.watch(&connection));
     loop {
         tokio::select! {
             biased;
+            never = &mut ending => match never {},
             stream = connection.accept_bi() => match stream {
-                Ok(lanes) => drop(spawn_local(serve_stream(shared.clone(), client.clone(), rights.clone(), lanes))),
+                Ok(lanes) => drop(spawn_local(serve_stream(shared.clone(), client.clone(), rights.clone(), end, lanes))),
                 Err(_) => break,
             },
             // Datagrams that nobody reads would fill the buffer.
@@ -151,6 +165,7 @@ async fn serve_stream(
     shared: Rc<Shared>,
     client: Rc<Client>,
     rights: Rights,
+    end: CertificateEnd,
     (send, recv): (SendStream, RecvStream),
 ) {
     let (connection, patience) = (client.connection.clone(), shared.settings.patience);
@@ -160,6 +175,7 @@ async fn serve_stream(
         ended: Notify::new(),
         client,
         rights,
+        end,
         in_flight: RefCell::default(),
         reply_bytes: Cell::new(FIRST_EXPECTED_BYTES),
         answered: Notify::new(),
@@ -266,6 +282,10 @@ async fn read_requests(
             }
             None => return Ok(()),
         };
+        // The timer is late if the wall clock has jumped.
+        if stream.end.closes(&stream.client.connection) {
+            return Ok(());
+        }
         let request = ClientRequest::read(&frame)?;
         shared.asked();
         let asked = stream.in_flight.borrow_mut().insert(Asked {

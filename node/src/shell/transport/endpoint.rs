@@ -1,8 +1,9 @@
-//! The QUIC endpoint of a node: its socket, its settings, and the secrets that outlive a restart.
+//! The QUIC endpoint of a node: its settings, and the secrets that outlive a restart.
 
+use std::cell::OnceCell;
 use std::future::Future;
 use std::io;
-use std::net::{SocketAddr, UdpSocket};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -14,31 +15,9 @@ use quinn::{
     MtuDiscoveryConfig, Runtime, TokioRuntime, TransportConfig, VarInt,
 };
 
+use super::socket::{Socket, bind};
 use super::tls::NodeTls;
 use crate::config::{LARGEST_MTU, TransportSettings};
-
-/// The socket that carries the packets.
-#[derive(Debug)]
-pub enum Socket {
-    /// A socket of the operating system, driven by tokio.
-    Std(UdpSocket),
-    /// Any other one, such as the simulator's.
-    Abstract(Arc<dyn AsyncUdpSocket>),
-}
-
-impl Socket {
-    /// Binds a UDP socket and asks the kernel for large buffers.
-    ///
-    /// # Errors
-    /// [`io::ErrorKind::AddrInUse`] if the port is taken.
-    pub fn bind(address: SocketAddr) -> io::Result<Self> {
-        const BUFFER_BYTES: usize = 4 << 20;
-        let socket = UdpSocket::bind(address)?;
-        rustix::net::sockopt::set_socket_recv_buffer_size(&socket, BUFFER_BYTES)?;
-        rustix::net::sockopt::set_socket_send_buffer_size(&socket, BUFFER_BYTES)?;
-        Ok(Self::Std(socket))
-    }
-}
 
 /// Receive window in bytes of one stream.
 const STREAM_WINDOW: u32 = 4 << 20;
@@ -73,10 +52,7 @@ pub(super) fn open(
     };
     config.cid_generator(move || Box::new(ids.clone()));
     config.rng_seed(settings.rng_seed);
-    let mtu = settings.max_mtu.clamp(1_200, LARGEST_MTU);
-    config
-        .max_udp_payload_size(mtu.max(1_472))
-        .map_err(io::Error::other)?;
+    set_payload_size(&mut config, settings)?;
 
     let server = server_config(tls, settings)?;
     match socket {
@@ -84,6 +60,47 @@ pub(super) fn open(
         Socket::Abstract(socket) => {
             Endpoint::new_with_abstract_socket(config, Some(server), socket, Arc::new(LocalRuntime))
         }
+    }
+}
+
+fn set_payload_size(config: &mut EndpointConfig, settings: &TransportSettings) -> io::Result<()> {
+    let set = config.max_udp_payload_size(settings.max_mtu.clamp(1_472, LARGEST_MTU));
+    set.map(drop).map_err(io::Error::other)
+}
+
+/// The endpoint that dials peers with IPv6 if the node listens on IPv4, or the other way round. It
+/// is opened when it is first needed, and accepts nothing.
+#[derive(Default)]
+pub(super) struct OtherFamily(OnceCell<Endpoint>);
+
+impl OtherFamily {
+    /// Returns the endpoint that can send to `target`: `own` or this one.
+    pub(super) fn or<'a>(
+        &'a self,
+        own: &'a Endpoint,
+        target: SocketAddr,
+        settings: &TransportSettings,
+    ) -> io::Result<&'a Endpoint> {
+        let local = own.local_addr()?.ip();
+        if local.is_ipv6() == target.is_ipv6() || local == Ipv6Addr::UNSPECIFIED {
+            return Ok(own);
+        }
+        if let Some(endpoint) = self.get() {
+            return Ok(endpoint);
+        }
+        let socket = bind(match target {
+            SocketAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, 0).into(),
+            SocketAddr::V6(_) => (Ipv6Addr::UNSPECIFIED, 0).into(),
+        })?;
+        let mut config = EndpointConfig::default();
+        set_payload_size(&mut config, settings)?;
+        let endpoint = Endpoint::new(config, None, socket, Arc::new(LocalRuntime))?;
+        Ok(self.0.get_or_init(|| endpoint))
+    }
+
+    /// Returns the endpoint if it was needed.
+    pub(super) fn get(&self) -> Option<&Endpoint> {
+        self.0.get()
     }
 }
 

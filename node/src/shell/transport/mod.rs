@@ -15,15 +15,18 @@
 mod budget;
 mod carrier;
 mod client;
+mod ending;
 mod endpoint;
 mod frames;
 mod peer;
 mod places;
+mod socket;
 mod table;
 pub mod tls;
 mod versions;
 
 pub use crate::config::{ETHERNET_MTU, LARGEST_MTU, TransportSettings};
-pub use carrier::{Local, Membership, Receiver, Transport, refusal};
-pub use endpoint::Socket;
+pub use carrier::{Local, Membership, Receiver, Transport};
+pub use ending::refusal;
 pub use places::TransportMetrics;
+pub use socket::Socket;

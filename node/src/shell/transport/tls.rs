@@ -16,7 +16,7 @@ mod key;
 
 use std::sync::Arc;
 
-use dunlin_protocol::{NodeId, Rights};
+use dunlin_protocol::{Millis, NodeId, Rights};
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use rustls::client::danger::ServerCertVerifier;
 use rustls::client::{Resumption, WebPkiServerVerifier, verify_server_name};
@@ -192,6 +192,13 @@ fn chain_of(connection: &quinn::Connection) -> Option<Vec<CertificateDer<'static
 /// Returns the certificate on the other side of the connection.
 fn shown(connection: &quinn::Connection) -> Option<CertificateDer<'static>> {
     chain_of(connection)?.into_iter().next()
+}
+
+/// Returns when the first one ends of the certificates that the other side has shown.
+pub(super) fn valid_until(connection: &quinn::Connection) -> Millis {
+    let chain = chain_of(connection).unwrap_or_default();
+    let ends = chain.iter().filter_map(|der| Expiry::of_der(der).ok());
+    ends.min().map_or(Millis(0), Expiry::at)
 }
 
 /// Returns the rights that the certificate on the other side of the connection names.

@@ -1,6 +1,7 @@
 //! Clusters on several hosts, which follow the guides in `docs/` and lose their connections.
 
 mod guide;
+mod names;
 mod network;
 
 use std::sync::Mutex;

@@ -23,15 +23,15 @@ struct Host {
     nodes: Vec<Child>,
 }
 
-/// Returns whether this process has a network of its own. If not, runs the test in one that does,
-/// or says that this machine cannot.
+/// Returns whether this process has a network and mounts of its own. If not, runs the test in one
+/// that does, or says that this machine cannot.
 pub(super) fn is_inside(test: &str) -> bool {
     if std::env::var_os(INSIDE).is_some() {
         return true;
     }
     let own = |program: &str| {
         let mut command = Command::new("unshare");
-        command.args(["--net", "--", program]);
+        command.args(["--net", "--mount", "--", program]);
         command
     };
     let tried = own("ip")
@@ -71,6 +71,18 @@ impl Network {
         run("ip link set lan up");
         (0..hosts).for_each(|_| network.add());
         network
+    }
+
+    /// Gives the hosts the addresses fd00::1, fd00::2 and so on as well, and lets all of them
+    /// resolve the names in `hosts`, which has the form of /etc/hosts.
+    pub(super) fn add_ipv6_and_names(&self, hosts: &str) {
+        run("ip addr add fd00::254/64 dev lan nodad");
+        for host in 1..=self.hosts.len() {
+            self.ip(host, &format!("addr add fd00::{host}/64 dev eth0 nodad"));
+        }
+        let file = self.folder.path().join("hosts");
+        std::fs::write(&file, hosts).expect("written");
+        run(&format!("mount --bind {} /etc/hosts", file.display()));
     }
 
     fn add(&mut self) {

@@ -1,6 +1,7 @@
 //! The transport over real sockets, with nodes that answer without storage.
 
 mod clients;
+mod ending;
 mod peers;
 mod raw;
 mod restarts;

@@ -7,8 +7,8 @@ use std::time::Duration;
 use dunlin_protocol::NodeId;
 use quinn::Connection;
 use tokio::sync::Notify;
-use tokio::task::{AbortHandle, spawn_local};
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::task::{AbortHandle, JoinSet, spawn_local};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::HandshakeError;
 use super::handshake::introduce;
@@ -107,30 +107,64 @@ async fn keep_dialling(
     }
 }
 
-/// Connects to a peer, before the handshake.
+/// Connects to a peer, before the handshake. Tries all addresses of a name, each a little later
+/// than the one before (RFC 8305).
 async fn connect(
-    shared: &Shared,
+    shared: &Rc<Shared>,
     node: NodeId,
     address: &str,
     time: Duration,
 ) -> Result<Connection, HandshakeError> {
-    let address = resolve(address).await?;
-    let connecting = shared.endpoint.connect_with(
+    if let Ok(target) = address.parse() {
+        return connect_at(shared, node, target, time).await;
+    }
+    let found = tokio::net::lookup_host(address).await;
+    let targets: Vec<_> = found.map_err(HandshakeError::Resolve)?.collect();
+    let stagger = time / 2 / u32::try_from(targets.len()).unwrap_or(u32::MAX).max(1);
+    let mut attempts = JoinSet::new();
+    for (turn, target) in (0..).zip(targets) {
+        let shared = shared.clone();
+        attempts.spawn_local(async move {
+            sleep(stagger * turn).await;
+            (turn, connect_at(&shared, node, target, time).await)
+        });
+    }
+    let mut errors = Vec::new();
+    while let Some(joined) = attempts.join_next().await {
+        match joined {
+            Ok((_, Ok(connection))) => return Ok(connection),
+            Ok((turn, Err(error))) => errors.push((turn, error)),
+            Err(join) if join.is_panic() => std::panic::resume_unwind(join.into_panic()),
+            // The runtime ends.
+            Err(_) => {}
+        }
+    }
+    // An answer explains more than silence, and silence more than an address that this machine
+    // cannot dial.
+    let vagueness = |(turn, error): &(u32, HandshakeError)| match error {
+        HandshakeError::Socket(_) | HandshakeError::Dial(_) => (2, *turn),
+        HandshakeError::Silent => (1, *turn),
+        _ => (0, *turn),
+    };
+    let clearest = errors.into_iter().min_by_key(vagueness);
+    Err(clearest.map_or(HandshakeError::NoAddress, |(_, error)| error))
+}
+
+async fn connect_at(
+    shared: &Shared,
+    node: NodeId,
+    target: SocketAddr,
+    time: Duration,
+) -> Result<Connection, HandshakeError> {
+    let endpoint = shared
+        .other_family
+        .or(&shared.endpoint, target, &shared.settings);
+    let connecting = endpoint.map_err(HandshakeError::Socket)?.connect_with(
         shared.dial_config.borrow().clone(),
-        address,
+        target,
         &tls::node_name(node),
     )?;
     Ok(timeout(time, connecting)
         .await
-        .map_err(|_| HandshakeError::Timeout)??)
-}
-
-async fn resolve(address: &str) -> Result<SocketAddr, HandshakeError> {
-    if let Ok(address) = address.parse() {
-        return Ok(address);
-    }
-    let mut found = tokio::net::lookup_host(address)
-        .await
-        .map_err(HandshakeError::Resolve)?;
-    found.next().ok_or(HandshakeError::NoAddress)
+        .map_err(|_| HandshakeError::Silent)??)
 }

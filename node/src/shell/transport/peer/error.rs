@@ -7,7 +7,7 @@ use dunlin_protocol::{ClusterId, Status};
 use quinn::{Connection, ConnectionError, WriteError};
 use rustls::AlertDescription;
 
-use crate::shell::transport::carrier::refusal;
+use crate::shell::transport::ending::refusal;
 use crate::shell::transport::frames::{ReadError, close};
 
 /// Why a connection to or from a peer failed before it was usable.
@@ -17,6 +17,12 @@ pub(in super::super) enum HandshakeError {
     Resolve(#[source] io::Error),
     #[error("its address resolves to nothing")]
     NoAddress,
+    #[error("cannot open a UDP socket for its family of addresses: {0}")]
+    Socket(#[source] io::Error),
+    #[error(
+        "no answer in time: check that it runs and listens on this address, and that firewalls let UDP through to its port"
+    )]
+    Silent,
     #[error(transparent)]
     Dial(#[from] quinn::ConnectError),
     #[error("refused by the peer: {} ({})", .0.code(), .1)]
@@ -24,7 +30,7 @@ pub(in super::super) enum HandshakeError {
     #[error("{}", refused_certificate(*.0))]
     Certificate(AlertDescription),
     #[error(
-        "the peer's certificate has expired or is not valid yet: replace it (`dunlin certificate node`), or set the clocks"
+        "the peer's certificate has expired or is not valid yet: replace it (`dunlin certificate node`), or set the clocks (NTP)"
     )]
     Expired,
     #[error(transparent)]
@@ -98,7 +104,7 @@ fn refused_certificate(alert: AlertDescription) -> String {
     match alert {
         AlertDescription::CertificateExpired => {
             "the peer refuses this node's certificate, which has expired or is not valid yet: replace it \
-             (`dunlin certificate node`), or set the clocks"
+             (`dunlin certificate node`), or set the clocks (NTP)"
                 .to_owned()
         }
         other => format!("the peer refuses this node's certificate: {other:?}"),

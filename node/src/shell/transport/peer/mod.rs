@@ -13,6 +13,7 @@ pub(super) use error::{HandshakeError, other_cluster};
 pub(super) use handshake::{Connected, accept};
 
 use std::cell::Cell;
+use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -25,7 +26,8 @@ use quinn::Connection;
 use tokio::task::spawn_local;
 use tokio::time::timeout;
 
-use super::carrier::{Shared, refusal};
+use super::carrier::Shared;
+use super::ending::{CertificateEnd, refusal};
 use super::endpoint::{PEER_WINDOW, set_windows, window};
 use super::frames::{FrameReader, ReadError, SendError, SendQueue, close};
 use crate::core::{Input, ReplyTo};
@@ -199,8 +201,15 @@ pub(super) async fn serve(shared: Rc<Shared>, link: Rc<PeerLink>, lanes: [Lane; 
             }
         });
     }
+    // A peer that has a newer certificate connects again at once.
+    let mut ending = pin!(CertificateEnd::of(&link.connection).watch(&link.connection));
     let reason = loop {
-        match link.connection.read_datagram().await {
+        let datagram = tokio::select! {
+            biased;
+            never = &mut ending => match never {},
+            datagram = link.connection.read_datagram() => datagram,
+        };
+        match datagram {
             Ok(bytes) if !link.is_closed() => shared.deliver(Input::Datagram {
                 from: link.node,
                 bytes,

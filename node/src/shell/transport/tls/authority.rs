@@ -13,6 +13,7 @@ use rustls::pki_types::UnixTime;
 use super::fields::Fields;
 use super::key::PublicKey;
 use super::{ANY_NODE, Expiry, TlsError, certificates, client_verifier, node_name, roots};
+use crate::config::ip_of;
 use crate::shell::wall_clock::system_time;
 
 /// Default validity of an authority's certificate in days.
@@ -196,6 +197,7 @@ impl ClusterCa {
         hosts: &[String],
         public_key: &[u8],
     ) -> Result<String, TlsError> {
+        let hosts: Vec<_> = hosts.iter().map(|host| bare_host(host)).collect();
         let is_reserved = |host: &&String| host.to_ascii_lowercase().ends_with(ANY_NODE);
         if let Some(host) = hosts.iter().find(is_reserved) {
             return Err(TlsError::ReservedName(host.clone()));
@@ -205,8 +207,9 @@ impl ClusterCa {
             ANY_NODE.to_owned(),
             "localhost".to_owned(),
             "127.0.0.1".to_owned(),
+            "::1".to_owned(),
         ];
-        names.extend(hosts.iter().cloned());
+        names.extend(hosts.into_iter().filter(|host| !host.is_empty()));
         names.sort_unstable();
         names.dedup();
         let usages = vec![
@@ -295,6 +298,19 @@ impl ClusterCa {
         }
         Ok(chain)
     }
+}
+
+/// Returns a host as certificates name it: without brackets, a port or a final dot.
+fn bare_host(written: &str) -> String {
+    let written = written.trim();
+    let host = match written.rsplit_once(':') {
+        Some((host, port)) if ip_of(written).is_none() && port.parse::<u16>().is_ok() => host,
+        _ => written,
+    };
+    ip_of(host).map_or_else(
+        || host.trim_end_matches('.').to_owned(),
+        |ip| ip.to_string(),
+    )
 }
 
 /// Returns the name of a new authority. Each has its own. A certificate of another one then fails

@@ -46,9 +46,7 @@ impl Expiry {
         let left = self.at().since(now);
         match left.as_secs() / 86_400 {
             _ if left > Self::WARNING => None,
-            _ if left.is_zero() => {
-                Some(format!("ended on {self}, and new connections are refused"))
-            }
+            _ if left.is_zero() => Some(format!("ended on {self}, and connections are refused")),
             0 => Some(format!("ends on {self}, within a day")),
             1 => Some(format!("ends on {self}, in 1 day")),
             days => Some(format!("ends on {self}, in {days} days")),

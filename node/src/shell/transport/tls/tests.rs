@@ -162,7 +162,7 @@ fn what_the_issuer_certifies_fits_and_is_renewed_in_time() {
     NodeTls::new(NodeId(7), root.cert_pem(), &made).expect("fits");
     assert!(root.vouches_for(&made.cert_pem));
     let mut found = hosts_of(&made.cert_pem).expect("readable");
-    found.retain(|host| !["localhost", "127.0.0.1"].contains(&&**host));
+    found.retain(|host| !["localhost", "127.0.0.1", "::1"].contains(&&**host));
     found.sort_unstable();
     assert_eq!(found, ["10.0.0.1", "db1.example"]);
 
@@ -212,4 +212,27 @@ fn the_key_of_a_certificate_is_found_among_others() {
     }
     assert_eq!(fitting_key(&issue().cert_pem, &both), both);
     assert_eq!(fitting_key("", "garbage"), "garbage");
+}
+
+#[test]
+fn hosts_are_named_as_clients_check_them() {
+    let ca = ClusterCa::create().expect("made");
+    let issue = |hosts: &[&str]| {
+        let hosts: Vec<_> = hosts.iter().map(|host| (*host).to_owned()).collect();
+        ca.issue_node(NodeId(1), &hosts)
+    };
+    let made = issue(&[
+        "[fd00::1]",
+        "[fd00::2]:7480",
+        "fd00::3",
+        " db1:7480",
+        "db2.example.",
+    ]);
+    let found = hosts_of(&made.expect("issued").cert_pem).expect("readable");
+    let expected = "127.0.0.1 ::1 db1 db2.example fd00::1 fd00::2 fd00::3 localhost";
+    assert_eq!(found.join(" "), expected);
+    for ending in [".", ":1", " "] {
+        let other = format!("{}{ending}", node_name(NodeId(2)));
+        assert!(matches!(issue(&[&other]), Err(TlsError::ReservedName(_))));
+    }
 }

@@ -1,0 +1,81 @@
+//! Connections end with the certificates that they began with.
+
+use std::time::Duration;
+
+use dunlin_node::transport::tls::{ANY_NODE, CertifiedKey, ClusterCa, NodeTls, node_name};
+use dunlin_node::transport::{TransportSettings, refusal};
+use dunlin_node::{Input, system_time};
+use dunlin_protocol::message::{ClientRequest, PeerReplyBody, PeerRequest};
+use dunlin_protocol::{NodeId, Status};
+use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, Issuer, KeyPair};
+
+use super::{Asker, CLUSTER, Node, client, not_found, raw_connection, run};
+
+/// Issues a certificate that ends in a few seconds.
+fn short_lived(ca: &ClusterCa, names: &[String]) -> CertifiedKey {
+    let authority = KeyPair::from_pem(&ca.key_pem()).expect("a key");
+    let issuer = Issuer::from_ca_cert_pem(ca.cert_pem(), &authority).expect("an authority");
+    let mut params = CertificateParams::new(names).expect("names");
+    params.extended_key_usages = vec![
+        ExtendedKeyUsagePurpose::ServerAuth,
+        ExtendedKeyUsagePurpose::ClientAuth,
+    ];
+    let end = Duration::from_millis(system_time().0 + 3_000);
+    params.not_after = rcgen::date_time_ymd(1970, 1, 1) + end;
+    let key = KeyPair::generate().expect("made");
+    CertifiedKey {
+        cert_pem: params.signed_by(&key, &issuer).expect("signed").pem(),
+        key_pem: key.serialize_pem(),
+    }
+}
+
+#[test]
+fn a_client_loses_its_connection_when_its_certificate_ends() {
+    run(async {
+        let ca = ClusterCa::create().expect("made");
+        let node = Node::start(&ca, CLUSTER, 1, 1);
+        let lasting = client(&ca, node.address()).await;
+        let own = short_lived(&ca, &[]);
+        let ending = raw_connection(&ca, Some(&own), b"dunlin/1", node.address()).await;
+        let mut asker = Asker::open(&ending).await;
+        assert_eq!(asker.ask(1, &ClientRequest::Status).await, not_found());
+        let (status, why) = refusal(&ending.closed().await).expect("the node closes it");
+        assert!(
+            status == Status::Unauthenticated && why.contains("expired"),
+            "{why}"
+        );
+        let mut asker = Asker::open(&lasting).await;
+        assert_eq!(asker.ask(1, &ClientRequest::Status).await, not_found());
+    });
+}
+
+#[test]
+fn a_peer_shows_its_new_certificate_when_the_old_one_ends() {
+    run(async {
+        let ca = ClusterCa::create().expect("made");
+        let mut a = Node::start(&ca, CLUSTER, 1, 1);
+        let id = NodeId(2);
+        let old = short_lived(&ca, &[node_name(id), ANY_NODE.to_owned()]);
+        let settings = TransportSettings {
+            idle_timeout: Duration::from_secs(30),
+            ..Default::default()
+        };
+        let b = Node::start_with(
+            &ca,
+            &old,
+            CLUSTER,
+            2,
+            1,
+            ([127, 0, 0, 1], 0).into(),
+            settings,
+        );
+        a.wants(&[&b]);
+        a.connected(id, 1).await;
+        let new = ca.issue_node(id, &[]).expect("issued");
+        let new = NodeTls::new(id, ca.cert_pem(), &new).expect("usable");
+        b.transport.use_tls(&new).expect("usable");
+        while !matches!(a.next().await, Input::PeerLost { .. }) {}
+        a.connected(id, 1).await;
+        assert_eq!(a.ask(id, 1, &PeerRequest::Ping).await, PeerReplyBody::Pong);
+    });
+}
