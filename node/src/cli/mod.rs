@@ -34,6 +34,7 @@ mod rights;
 mod scan;
 mod serve;
 mod shell;
+mod spool;
 mod stat;
 mod terms;
 #[cfg(test)]
@@ -62,7 +63,9 @@ pub(crate) fn main() -> ExitCode {
         Ok(None) => Ok(0),
         Err(failure) => Err(failure),
     };
-    ExitCode::from(ended.unwrap_or_else(|failure| report(&failure, asks_for_json(&typed))))
+    let code = ended.unwrap_or_else(|failure| report(&failure, asks_for_json(&typed)));
+    spool::finish();
+    ExitCode::from(code)
 }
 
 /// Parses what was typed, the program's name included. Common options that were not typed come from
@@ -81,6 +84,9 @@ fn parse(typed: &[OsString], defaults: &RawCommon) -> Result<Option<Command>, Fa
 /// Runs a command, and returns the exit code.
 fn run(command: Command) -> Result<u8, Failure> {
     let Command { common, task } = command;
+    if matches!(task, Task::Serve(_) | Task::Dev(_)) {
+        spool::start().map_err(|e| Failure::local(format!("cannot start: {e}")))?;
+    }
     let output = &mut Output::new(common.json);
     match task {
         Task::Shell(options) => return shell::run(common, options),

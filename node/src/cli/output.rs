@@ -1,14 +1,15 @@
 //! `Output`: what a command prints on stdout, as text or as JSON.
 
-use std::io::{self, BufWriter, IsTerminal, StdoutLock, Write};
+use std::io::{self, BufWriter, IsTerminal, Write};
 
 use serde_json::{Map, Value};
 
 use super::failure::Failure;
+use super::spool;
 
 /// Buffered stdout.
 pub(crate) struct Output {
-    out: BufWriter<StdoutLock<'static>>,
+    out: BufWriter<Box<dyn Write>>,
     json: bool,
     terminal: bool,
     /// Fields for the next object.
@@ -19,8 +20,12 @@ impl Output {
     pub(crate) fn new(json: bool) -> Self {
         let stdout = io::stdout();
         let terminal = stdout.is_terminal();
+        let out: Box<dyn Write> = match spool::stdout() {
+            Some(spool) => Box::new(spool),
+            None => Box::new(stdout.lock()),
+        };
         Self {
-            out: BufWriter::with_capacity(64 << 10, stdout.lock()),
+            out: BufWriter::with_capacity(64 << 10, out),
             json,
             terminal,
             added: Map::new(),
@@ -109,7 +114,10 @@ impl Output {
 
 /// Prints a line on stderr. It is no error if nobody reads it.
 pub(crate) fn say(line: &str) {
-    let _ = writeln!(io::stderr(), "{line}");
+    match spool::stderr() {
+        Some(spool) => spool.push(format!("{line}\n").into_bytes()),
+        None => drop(writeln!(io::stderr(), "{line}")),
+    }
 }
 
 /// Returns the fields that the object of every successful command begins with.

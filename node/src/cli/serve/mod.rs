@@ -14,7 +14,7 @@ use std::io::{self, IsTerminal};
 use std::path::PathBuf;
 
 use dunlin_node::ServeError;
-use dunlin_node::config::{Config, ConfigError};
+use dunlin_node::config::{Config, ConfigError, check_public_address};
 use dunlin_protocol::Status;
 use tokio::io::AsyncReadExt;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -25,6 +25,7 @@ use tracing_subscriber::util::SubscriberInitExt;
 
 use super::command::Serve;
 use super::failure::{Failure, with_causes};
+use super::spool;
 use nodes::Nodes;
 
 pub(crate) fn run(serve: &Serve) -> Result<(), Failure> {
@@ -44,6 +45,11 @@ pub(crate) fn run(serve: &Serve) -> Result<(), Failure> {
                 config.id,
                 config.listen
             );
+        }
+    }
+    for founder in &configs[0].founders.members {
+        if let Err(why) = check_public_address(&founder.address) {
+            tracing::warn!("nobody can dial founder {}: {why}", founder.id);
         }
     }
     descriptors::share(configs.iter_mut().map(|config| &mut config.storage));
@@ -126,8 +132,11 @@ fn log_to_stderr() -> Result<(), Failure> {
         })?,
         Err(_) => Targets::new().with_default(LevelFilter::INFO),
     };
+    let spool = spool::stderr().expect("`serve` is started with a spool");
     // Use colours only on a terminal. The library respects NO_COLOR.
-    let log = tracing_subscriber::fmt::layer().with_writer(io::stderr);
+    let log = tracing_subscriber::fmt::layer().with_writer(move || spool);
+    // The library would print its own errors past the spool.
+    let log = log.log_internal_errors(false);
     let log = if io::stderr().is_terminal() {
         log
     } else {

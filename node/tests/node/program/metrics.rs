@@ -61,6 +61,7 @@ fn every_metric_of_the_dashboard_and_of_the_alerts_is_served() {
     }
     for part in [
         "dunlin_health{node=\"1\",state=\"ready\"} 1",
+        "dunlin_log_dropped_lines_total 0",
         "dunlin_peer_up{node=\"1\",peer=\"2\"} 1",
         "dunlin_keys{node=\"1\",keyspace=\"default\"} ",
         "dunlin_thread_cpu_seconds_total{node=\"1\",thread=\"node\"} ",

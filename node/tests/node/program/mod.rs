@@ -10,6 +10,7 @@ mod files;
 mod first_hour;
 mod keyspaces;
 mod library;
+mod logging;
 mod machines;
 mod maintenance;
 mod members;
@@ -17,6 +18,7 @@ mod metrics;
 mod releases;
 mod renewal;
 mod session;
+mod surroundings;
 mod terminal;
 mod uploads;
 

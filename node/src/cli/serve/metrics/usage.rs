@@ -10,6 +10,7 @@ use rustix::process::{Resource, getrlimit};
 
 use super::page::Page;
 use crate::cli::serve::nodes::Node;
+use crate::cli::spool;
 use crate::cli::stat::Stat;
 
 const THREADS: (&str, &str) = (
@@ -59,6 +60,9 @@ impl Usage {
         page.counters(THREADS.0, THREADS.1, threads);
         let cpu = self.cpu_seconds.map(|seconds| (Vec::new(), seconds));
         page.counters("process_cpu_seconds", "CPU time of the process", cpu);
+        let dropped = spool::stderr().map(|log| (Vec::new(), log.dropped() as f64));
+        let help = "Lines of the log that were not read in time, or could not be written";
+        page.counters("dunlin_log_dropped_lines", help, dropped);
         let started = self.started.0 as f64 / 1e3;
         let gauges = [
             (
