@@ -28,9 +28,9 @@ fn at_names_the_node_that_is_asked_however_it_is_written() {
     let lines: String = (0..30).map(|key| format!("incr {key}\n")).collect();
     home.pipe(&lines, &format!("shell --at {at}")).expect(0);
     let shown = get(address("http"), "/metrics");
-    let counted = shown.lines().filter(|line| {
-        line.starts_with("dunlin_requests_total{") && line.contains("\"incr\"")
-    });
+    let counted = shown
+        .lines()
+        .filter(|line| line.starts_with("dunlin_requests_total{") && line.contains("\"incr\""));
     let counted = counted.map(|line| line.rsplit(' ').next()?.parse::<f64>().ok());
     assert!(counted.sum::<Option<f64>>() >= Some(30.0), "{shown}");
 
