@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use dunlin_protocol::{
     Action, Attributes, ChunkKey, Content, Key, KeyspaceId, Level, Manifest, Millis, NodeId,
-    Outcome, Stamp, Status,
+    Outcome, Stamp, Status, Topology,
 };
 use futures_core::Stream;
 use tokio::io::{AsyncRead, ReadBuf};
@@ -267,10 +267,33 @@ impl fmt::Debug for Download {
 }
 
 impl Place {
-    /// Reads a chunk from the nearest replica that has it undamaged.
+    /// Reads a chunk, or finds out why no replica has it.
     async fn fetch(&self, manifest: &Manifest, index: u32, version: Stamp) -> Result<Bytes, Error> {
+        loop {
+            let topology = self.core.topology();
+            if let Some(bytes) = self.ask_replicas(&topology, manifest, index).await? {
+                return Ok(bytes);
+            }
+            let loss = self.explain_loss(index, version).await;
+            if loss.status() != Status::Corruption {
+                return Err(loss);
+            }
+            // The partition may have moved to nodes that were not asked.
+            let newest = self.core.refresh(topology.epoch, self.timeout).await?;
+            if newest.epoch == topology.epoch {
+                return Err(loss);
+            }
+        }
+    }
+
+    /// Reads a chunk from the nearest replica that has it undamaged. Returns `None` if none has.
+    async fn ask_replicas(
+        &self,
+        topology: &Topology,
+        manifest: &Manifest,
+        index: u32,
+    ) -> Result<Option<Bytes>, Error> {
         let (hash, len) = manifest.chunk(index).expect("the value has this chunk");
-        let topology = self.core.topology();
         let partition = topology.partition_of(self.keyspace, self.key.as_bytes());
         let chunk = ChunkKey {
             partition,
@@ -298,14 +321,9 @@ impl Place {
         };
         let read = Action::Read { value: true };
         let operation = operation_on(self.keyspace, chunk, Level::One, read);
-        match self
-            .core
+        self.core
             .transfer(operation, self.timeout, true, judge)
-            .await?
-        {
-            Some(bytes) => Ok(bytes),
-            None => Err(self.explain_loss(index, version).await),
-        }
+            .await
     }
 
     /// Finds out why no replica has a chunk.

@@ -1,7 +1,7 @@
 //! Tests of large values: how much of them the client holds, and what it does when chunks are
 //! missing.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
@@ -203,6 +203,25 @@ async fn a_chunk_comes_from_a_replica_that_has_it_undamaged() {
     client.put("k", &value).await.expect("stored");
     let found = client.get("k").await.expect("read").expect("found");
     assert!(found.value == value);
+}
+
+#[tokio::test]
+async fn a_chunk_that_has_moved_is_not_taken_for_lost() {
+    let store = Arc::new(Store::default());
+    // The replica of the first epoch has given each chunk away.
+    let denied = Mutex::new(BTreeSet::new());
+    let cluster = store.start(1, move |_, operation| {
+        let is_read = operation.action == Action::Read { value: true };
+        let mut denied = denied.lock().expect("no panic");
+        (is_read && operation.keyspace.is_chunks() && denied.insert(operation.key.clone()))
+            .then(|| outcome(Status::NotFound))
+    });
+    let client = connect(&cluster).await;
+    let value = value(2 * CHUNK);
+    client.put("k", &value).await.expect("stored");
+    let download = client.get_stream("k").await.expect("read").expect("found");
+    cluster.next_epoch();
+    assert!(download.into_bytes().await.expect("it has moved") == value);
 }
 
 #[tokio::test]
