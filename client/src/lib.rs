@@ -201,6 +201,9 @@ pub use value::{FromBytes, IntoBytes, ValueError};
 pub use attempts::{Attempts, Event, Step};
 #[doc(hidden)]
 pub use clock::ClusterClock;
+#[cfg(feature = "context")]
+#[doc(hidden)]
+pub use context::named_file;
 #[doc(hidden)]
 pub use session::Session;
 

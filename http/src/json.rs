@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use dunlin_client::{Attributes, Millis};
 
@@ -18,7 +18,7 @@ pub(crate) fn read(
 ) -> Result<Bytes, Problem> {
     match (text, base64) {
         (Some(text), None) => Ok(text.into()),
-        (None, Some(base64)) => STANDARD.decode(base64).map(Bytes::from).map_err(|error| {
+        (None, Some(base64)) => decode_base64(&base64).map(Bytes::from).map_err(|error| {
             Problem::invalid(format!("the field `{name}_base64` is wrong: {error}"))
         }),
         _ => {
@@ -26,6 +26,13 @@ pub(crate) fn read(
             Err(Problem::invalid(message))
         }
     }
+}
+
+/// Decodes either alphabet, with or without padding, and wrapped as the program `base64` does.
+fn decode_base64(text: &str) -> Result<Vec<u8>, base64::DecodeError> {
+    let text = text.split_ascii_whitespace().collect::<String>();
+    let text = text.replace('+', "-").replace('/', "_");
+    URL_SAFE_NO_PAD.decode(text.trim_end_matches('='))
 }
 
 /// Returns attributes as an object. The values of a repeated name are joined as in a header.
@@ -58,6 +65,10 @@ mod tests {
         for (text, base64) in [(None, None), (Some("a"), Some("YQ==")), (None, Some("a"))] {
             let (text, base64) = (text.map(str::to_owned), base64.map(str::to_owned));
             assert!(read("key", text, base64).is_err());
+        }
+        for base64 in ["+/8=", "-_8", "+/\r\n8=\n"] {
+            let bytes = read("key", None, Some(base64.to_owned())).expect(base64);
+            assert_eq!(bytes, &b"\xfb\xff"[..]);
         }
     }
 }

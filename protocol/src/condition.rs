@@ -59,9 +59,9 @@ impl Bound {
 }
 
 /// Returns the number in a value. Returns `None` if the value is not the decimal text of a 64-bit
-/// signed integer.
+/// signed integer. White space around it, such as the newline of `echo`, does not count.
 pub fn number_in(value: &[u8]) -> Option<i64> {
-    std::str::from_utf8(value).ok()?.parse().ok()
+    crate::forms::trim(str::from_utf8(value).ok()?).parse().ok()
 }
 
 #[cfg(test)]
@@ -76,6 +76,10 @@ mod tests {
             ("9", number(10), Some(Ordering::Less)),
             ("9", bytes("10"), Some(Ordering::Greater)),
             ("-1", number(-1), Some(Ordering::Equal)),
+            ("9\n", number(10), Some(Ordering::Less)),
+            ("\u{feff} 11\r\n", number(10), Some(Ordering::Greater)),
+            ("1\n2\n", number(1), None),
+            ("\n", number(1), None),
             ("x", number(1), None),
             ("", number(1), None),
             ("9223372036854775808", number(1), None),

@@ -94,7 +94,8 @@ impl FromStr for Level {
 
     fn from_str(text: &str) -> Result<Self, ParseLevelError> {
         let count = |n: u8| NonZeroU8::new(n).map(Self::Count);
-        let level = match text {
+        let word = crate::forms::unquote(text).to_ascii_lowercase();
+        let level = match word.replace('_', "-").as_str() {
             "one" => Some(Self::One),
             "two" => Some(Self::Two),
             "three" => Some(Self::Three),
@@ -133,15 +134,18 @@ mod tests {
                 "{text}"
             );
         }
-        for text in ["", "0", "33", "Quorum", "-1"] {
+        for text in ["", "0", "33", "quorums", "-1"] {
             assert_eq!(
                 text.parse::<Level>(),
                 Err(ParseLevelError::Unknown(text.to_owned()))
             );
         }
-        assert!(matches!(
-            "any".parse::<Level>(),
-            Err(ParseLevelError::NotYet(_))
-        ));
+        for text in ["any", "LOCAL_QUORUM"] {
+            let parsed = text.parse::<Level>();
+            assert!(matches!(parsed, Err(ParseLevelError::NotYet(_))), "{text}");
+        }
+        for text in ["QUORUM", "Quorum", " quorum\r\n"] {
+            assert_eq!(text.parse(), Ok(Level::Quorum), "{text}");
+        }
     }
 }

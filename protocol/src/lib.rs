@@ -6,6 +6,7 @@
 //! - [`register`] has the rule of a replica, and judges what several replicas show.
 //! - [`message`], [`codec`] and [`frame`] are the wire format.
 //! - A [`Topology`] says which members hold which keys.
+//! - [`forms`] parses what people type and save.
 //!
 //! The crate does no I/O and reads no clock. Times and seeds are arguments. The rules are those of
 //! docs/protocol.md.
@@ -15,6 +16,7 @@ mod chunk_key;
 pub mod codec;
 mod condition;
 mod failure;
+pub mod forms;
 pub mod frame;
 mod id;
 mod key;
@@ -43,6 +45,7 @@ pub use answer::Answer;
 pub use chunk_key::ChunkKey;
 pub use condition::{Bound, Condition, number_in};
 pub use failure::Failure;
+pub use forms::{ParseDurationError, parse_duration, parse_ttl};
 pub use id::{BootNumber, ClusterId, DataId, Epoch, KeyspaceId, NodeId, PartitionId, UploadId};
 pub use key::{Key, KeyError, Partitioning, PartitioningError};
 pub use key_prefix::{KeyPrefix, KeyPrefixError};
@@ -58,9 +61,8 @@ pub use record::{Ancestor, Attributes, Content, Record, RecordHead};
 pub use rights::{Forbidden, Right, Rights};
 pub use status::{Status, UnknownStatus};
 pub use time::{
-    Ballot, ClockSkew, DrawError, HybridClock, Millis, Now, OpId, ParseDurationError,
-    ParseKeyError, ParseStampError, RESERVE_STEP, Stamp, Tick, Times, parse_duration,
-    parse_idempotency_key, parse_ttl,
+    Ballot, ClockSkew, DrawError, HybridClock, Millis, Now, OpId, ParseKeyError, ParseStampError,
+    RESERVE_STEP, Stamp, Tick, Times, parse_idempotency_key,
 };
 pub use tokens::{Token, TokenError, Tokens};
 pub use topology::{

@@ -3,8 +3,10 @@
 mod pointer;
 
 use std::fmt;
+use std::fs::File;
 use std::path::{Path, PathBuf};
 
+use dunlin_protocol::forms::{clean_pem, field, read_pem, read_text, trim, unquote};
 use dunlin_protocol::{ClusterId, Status};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -49,6 +51,7 @@ pub struct Context {
     /// Largest UDP payload to try. Set it above 1,452 only if the whole path supports that, as
     /// loopback does.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "field::size::<_, u16, _>")]
     pub max_mtu: Option<u16>,
     /// Addresses of the HTTP interfaces of some nodes, as `host:port`, for programs that use HTTP.
     /// This client does not need them.
@@ -101,9 +104,8 @@ impl Context {
     /// # Errors
     /// Fails if there is neither.
     pub fn find() -> Result<PathBuf, ContextError> {
-        let named = std::env::var_os(VARIABLE).filter(|name| !name.is_empty());
-        if let Some(file) = named {
-            return Ok(file.into());
+        if let Some(file) = std::env::var_os(VARIABLE).and_then(named_file) {
+            return Ok(file);
         }
         match pointer::current() {
             Some(file) if file.exists() => Ok(file),
@@ -116,20 +118,29 @@ impl Context {
     /// Reads and checks a context file, and replaces the paths of PEM files by their content.
     ///
     /// # Errors
-    /// Fails if a file cannot be read, or if the content is wrong.
+    /// Fails if a file cannot be read or has more than 4 MiB, or if the content is wrong.
     pub fn load(file: impl AsRef<Path>) -> Result<Self, ContextError> {
         let file = file.as_ref();
         let wrong = |reason: String| ContextError::Invalid {
             file: file.to_owned(),
             reason,
         };
-        let text = std::fs::read_to_string(file).map_err(|e| wrong(e.to_string()))?;
+        let text = File::open(file).and_then(read_text);
+        let text = text.map_err(|e| wrong(e.to_string()))?;
+        if trim(&text).starts_with("-----BEGIN") {
+            let reason =
+                "it is PEM. A context file is TOML, and names such files in `ca`, `cert` and `key`";
+            return Err(wrong(reason.to_owned()));
+        }
         let mut context: Self = toml::from_str(&text).map_err(|error| match error.message() {
             "missing field `cert`" => wrong(
                 "it has no `cert`, and every client needs a certificate: create one with `dunlin certificate client`, and name its files as `cert` and `key`".to_owned(),
             ),
             _ => wrong(error.to_string().trim_end().to_owned()),
         })?;
+        for address in context.nodes.iter_mut().chain(&mut context.http) {
+            *address = trim(address).to_owned();
+        }
         if context.nodes.is_empty() {
             return Err(wrong(
                 "`nodes` is empty, but needs the address of at least one node".to_owned(),
@@ -148,9 +159,11 @@ impl Context {
             ("cert", &mut context.cert),
             ("key", &mut context.key),
         ] {
-            if !text.contains("-----BEGIN") {
+            if text.contains("-----BEGIN") {
+                *text = clean_pem(text);
+            } else {
                 let path = file.parent().unwrap_or(Path::new("")).join(&*text);
-                *text = std::fs::read_to_string(&path).map_err(|e| {
+                *text = File::open(&path).and_then(read_pem).map_err(|e| {
                     wrong(format!(
                         "cannot read {}, which `{name}` names: {e}",
                         path.display()
@@ -159,6 +172,23 @@ impl Context {
             }
         }
         Ok(context)
+    }
+}
+
+/// Returns the file that an option or a variable of the environment names, or `None` if it is
+/// blank.
+///
+/// Files of variables and service managers leave quotes, carriage returns and `~/` in a name. They
+/// are resolved unless a file has this very name.
+#[doc(hidden)]
+pub fn named_file(name: std::ffi::OsString) -> Option<PathBuf> {
+    let Some(text) = name.to_str().filter(|_| !Path::new(&name).exists()) else {
+        return Some(name.into());
+    };
+    let text = unquote(text);
+    match text.strip_prefix("~/").zip(std::env::home_dir()) {
+        Some((rest, home)) => Some(home.join(rest)),
+        None => (!text.is_empty()).then(|| text.into()),
     }
 }
 
@@ -194,7 +224,8 @@ fn write_id<S: Serializer>(id: &Option<ClusterId>, serializer: S) -> Result<S::O
 
 fn read_id<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<ClusterId>, D::Error> {
     let text = String::deserialize(deserializer)?;
-    match u128::from_str_radix(&text, 16) {
+    let text = trim(&text);
+    match u128::from_str_radix(text, 16) {
         Ok(id) if text.len() == 32 => Ok(Some(ClusterId(id))),
         _ => Err(serde::de::Error::custom(format!(
             "`cluster` must have 32 hex digits, not `{text}`"

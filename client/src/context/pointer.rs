@@ -7,6 +7,8 @@ use std::fs::{self, File, TryLockError};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use dunlin_protocol::forms::{read_text, trim};
+
 const NAME: &str = "context";
 
 /// Returns the context file of the default dev cluster.
@@ -98,11 +100,9 @@ fn change(folder: &Path, context: &Path, add: bool) -> io::Result<()> {
 }
 
 fn read(file: &Path) -> Vec<PathBuf> {
-    fs::read_to_string(file)
-        .unwrap_or_default()
-        .lines()
-        .map(PathBuf::from)
-        .collect()
+    let text = File::open(file).and_then(read_text).unwrap_or_default();
+    let lines = text.lines().map(trim).filter(|line| !line.is_empty());
+    lines.map(PathBuf::from).collect()
 }
 
 /// Returns whether the cluster of a context still runs.
@@ -114,6 +114,13 @@ fn runs(context: &Path) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_edited_pointer_names_the_same_contexts() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, "\u{feff}/a\r\n/b \r\n\r\n").unwrap();
+        assert_eq!(read(file.path()), ["/a", "/b"].map(PathBuf::from));
+    }
 
     #[test]
     fn the_data_of_a_cluster_may_lie_beside_the_pointer() {

@@ -38,6 +38,11 @@ fn what_is_wrong_with_a_context_is_told() {
             "32 hex",
         ),
         (format!("nodes = ['a:1']\nother = 1\n{FILES}"), "other"),
+        ("-----BEGIN KEY-----".to_owned(), "it is PEM"),
+        (
+            format!("nodes = ['a:1']\n{FILES}").replace("key.pem", "/dev/zero"),
+            "/dev/zero, which `key` names: it has more than 4 MiB",
+        ),
         ("nodes = ['a:1']".to_owned(), "missing field"),
         (
             format!("nodes = ['a:1']\n{FILES}").replace("key.pem", "no.pem"),

@@ -65,7 +65,7 @@ impl FromStr for Workload {
     fn from_str(text: &str) -> Result<Self, InvalidPlan> {
         Self::ALL
             .into_iter()
-            .find(|w| w.name() == text)
+            .find(|w| dunlin_protocol::forms::is_word(text, w.name()))
             .ok_or_else(|| InvalidPlan::Workload(text.to_owned()))
     }
 }

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
+use dunlin_protocol::forms::clean_pem;
 use quinn::crypto::rustls::QuicClientConfig;
 use rustls::client::Resumption;
 use rustls::crypto::CryptoProvider;
@@ -70,7 +71,7 @@ pub(crate) fn client_crypto(
     for certificate in certificates(ca_pem, "authority")? {
         roots.add(certificate)?;
     }
-    let key = PrivateKeyDer::from_pem_slice(key_pem.as_bytes()).map_err(|source| {
+    let key = PrivateKeyDer::from_pem_slice(clean_pem(key_pem).as_bytes()).map_err(|source| {
         CredentialsError::Pem {
             what: "client's key",
             source,
@@ -105,7 +106,8 @@ fn certificates(
     pem: &str,
     what: &'static str,
 ) -> Result<Vec<CertificateDer<'static>>, CredentialsError> {
-    let read: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
+    let read: Result<Vec<_>, _> =
+        CertificateDer::pem_slice_iter(clean_pem(pem).as_bytes()).collect();
     match read {
         Ok(certificates) if certificates.is_empty() => Err(CredentialsError::Empty(what)),
         Ok(certificates) => Ok(certificates),

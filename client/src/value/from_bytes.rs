@@ -1,6 +1,7 @@
 //! `FromBytes`: what a value can be read as.
 
 use bytes::Bytes;
+use dunlin_protocol::forms::trim;
 
 use super::ValueError;
 
@@ -37,7 +38,7 @@ macro_rules! numbers {
         impl FromBytes for $type {
             fn from_bytes(bytes: &Bytes) -> Result<Self, ValueError> {
                 let text = std::str::from_utf8(bytes).ok();
-                let number = text.and_then(|text| text.parse().ok());
+                let number = text.and_then(|text| trim(text).parse().ok());
                 number.ok_or(ValueError::Number(stringify!($type)))
             }
         }
@@ -56,6 +57,7 @@ mod tests {
         assert_eq!(i64::from_bytes(&bytes), Ok(-12));
         assert_eq!(u8::from_bytes(&bytes), Err(ValueError::Number("u8")));
         assert_eq!(String::from_bytes(&bytes), Ok("-12".to_owned()));
+        assert_eq!(u8::from_bytes(&Bytes::from_static(b"12\r\n")), Ok(12));
         let bytes = Bytes::from_static(b"\xff");
         assert_eq!(i64::from_bytes(&bytes), Err(ValueError::Number("i64")));
         assert_eq!(String::from_bytes(&bytes), Err(ValueError::Text));

@@ -3,6 +3,7 @@
 use std::ops::{Deref, DerefMut};
 
 use bytes::Bytes;
+use dunlin_protocol::forms::decode;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -59,7 +60,8 @@ impl<T: Serialize> IntoBytes for Json<T> {
 
 impl<T: DeserializeOwned> FromBytes for Json<T> {
     fn from_bytes(bytes: &Bytes) -> Result<Self, ValueError> {
-        let read = serde_json::from_slice(bytes);
+        let text = decode(bytes).map_err(|error| ValueError::Json(error.to_string()))?;
+        let read = serde_json::from_slice(&text);
         read.map(Self)
             .map_err(|error| ValueError::Json(error.to_string()))
     }
@@ -74,6 +76,8 @@ mod tests {
         let bytes = Json(&[1, 2]).into_bytes().expect("JSON");
         assert_eq!(bytes, "[1,2]");
         assert_eq!(Json::from_bytes(&bytes), Ok(Json(vec![1, 2])));
+        let saved = Bytes::from("\u{feff}[1, 2]\r\n");
+        assert_eq!(Json::from_bytes(&saved), Ok(Json(vec![1, 2])));
         let wrong = Json::<String>::from_bytes(&bytes).expect_err("no string");
         assert!(wrong.to_string().contains("invalid type"), "{wrong}");
         let keys = std::collections::BTreeMap::from([((1, 2), 3)]);

@@ -122,6 +122,10 @@ impl Tags {
         if all.trim_ascii() == b"*" {
             return Ok(Some(Self::Any));
         }
+        // A version as JSON and the command line show it, without the quotes of its ETag.
+        if let Some(version) = version_of(all.trim_ascii()) {
+            return Ok(Some(Self::These(vec![version])));
+        }
         let wrong = || {
             let message = format!(
                 "the header {name} must be `*`, or a list of ETags in quotes, such as {:?}",
@@ -212,6 +216,7 @@ mod tests {
             (&[], [Holds, Holds, Holds]),
             (&[(IF_MATCH, "*")], [Changed, Holds, Holds]),
             (&[(IF_MATCH, &a)], [Changed, Holds, Changed]),
+            (&[(IF_MATCH, A)], [Changed, Holds, Changed]),
             (&[(IF_MATCH, &weak_a)], [Changed, Changed, Changed]),
             (&[(IF_MATCH, &list)], [Changed, Holds, Changed]),
             (
@@ -258,7 +263,7 @@ mod tests {
         for value in [
             "",
             ",",
-            A,
+            "x",
             "\"x",
             "x\"",
             "\"x\" \"y\"",

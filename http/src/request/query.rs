@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dunlin_client::Level;
+use dunlin_protocol::forms::{Integer, parse_bool, parse_integer};
 use dunlin_protocol::{parse_duration, parse_ttl};
 
 use super::target::percent_decoded;
@@ -64,7 +65,23 @@ impl Query {
 
     /// Takes the wish for a receipt.
     pub(crate) fn wants_receipt(&mut self) -> Result<bool, Problem> {
-        Ok(self.parsed("receipt")?.unwrap_or(false))
+        self.flag("receipt")
+    }
+
+    /// Takes a boolean. Its name alone means `true`.
+    pub(crate) fn flag(&mut self, name: &str) -> Result<bool, Problem> {
+        let flag = self.with(name, |text| match text {
+            "" => Ok(true),
+            text => parse_bool(text).map_err(|error| error.to_string()),
+        });
+        Ok(flag?.unwrap_or(false))
+    }
+
+    /// Takes a whole number.
+    pub(crate) fn integer<T: Integer>(&mut self, name: &str) -> Result<Option<T>, Problem> {
+        self.with(name, |text| {
+            parse_integer(text).map_err(|error| error.to_string())
+        })
     }
 
     /// Takes a duration.
@@ -145,7 +162,7 @@ mod tests {
     fn wrong_parameters_are_refused() {
         let second = Duration::from_secs(1);
         for text in [
-            "consistency=Quorum",
+            "consistency=most",
             "ttl=5",
             "limit=x",
             "limit=%ff",

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dunlin_client::{Client, Error, Level, Stamp, Status, Write};
+use dunlin_protocol::forms::field;
 use dunlin_protocol::{number_in, parse_duration, parse_ttl};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -20,6 +21,7 @@ pub(super) const VALUE_BYTES: usize = 1 << 20;
 #[serde(deny_unknown_fields)]
 pub(super) struct Item {
     /// What to do. Only the items of a batch have this field.
+    #[serde(default, deserialize_with = "field::optional_word")]
     pub(super) op: Option<Op>,
     /// The key. Either this field or `key_base64` must be there.
     key: Option<String>,
@@ -31,16 +33,22 @@ pub(super) struct Item {
     /// The same in base64.
     value_base64: Option<String>,
     /// The number that an `incr` adds. Default: 1.
+    #[serde(default, deserialize_with = "field::integer::<_, i64, _>")]
     by: Option<i64>,
     /// The lowest sum that an `incr` may make.
+    #[serde(default, deserialize_with = "field::integer::<_, i64, _>")]
     min: Option<i64>,
     /// The highest sum that an `incr` may make.
+    #[serde(default, deserialize_with = "field::integer::<_, i64, _>")]
     max: Option<i64>,
     /// The greatest length in bytes that the value may have after an `append`.
+    #[serde(default, deserialize_with = "field::size::<_, u64, _>")]
     max_len: Option<u64>,
     /// The value expires after this time, such as `10s`, or `never`.
+    #[serde(default, deserialize_with = "field::text")]
     ttl: Option<String>,
     /// The same, but only if an `incr` or `append` creates the value.
+    #[serde(default, deserialize_with = "field::text")]
     ttl_if_new: Option<String>,
     /// Writes only if the key has this version.
     if_version: Option<String>,
@@ -49,25 +57,25 @@ pub(super) struct Item {
     /// The same in base64.
     if_value_base64: Option<String>,
     /// Writes only if the key has no value.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "field::boolean")]
     if_absent: bool,
     /// Writes only if the key has a value.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "field::boolean")]
     if_present: bool,
     /// Puts only a greater number than the present one.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "field::boolean")]
     if_greater: bool,
     /// Puts only a smaller number than the present one.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "field::boolean")]
     if_less: bool,
     /// Puts only a value that sorts after the present one.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "field::boolean")]
     if_after: bool,
     /// Puts only a value that sorts before the present one.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "field::boolean")]
     if_before: bool,
     /// If a condition fails, the error has the present value as `current`.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "field::boolean")]
     return_current: bool,
 }
 

@@ -108,7 +108,7 @@ pub(super) async fn get(
     let level = query.level()?;
     let timeout = query.timeout(app.longest_timeout)?.unwrap_or(TIMEOUT);
     let wants_receipt = query.wants_receipt()?;
-    let wants_attributes = query.parsed("attributes")?.unwrap_or(false);
+    let wants_attributes = query.flag("attributes")?;
     let asked = operation_id::asked(&mut query)?;
     query.end()?;
     let deadline = Deadline::after(timeout);

@@ -7,6 +7,7 @@ use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
 use dunlin_client::{KeyPrefix, KeyspaceStatus, Level, Setting};
+use dunlin_protocol::forms::field;
 use dunlin_protocol::{Right, Rights, parse_ttl};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -27,27 +28,36 @@ const SETTINGS_LEN: usize = 4 << 10;
 pub(super) struct Settings {
     /// Number of replicas that each key has. Default: as in the keyspace `default`.
     #[schema(minimum = 1, maximum = 32)]
+    #[serde(default, deserialize_with = "field::integer::<_, u8, _>")]
     replicas: Option<u8>,
     /// Keys that are equal up to this ASCII character, such as `/`, lie together, and are listed in
     /// order. This cannot be altered. By default, the keys are spread one by one.
     partition_by: Option<char>,
     /// Which occurrence of that character counts. Default: 1, the first one.
     #[schema(minimum = 1, maximum = 16)]
+    #[serde(default, deserialize_with = "field::integer::<_, u8, _>")]
     partition_depth: Option<u8>,
     /// Consistency of reads that name none. Default: `quorum`.
+    #[serde(default, deserialize_with = "field::text")]
     read_level: Option<String>,
     /// Consistency of writes that name none. Default: `quorum`.
+    #[serde(default, deserialize_with = "field::text")]
     write_level: Option<String>,
     /// Values expire after this time if their write does not say, such as `30d`. Default: `never`.
+    #[serde(default, deserialize_with = "field::text")]
     ttl: Option<String>,
     /// Largest value in bytes. 0 means that there is no limit, which is the default.
+    #[serde(default, deserialize_with = "field::size::<_, u64, _>")]
     max_value_bytes: Option<u64>,
     /// Quota of requests a second. 0 means that there is none, which is the default.
+    #[serde(default, deserialize_with = "field::integer::<_, u64, _>")]
     max_requests: Option<u64>,
     /// Quota of keys with a value. 0 means that there is none, which is the default.
+    #[serde(default, deserialize_with = "field::integer::<_, u64, _>")]
     max_keys: Option<u64>,
     /// Quota for the length of all keys and values. 0 means that there is none, which is the
     /// default.
+    #[serde(default, deserialize_with = "field::size::<_, u64, _>")]
     max_bytes: Option<u64>,
 }
 

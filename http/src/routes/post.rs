@@ -223,5 +223,7 @@ pub(super) async fn receive_json(
 }
 
 pub(super) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, Problem> {
-    serde_json::from_slice(body).map_err(|error| Problem::invalid(format!("the JSON: {error}")))
+    let wrong = |error: &dyn std::fmt::Display| Problem::invalid(format!("the JSON: {error}"));
+    let body = dunlin_protocol::forms::decode(body).map_err(|error| wrong(&error))?;
+    serde_json::from_slice(&body).map_err(|error| wrong(&error))
 }

@@ -110,10 +110,10 @@ pub(super) async fn list(
 ) -> Result<Response, Problem> {
     let mut query = Query::of(request.uri().query())?;
     let target = Target::of(request.uri().path())?;
-    let (level, limit) = (query.level()?, query.parsed::<u32>("limit")?);
+    let (level, limit) = (query.level()?, query.integer::<u32>("limit")?);
     let timeout = query.timeout(app.longest_timeout)?;
-    let keys_only = query.parsed::<bool>("keys_only")?.unwrap_or(false);
-    let has_summary = query.parsed::<bool>("summary")?.unwrap_or(false);
+    let keys_only = query.flag("keys_only")?;
+    let has_summary = query.flag("summary")?;
     let [prefix, start, end] = ["prefix", "start", "end"].map(|name| query.bytes(name));
     let cursor = query.parsed::<Cursor>("cursor")?.map(Into::into);
     query.end()?;

@@ -332,3 +332,38 @@ fn the_interface_describes_itself_and_its_cluster() {
         }
     }
 }
+
+#[test]
+fn what_people_type_means_the_same_as_the_clean_form() {
+    let setup = Setup::new();
+    let mut http = setup.connect();
+    let path = "/v1/kv/default/n?consistency=QUORUM&ttl=1+day";
+    let put = http.send("PUT", path, &[], b"5\n").expect(204);
+    let item = json!({"key": "n", "by": "2", "if_version": put.etag(), "if_present": "True"});
+    assert_eq!(post(&mut http, "incr", &item)["number"], 7);
+    let item = json!({"op": "APPEND", "key": "n", "value_base64": "MA\n", "max_len": "1KiB"});
+    let body = format!("\u{feff}{}\r\n", json!({ "items": [item] }));
+    let wide: Vec<_> = body.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for (body, len) in [(body.as_bytes(), 2), (&wide[..], 3)] {
+        let answer = http.send("POST", "/v1/kv/default:batch", &[JSON], body);
+        assert_eq!(answer.expect(200).json()["results"][0]["number"], len);
+    }
+    for query in ["keys_only=True", "keys_only=1&limit=1,000", "keys_only"] {
+        let page = http.send("GET", &format!("/v1/kv/default?{query}"), &[], b"");
+        let entry = &page.expect(200).json()["entries"][0];
+        assert_eq!(
+            (&entry["key"], &entry["value"]),
+            (&json!("n"), &Value::Null)
+        );
+    }
+    let settings = json!({"max_bytes": "1GB", "read_level": 1, "ttl": "1w"}).to_string();
+    let path = "/v1/keyspaces/logs";
+    http.send("PUT", path, &[JSON], settings.as_bytes())
+        .expect(204);
+    let logs = http.send("GET", path, &[], b"").expect(200).json();
+    assert_eq!(logs["max_bytes"], 1_000_000_000);
+    assert_eq!(
+        (&logs["read_level"], &logs["ttl_millis"]),
+        (&json!("one"), &json!(604_800_000))
+    );
+}

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use dunlin_membership::Founders;
+use dunlin_protocol::forms::field;
 use dunlin_protocol::{DataId, Member, NodeId, Partitioning, Times};
 use serde::{Deserialize, Serialize};
 
@@ -63,11 +64,17 @@ pub struct ClusterSection {
     /// Name of the cluster, 1 to 255 bytes. Clusters with different names never talk to each other.
     pub name: String,
     /// Number of partitions as a power of two, 6 to 16. Default: 12, which is 4,096 partitions.
-    #[serde(default = "default_partition_bits")]
+    #[serde(
+        default = "default_partition_bits",
+        deserialize_with = "field::integer::<_, u8, _>"
+    )]
     pub partition_bits: u8,
     /// Replicas of each key when the cluster is founded, 1 to 16. A smaller cluster has one on each
     /// node. Later, only `dunlin keyspace alter` changes the number. Default: 3.
-    #[serde(default = "default_replication")]
+    #[serde(
+        default = "default_replication",
+        deserialize_with = "field::integer::<_, u8, _>"
+    )]
     pub replication: u8,
     /// The nodes that found the cluster.
     pub founders: Vec<FounderSection>,
@@ -78,6 +85,7 @@ pub struct ClusterSection {
 #[serde(deny_unknown_fields)]
 pub struct FounderSection {
     /// The node's id, from 1.
+    #[serde(deserialize_with = "field::integer::<_, u64, _>")]
     pub id: u64,
     /// Address at which peers and clients reach the node over UDP, `host:port` or `[IPv6]:port`.
     pub address: String,
@@ -92,7 +100,10 @@ pub struct FounderSection {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host: Option<String>,
     /// The node's share of the data, relative to the other nodes, from 1. Default: 256.
-    #[serde(default = "default_weight")]
+    #[serde(
+        default = "default_weight",
+        deserialize_with = "field::integer::<_, u16, _>"
+    )]
     pub weight: u16,
 }
 

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 
+use dunlin_protocol::forms::field;
 use serde::{Deserialize, Serialize};
 
 use super::{ConfigProblem, in_range};
@@ -15,32 +16,45 @@ pub struct HttpSection {
     pub listen: SocketAddr,
     /// Whether clients connect with TLS. The node shows the certificate of `[tls]`. Without TLS,
     /// everybody on the way can read the values and the tokens. Default: true.
-    #[serde(default = "default_tls")]
+    #[serde(default = "default_tls", deserialize_with = "field::boolean")]
     pub tls: bool,
     /// Whether everybody who reaches the address may read and write all keys. Otherwise, a client
     /// needs a token or a certificate. Default: false.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "field::boolean")]
     pub open_to_everybody: bool,
     /// Maximum number of connections, from 1. Default: 1,024.
-    #[serde(default = "default_connections")]
+    #[serde(
+        default = "default_connections",
+        deserialize_with = "field::integer::<_, usize, _>"
+    )]
     pub max_connections: usize,
     /// Maximum number of connections from one address, from 1. Default: 512.
-    #[serde(default = "default_connections_per_address")]
+    #[serde(
+        default = "default_connections_per_address",
+        deserialize_with = "field::integer::<_, usize, _>"
+    )]
     pub max_connections_per_address: usize,
     /// Memory for the values of all requests under way, from 16 MiB. A quarter is for requests that
     /// need at most 256 KiB. The clients of one address get half, or their share of the
     /// connections if that is more. Default: 256 MiB.
-    #[serde(default = "default_memory_bytes")]
+    #[serde(
+        default = "default_memory_bytes",
+        deserialize_with = "field::size::<_, usize, _>"
+    )]
     pub memory_bytes: usize,
     /// A client loses its connection if it takes longer than this to agree on TLS, to send its
     /// first request, to send the next 64 KiB of a value, or to read as much of a response,
     /// 1,000 to 600,000. Default: 30,000.
-    #[serde(default = "default_stall_timeout_millis")]
+    #[serde(
+        default = "default_stall_timeout_millis",
+        deserialize_with = "field::millis"
+    )]
     pub stall_timeout_millis: u64,
     /// How long a connection stays open between two requests, 1,000 to 86,400,000. It should be
     /// longer than a proxy keeps its connections. Default: 620,000.
     #[serde(
         default = "default_idle_timeout_millis",
+        deserialize_with = "field::millis",
         skip_serializing_if = "is_default_idle_timeout"
     )]
     pub idle_timeout_millis: u64,

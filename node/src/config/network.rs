@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use dunlin_protocol::Version;
+use dunlin_protocol::forms::field;
 use serde::{Deserialize, Serialize};
 
 use super::{ConfigProblem, in_range};
@@ -73,39 +74,52 @@ impl Default for TransportSettings {
 #[serde(deny_unknown_fields, default)]
 pub struct NetworkSection {
     /// A connection is lost after this time without a packet, 500 to 60,000. Default: 3,000.
+    #[serde(deserialize_with = "field::millis")]
     pub idle_timeout_millis: u64,
     /// Longest time between two packets to a peer, from 50 to below half of `idle_timeout_millis`.
     /// Default: 1,000.
+    #[serde(deserialize_with = "field::millis")]
     pub keep_alive_millis: u64,
     /// Timeout of the first attempts to connect to a peer, 50 to 10,000. Must be well above the
     /// round trip. Default: 500.
+    #[serde(deserialize_with = "field::millis")]
     pub connect_attempt_millis: u64,
     /// Largest UDP payload in bytes, 1,200 to 6,500. Use more than 1,452 only if the whole path can
     /// carry it, as loopback can. Default: 1,452.
+    #[serde(deserialize_with = "field::size::<_, u16, _>")]
     pub max_mtu: u16,
     /// Maximum number of client connections, from 1. A new one replaces an idle one. Default:
     /// 4,096.
+    #[serde(deserialize_with = "field::integer::<_, usize, _>")]
     pub max_clients: usize,
     /// Maximum number of client connections from one address, from 1. Raise it if all clients come
     /// through one gateway. Default: 2,048.
+    #[serde(deserialize_with = "field::integer::<_, usize, _>")]
     pub max_clients_per_address: usize,
     /// Memory for the requests, replies and connections of all clients, from 64 MiB. One address
     /// gets at most half. The nodes of a file share it equally, but each has at least 64 MiB.
     /// Default: 1 GiB for each node.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(
+        skip_serializing_if = "Option::is_none",
+        deserialize_with = "field::size::<_, usize, _>"
+    )]
     pub client_memory_bytes: Option<usize>,
     /// Memory for the requests and replies of one connection, 16 MiB to 1 TiB. A node uses at most
     /// a quarter of its share of `client_memory_bytes`. Default: 32 MiB.
+    #[serde(deserialize_with = "field::size::<_, usize, _>")]
     pub connection_memory_bytes: usize,
     /// A client loses its connection if it takes longer than this to send a message, or to read
     /// anything of its replies, 1,000 to 600,000. Default: 30,000.
+    #[serde(deserialize_with = "field::millis")]
     pub stall_timeout_millis: u64,
     /// How long a stopping node waits for requests that are under way, at most 60,000. Default:
     /// 2,000.
+    #[serde(deserialize_with = "field::millis")]
     pub shutdown_millis: u64,
     /// Maximum number of bytes that the node copies in a second when it gets partitions from
     /// others, from 65,536. Each key counts as 2,000 bytes more for every old replica that lists
     /// it. The node copies less while the others are busy. Default: 32,000,000.
+    #[serde(deserialize_with = "field::rate")]
     pub copy_rate: u64,
 }
 

@@ -2,53 +2,70 @@
 
 use std::time::Duration;
 
+use dunlin_protocol::forms::{field, is_word};
+use dunlin_protocol::parse_duration;
 use dunlin_storage::{Options, Sync};
 use serde::{Deserialize, Serialize};
 
 use super::{ConfigProblem, in_range};
 
-/// The section `[storage]` of the file. Sizes are in bytes.
+/// The section `[storage]` of the file. Sizes are in bytes, or text such as `"64MiB"`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct StorageSection {
     /// Maximum size of a segment, 4,096 to 1 GiB. Larger segments mean fewer files. Smaller ones
     /// are collected sooner. Default: 64 MiB.
+    #[serde(deserialize_with = "field::size::<_, u64, _>")]
     pub segment_bytes: u64,
     /// Memory for changes since the last flush, 1 KiB to 1 TiB. A flush needs the same again. A
     /// larger memtable is flushed less often, but a restart after a crash reads up to twice this
     /// much log.
     /// The nodes of a file share it equally, and each uses at most 1 GiB. Default: 32 MiB for each
     /// node.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(
+        skip_serializing_if = "Option::is_none",
+        deserialize_with = "field::size::<_, u64, _>"
+    )]
     pub memtable_bytes: Option<u64>,
     /// Memory for cached blocks of tables, 64 KiB to 1 TiB. The nodes of a file share it equally.
     /// Default: 96 MiB for each node.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(
+        skip_serializing_if = "Option::is_none",
+        deserialize_with = "field::size::<_, u64, _>"
+    )]
     pub cache_bytes: Option<u64>,
     /// Largest value, with its attributes, that is stored in the index, 0 to 1,024. One read finds
     /// such a value, but merges copy it. Larger values stay where they were written. Default: 512.
+    #[serde(deserialize_with = "field::size::<_, u64, _>")]
     pub inline_bytes: u64,
     /// Smallest value that is written to a segment of its own, from 1. Other writes do not wait
     /// behind such a value, but it needs two syncs. Default: 64 KiB.
+    #[serde(deserialize_with = "field::size::<_, u64, _>")]
     pub stage_bytes: u64,
     /// Percentage of garbage above which a segment is collected, 1 to 100. A lower one saves space,
     /// but causes more writes. Default: 20.
+    #[serde(deserialize_with = "field::integer::<_, u8, _>")]
     pub garbage_percent: u8,
     /// Maximum number of open segments and tables, 8 to 1,048,576, and at most half of the files
     /// that the system lets the node open. Others are opened when they are read. Default: 4,096.
+    #[serde(deserialize_with = "field::integer::<_, u64, _>")]
     pub open_files: u64,
     /// Whether every write is on the disk before it is acknowledged (`"always"`), or may be lost if
     /// the machine loses power (`"interval"`, `"never"`). Default: `"always"`.
+    #[serde(deserialize_with = "field::word")]
     pub sync: SyncSection,
     /// Longest time between a write and its sync with `sync = "interval"`, 1 to 60,000. Default:
     /// 100.
+    #[serde(deserialize_with = "field::millis")]
     pub sync_interval_millis: u64,
     /// Maximum size of the writes that wait for the disk, 64 KiB to 1 GiB, and at most a segment.
     /// More are refused as overload. This space and the reserve are always allocated in advance.
     /// Default: 16 MiB.
+    #[serde(deserialize_with = "field::size::<_, u64, _>")]
     pub pending_limit_bytes: u64,
     /// Space that is kept for deletes and for the cluster's own writes when the disk is full, 64
     /// KiB to 1 GiB, and at most a segment. Default: 4 MiB.
+    #[serde(deserialize_with = "field::size::<_, u64, _>")]
     pub disk_reserve_bytes: u64,
     /// Time in which everything on the disk is read and checked once, `"1m"` to `"365d"`, or
     /// `"off"`. Without this check, bit rot may stay hidden until the other replicas have rotted,
@@ -56,9 +73,11 @@ pub struct StorageSection {
     pub scrub_period: ScrubPeriod,
     /// Minimum rate of this check in bytes a second, from 1. The scrubber rests once it is done.
     /// Default: 1 MiB.
+    #[serde(deserialize_with = "field::rate")]
     pub scrub_least_rate: u64,
     /// Maximum rate of this check in bytes a second, from `scrub_least_rate`. A check that cannot
     /// keep up takes longer than its period. Default: 64 MiB.
+    #[serde(deserialize_with = "field::rate")]
     pub scrub_most_rate: u64,
 }
 
@@ -218,37 +237,30 @@ impl Default for ScrubSettings {
 }
 
 /// A duration such as `"7d"`, or `"off"`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[serde(try_from = "String", into = "String")]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
+#[serde(into = "String")]
 pub struct ScrubPeriod(pub Option<Duration>);
+
+impl<'de> Deserialize<'de> for ScrubPeriod {
+    fn deserialize<D: serde::Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        let text: String = field::text(from)?;
+        text.try_into().map_err(serde::de::Error::custom)
+    }
+}
 
 impl TryFrom<String> for ScrubPeriod {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {
-        if text == "off" || text == "0" {
+        let is_off = |word| is_word(&text, word);
+        if ["off", "never", "false", "0"].into_iter().any(is_off) {
             return Ok(Self(None));
         }
-        let split = text
-            .find(|c: char| !c.is_ascii_digit())
-            .unwrap_or(text.len());
-        let (number, unit) = text.split_at(split);
-        let unit = match unit {
-            "s" => 1,
-            "m" => 60,
-            "h" => 3_600,
-            "d" => 86_400,
-            _ => 0,
-        };
-        match number
-            .parse::<u64>()
-            .ok()
-            .and_then(|number| number.checked_mul(unit))
-            .filter(|seconds| *seconds > 0)
-        {
-            Some(seconds) => Ok(Self(Some(Duration::from_secs(seconds)))),
-            None => Err(format!(
-                "`{text}` is neither a duration such as 90m, 12h or 7d, nor off"
+        match parse_duration(&text) {
+            // The file is written with whole seconds.
+            Ok(period) => Ok(Self(Some(Duration::from_secs(period.as_secs())))),
+            Err(error) => Err(format!(
+                "`{text}` is neither a duration nor off: it {error}"
             )),
         }
     }

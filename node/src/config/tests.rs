@@ -251,8 +251,8 @@ fn every_error_names_the_file_and_what_is_wrong() {
             "disk_reserve_bytes",
         ),
         (
-            format!("{MINIMAL}[storage]\nscrub_period = \"7w\""),
-            "`7w` is neither a duration",
+            format!("{MINIMAL}[storage]\nscrub_period = \"7x\""),
+            "`7x` is neither a duration",
         ),
         (
             format!("{MINIMAL}[storage]\nscrub_period = \"0d\""),
@@ -297,4 +297,50 @@ fn every_error_names_the_file_and_what_is_wrong() {
     }
     let error = Config::load(Path::new("/no/such/file"), None).expect_err("not there");
     assert!(matches!(error.problem, ConfigProblem::Read(_)));
+}
+
+#[test]
+fn settings_take_units_and_words_in_any_case() {
+    let settings = [
+        ("[storage]\nsegment_bytes", "67108864", "'64MiB'"),
+        ("cache_bytes", "1000000000", "'1 GB'"),
+        ("stage_bytes", "1000000", "1e6"),
+        ("open_files", "4096", "'4,096'"),
+        ("sync", "'interval'", "'Interval'"),
+        ("sync_interval_millis", "1500", "'1.5s'"),
+        ("scrub_period", "'36h'", "'1 day 12h'"),
+        ("scrub_most_rate", "33554432", "'32MiB/s'"),
+        ("[network]\nclient_memory_bytes", "1610612736", "'1.5Gi'"),
+        ("shutdown_millis", "0", "'0s'"),
+        ("[values]\nmax_bytes", "1073741824", "'1GiB'"),
+        ("replaced_grace_seconds", "5400", "'1h30m'"),
+        ("[http]\nlisten", "'127.0.0.1:1'", "'127.0.0.1:1'"),
+        ("tls", "false", "'False'"),
+        ("memory_bytes", "67108864", "'64MiB'"),
+    ];
+    let read = |lines: String| toml::from_str::<ConfigFile>(&format!("{MINIMAL}{lines}"));
+    let clean = settings.map(|(name, clean, _)| format!("{name} = {clean}\n"));
+    let typed = settings.map(|(name, _, typed)| format!("{name} = {typed}\n"));
+    let typed = read(typed.concat()).expect("valid");
+    assert_eq!(typed, read(clean.concat()).expect("valid"));
+    // A joining node of any version gets plain numbers.
+    let written = toml::to_string(&typed).expect("text");
+    assert!(written.contains("segment_bytes = 67108864"), "{written}");
+
+    for (line, cause) in [
+        ("[storage]\ncache_bytes = '1,5GB'", "comma"),
+        ("[storage]\ncache_bytes = 64MiB", "quote"),
+        (
+            "[values]\nreplaced_grace_seconds = '10.5s'",
+            "whole seconds",
+        ),
+    ] {
+        let error = parse(&format!("{MINIMAL}{line}"))
+            .expect_err(line)
+            .to_string();
+        let setting = line.lines().last().expect("a line");
+        for part in ["node.toml", setting, cause] {
+            assert!(error.contains(part), "{error}");
+        }
+    }
 }

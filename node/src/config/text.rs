@@ -1,7 +1,10 @@
 //! Reads a [`Config`] from TOML. Only the program needs this, so it comes with the feature `cli`.
 
+use std::fs::File;
 use std::net::SocketAddr;
 use std::path::Path;
+
+use dunlin_protocol::forms::read_text;
 
 use super::{Config, ConfigError, ConfigFile, ConfigProblem};
 
@@ -13,7 +16,8 @@ impl Config {
             file: file.to_owned(),
             problem,
         };
-        let text = std::fs::read_to_string(file).map_err(|e| fail(ConfigProblem::Read(e)))?;
+        let text = File::open(file).and_then(read_text);
+        let text = text.map_err(|e| fail(ConfigProblem::Read(e)))?;
         Self::parse(&text, file, listen)
     }
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use dunlin_protocol::forms::field;
 use serde::{Deserialize, Serialize};
 
 use super::{ConfigProblem, in_range};
@@ -12,12 +13,15 @@ use crate::core::{CollectorConfig, CoordinatorConfig, ReplicaConfig};
 #[serde(deny_unknown_fields, default)]
 pub struct ValuesSection {
     /// Maximum size of a value, 1 MiB to 4 GiB. Default: 2 GiB.
+    #[serde(deserialize_with = "field::size::<_, u64, _>")]
     pub max_bytes: u64,
     /// How long the chunks of a replaced or deleted value stay after somebody last read them, 10 to
     /// 604,800. A slow reader of an old value needs them. Default: 600.
+    #[serde(deserialize_with = "field::seconds")]
     pub replaced_grace_seconds: u64,
     /// How long the chunks of an interrupted upload stay, so that it can go on, 60 to 2,592,000.
     /// Default: 3,600.
+    #[serde(deserialize_with = "field::seconds")]
     pub unfinished_grace_seconds: u64,
 }
 

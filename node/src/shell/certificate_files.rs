@@ -7,6 +7,7 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
 use std::path::Path;
 
 use dunlin_protocol::NodeId;
+use dunlin_protocol::forms::{clean_pem, read_pem, read_text};
 
 use crate::config::{Config, TlsSection};
 use crate::shell::reminder::Reminder;
@@ -25,10 +26,12 @@ pub(crate) struct Texts {
 impl Texts {
     pub(crate) fn read(files: &TlsSection) -> Result<Self, ServeError> {
         let read = |file: &Path| {
-            std::fs::read_to_string(file).map_err(|source| ServeError::ReadTls {
-                file: file.to_owned(),
-                source,
-            })
+            File::open(file)
+                .and_then(read_pem)
+                .map_err(|source| ServeError::ReadTls {
+                    file: file.to_owned(),
+                    source,
+                })
         };
         let cert_pem = read(&files.cert)?;
         let own = CertifiedKey {
@@ -54,9 +57,9 @@ impl Texts {
 /// Two files cannot be replaced at once. So the file of the key has the old key, too, until the
 /// next time. Whoever reads the certificate first finds its key, also after a crash in between.
 pub fn install_certificate(files: &TlsSection, new: &CertifiedKey) -> io::Result<()> {
-    let read = |file: &Path| match fs::read_to_string(file) {
+    let read = |file: &Path| match File::open(file).and_then(read_text) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
-        read => read,
+        read => read.map(|text| clean_pem(&text)),
     };
     if files.cert == files.key {
         return replace(&files.key, &[&*new.cert_pem, &new.key_pem].concat(), 0o600);

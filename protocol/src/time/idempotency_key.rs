@@ -21,13 +21,16 @@ pub fn parse_idempotency_key(text: &str) -> Result<OpId, ParseKeyError> {
     id.filter(|id| !id.is_zero()).ok_or(ParseKeyError)
 }
 
-fn id_in(uuid: &str) -> Option<OpId> {
-    let is_uuid = uuid.len() == 36
-        && uuid.bytes().enumerate().all(|(at, byte)| match at {
-            8 | 13 | 18 | 23 => byte == b'-',
-            _ => byte.is_ascii_hexdigit(),
-        });
-    if !is_uuid {
+/// Reads a UUID with or without its hyphens, in braces, or as a URN.
+fn id_in(text: &str) -> Option<OpId> {
+    let text = crate::forms::unquote(text);
+    let braced = text.strip_prefix('{').and_then(|t| t.strip_suffix('}'));
+    let uuid = braced.or(text.strip_prefix("urn:uuid:")).unwrap_or(text);
+    let is_uuid = uuid.bytes().enumerate().all(|(at, byte)| match at {
+        8 | 13 | 18 | 23 if uuid.len() == 36 => byte == b'-',
+        _ => byte.is_ascii_hexdigit(),
+    });
+    if !is_uuid || ![32, 36].contains(&uuid.len()) {
         return None;
     }
     let bits = u128::from_str_radix(&uuid.replace('-', ""), 16).ok()?;
@@ -68,7 +71,13 @@ mod tests {
         let id = parse_idempotency_key(uuid).expect("valid");
         assert_eq!(id.to_bits(), 0x017F_22E2_79B0_7CC3_98C4_DC0C_0C07_398F);
         assert_eq!(id.wall(), Millis(0x017F_22E2_79B0));
-        for same in [uuid.to_lowercase(), id.to_string()] {
+        for same in [
+            uuid.to_lowercase(),
+            id.to_string(),
+            uuid.replace('-', ""),
+            format!("{{{uuid}}}\r\n"),
+            format!("urn:uuid:{uuid}"),
+        ] {
             assert_eq!(parse_idempotency_key(&same), Ok(id), "{same}");
         }
     }
@@ -80,7 +89,7 @@ mod tests {
             "00000000000000000000000000",
             "",
             "abc",
-            "017F22E279B07CC398C4DC0C0C07398F",
+            "017F22E279B07CC398C4DC0C0C07398",
         ] {
             assert_eq!(parse_idempotency_key(text), Err(ParseKeyError), "{text}");
         }

@@ -1,9 +1,8 @@
-//! Times, durations and stamps, and the clock that draws stamps.
+//! Times and stamps, and the clock that draws stamps.
 //!
 //! Nothing here reads a clock of the machine: the time is always an argument.
 
 mod clock;
-mod duration;
 mod idempotency_key;
 mod stamp;
 
@@ -14,7 +13,6 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 pub use self::clock::{ClockSkew, DrawError, HybridClock, RESERVE_STEP};
-pub use self::duration::{ParseDurationError, parse_duration, parse_ttl};
 pub use self::idempotency_key::{ParseKeyError, parse_idempotency_key};
 pub use self::stamp::{Ballot, OpId, ParseStampError, Stamp};
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::forms::{trim, unquote};
 use crate::time::Millis;
 
 /// A unique time of a hybrid logical clock (Kulkarni et al., 2014): 48 bits of milliseconds, 16 of
@@ -118,8 +119,11 @@ impl fmt::Debug for Stamp {
 impl FromStr for Stamp {
     type Err = ParseStampError;
 
-    /// Accepts lower case, too, and reads O, I and L as digits, as Crockford's base 32 does.
+    /// Accepts lower case, too, and reads O, I and L as digits, as Crockford's base 32 does. An ETag
+    /// stands for its version, also one that a proxy has marked as weak.
     fn from_str(text: &str) -> Result<Self, ParseStampError> {
+        let text = trim(text);
+        let text = unquote(text.strip_prefix("W/").unwrap_or(text));
         if text.len() != TEXT_LEN {
             return Err(ParseStampError);
         }
@@ -192,6 +196,14 @@ mod tests {
             "7ZZZZZZZZZZZZZZZZZZZZZZZZZZ",
         ] {
             assert_eq!(text.parse::<Stamp>(), Err(ParseStampError), "{text}");
+        }
+        let max = Stamp::MAX;
+        for text in [
+            format!("\"{max}\"\r"),
+            format!("W/\"{max}\""),
+            format!("{max}\n"),
+        ] {
+            assert_eq!(text.parse(), Ok(max), "{text}");
         }
         assert_eq!("7zzzzzzzzzzzzzzzzzzzzzzzzz".parse(), Ok(Stamp::MAX));
         assert_eq!(

@@ -33,6 +33,11 @@ enum Plan {
 impl Plan {
     /// Runs `seeds`, unless the variables of the environment name others.
     fn new(seeds: Range<u64>, seed: Option<&str>, hours: Option<&str>) -> Self {
+        // A variable that is blank counts as not set.
+        let [seed, hours] = [seed, hours].map(|text| {
+            text.map(dunlin_protocol::forms::unquote)
+                .filter(|t| !t.is_empty())
+        });
         match (seed, hours) {
             (Some(text), _) => match seeds_of(text) {
                 Some(seeds) => Self::Seeds(seeds),

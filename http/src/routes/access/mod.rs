@@ -81,8 +81,10 @@ fn stranger(message: &str) -> Problem {
 
 /// Returns the token of an `Authorization` header.
 fn bearer(header: &HeaderValue) -> Option<&str> {
-    let (scheme, token) = header.to_str().ok()?.split_once(' ')?;
-    scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
+    let (scheme, token) = str::from_utf8(header.as_bytes()).ok()?.split_once(' ')?;
+    scheme
+        .eq_ignore_ascii_case("bearer")
+        .then(|| dunlin_protocol::forms::unquote(token))
 }
 
 /// Refuses requests that name a host which somebody else may have named.
