@@ -25,7 +25,7 @@ impl Args {
     /// Returns the definition of the command line. Unlike [`command`](CommandFactory::command), it
     /// hides the options of a connection in commands that make none.
     pub(crate) fn definition() -> clap::Command {
-        let definition = Self::command();
+        let definition = super::forms::apply(Self::command());
         let is_hidden = |arg: &&clap::Arg| arg.is_global_set() && arg.get_id() != "json";
         let hidden: Vec<_> = definition
             .get_arguments()
@@ -88,7 +88,7 @@ pub(crate) struct RawCommon {
         help_heading = "Common options"
     )]
     pub(crate) at: Option<String>,
-    /// Time limit of a request with all its retries, such as 500ms, 5s or 2m [default: 5s]
+    /// Time limit of a request with all its retries, such as 500ms, 5s or 1m30s [default: 5s]
     #[arg(
         long,
         global = true,
@@ -100,7 +100,14 @@ pub(crate) struct RawCommon {
     #[arg(long, global = true, help_heading = "Common options")]
     pub(crate) json: bool,
     /// The same as --json, by the name that other programs use
-    #[arg(long, short, global = true, hide = true, value_name = "FORMAT")]
+    #[arg(
+        long,
+        short,
+        global = true,
+        hide = true,
+        ignore_case = true,
+        value_name = "FORMAT"
+    )]
     pub(crate) output: Option<Format>,
 }
 
@@ -247,6 +254,8 @@ their own files. These settings are optional:
   [http]     listen, tls, open_to_everybody, max_connections,
              max_connections_per_address, memory_bytes, stall_timeout_millis,
              idle_timeout_millis
+Sizes and times may have units, in quotes: cache_bytes = \"1GiB\",
+keep_alive_millis = \"1.5s\".
 
 Examples:
   dunlin serve --config /etc/dunlin/node.toml")]
@@ -341,7 +350,7 @@ Examples:
 pub(crate) struct RawGet {
     /// Key, 1 to 4,096 bytes
     pub(crate) key: OsString,
-    /// Write the value to this file
+    /// Write the value to this file, as `curl -o` does. A download that fails leaves it as it was
     #[arg(long, value_name = "FILE", conflicts_with = "want_version")]
     pub(crate) out: Option<PathBuf>,
     /// Consistency: one, two, three, a number, quorum, all or serial [default: the keyspace's]

@@ -1,13 +1,15 @@
 //! `dunlin batch`.
 
 use std::collections::VecDeque;
+use std::io::{self, BufReader, Read};
 use std::panic::resume_unwind;
 use std::path::PathBuf;
 
 use dunlin_client::Client;
 use dunlin_http::BatchItem;
 use dunlin_protocol::Status;
-use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader};
+use dunlin_protocol::forms::Lines;
+use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
 use super::command::Common;
@@ -17,6 +19,8 @@ use super::output::{Output, counted};
 
 /// Maximum number of items under way at the same time.
 const UNDER_WAY: usize = 64;
+/// Maximum number of lines that wait for their turn.
+const READ_AHEAD: usize = 16;
 /// Maximum length of a line. Some bytes of a value take six in JSON.
 const MAX_LINE: usize = 8 << 20;
 
@@ -29,7 +33,7 @@ const MAX_LINE: usize = 8 << 20;
 ///
 /// Each item succeeds or fails by itself. Items of the same key may take effect in any order. The
 /// exit code is that of the first error. A line that makes no sense ends the command, once the
-/// lines before it are done.
+/// lines before it are done. A line has at most 8 MiB.
 #[derive(clap::Args, Clone, PartialEq, Eq, Debug)]
 #[command(after_help = "\
 Examples:
@@ -42,36 +46,52 @@ pub(crate) struct Batch {
 }
 
 pub(crate) async fn run(common: &Common, batch: Batch, output: &mut Output) -> Result<(), Failure> {
-    let input: Box<dyn AsyncRead + Unpin> = match &batch.file {
+    let file = batch.file.filter(|file| file.as_os_str() != "-");
+    let (input, name): (Box<dyn Read + Send>, _) = match file {
         Some(path) => {
-            let cannot = |error| Failure::local(format!("cannot read {}: {error}", path.display()));
-            Box::new(tokio::fs::File::open(path).await.map_err(cannot)?)
+            let name = path.display().to_string();
+            let cannot = |error| Failure::local(format!("cannot read {name}: {error}"));
+            let file = tokio::fs::File::open(path).await.map_err(cannot)?;
+            (Box::new(file.into_std().await), name)
         }
         None if common.in_shell => {
             return Err(Failure::usage("name a file: the shell reads stdin itself"));
         }
-        None => Box::new(tokio::io::stdin()),
+        None => (Box::new(io::stdin()), "stdin".to_owned()),
     };
     with_client(common, async |client| {
-        carry_out(client, input, output).await
+        carry_out(client, read_lines(input), &name, output).await
     })
     .await
 }
 
+/// Reads lines on a thread of their own, so that results are printed while a pipe is silent.
+fn read_lines(input: impl Read + Send + 'static) -> mpsc::Receiver<io::Result<Vec<u8>>> {
+    let (sender, lines) = mpsc::channel(READ_AHEAD);
+    tokio::task::spawn_blocking(move || {
+        for line in Lines::new(BufReader::new(input), MAX_LINE) {
+            let is_last = line.is_err();
+            if sender.blocking_send(line).is_err() || is_last {
+                return;
+            }
+        }
+    });
+    lines
+}
+
+/// `name` is that of the file that the lines come from.
 async fn carry_out(
     client: &Client,
-    input: impl AsyncRead + Unpin,
+    mut lines: mpsc::Receiver<io::Result<Vec<u8>>>,
+    name: &str,
     output: &mut Output,
 ) -> Result<(), Failure> {
-    let mut input = BufReader::new(input).take(0);
-    let (mut line, mut number) = (Vec::new(), 0u64);
+    let mut number = 0u64;
     let mut under_way: VecDeque<JoinHandle<(Status, Vec<u8>)>> = VecDeque::new();
     let (mut count, mut failed, mut first) = (0, 0, None);
     // Why no more lines are read, once that is so.
     let mut end = None;
     loop {
-        // What was read of a line stays in `line` if a result comes first.
-        input.set_limit((MAX_LINE + 1 - line.len()) as u64);
         tokio::select! {
             biased;
             Some(done) = next(&mut under_way) => {
@@ -82,29 +102,24 @@ async fn carry_out(
                     failed += 1;
                     first.get_or_insert(status);
                 }
-                output.bytes(&result)?;
+                output.json(&String::from_utf8_lossy(&result))?;
                 output.flush()?;
             }
-            read = input.read_until(b'\n', &mut line), if end.is_none() && under_way.len() < UNDER_WAY => {
+            line = lines.recv(), if end.is_none() && under_way.len() < UNDER_WAY => {
                 number += 1;
-                match read {
-                    Ok(_) if line.is_empty() => end = Some(Ok(())),
-                    Ok(_) if line.len() > MAX_LINE => {
-                        let message = format!("line {number} is longer than {MAX_LINE} bytes");
-                        end = Some(Err(Failure::usage(message)));
-                    }
-                    Ok(_) if line.trim_ascii().is_empty() => {}
-                    Ok(_) => match BatchItem::parse(client, &line) {
+                match line {
+                    None => end = Some(Ok(())),
+                    Some(Ok(line)) if line.trim_ascii().is_empty() => {}
+                    Some(Ok(line)) => match BatchItem::parse(client, &line) {
                         Ok(item) => {
                             let client = client.clone();
                             let task = async move { item.carry_out(&client).await };
                             under_way.push_back(tokio::spawn(task));
                         }
-                        Err(why) => end = Some(Err(Failure::usage(format!("line {number}: {why}")))),
+                        Err(why) => end = Some(Err(no_item(name, number, &line, &why))),
                     },
-                    Err(error) => end = Some(Err(Failure::local(format!("cannot read the items: {error}")))),
+                    Some(Err(error)) => end = Some(Err(Failure::unreadable(number, name, &error))),
                 }
-                line.clear();
             }
             else => break,
         }
@@ -117,6 +132,19 @@ async fn carry_out(
         }
         None => Ok(()),
     }
+}
+
+/// The error for a line that is no item.
+fn no_item(file: &str, number: u64, line: &[u8], why: &str) -> Failure {
+    // The parser of JSON counts the lines of one item.
+    let why = why.replace(" at line 1 column ", " at column ");
+    let line = line.trim_ascii();
+    let advice = match str::from_utf8(line) {
+        Err(_) => ". Save the file as UTF-8",
+        Ok(_) if line.starts_with(b"{") && line.ends_with(b"}") => "",
+        Ok(_) => ". Each line must be one whole object, as `jq -c '.[]'` prints those of a list",
+    };
+    Failure::usage(format!("{file}, line {number}: {why}{advice}"))
 }
 
 /// Waits for the first item. Returns `None` if there is none.

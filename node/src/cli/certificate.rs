@@ -1,6 +1,6 @@
 //! `dunlin certificate`: creates the certificates of a cluster.
 
-use std::fs::{self, Permissions};
+use std::fs::{self, File, Permissions};
 use std::io::{self, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -9,6 +9,7 @@ use dunlin_client::{Client, Context};
 use dunlin_node::transport::tls::{
     AUTHORITY_DAYS, CERTIFICATE_DAYS, CertifiedKey, ClusterCa, Expiry, TlsError,
 };
+use dunlin_protocol::forms::read_pem;
 use dunlin_protocol::{NodeId, Rights, Status};
 
 use super::command::Common;
@@ -303,7 +304,7 @@ pub(crate) async fn delegate(
 pub(crate) fn load(folder: &Path) -> Result<ClusterCa, Failure> {
     let read = |name: &str| {
         let file = folder.join(name);
-        fs::read_to_string(&file).map_err(|e| {
+        File::open(&file).and_then(read_pem).map_err(|e| {
             let advice = "create an authority with `dunlin certificate authority`, or pass its folder as --authority";
             Failure::local(format!("cannot read {}: {e}; {advice}", file.display()))
         })
@@ -353,8 +354,11 @@ pub(crate) async fn warn_of_ends(
     let Some(now) = client.cluster_time() else {
         return Ok(());
     };
-    let own = Expiry::of_pem(&Context::load(&find(common.context.as_deref())?)?.cert);
-    if let Some(warning) = own.ok().and_then(|expiry| expiry.warning(now)) {
+    // A context that came through a pipe cannot be read a second time.
+    let file = Some(find(common.context.as_deref())?).filter(|file| file.is_file());
+    let context = file.map(Context::load).transpose()?;
+    let own = context.and_then(|context| Expiry::of_pem(&context.cert).ok());
+    if let Some(warning) = own.and_then(|expiry| expiry.warning(now)) {
         say(&format!(
             "note: the client's certificate {warning}: create a new one with `dunlin certificate client`"
         ));

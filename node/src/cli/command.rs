@@ -6,7 +6,8 @@ use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use dunlin_client::Client;
+use dunlin_client::{Client, named_file};
+use dunlin_protocol::forms::{is_word, parse_integer, parse_size, trim, unquote};
 use dunlin_node::config::{check_public_address, ip_of, listen_address};
 use dunlin_protocol::{Key, Level, OpId, Stamp, Status, UploadId, parse_duration, parse_ttl};
 
@@ -207,10 +208,11 @@ impl TryFrom<RawCommon> for Common {
         let context = raw
             .context
             .or_else(|| std::env::var_os("DUNLIN_CONTEXT"))
-            .filter(|file| !file.is_empty());
+            .and_then(named_file);
+        let keyspace = raw.keyspace.as_deref().map_or("default", trim);
         Ok(Self {
-            keyspace: raw.keyspace.unwrap_or_else(|| "default".to_owned()),
-            context: context.map(PathBuf::from),
+            keyspace: keyspace.to_owned(),
+            context,
             at: raw.at,
             timeout: timeout.unwrap_or(DEFAULT_TIMEOUT),
             own_timeout: timeout.is_some(),
@@ -235,8 +237,8 @@ impl TryFrom<RawDev> for Dev {
         }
         let port = match raw.port.as_deref() {
             None => None,
-            Some("auto") => Some(Port::Auto),
-            Some(text) => match text.parse::<u16>() {
+            Some(text) if is_word(text, "auto") => Some(Port::Auto),
+            Some(text) => match parse_integer::<u16>(text) {
                 // Each node also reserves a TCP port for Redis' protocol, 200 above its own.
                 Ok(port) if (1..=u16::MAX - 300).contains(&port) => Some(Port::From(port)),
                 _ => {
@@ -299,11 +301,11 @@ impl TryFrom<RawServe> for Serve {
             stop_with_stdin,
             ..
         } = raw;
-        let config = config.filter(|file| !file.is_empty()).ok_or_else(|| {
+        let config = config.and_then(named_file).ok_or_else(|| {
             Failure::usage("name the configuration file with --config or in DUNLIN_CONFIG")
         })?;
         Ok(Self {
-            config: config.into(),
+            config,
             data,
             listen,
             pid_file,
@@ -317,6 +319,7 @@ impl TryFrom<RawPut> for Put {
 
     fn try_from(raw: RawPut) -> Result<Self, Failure> {
         let value = match (raw.value, raw.file) {
+            (_, Some(file)) if file.as_os_str() == "-" => Source::Stdin,
             (_, Some(file)) => Source::File(file),
             (Some(value), None) => source(value),
             (None, None) => Source::Pipe,
@@ -423,6 +426,7 @@ pub(crate) fn stamp(what: &str, text: &str) -> Result<Stamp, Failure> {
 }
 
 fn upload_id(text: &str) -> Result<UploadId, Failure> {
+    let text = unquote(text);
     let id = u128::from_str_radix(text, 16)
         .ok()
         .filter(|_| text.len() == 32);
@@ -439,7 +443,7 @@ pub(crate) fn ttl(text: Option<String>) -> Result<Option<Duration>, Failure> {
     ttl.map_err(|error| Failure::usage(format!("--ttl {error}")))
 }
 
-/// Parses a time above zero: a whole number with its unit.
+/// Parses a time above zero.
 pub(crate) fn duration(flag: &str, text: &str) -> Result<Duration, Failure> {
     parse_duration(text).map_err(|error| Failure::usage(format!("{flag} {error}")))
 }
@@ -450,12 +454,15 @@ fn range(text: &str) -> Result<(u64, Option<u64>), Failure> {
             "--range must be A-B or A-, with A at most B, not `{text}`"
         ))
     };
-    let (from, to) = text.split_once('-').ok_or_else(wrong)?;
-    let from = from.parse().map_err(|_| wrong())?;
+    let (from, to) = trim(text)
+        .trim_start_matches("bytes=")
+        .split_once('-')
+        .ok_or_else(wrong)?;
+    let from = parse_size(from).map_err(|_| wrong())?;
     let to = if to.is_empty() {
         None
     } else {
-        Some(to.parse().map_err(|_| wrong())?)
+        Some(parse_size(to).map_err(|_| wrong())?)
     };
     if to.is_some_and(|to: u64| to < from) {
         Err(wrong())

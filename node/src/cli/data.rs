@@ -8,6 +8,7 @@ use serde_json::{Map, Value};
 
 use super::command::{Common, Comparison, Get, Outcome, Put};
 use super::context::with_client;
+use super::destination::is_stdout;
 use super::failure::Failure;
 use super::output::{Output, done, json_bytes};
 use super::progress::Meter;
@@ -93,10 +94,11 @@ pub(crate) async fn get(common: &Common, get: Get, output: &mut Output) -> Resul
             found = found.range(from..end);
             len = end - from;
         }
-        let to_terminal = get.out.is_none() && output.is_terminal();
+        let to_terminal = get.out.as_deref().is_none_or(is_stdout) && output.is_terminal();
         let meter = Meter::new(common.json || to_terminal, Some(len));
         let hash = found.hash;
         match (&get.out, &mut object) {
+            (Some(file), _) if is_stdout(file) => print(&mut found, output, &meter).await?,
             (Some(file), _) => save(&mut found, file, &meter).await?,
             (None, None) => print(&mut found, output, &meter).await?,
             (None, Some(object)) => object.extend([json_bytes("value", &for_json(found).await?)]),

@@ -4,9 +4,11 @@ use std::ffi::OsString;
 use std::time::Duration;
 
 use dunlin_client::{Client, Key, Write, Written};
+use dunlin_protocol::forms::parse_integer;
+use dunlin_protocol::parse_ttl;
 use serde_json::Value;
 
-use super::command::{Common, Source, duration, key, source};
+use super::command::{Common, Source, duration, key, source, ttl};
 use super::context::with_client;
 use super::data::say_version;
 use super::failure::Failure;
@@ -23,8 +25,9 @@ Examples:
   dunlin incr hits --max 100 --ttl-if-new 1m
                                            Allow 100 a minute
 
-A key without a value counts as 0. If the sum would be outside of --min and
---max, nothing is changed and the exit code is 4.")]
+A key without a value counts as 0, and white space around a number is ignored.
+If the sum would be outside of --min and --max, nothing is changed and the exit
+code is 4.")]
 pub(crate) struct RawIncr {
     /// Key, 1 to 4,096 bytes
     key: OsString,
@@ -60,7 +63,7 @@ pub(crate) struct RawAppend {
     /// What to add. Without it, or with `-`, it is read from stdin
     #[arg(allow_negative_numbers = true)]
     value: Option<OsString>,
-    /// Greatest length that the value may have then, in bytes
+    /// Greatest length that the value may have then, such as 4096 or 4KiB
     #[arg(long, value_name = "BYTES")]
     max_len: Option<u64>,
     #[command(flatten)]
@@ -89,7 +92,8 @@ pub(crate) struct RawExpire {
 
 #[derive(clap::Args, Debug)]
 struct RawLifetime {
-    /// Let the value expire after this time, such as 10s, 5m, 1h or 7d [default: as before]
+    /// Let the value expire after this time, such as 10s, 5m, 1h or 7d, or `never` [default: as
+    /// before]
     #[arg(long, value_name = "TIME", conflicts_with = "ttl_if_new")]
     ttl: Option<String>,
     /// The same, but only if the key has no value yet
@@ -132,10 +136,11 @@ impl TryFrom<RawIncr> for Edit {
     type Error = Failure;
 
     fn try_from(raw: RawIncr) -> Result<Self, Failure> {
-        let by = raw.by.parse().map_err(|_| {
-            Failure::usage(format!("BY must be a 64-bit integer, not `{}`", raw.by))
-        })?;
+        let by = parse_integer(&raw.by).map_err(|error| Failure::usage(format!("BY {error}")))?;
         let (min, max) = (raw.min, raw.max);
+        if min.zip(max).is_some_and(|(min, max)| min > max) {
+            return Err(Failure::usage("--min is above --max, so no sum is allowed"));
+        }
         Ok(Self {
             key: key(raw.key)?,
             change: Change::Add { by, min, max },
@@ -164,10 +169,7 @@ impl TryFrom<RawExpire> for Edit {
     type Error = Failure;
 
     fn try_from(raw: RawExpire) -> Result<Self, Failure> {
-        let ttl = match raw.time.as_str() {
-            "never" => Duration::ZERO,
-            time => duration("TIME", time)?,
-        };
+        let ttl = parse_ttl(&raw.time).map_err(|error| Failure::usage(format!("TIME {error}")))?;
         Ok(Self {
             key: key(raw.key)?,
             change: Change::Expire(ttl),
@@ -181,8 +183,8 @@ impl TryFrom<RawLifetime> for Lifetime {
     type Error = Failure;
 
     fn try_from(raw: RawLifetime) -> Result<Self, Failure> {
-        Ok(match (raw.ttl, raw.ttl_if_new) {
-            (Some(time), _) => Self::Ttl(duration("--ttl", &time)?),
+        Ok(match (ttl(raw.ttl)?, raw.ttl_if_new) {
+            (Some(time), _) => Self::Ttl(time),
             (None, Some(time)) => Self::IfNew(duration("--ttl-if-new", &time)?),
             (None, None) => Self::AsBefore,
         })

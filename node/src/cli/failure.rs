@@ -40,6 +40,15 @@ impl Failure {
         Self::new(Status::InvalidArgument, message)
     }
 
+    /// An error while a line of a file is read.
+    pub(crate) fn unreadable(line: u64, file: &str, error: &io::Error) -> Self {
+        let message = format!("cannot read line {line} of {file}: {error}");
+        match error.kind() {
+            io::ErrorKind::InvalidData => Self::usage(message),
+            _ => Self::local(message),
+        }
+    }
+
     /// The help, printed because no command was given.
     pub(crate) fn help(text: impl Into<String>) -> Self {
         Self {

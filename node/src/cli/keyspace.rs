@@ -178,26 +178,9 @@ impl TryFrom<RawSettings> for Vec<Setting> {
 
 /// Parses a number of bytes, which may have a unit.
 fn size(flag: &str, text: Option<String>) -> Result<Option<u64>, Failure> {
-    let parse = |text: String| {
-        let digits = text.trim_end_matches(|c: char| !c.is_ascii_digit());
-        let unit = match &text[digits.len()..] {
-            "" | "B" => Some(1),
-            "KiB" => Some(1 << 10),
-            "MiB" => Some(1 << 20),
-            "GiB" => Some(1 << 30),
-            "TiB" => Some(1 << 40),
-            _ => None,
-        };
-        let count = digits.parse::<u64>().ok();
-        let bytes = count
-            .zip(unit)
-            .and_then(|(count, unit)| count.checked_mul(unit));
-        bytes.ok_or_else(|| {
-            let message = format!("{flag} must be a size such as 64KiB or 10MiB, not `{text}`");
-            Failure::usage(message)
-        })
-    };
-    text.map(parse).transpose()
+    let size = text.as_deref().map(dunlin_protocol::forms::parse_size);
+    size.transpose()
+        .map_err(|error| Failure::usage(format!("{flag} {error}")))
 }
 
 pub(crate) async fn run(

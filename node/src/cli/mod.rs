@@ -17,10 +17,13 @@ mod context;
 mod copy;
 mod data;
 mod delete;
+mod destination;
 mod dev;
 mod edit;
 mod failure;
+mod forms;
 mod hints;
+mod ignored;
 mod issuer;
 mod keyspace;
 mod members;
@@ -74,8 +77,13 @@ fn parse(typed: &[OsString], defaults: &RawCommon) -> Result<Option<Command>, Fa
     let matches = Args::definition().try_get_matches_from(typed);
     match matches.and_then(|matches| Args::from_arg_matches(&matches)) {
         Ok(args) => {
+            let own = args.common.clone();
             let common = args.common.or(defaults);
-            Command::try_from(Args { common, ..args }).map(Some)
+            let command = Command::try_from(Args { common, ..args })?;
+            for note in ignored::notes(&own, &command.task) {
+                output::say(&note);
+            }
+            Ok(Some(command))
         }
         Err(error) => of_clap(&error, typed).map_or(Ok(None), Err),
     }
@@ -209,10 +217,10 @@ fn asks_for_json(typed: &[OsString]) -> bool {
     before_dashes(typed).any(|arg| {
         let option = before.replace(arg);
         let is_value = option.is_some_and(|option| option == "--output" || option == "-o");
-        (is_value && arg == "json")
+        (is_value && arg.eq_ignore_ascii_case("json"))
             || ["--json", "--output=json", "-ojson"]
                 .iter()
-                .any(|json| arg == json)
+                .any(|json| arg.eq_ignore_ascii_case(json))
     })
 }
 

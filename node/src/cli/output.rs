@@ -1,8 +1,13 @@
 //! `Output`: what a command prints on stdout, as text or as JSON.
+//!
+//! Names and messages come from users and from other machines. So all that is printed here has its
+//! control characters escaped, except for [`Output::bytes`].
 
 use std::io::{self, BufWriter, IsTerminal, Write};
 
+use dunlin_protocol::forms::{is_unprintable, printable};
 use serde_json::{Map, Value};
+use unicode_width::UnicodeWidthStr;
 
 use super::failure::Failure;
 use super::spool;
@@ -44,13 +49,23 @@ impl Output {
 
     /// Prints a line and flushes.
     pub(crate) fn line(&mut self, line: impl AsRef<str>) -> Result<(), Failure> {
-        writeln!(self.out, "{}", line.as_ref())?;
+        writeln!(self.out, "{}", printable_lines(line.as_ref()))?;
         Ok(self.out.flush()?)
     }
 
     /// Writes bytes unchanged.
     pub(crate) fn bytes(&mut self, bytes: &[u8]) -> Result<(), Failure> {
         Ok(self.out.write_all(bytes)?)
+    }
+
+    /// Writes JSON, with escapes also for the control characters that JSON allows in a string.
+    pub(crate) fn json(&mut self, mut json: &str) -> Result<(), Failure> {
+        let is_left = |c: char| c >= ' ' && is_unprintable(c);
+        while let Some((at, c)) = json.char_indices().find(|(_, c)| is_left(*c)) {
+            write!(self.out, "{}\\u{:04x}", &json[..at], u32::from(c))?;
+            json = &json[at + c.len_utf8()..];
+        }
+        self.bytes(json.as_bytes())
     }
 
     pub(crate) fn flush(&mut self) -> Result<(), Failure> {
@@ -82,7 +97,8 @@ impl Output {
 
     pub(crate) fn object(&mut self, mut object: Map<String, Value>) -> Result<(), Failure> {
         object.append(&mut self.added);
-        self.line(Value::Object(object).to_string())
+        self.json(&Value::Object(object).to_string())?;
+        self.line("")
     }
 
     /// Prints a table with aligned columns.
@@ -91,20 +107,19 @@ impl Output {
         head: [&str; N],
         rows: &[[String; N]],
     ) -> Result<(), Failure> {
+        let cell = |cell: &String| printable(cell).into_owned();
+        let rows: Vec<_> = rows.iter().map(|row| row.each_ref().map(cell)).collect();
         let width = |column: usize| {
-            let cells = rows.iter().map(|row| row[column].chars().count());
-            cells
-                .chain([head[column].chars().count()])
-                .max()
-                .unwrap_or(0)
+            let cells = rows.iter().map(|row| row[column].width());
+            cells.chain([head[column].width()]).max().unwrap_or(0)
         };
         let widths: [usize; N] = std::array::from_fn(width);
         let head = head.map(str::to_owned);
-        for row in [&head].into_iter().chain(rows) {
+        for row in [&head].into_iter().chain(&rows) {
             let cells: Vec<_> = row
                 .iter()
                 .zip(widths)
-                .map(|(cell, width)| format!("{cell:width$}"))
+                .map(|(cell, width)| format!("{cell}{}", " ".repeat(width - cell.width())))
                 .collect();
             writeln!(self.out, "{}", cells.join("  ").trim_end())?;
         }
@@ -114,10 +129,17 @@ impl Output {
 
 /// Prints a line on stderr. It is no error if nobody reads it.
 pub(crate) fn say(line: &str) {
+    let line = printable_lines(line);
     match spool::stderr() {
         Some(spool) => spool.push(format!("{line}\n").into_bytes()),
         None => drop(writeln!(io::stderr(), "{line}")),
     }
+}
+
+/// Escapes the control characters of a text that may have several lines.
+pub(crate) fn printable_lines(text: &str) -> String {
+    let lines: Vec<_> = text.split('\n').map(printable).collect();
+    lines.join("\n")
 }
 
 /// Returns the fields that the object of every successful command begins with.

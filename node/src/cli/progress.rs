@@ -5,6 +5,7 @@ use std::io::IsTerminal;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use dunlin_protocol::forms::printable;
 use indicatif::{HumanBytes, ProgressBar, ProgressState, ProgressStyle};
 
 use super::output::{human_bytes, say};
@@ -59,7 +60,7 @@ impl Progress {
 
     /// Prints a line above the bar.
     pub(crate) fn note(&self, text: &str) {
-        self.pause(|| say(text));
+        self.pause(|| say(&printable(text)));
     }
 
     /// Hides the bar while `work` uses the terminal.

@@ -4,6 +4,7 @@ use rustyline::error::ReadlineError;
 use rustyline::{Behavior, Config, DefaultEditor};
 
 use super::failure::Failure;
+use super::output::printable_lines;
 
 /// Asks a question on the terminal, even if stdout is redirected.
 pub(crate) fn ask(question: &str) -> Result<bool, Failure> {
@@ -13,6 +14,7 @@ pub(crate) fn ask(question: &str) -> Result<bool, Failure> {
 
 /// Asks for a text. Returns `None` if there is no answer.
 pub(crate) fn ask_for(question: &str) -> Result<Option<String>, Failure> {
+    let question = &printable_lines(question);
     let config = Config::builder().behavior(Behavior::PreferTerm).build();
     let answer = DefaultEditor::with_config(config).and_then(|mut e| e.readline(question));
     match answer {

@@ -1,6 +1,7 @@
 //! The options that give rights to a certificate or a token.
 
-use dunlin_protocol::{Right, Rights};
+use dunlin_protocol::forms::trim;
+use dunlin_protocol::{Keyspace, Right, Rights};
 
 use super::failure::Failure;
 
@@ -30,7 +31,7 @@ impl TryFrom<RawRights> for Rights {
         let mut rights = Self::default();
         for (right, keyspaces) in lists {
             for keyspace in keyspaces {
-                match &*keyspace {
+                match trim(&keyspace) {
                     "" => {
                         return Err(Failure::usage(format!(
                             "--{right} needs a keyspace, or `*`"
@@ -40,7 +41,15 @@ impl TryFrom<RawRights> for Rights {
                         let message = "only --admin '*' opens the keyspace `system`";
                         return Err(Failure::usage(message));
                     }
-                    _ => rights = rights.with(&keyspace, right),
+                    "*" => rights = rights.with("*", right),
+                    name => {
+                        Keyspace::check_name(name).map_err(|error| {
+                            Failure::usage(format!(
+                                "--{right} `{name}`: {error}. Repeat the option for several keyspaces, or pass `*` alone for all"
+                            ))
+                        })?;
+                        rights = rights.with(name, right);
+                    }
                 }
             }
         }

@@ -167,7 +167,8 @@ async fn list(
             Value::from(message),
             cursor.unwrap_or_default()
         );
-        output.line(tail)?;
+        output.json(&tail)?;
+        output.line("")?;
     }
     if left_out > 0 && !output.is_json() {
         let values = counted(left_out, "value");
@@ -210,7 +211,7 @@ fn write(entry: &Entry, keys_only: bool, first: bool, output: &mut Output) -> Re
             object.insert("value_omitted".to_owned(), true.into());
         }
         output.bytes(if first { b"" } else { b"," })?;
-        return output.bytes(Value::Object(object).to_string().as_bytes());
+        return output.json(&Value::Object(object).to_string());
     }
     if !output.is_terminal() {
         output.bytes(key)?;

@@ -149,6 +149,11 @@ fn wrong_arguments_have_exit_code_2_and_say_what_is_wrong() {
         ("token create", "required"),
         ("token create x --ttl 5", "--ttl"),
         ("token create x --read=", "--read"),
+        ("token create x --read a,b", "Repeat the option"),
+        ("token create x --write logs*", "name of a keyspace"),
+        ("certificate client x --admin a:read", "name of a keyspace"),
+        ("incr k --min 2 --max 1", "--min is above"),
+        ("append k v --max-len 1,5KB", "comma"),
         ("top", "top"),
     ] {
         let failure = parse(&line.split(' ').collect::<Vec<_>>()).expect_err(line);
@@ -369,6 +374,9 @@ fn times_have_units() {
         ("2m", 120_000),
         ("3h", 10_800_000),
         ("1d", 86_400_000),
+        ("1.5s", 1_500),
+        ("1 s", 1_000),
+        ("1w", 604_800_000),
     ] {
         assert_eq!(
             duration("--ttl", text),
@@ -380,10 +388,9 @@ fn times_have_units() {
         "",
         "s",
         "1",
-        "1.5s",
+        "1,5s",
         "-1s",
-        "1 s",
-        "1w",
+        "1M",
         "0ms",
         "99999999999999999999s",
         "9999999999999d",
@@ -478,5 +485,47 @@ fn an_invited_machine_names_its_own_address() {
     for wrong in ["db1", "db1:0", "HOST:7400"] {
         let refused = join(wrong).map(|_| ()).expect_err(wrong);
         assert_eq!(refused.status, Status::InvalidArgument);
+    }
+}
+
+#[test]
+fn what_people_type_means_the_same_as_the_clean_form() {
+    let etag = format!("cas|k|v|--if-version|\"{VERSION}\"\r");
+    let version = format!("cas|k|v|--if-version|{VERSION}");
+    for (typed, clean) in [
+        (
+            "put|k|v|--level|ALL|--ttl|1.5h",
+            "put|k|v|--level|all|--ttl|90m",
+        ),
+        ("put|k|--file|-", "put|k|-"),
+        (&etag, &version),
+        ("get|k|--range|bytes=1KiB-", "get|k|--range|1024-"),
+        ("get|k|-o|JSON|--keyspace|a\r", "get|k|--json|--keyspace|a"),
+        ("incr|k|1,000|--max|2_000\n", "incr|k|1000|--max|2000"),
+        ("append|k|v|--max-len|4KiB", "append|k|v|--max-len|4096"),
+        ("expire|k|Never", "expire|k|never"),
+        (
+            "keyspace|alter|a|--max-bytes|1 GB",
+            "keyspace|alter|a|--max-bytes|1000000000",
+        ),
+        (
+            "keyspace|alter|a|--max-keys|1,000",
+            "keyspace|alter|a|--max-keys|1000",
+        ),
+        ("token|create|t|--ttl|never", "token|create|t"),
+        (
+            "dev|--port|AUTO|--zones|a, b",
+            "dev|--port|auto|--zones|a,b",
+        ),
+        ("bench|GET|--seconds|2m", "bench|get|--seconds|120"),
+        ("bench|--hot-share|50%", "bench|--hot-share|0.5"),
+        ("bench|--value-size|1KiB", "bench|--value-size|1024"),
+        ("status|--context|\"c.toml\"\r", "status|--context|c.toml"),
+    ] {
+        let [typed, clean] = [typed, clean].map(|line| {
+            let command = parse(&line.split('|').collect::<Vec<_>>());
+            format!("{:?}", command.expect(line))
+        });
+        assert_eq!(typed, clean);
     }
 }

@@ -9,7 +9,7 @@ use rand::rngs::SysRng;
 use serde_json::{Map, Value, json};
 use time::OffsetDateTime;
 
-use super::command::{Common, duration};
+use super::command::Common;
 use super::context::with_client;
 use super::failure::Failure;
 use super::output::{Output, counted, done, say};
@@ -77,7 +77,7 @@ impl TryFrom<RawToken> for Token {
             RawTask::Create { name, rights, ttl } => Self::Create {
                 name,
                 rights: rights.try_into()?,
-                ttl: ttl.map(|text| duration("--ttl", &text)).transpose()?,
+                ttl: super::command::ttl(ttl)?.filter(|ttl| !ttl.is_zero()),
             },
             RawTask::List => Self::List,
             RawTask::Revoke { name } => Self::Revoke { name },
@@ -117,6 +117,14 @@ async fn create(
         Ok(tokens.create(name, secret, rights.clone(), now, ends_at)?)
     });
     let text = text.await?;
+    let topology = client.topology();
+    for (keyspace, _) in rights.iter() {
+        if keyspace != "*" && topology.keyspace_named(keyspace).is_none() {
+            say(&format!(
+                "note: there is no keyspace `{keyspace}`. The right holds once it is created"
+            ));
+        }
+    }
     if output.is_json() {
         let mut object = done(&format!("created the token `{name}`"));
         object.insert("token".to_owned(), text.into());

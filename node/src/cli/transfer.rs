@@ -14,6 +14,7 @@ use tokio::fs::File;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt, ReadBuf};
 
 use super::command::{Common, Source};
+use super::destination::{Destination, beside};
 use super::failure::Failure;
 use super::output::Output;
 use super::progress::Meter;
@@ -41,6 +42,11 @@ impl Input {
                     |e: io::Error| Failure::local(format!("cannot read {}: {e}", path.display()));
                 let file = File::open(&path).await.map_err(cannot)?;
                 let found = file.metadata().await.map_err(cannot)?;
+                if found.is_dir() {
+                    return Err(cannot(io::Error::other(
+                        "it is a folder: use `dunlin cp -r`",
+                    )));
+                }
                 (Box::pin(file), found.is_file().then_some(found.len()))
             }
             Source::Stdin | Source::Pipe if common.in_shell => {
@@ -154,34 +160,23 @@ fn is_piped() -> bool {
     })
 }
 
-/// Writes a value into the file that a user named. Pipes and devices such as /dev/null are written
-/// to. Other files are replaced.
+/// Writes a value into a file, see [`Destination`].
 pub(crate) async fn save(value: &mut Download, path: &Path, meter: &Meter) -> Result<(), Failure> {
-    if std::fs::metadata(path).is_ok_and(|found| !found.is_file() && !found.is_dir()) {
-        let file = std::fs::OpenOptions::new().write(true).open(path);
-        let cannot = |e| unwritable(path, &e);
-        return pour(value, file.map_err(cannot)?, meter, cannot)
-            .await
-            .map(drop);
-    }
-    replace_with(value, path, meter).await
+    let cannot = |e| unwritable(path, &e);
+    // A pipe opens only when it has a reader, and the connections must stay alive meanwhile.
+    let own = path.to_owned();
+    let destination = blocking(move || Destination::open(&own))
+        .await
+        .map_err(cannot)?;
+    pour(value, destination.writer().map_err(cannot)?, meter, cannot).await?;
+    blocking(|| destination.finish()).await.map_err(cannot)
 }
 
-/// Replaces a file as a whole when all of the value is there.
-pub(crate) async fn replace_with(
-    value: &mut Download,
-    path: &Path,
-    meter: &Meter,
-) -> Result<(), Failure> {
-    let cannot = |e| unwritable(path, &e);
-    if std::fs::symlink_metadata(path).is_ok_and(|found| found.is_dir()) {
-        return Err(cannot(io::Error::other("a folder is in the way")));
-    }
-    let next = beside(path).map_err(cannot)?;
-    let file = next.as_file().try_clone().map_err(cannot)?;
-    pour(value, file, meter, cannot).await?;
-    next.persist(path).map_err(|e| cannot(e.error))?;
-    Ok(())
+/// Runs work that may block on another thread.
+pub(crate) async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    tokio::task::spawn_blocking(work).await?
 }
 
 fn unwritable(path: &Path, error: &io::Error) -> Failure {
@@ -237,23 +232,6 @@ pub(crate) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     io::Write::write_all(&mut next, bytes)?;
     next.persist(path).map_err(|e| e.error)?;
     Ok(())
-}
-
-/// Creates a temporary file in the folder of `path`. It is deleted unless it is renamed.
-fn beside(path: &Path) -> io::Result<tempfile::NamedTempFile> {
-    let folder = path
-        .parent()
-        .filter(|folder| !folder.as_os_str().is_empty())
-        .unwrap_or(Path::new("."));
-    tempfile::Builder::new()
-        .prefix(".dunlin-")
-        .make_in(folder, |path| {
-            // Use the permissions of an ordinary file, not those of a temporary one.
-            std::fs::OpenOptions::new()
-                .write(true)
-                .create_new(true)
-                .open(path)
-        })
 }
 
 /// Formats a BLAKE3 in hexadecimal, as `b3sum` prints it.

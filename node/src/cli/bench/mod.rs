@@ -16,6 +16,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use super::command::{Common, level};
 use super::context::{find, with_client};
 use super::failure::Failure;
+use super::forms::{self, Seconds};
 use super::output::{Output, say};
 use cpu::CpuMeter;
 use print::{count, human, object, span};
@@ -55,16 +56,16 @@ pub(crate) struct RawBench {
     /// Start this many requests per second, in all
     #[arg(long, value_name = "N")]
     rate: Option<u32>,
-    /// Duration of the measurement
-    #[arg(long, value_name = "N", default_value_t = 10)]
-    seconds: u32,
+    /// Duration of the measurement, such as 30 or 2m
+    #[arg(long, value_name = "N", default_value = "10", value_parser = forms::seconds)]
+    seconds: Seconds,
     /// Number of keys [default: 100000, or 10000 for cas and incr]
     #[arg(long, value_name = "N")]
     keys: Option<u64>,
     /// Use the keys of an earlier run, and do not store any before the measurement
     #[arg(long)]
     stored: bool,
-    /// Size of a value in bytes
+    /// Size of a value, such as 100 or 4KiB
     #[arg(long, value_name = "BYTES", default_value_t = 100)]
     value_size: usize,
     /// Consistency: one, two, three, a number, quorum, all or serial [default: the keyspace's]
@@ -74,7 +75,7 @@ pub(crate) struct RawBench {
     #[arg(long)]
     hot: bool,
     /// Send this part of the requests to one key, from 0 to 1
-    #[arg(long, value_name = "PART", conflicts_with = "hot")]
+    #[arg(long, value_name = "PART", conflicts_with = "hot", value_parser = forms::share)]
     hot_share: Option<f64>,
 }
 
@@ -108,7 +109,7 @@ impl TryFrom<RawBench> for Bench {
                 defaults.clients
             }),
             rate,
-            duration: Duration::from_secs(raw.seconds.into()),
+            duration: Duration::from_secs(raw.seconds.0.into()),
             keys: raw.keys.unwrap_or(defaults.keys),
             value_bytes: raw.value_size,
             level: level(raw.level)?,
@@ -123,6 +124,11 @@ impl TryFrom<RawBench> for Bench {
         if raw.stored && workload == Workload::Cas {
             return Err(Failure::usage(
                 "cas has to store its keys to know their versions: leave out --stored",
+            ));
+        }
+        if raw.stored && matches!(workload, Workload::Put | Workload::Increment) {
+            say(&format!(
+                "note: --stored has no effect: {workload} stores no keys beforehand"
             ));
         }
         Ok(Self {

@@ -5,7 +5,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use dunlin_client::{Client, Download};
-use dunlin_protocol::{Key, Status};
+use dunlin_protocol::{Key, NodeId, Status};
 use tokio::task::JoinSet;
 
 use super::local::{Target, safe_path};
@@ -13,7 +13,7 @@ use super::{Done, HASH, IN_FLIGHT, Tally, turn};
 use crate::cli::failure::Failure;
 use crate::cli::progress::{Meter, Progress};
 use crate::cli::retry::{next_page, persevere};
-use crate::cli::transfer::{hex, replace_with};
+use crate::cli::transfer::save;
 
 /// Number of keys that are listed per request.
 const PAGE: u32 = 1_024;
@@ -31,7 +31,7 @@ pub(super) async fn run(
         let key = Key::new(prefix).map_err(|e| Failure::new(Status::InvalidKey, e.to_string()))?;
         let file = file_for(&key, target)?;
         progress.found(1);
-        copy(client.clone(), key, file, is_quiet)
+        copy(client.clone(), key, file, is_quiet, false)
             .await
             .count(&mut tally, progress);
         return Ok(tally);
@@ -74,7 +74,7 @@ pub(super) async fn run(
             if tasks.len() >= IN_FLIGHT {
                 join(&mut tasks, &mut tally, progress).await?;
             }
-            tasks.spawn(copy(client.clone(), key, file, true));
+            tasks.spawn(copy(client.clone(), key, file, true, true));
             while let Some(joined) = tasks.try_join_next() {
                 joined
                     .map_err(|e| Failure::local(e.to_string()))?
@@ -129,22 +129,25 @@ fn file_for(key: &Key, target: &Path) -> Result<PathBuf, Failure> {
     }
 }
 
-async fn copy(client: Client, key: Key, file: PathBuf, is_quiet: bool) -> Done {
+/// `was_listed` says that a scan has found the key.
+async fn copy(client: Client, key: Key, file: PathBuf, is_quiet: bool, was_listed: bool) -> Done {
     let failed = |status, why: String| Done::Failed(status, format!("{key}: {why}"));
     let found = persevere(|| client.get_stream(key.to_bytes()).into_future());
     let mut found = match found.await {
         Ok(Some(found)) => found,
-        // The key was deleted since it was listed, or never existed.
+        Ok(None) if was_listed => {
+            return Done::Skipped(format!("{key}, which was deleted or has expired meanwhile"));
+        }
         Ok(None) => return failed(Status::NotFound, "the key has no value".to_owned()),
         Err(error) => return failed(error.status(), error.to_string()),
     };
-    if !is_whole(&found) {
+    if !is_whole(&client, &found) {
         let why = "the value does not match the checksum that was stored with it";
         return failed(Status::Corruption, why.to_owned());
     }
     let _turn = turn(found.len).await;
     let meter = Meter::new(is_quiet, Some(found.len));
-    match replace_with(&mut found, &file, &meter).await {
+    match save(&mut found, &file, &meter).await {
         Ok(()) => {
             meter.finish(Some(&found.hash));
             Done::Copied(found.len)
@@ -153,9 +156,17 @@ async fn copy(client: Client, key: Key, file: PathBuf, is_quiet: bool) -> Done {
     }
 }
 
-/// Returns whether a value matches its checksum. Values that `dunlin cp` did not store have none,
-/// and pass.
-pub(super) fn is_whole(found: &Download) -> bool {
+/// Returns `false` if a value does not match the checksum that was written together with it.
+///
+/// `append`, `incr` and a client's `update` change a value and keep its attributes. They are serial
+/// writes, whose versions a node draws. Only a version that a client drew shows that value and
+/// checksum come from one write.
+pub(super) fn is_whole(client: &Client, found: &Download) -> bool {
+    // Clients have random origins of 64 bits. A node that has left is in no topology.
+    let origin = found.version.origin();
+    let is_node = origin <= u32::MAX.into() || client.topology().member(NodeId(origin)).is_some();
     let hash = found.attributes.0.iter().find(|(name, _)| name == HASH);
-    hash.is_none_or(|(_, hash)| hex(&found.hash) == *hash)
+    // Applications may use the name for something else.
+    let hash = hash.and_then(|(_, hash)| blake3::Hash::from_hex(hash).ok());
+    is_node || hash.is_none_or(|hash| hash == found.hash)
 }

@@ -104,7 +104,7 @@ pub(crate) fn safe_path(rest: &[u8]) -> Option<PathBuf> {
 #[derive(Debug)]
 pub(crate) struct Target {
     root: PathBuf,
-    /// Folders below the root that were created, or that are known not to be symbolic links.
+    /// Folders below the root that were created, or that are known to lie within it.
     known: BTreeSet<PathBuf>,
 }
 
@@ -117,8 +117,8 @@ impl Target {
         })
     }
 
-    /// Creates the folders above a file. Fails if one of them is a symbolic link, which could lead
-    /// out of the target.
+    /// Creates the folders above a file. Fails if one of them, or the file itself, is a symbolic
+    /// link that leads out of the target.
     pub(crate) fn make_room(&mut self, path: &Path) -> io::Result<PathBuf> {
         let parent = path.parent().unwrap_or(Path::new(""));
         if !self.known.contains(parent) {
@@ -131,6 +131,7 @@ impl Target {
                 let full = self.root.join(&folder);
                 match fs::symlink_metadata(&full) {
                     Ok(found) if found.is_dir() => {}
+                    Ok(found) if found.is_symlink() && full.is_dir() => self.check_link(&full)?,
                     Ok(_) => {
                         return Err(io::Error::other(format!(
                             "{} is not a folder",
@@ -143,7 +144,23 @@ impl Target {
                 self.known.insert(folder.clone());
             }
         }
-        Ok(self.root.join(path))
+        let file = self.root.join(path);
+        if file.is_symlink() {
+            self.check_link(&file)?;
+        }
+        Ok(file)
+    }
+
+    fn check_link(&self, link: &Path) -> io::Result<()> {
+        let root = self.root.canonicalize()?;
+        match link.canonicalize() {
+            Ok(real) if real.starts_with(root) => Ok(()),
+            _ => Err(io::Error::other(format!(
+                "{} is a symbolic link to nothing within {}: remove it, or copy this key alone",
+                link.display(),
+                self.root.display()
+            ))),
+        }
     }
 }
 
@@ -241,10 +258,14 @@ mod tests {
             replace(&root.join("a"), b"").is_err(),
             "a folder is in the way"
         );
-        // A symbolic link in place of the file is replaced, not followed.
+        // A symbolic link in place of the file is followed only within the target.
         std::os::unix::fs::symlink(elsewhere.path().join("x"), root.join("file")).expect("linked");
-        let file = target.make_room(Path::new("file")).expect("made");
-        replace(&file, b"text").expect("written");
-        assert!(!elsewhere.path().join("x").exists());
+        assert!(target.make_room(Path::new("file")).is_err());
+        fs::write(elsewhere.path().join("x"), "").expect("written");
+        assert!(target.make_room(Path::new("file")).is_err());
+        for (to, link, path) in [("a/b/c", "near", "near"), ("a/b", "folder", "folder/new")] {
+            std::os::unix::fs::symlink(to, root.join(link)).expect("linked");
+            target.make_room(Path::new(path)).expect(path);
+        }
     }
 }

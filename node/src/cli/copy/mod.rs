@@ -29,7 +29,7 @@ const HASH: &str = "blake3";
 pub(crate) struct Tally {
     pub(crate) copied: u64,
     pub(crate) bytes: u64,
-    /// Symbolic links and special files.
+    /// Symbolic links, special files, and keys that are gone since they were listed.
     pub(crate) skipped: u64,
     /// Files that are too large, or whose names cannot be used.
     pub(crate) refused: u64,
@@ -180,6 +180,7 @@ async fn turn(len: u64) -> Option<SemaphorePermit<'static>> {
 /// How the copy of one file ended.
 enum Done {
     Copied(u64),
+    Skipped(String),
     Refused(String),
     Failed(Status, String),
 }
@@ -190,6 +191,11 @@ impl Done {
             Self::Copied(bytes) => {
                 tally.copied(bytes);
                 progress.advance(bytes);
+            }
+            Self::Skipped(what) => {
+                tally.skipped += 1;
+                progress.note(&format!("note: skipped {what}"));
+                progress.advance(0);
             }
             Self::Refused(why) => {
                 tally.refused();

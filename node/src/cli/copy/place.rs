@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use dunlin_protocol::Key;
 
 use crate::cli::command::key;
+use crate::cli::destination::is_stdout;
 use crate::cli::failure::Failure;
 
 /// Copy files into the cluster or out of it
@@ -15,9 +16,13 @@ use crate::cli::failure::Failure;
 /// `dunlin://KEYSPACE/PREFIX`. From a folder, each file becomes a key: the prefix, a slash, and the
 /// path of the file within the folder.
 ///
-/// A checksum is stored with each value, and checked when the value is copied back. Symbolic links
-/// and special files are skipped. A file above 2 GiB is too large for a value: the command reports
-/// it, copies the others, and ends with exit code 7.
+/// A checksum is stored with each value, and checked when the value is copied back, unless the
+/// value was changed since. Symbolic links and special files within a folder are skipped. A file
+/// above 2 GiB is too large for a value: the command reports it, copies the others, and ends with
+/// exit code 7.
+///
+/// A file that exists at the destination keeps its mode, its owner and its links, and changes only
+/// when the whole value has arrived. With -r, nothing is written outside of the destination.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
@@ -68,6 +73,17 @@ pub(crate) enum Copy {
     Stdout { keyspace: String, key: Key },
 }
 
+impl Copy {
+    pub(crate) fn keyspace(&self) -> &str {
+        match self {
+            Self::Up { keyspace, .. }
+            | Self::Down { keyspace, .. }
+            | Self::Stdin { keyspace, .. }
+            | Self::Stdout { keyspace, .. } => keyspace,
+        }
+    }
+}
+
 impl TryFrom<RawCopy> for Copy {
     type Error = Failure;
 
@@ -102,6 +118,11 @@ impl TryFrom<RawCopy> for Copy {
                     return Err(Failure::usage(
                         "SRC is a folder in the cluster: add -r to copy it",
                     ));
+                }
+                // The summary must not become a part of the value.
+                if !recursive && is_stdout(&target) {
+                    let key = single(prefix)?;
+                    return Ok(Self::Stdout { keyspace, key });
                 }
                 Ok(Self::Down {
                     keyspace,

@@ -28,7 +28,7 @@ pub(super) async fn store(common: &Common, client: &Client, key: &Key) -> Result
 pub(super) async fn print(client: &Client, key: &Key, output: &mut Output) -> Result<(), Failure> {
     let found = persevere(|| client.get_stream(key.to_bytes()).into_future()).await?;
     let mut found = found.ok_or_else(|| absent(key))?;
-    if !is_whole(&found) {
+    if !is_whole(client, &found) {
         let message = format!("the value of `{key}` does not match its checksum");
         return Err(Failure::new(Status::Corruption, message));
     }

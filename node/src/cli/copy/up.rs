@@ -1,7 +1,8 @@
 //! Copies files into the cluster.
 
 use std::fmt::Display;
-use std::io;
+use std::fs::File;
+use std::io::{self, Read};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
@@ -15,7 +16,7 @@ use super::{Done, HASH, IN_FLIGHT, Tally, turn};
 use crate::cli::failure::Failure;
 use crate::cli::progress::{Meter, Progress};
 use crate::cli::retry::persevere;
-use crate::cli::transfer::{Input, hex};
+use crate::cli::transfer::{Input, blocking, hex};
 
 pub(super) async fn run(
     client: Client,
@@ -42,7 +43,9 @@ pub(super) async fn run(
     let mut tasks = JoinSet::new();
     for found in Walk::new(source) {
         let (path, len) = match found {
-            Found::File(path, len) => (path, len),
+            Found::File(path, len) => (path, Some(len)),
+            // A pipe or a device that is named by itself is read, as `cp` reads it.
+            Found::Skipped(..) if !recursive => (PathBuf::new(), None),
             Found::Skipped(path, what) => {
                 tally.skipped += 1;
                 progress.note(&format!(
@@ -90,12 +93,14 @@ pub(super) async fn run(
         if tasks.len() >= IN_FLIGHT {
             join(&mut tasks, &mut tally, progress).await?;
         }
-        if len > WHOLE_LEN as u64 {
-            let meter = Meter::new(is_quiet, Some(len));
-            tasks.spawn(copy_large(client.clone(), file, len, key, meter));
-        } else {
-            tasks.spawn(copy(client.clone(), file, key));
-        }
+        let (client, meter) = (client.clone(), Meter::new(is_quiet, len));
+        match len {
+            None => tasks.spawn(copy_pipe(client, file, key, meter)),
+            Some(len) if len > WHOLE_LEN as u64 => {
+                tasks.spawn(copy_large(client, file, len, key, meter))
+            }
+            Some(_) => tasks.spawn(copy(client, file, key)),
+        };
         // Count finished copies at once, so that the bar is up to date.
         while let Some(joined) = tasks.try_join_next() {
             joined
@@ -124,16 +129,22 @@ async fn join(
 
 async fn copy(client: Client, file: PathBuf, key: Key) -> Done {
     let path = file.clone();
-    let read = tokio::task::spawn_blocking(move || {
-        let bytes = std::fs::read(&path)?;
+    let read = blocking(move || {
+        let mut bytes = Vec::new();
+        let mut opened = File::open(path)?.take(WHOLE_LEN as u64 + 1);
+        opened.read_to_end(&mut bytes)?;
         let hash = hex(blake3::hash(&bytes).as_bytes());
-        Ok::<_, io::Error>((Bytes::from(bytes), hash))
+        Ok((Bytes::from(bytes), hash))
     });
     let (bytes, hash) = match read.await {
-        Ok(Ok(read)) => read,
-        Ok(Err(error)) => return failed(&file, Status::Local, &error),
+        Ok(read) => read,
         Err(error) => return failed(&file, Status::Local, &error),
     };
+    // The file has grown, or its size says nothing, as in /proc.
+    if bytes.len() > WHOLE_LEN {
+        let (len, meter) = (bytes.len() as u64, Meter::new(true, None));
+        return Box::pin(copy_large(client, file, len, key, meter)).await;
+    }
     let put = || {
         client
             .put(key.to_bytes(), bytes.clone())
@@ -153,7 +164,7 @@ async fn copy_large(client: Client, file: PathBuf, len: u64, key: Key, meter: Me
     let mut upload = None;
     let put = || {
         meter.restart();
-        let put = std::fs::File::open(&file).map(|opened| {
+        let put = File::open(&file).map(|opened| {
             let put = client.put_stream(key.to_bytes(), Input::of_file(opened, &meter));
             match upload {
                 Some(upload) => put.resume(upload),
@@ -175,6 +186,21 @@ async fn copy_large(client: Client, file: PathBuf, len: u64, key: Key, meter: Me
     let stored = persevere(put).await;
     meter.finish(stored.as_ref().ok().map(|uploaded| &uploaded.hash));
     match stored {
+        Ok(uploaded) => Done::Copied(uploaded.len),
+        Err(error) => failed(&file, error.status(), &error),
+    }
+}
+
+/// Copies what can be read only once.
+async fn copy_pipe(client: Client, file: PathBuf, key: Key, meter: Meter) -> Done {
+    let path = file.clone();
+    let input = match blocking(move || File::open(path)).await {
+        Ok(opened) => Input::of_file(opened, &meter),
+        Err(error) => return failed(&file, Status::Local, &error),
+    };
+    let stored = client.put_stream(key.to_bytes(), input).await;
+    meter.finish(stored.as_ref().ok().map(|uploaded| &uploaded.hash));
+    match stored.map_err(Error::from) {
         Ok(uploaded) => Done::Copied(uploaded.len),
         Err(error) => failed(&file, error.status(), &error),
     }

@@ -24,6 +24,7 @@ use dunlin_node::config::{
 };
 use dunlin_node::transport::LARGEST_MTU;
 use dunlin_node::transport::tls::{CertifiedKey, ClusterCa, TlsError, hosts_of};
+use dunlin_protocol::forms::{read_pem, read_text};
 use dunlin_protocol::{NodeId, Status};
 use rand::Rng;
 use rand::rngs::StdRng;
@@ -144,7 +145,7 @@ impl Begun {
     /// the port and the address may change between runs.
     fn of(dev: &Dev, root: &Path, probe: Probe) -> Result<Self, Failure> {
         let file = root.join("dev.toml");
-        let text = match fs::read_to_string(&file) {
+        let text = match File::open(&file).and_then(read_text) {
             Ok(text) => text,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Self::anew(dev, probe),
             Err(error) => return Err(cannot("read", &file, &error)),
@@ -168,10 +169,13 @@ impl Begun {
         if dev.nodes.is_some_and(|nodes| nodes != begun.nodes) {
             return other("--nodes");
         }
-        if !dev.zones.is_empty() && dev.zones != begun.zones {
+        let differ = |typed: &[String], kept: &[String]| {
+            !typed.is_empty() && !typed.iter().eq(kept.iter().map(|name| name.trim()))
+        };
+        if differ(&dev.zones, &begun.zones) {
             return other("--zones");
         }
-        if !dev.regions.is_empty() && dev.regions != begun.regions {
+        if differ(&dev.regions, &begun.regions) {
             return other("--regions");
         }
         let ip = dev.address.unwrap_or(begun.address);
@@ -282,7 +286,7 @@ impl Node {
         let is_named = |text: String| {
             hosts_of(&text).is_ok_and(|found| hosts.iter().all(|host| found.contains(host)))
         };
-        if !fs::read_to_string(&cert).is_ok_and(is_named) {
+        if !File::open(&cert).and_then(read_pem).is_ok_and(is_named) {
             // Without the key, both are made again.
             remove(&key)?;
         }
@@ -336,7 +340,11 @@ fn loopback() -> IpAddr {
 fn authority(root: &Path) -> Result<ClusterCa, Failure> {
     let (cert, key) = (root.join("ca.pem"), root.join("ca-key.pem"));
     if cert.exists() && key.exists() {
-        let read = |file: &Path| fs::read_to_string(file).map_err(|e| cannot("read", file, &e));
+        let read = |file: &Path| {
+            File::open(file)
+                .and_then(read_pem)
+                .map_err(|e| cannot("read", file, &e))
+        };
         let ca = ClusterCa::load(&read(&cert)?, &read(&key)?)
             .map_err(|e| Failure::new(Status::InvalidConfig, format!("{}: {e}", cert.display())))?;
         if !ca.ends_soon() {
@@ -356,7 +364,11 @@ fn certify(
     key: &Path,
     issue: impl FnOnce() -> Result<CertifiedKey, TlsError>,
 ) -> Result<(), Failure> {
-    if key.exists() && fs::read_to_string(cert).is_ok_and(|text| ca.vouches_for(&text)) {
+    if key.exists()
+        && File::open(cert)
+            .and_then(read_pem)
+            .is_ok_and(|text| ca.vouches_for(&text))
+    {
         return Ok(());
     }
     let made = issue().map_err(|e| Failure::local(e.to_string()))?;

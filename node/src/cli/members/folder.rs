@@ -9,16 +9,18 @@
 //! If there are several nodes, `cert.pem`, `key.pem` and `data/` of each one are in a folder that
 //! has its id as the name.
 
+use std::fs::{self, File};
+use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::{fs, io};
 
 use dunlin_client::{Context, NodeId};
 use dunlin_node::config::{Config, ConfigFile, Ids, TlsSection, host_of, ip_of, wildcard_for};
 use dunlin_node::data_directory::own_files;
 use dunlin_node::prepare_member;
 use dunlin_node::transport::tls::draw_key;
+use dunlin_protocol::forms::read_pem;
 use dunlin_protocol::{Status, Topology};
 use dunlin_storage::{Disk, FileDisk};
 
@@ -126,7 +128,9 @@ impl Folder {
             let keys: Result<String, _> = (0..count).map(|_| draw_key()).collect();
             write_new(&file, &keys?, 0o600)?;
         }
-        let keys = fs::read_to_string(&file).map_err(|e| cannot("read", &file, &e))?;
+        let keys = File::open(&file)
+            .and_then(read_pem)
+            .map_err(|e| cannot("read", &file, &e))?;
         let keys: Vec<_> = keys.split_inclusive(END).map(str::to_owned).collect();
         if keys.len() != count {
             let message = format!(

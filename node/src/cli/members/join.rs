@@ -1,5 +1,6 @@
 //! `dunlin node join`: gives this machine the nodes of a cluster that has invited it.
 
+use std::fs::File;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -11,6 +12,7 @@ use dunlin_node::config::{Config, host_of};
 use dunlin_node::transport::tls::{CertifiedKey, draw_key, hosts_of, public_key};
 use dunlin_node::{install_authorities, install_certificate};
 use dunlin_protocol::Status;
+use dunlin_protocol::forms::read_pem;
 use dunlin_protocol::message::{Admission, Joining};
 
 use super::enrolment::{check_address, enrol_beside};
@@ -244,12 +246,12 @@ async fn renew(
     if !next.exists() {
         write_new(&next, &draw_key()?, 0o600)?;
     }
-    let key_pem = fs::read_to_string(&next).map_err(cannot)?;
+    let key_pem = File::open(&next).and_then(read_pem).map_err(cannot)?;
     let joining = Joining {
         invitation: Bytes::copy_from_slice(&secret),
         key: public_key(&key_pem)?.into(),
         address: String::new(),
-        hosts: hosts_of(&fs::read_to_string(known).map_err(cannot)?)?,
+        hosts: hosts_of(&File::open(known).and_then(read_pem).map_err(cannot)?)?,
     };
     let admission = client.join(joining, patience(common)).await?;
     let node = admission.node;

@@ -1,7 +1,8 @@
 //! [`JoinToken`]: what an invited machine needs to reach the cluster, as one word.
 
-use std::io::Read;
-use std::{fs, io};
+use std::fs::File;
+use std::io;
+use std::path::Path;
 
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
@@ -9,6 +10,7 @@ use bytes::Bytes;
 use dunlin_client::Credentials;
 use dunlin_node::transport::tls::CertifiedKey;
 use dunlin_protocol::Status;
+use dunlin_protocol::forms::read_text;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use serde::{Deserialize, Serialize};
@@ -17,6 +19,9 @@ use crate::cli::failure::Failure;
 
 /// How the word begins. Programs that look for leaked secrets can find it.
 const START: &str = "dunlin-join-";
+
+/// Maximum number of lines into which a token may be broken.
+const MAX_PIECES: usize = 256;
 
 /// What an invited machine needs to reach the cluster. Whoever has it can join in the machine's
 /// place, once.
@@ -67,28 +72,31 @@ impl JoinToken {
             let message = format!("cannot read an invitation from `{typed}`: {e}");
             Failure::local(message)
         };
-        let text = match typed {
-            _ if typed.contains(START) => typed.to_owned(),
-            "-" => {
-                let mut text = String::new();
-                io::stdin().read_to_string(&mut text).map_err(cannot)?;
-                text
-            }
-            file => fs::read_to_string(file).map_err(cannot)?,
+        let (text, place) = match typed {
+            "-" => (read_text(io::stdin()).map_err(cannot)?, "what stdin has"),
+            _ if typed.contains(START) && !Path::new(typed).exists() => (typed.to_owned(), "this"),
+            file => (File::open(file).and_then(read_text).map_err(cannot)?, file),
         };
         Self::parse(&text).ok_or_else(|| {
             let message = format!(
-                "this is no invitation, or not all of it: it is one word that begins with `{START}`"
+                "{place} is no invitation, or not all of it: it is one word that begins with `{START}`"
             );
             Failure::new(Status::InvalidArgument, message)
         })
     }
 
-    /// Reads the first token in a text.
+    /// Reads the first token in a text. It may be in quotes, and a mail may have broken it into
+    /// lines.
     fn parse(text: &str) -> Option<Self> {
-        let mut words = text.split_whitespace();
-        let word = words.find_map(|word| word.strip_prefix(START))?;
-        rmp_serde::from_slice(&URL_SAFE_NO_PAD.decode(word).ok()?).ok()
+        let is_between = |c: char| !c.is_ascii_alphanumeric() && !"-_".contains(c);
+        text.split(START).skip(1).find_map(|rest| {
+            let pieces = rest.split(is_between).filter(|piece| !piece.is_empty());
+            let mut word = String::new();
+            pieces.take(MAX_PIECES).find_map(|piece| {
+                word.push_str(piece);
+                rmp_serde::from_slice(&URL_SAFE_NO_PAD.decode(&word).ok()?).ok()
+            })
+        })
     }
 
     pub(super) fn text(&self) -> String {
@@ -138,6 +146,16 @@ mod tests {
         assert!(text.len() < 2_100, "{}", text.len());
         let line = format!("Run this:\n  dunlin node join {text}\n");
         assert_eq!(JoinToken::parse(&line), Some(token.clone()));
+        let lines = text.as_bytes().chunks(72);
+        let lines: Vec<_> = lines.map(String::from_utf8_lossy).collect();
+        for pasted in [
+            format!("{} --address db4:7400", lines.join("\r\n  ")),
+            format!("> {}\n> Regards", lines.join("\n> ")),
+            format!("Save it as {START}4.txt: `{text}`."),
+            format!("{{\"token\":\"{text}\"}}"),
+        ] {
+            assert_eq!(JoinToken::parse(&pasted), Some(token.clone()), "{pasted}");
+        }
         for wrong in ["", "dunlin-join-", "dunlin-join-?", &text[..text.len() / 2]] {
             assert_eq!(JoinToken::parse(wrong), None, "{wrong}");
         }

@@ -1,6 +1,7 @@
 //! Lets invited machines join the cluster, and issues their certificates.
 
 use std::convert::Infallible;
+use std::fs::File;
 use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -8,6 +9,7 @@ use std::path::Path;
 use dunlin_client::{Client, Options};
 use dunlin_node::Admissions;
 use dunlin_node::config::{Config, ConfigFile};
+use dunlin_protocol::forms::read_text;
 use dunlin_protocol::message::{Admission, Joining};
 use dunlin_protocol::{Change, ClusterId, NodeId, Outcome, Status, Topology};
 
@@ -81,7 +83,7 @@ impl Files {
         address: SocketAddr,
     ) -> Result<Self, Failure> {
         let cannot = |e: io::Error| Failure::local(format!("cannot read the node's files: {e}"));
-        let text = std::fs::read_to_string(file).map_err(cannot)?;
+        let text = File::open(file).and_then(read_text).map_err(cannot)?;
         let settings: ConfigFile = toml::from_str(&text)
             .map_err(|e| Failure::new(Status::InvalidConfig, e.to_string()))?;
         Ok(Self {

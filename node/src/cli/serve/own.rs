@@ -1,5 +1,6 @@
 //! How the program connects to its own node, with the node's certificate.
 
+use std::fs::File;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -7,6 +8,7 @@ use dunlin_client::{Credentials, Options};
 use dunlin_node::config::{Config, TlsSection};
 use dunlin_node::transport::tls::fitting_key;
 use dunlin_protocol::ClusterId;
+use dunlin_protocol::forms::read_pem;
 
 /// Returns the options with which a client reaches the cluster through this node, which listens on
 /// `address`.
@@ -24,10 +26,10 @@ pub(super) fn options(
 
 /// Reads the node's certificates.
 pub(super) fn read(tls: &TlsSection) -> io::Result<Credentials> {
-    let cert_pem = std::fs::read_to_string(&tls.cert)?;
+    let cert_pem = File::open(&tls.cert).and_then(read_pem)?;
     Ok(Credentials {
-        ca_pem: std::fs::read_to_string(&tls.ca)?,
-        key_pem: fitting_key(&cert_pem, &std::fs::read_to_string(&tls.key)?),
+        ca_pem: File::open(&tls.ca).and_then(read_pem)?,
+        key_pem: fitting_key(&cert_pem, &File::open(&tls.key).and_then(read_pem)?),
         cert_pem,
     })
 }

@@ -101,7 +101,10 @@ impl rustyline::completion::Completer for Completer {
             }
         };
         let pair = |name: String| {
-            // A key with a zero byte cannot be typed.
+            // Such a key cannot be typed, and would act on the terminal.
+            if name.contains(dunlin_protocol::forms::is_unprintable) {
+                return None;
+            }
             let quoted = shlex::try_quote(&name).ok()?;
             Some(Pair {
                 replacement: format!("{quoted} "),
@@ -116,7 +119,10 @@ impl rustyline::completion::Completer for Completer {
 impl Validator for Completer {
     /// Lets a command go on in the next line if a quote is not closed.
     fn validate(&self, context: &mut ValidationContext<'_>) -> Result<ValidationResult> {
-        Ok(match words::split(context.input().as_bytes()) {
+        let mut pending = super::pending::Pending::default();
+        let lines = context.input().split('\n');
+        let commands = lines.map(|line| pending.push(line.as_bytes()));
+        Ok(match commands.fold(None, |_, last| last) {
             Some(_) => ValidationResult::Valid(None),
             None => ValidationResult::Incomplete,
         })

@@ -3,12 +3,14 @@
 mod completer;
 mod history;
 mod link;
+mod pending;
 mod words;
 
 use std::ffi::OsString;
-use std::io::{self, BufRead, IsTerminal};
+use std::io::{self, IsTerminal};
 use std::rc::Rc;
 
+use dunlin_protocol::forms::{Lines, printable};
 use rustyline::error::ReadlineError;
 use rustyline::history::FileHistory;
 use rustyline::{CompletionType, Config, Editor};
@@ -18,11 +20,15 @@ use tokio::sync::oneshot;
 
 use self::completer::Completer;
 use self::link::Link;
+use self::pending::Pending;
 use super::args::RawCommon;
 use super::command::{Command, Common, Request, Task};
 use super::failure::Failure;
 use super::output::{Output, say};
 use super::{asks_for_json, parse, report, runtime, send};
+
+/// Maximum length of a command in a script, in bytes.
+const MAX_COMMAND: usize = 16 << 20;
 
 /// Run commands at a prompt, over one connection
 ///
@@ -34,7 +40,7 @@ use super::{asks_for_json, parse, report, runtime, send};
 /// begins with a space is not kept.
 ///
 /// If stdin is no terminal, the shell runs the commands that it reads there. An error does not stop
-/// it, and the exit code is that of the first error.
+/// it, and the exit code is that of the first error. A command has at most 16 MiB.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
@@ -101,7 +107,7 @@ impl Shell {
         say("Type `help` for the commands. Tab completes, and Ctrl-D leaves the shell.");
         let prompt = match self.link.common().keyspace.as_str() {
             "default" => "dunlin> ".to_owned(),
-            keyspace => format!("dunlin {keyspace}> "),
+            keyspace => format!("dunlin {}> ", printable(keyspace)),
         };
         loop {
             let line = match editor.readline(&prompt) {
@@ -115,37 +121,47 @@ impl Shell {
             {
                 say(&format!("note: cannot write {}: {error}", file.display()));
             }
-            let words = words::split(line.as_bytes()).unwrap_or_default();
-            if is_exit(&words) {
-                return Ok(());
+            // Pasted text may have several commands.
+            let mut pending = Pending::default();
+            for words in line
+                .lines()
+                .filter_map(|line| pending.push(line.as_bytes()))
+            {
+                if is_exit(&words) {
+                    return Ok(());
+                }
+                self.run(words, None);
             }
-            self.run(words, None);
         }
     }
 
     /// Runs the commands that stdin has. Returns the exit code of the first one that fails.
     fn run_script(&self) -> Result<u8, Failure> {
-        let mut stdin = io::stdin().lock();
-        let (mut code, mut line, mut command) = (0, 0u64, Vec::new());
-        loop {
-            let read = stdin.read_until(b'\n', &mut command);
-            let read = read.map_err(|e| Failure::local(format!("cannot read stdin: {e}")))?;
-            line += 1;
-            let words = match words::split(&command) {
-                Some(words) => words,
-                None if read > 0 => continue,
-                None => {
-                    return Err(Failure::usage(
-                        "the last command has a quote that is not closed",
-                    ));
+        let (mut code, mut first, mut pending) = (0, 1, Pending::default());
+        // The empty line ends a last line that has a backslash.
+        let lines = Lines::new(io::stdin().lock(), MAX_COMMAND).chain([Ok(Vec::new())]);
+        for (number, line) in (1u64..).zip(lines) {
+            let line = line.map_err(|error| Failure::unreadable(number, "stdin", &error))?;
+            let Some(words) = pending.push(&line) else {
+                if pending.len() > MAX_COMMAND {
+                    return Err(Failure::usage(format!(
+                        "line {first}: the command is longer than {MAX_COMMAND} bytes: is a quote not closed?"
+                    )));
                 }
+                continue;
             };
-            if is_exit(&words) || (read == 0 && words.is_empty()) {
+            if is_exit(&words) {
                 return Ok(code);
             }
-            let ended = self.run(words, Some(line));
+            let ended = self.run(words, Some(number));
             code = if code == 0 { ended } else { code };
-            command.clear();
+            first = number + 1;
+        }
+        match pending.len() {
+            0 => Ok(code),
+            _ => Err(Failure::usage(format!(
+                "line {first}: the last command has a quote that is not closed"
+            ))),
         }
     }
 
@@ -218,5 +234,5 @@ async fn interruption(is_awaited: bool) -> Failure {
 }
 
 fn is_exit(words: &[OsString]) -> bool {
-    matches!(words, [word] if word == "exit" || word == "quit")
+    matches!(words, [word] if word.eq_ignore_ascii_case("exit") || word.eq_ignore_ascii_case("quit"))
 }

@@ -1,0 +1,130 @@
+//! Files work however they were saved, the wrong file is refused, and names stay text.
+
+use std::fs::{self, File};
+
+use super::{Home, Ran};
+
+/// Returns a text as Windows saves it: in UTF-8 with a byte order mark, and in UTF-16.
+fn saved(text: &str) -> [Vec<u8>; 2] {
+    let text = format!("\u{feff}{}\r\n", text.replace('\n', "\r\n"));
+    let wide = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    [text.into_bytes(), wide]
+}
+
+fn with_stdin(home: &Home, line: &str, file: &str) -> Ran {
+    let mut command = home.program();
+    command.stdin(File::open(home.path(file)).expect("there"));
+    command
+        .args(line.split(' '))
+        .output()
+        .expect("it runs")
+        .into()
+}
+
+#[test]
+fn files_from_windows_work_like_clean_ones() {
+    let home = Home::new();
+    let dev = home.dev(1);
+    for form in 0..2 {
+        let save = |name: &str, text: &str| {
+            fs::write(home.path(name), &saved(text)[form]).expect("written");
+        };
+        let read = |name: &str| fs::read_to_string(home.path(name)).expect(name);
+        save("script", "put a \\\n  ä\n\n# it's done\nget a\n");
+        let ran = with_stdin(&home, "shell", "script").expect(0);
+        assert!(ran.text().ends_with("\nä"), "{:?}", ran.text());
+
+        save("items", "{\"op\": \"get\", \"key\": \"a\"}\n");
+        assert_eq!(home.dunlin("batch items").expect(0).json()["value"], "ä");
+
+        save("ca.pem", &read("d/ca.pem"));
+        save("ca-key.pem", &read("d/ca-key.pem"));
+        home.dunlin(&format!("certificate client c{form}"))
+            .expect(0);
+        save("cert.pem", &read(&format!("c{form}.pem")));
+        save("key.pem", &read(&format!("c{form}-key.pem")));
+        let context = dunlin_client::Context::load(home.path("d/context.toml")).expect("usable");
+        let files = "ca = 'ca.pem'\ncert = 'cert.pem'\nkey = 'key.pem'\n";
+        save("context", &format!("{files}nodes = {:?}\n", context.nodes));
+        assert_eq!(home.dunlin("get a --context context").expect(0).text(), "ä");
+    }
+    dev.stop();
+
+    for name in ["d/n1/config.toml", "d/n1/cert.pem", "d/n1/key.pem"] {
+        let [_, wide] = saved(&fs::read_to_string(home.path(name)).expect(name));
+        fs::write(home.path(name), wide).expect("written");
+    }
+    // The node starts, and stops because its stdin has ended.
+    home.dunlin("serve --stop-with-stdin --config d/n1/config.toml --listen 127.0.0.1:0")
+        .expect(0);
+}
+
+#[test]
+fn an_endless_file_is_refused_by_its_name() {
+    let home = Home::new();
+    let dev = home.dev(1);
+    std::os::unix::fs::symlink("/dev/zero", home.path("ca.pem")).expect("linked");
+    for (line, file, limit) in [
+        ("serve --config /dev/zero", "/dev/zero", "4 MiB"),
+        ("status --context /dev/zero", "/dev/zero", "4 MiB"),
+        (
+            "node join /dev/zero --address 127.0.0.1:1",
+            "/dev/zero",
+            "4 MiB",
+        ),
+        ("node join - --address 127.0.0.1:1", "`-`", "4 MiB"),
+        ("certificate client", "ca.pem", "4 MiB"),
+        ("batch /dev/zero", "/dev/zero", "8388608 bytes"),
+        ("shell", "stdin", "16777216 bytes"),
+    ] {
+        let ran = with_stdin(&home, line, "ca.pem");
+        assert!(matches!(ran.code, Some(1 | 2)), "{line}: {}", ran.err);
+        assert!(
+            ran.err.contains(file) && ran.err.contains(limit),
+            "{}",
+            ran.err
+        );
+    }
+    dev.stop();
+}
+
+#[test]
+fn names_stay_text() {
+    let home = Home::new();
+    let dev = home.dev(1);
+    let name = "a\x1b[2J\u{9b}\r\u{202e}";
+    let is_text = |ran: &Ran| {
+        let all = format!("{}{}", ran.text(), ran.err);
+        assert!(
+            !all.contains(['\x1b', '\u{9b}', '\r', '\u{202e}']),
+            "{all:?}"
+        );
+    };
+    let zone = format!("{name}\nb");
+    is_text(
+        &home
+            .run(["node", "set", "1", "--zone", &zone, "--yes"])
+            .expect(0),
+    );
+    for line in ["status", "ring"] {
+        let ran = home.dunlin(line);
+        is_text(&ran);
+        assert!(
+            ran.text().contains(r"a\u{1b}[2J\u{9b}\r\u{202e}\nb"),
+            "{}",
+            ran.text()
+        );
+    }
+    is_text(&home.run(["get", "k", "--keyspace", name]));
+    is_text(&home.run(["token", "revoke", name]).expect(3));
+    is_text(&home.run(["cp", name, "dunlin://default/k"]).expect(1));
+    home.run(["put", name, name, "--attr", "a=\u{9b}"])
+        .expect(0);
+    let found = home.run(["get", name, "--json"]).expect(0);
+    is_text(&found);
+    assert_eq!(found.json()["value"], name);
+    let listed = home.dunlin("scan --json").expect(0);
+    is_text(&listed);
+    assert_eq!(listed.json()["entries"][0]["key"], name);
+    dev.stop();
+}
