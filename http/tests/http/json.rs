@@ -360,7 +360,12 @@ fn what_people_type_means_the_same_as_the_clean_form() {
     let path = "/v1/keyspaces/logs";
     http.send("PUT", path, &[JSON], settings.as_bytes())
         .expect(204);
-    let logs = http.send("GET", path, &[], b"").expect(200).json();
+    let all = http
+        .send("GET", "/v1/keyspaces", &[], b"")
+        .expect(200)
+        .json();
+    let mut all = all["keyspaces"].as_array().expect("a list").iter();
+    let logs = all.find(|one| one["keyspace"] == "logs").expect("listed");
     assert_eq!(logs["max_bytes"], 1_000_000_000);
     assert_eq!(
         (&logs["read_level"], &logs["ttl_millis"]),

@@ -7,8 +7,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use dunlin_client::{Client, named_file};
-use dunlin_protocol::forms::{is_word, parse_integer, parse_size, trim, unquote};
 use dunlin_node::config::{check_public_address, ip_of, listen_address};
+use dunlin_protocol::forms::{is_word, parse_integer, parse_size, trim, unquote};
 use dunlin_protocol::{Key, Level, OpId, Stamp, Status, UploadId, parse_duration, parse_ttl};
 
 use super::args::{

@@ -119,8 +119,8 @@ impl fmt::Debug for Stamp {
 impl FromStr for Stamp {
     type Err = ParseStampError;
 
-    /// Accepts lower case, too, and reads O, I and L as digits, as Crockford's base 32 does. An ETag
-    /// stands for its version, also one that a proxy has marked as weak.
+    /// Accepts lower case, too, and reads O, I and L as digits, as Crockford's base 32 does.
+    /// An ETag stands for its version, also one that a proxy has marked as weak.
     fn from_str(text: &str) -> Result<Self, ParseStampError> {
         let text = trim(text);
         let text = unquote(text.strip_prefix("W/").unwrap_or(text));

@@ -21,6 +21,7 @@ use std::time::Duration;
 
 use dunlin_client::{Client, ClusterStatus, NodeId};
 use dunlin_node::config::{check_public_address, host_of};
+use dunlin_protocol::forms::{is_word, parse_integer};
 use dunlin_protocol::{Change, Status, Topology};
 use tokio::time::{Instant, sleep};
 
@@ -274,13 +275,12 @@ impl RawNew {
 
 /// Parses the number of nodes on a machine.
 fn count(text: &str) -> Result<u16, Failure> {
-    if text == "auto" {
+    if is_word(text, "auto") {
         let cores = std::thread::available_parallelism();
         let cores = cores.map_err(|e| Failure::local(format!("cannot count the cores: {e}")))?;
         return Ok(machine::nodes_for(cores.get(), machine::memory()));
     }
-    let count = text
-        .parse()
+    let count = parse_integer(text)
         .ok()
         .filter(|count| (1..=MAX_NODES).contains(count));
     count.ok_or_else(|| {

@@ -3,6 +3,7 @@
 mod admission;
 mod descriptors;
 mod http;
+mod log_format;
 mod metrics;
 mod node;
 mod nodes;
@@ -126,7 +127,7 @@ async fn stdin_ends() {
 
 fn log_to_stderr() -> Result<(), Failure> {
     let filter = match std::env::var("DUNLIN_LOG") {
-        Ok(filter) => filter.parse::<Targets>().map_err(|error| {
+        Ok(filter) => log_format::levels(&filter).map_err(|error| {
             let example = "use a level, or levels of modules, such as `info,dunlin_node=debug`";
             Failure::usage(format!("cannot use DUNLIN_LOG ({error}): {example}"))
         })?,
@@ -137,6 +138,7 @@ fn log_to_stderr() -> Result<(), Failure> {
     let log = tracing_subscriber::fmt::layer().with_writer(move || spool);
     // The library would print its own errors past the spool.
     let log = log.log_internal_errors(false);
+    let log = log.fmt_fields(log_format::fields());
     let log = if io::stderr().is_terminal() {
         log
     } else {
@@ -167,7 +169,10 @@ impl PidFile {
 
 impl Drop for PidFile {
     fn drop(&mut self) {
-        if let Err(error) = fs::remove_file(&self.0) {
+        // A device such as /dev/null stays.
+        if self.0.is_file()
+            && let Err(error) = fs::remove_file(&self.0)
+        {
             tracing::warn!(file = %self.0.display(), %error, "cannot delete the pid file");
         }
     }

@@ -51,7 +51,9 @@ fn files_from_windows_work_like_clean_ones() {
     dev.stop();
 
     for name in ["d/n1/config.toml", "d/n1/cert.pem", "d/n1/key.pem"] {
-        let [_, wide] = saved(&fs::read_to_string(home.path(name)).expect(name));
+        let text = fs::read_to_string(home.path(name)).expect(name);
+        // Another test may have taken the port of HTTP by now.
+        let [_, wide] = saved(text.split("[http]").next().expect("a first part"));
         fs::write(home.path(name), wide).expect("written");
     }
     // The node starts, and stops because its stdin has ended.
