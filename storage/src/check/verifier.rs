@@ -6,7 +6,7 @@
 //! the file is no longer listed, it is not damaged, and the files that have its data now are
 //! checked instead.
 //!
-//! The log is checked as far as its own batches say that it was synced when they were written.
+//! The log is checked as far as its batches and the file `SYNCED` say that it was synced.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -17,6 +17,7 @@ use crate::disk::{Disk, DiskFile, open, read_all};
 use crate::error::{Affected, Damage, DamageKind, FileError, OpenError};
 use crate::findings::Findings;
 use crate::index::digest_file::DigestsId;
+use crate::log::synced::{SYNCED, SyncedMark};
 use crate::manifest::{MANIFEST, Manifest};
 use crate::place::{SEGMENTS_DIR, SegmentId, TABLES_DIR};
 use crate::recovery::contents::{Contents, highest_synced};
@@ -329,6 +330,8 @@ impl Verifier<'_> {
             .max()
             .unwrap_or(0);
         self.synced_upto = self.synced_upto.max(listed).max(manifest.position);
+        let marked = SyncedMark::load(self.disk).map_err(OpenError::io(SYNCED))?;
+        self.synced_upto = self.synced_upto.max(marked);
         let position = manifest.position;
         for (&id, listing) in manifest
             .segments

@@ -61,7 +61,7 @@ use crate::table::BlockCache;
 ///   then be sent. Before its next step the writer thread sleeps for
 ///   [`write_pause`](Self::write_pause), which slows clients down while merges are behind. With
 ///   [`Sync::Interval`](crate::Sync::Interval) it also calls [`sync_written`](Self::sync_written)
-///   in time.
+///   in time. When the log falls idle, it calls [`sync_mark`](Self::sync_mark).
 /// - **Giving up data:** [`discard`](Self::discard) what nobody will read again. It is gone when
 ///   [`discarded`](Self::discarded) no longer names it.
 /// - **Upkeep:** another thread calls [`maintain`](Self::maintain) while there is something to do.
@@ -157,7 +157,10 @@ impl Engine {
         engine.change_view(|_| {});
         {
             let mut writer = engine.writer.lock().expect("nobody else has it yet");
-            engine.make_room(&mut writer).map_err(|error| match error {
+            // After damage, the log may end before the position that the file has.
+            let marked = engine.store_mark(&mut writer);
+            let started = marked.and_then(|()| engine.make_room(&mut writer));
+            started.map_err(|error| match error {
                 WriteError::Io { file, source } => OpenError::Io { file, source },
                 other => OpenError::Io {
                     file: String::new(),

@@ -13,4 +13,5 @@ pub(crate) mod run;
 pub(crate) mod segment;
 pub(crate) mod segments;
 pub(crate) mod stall;
+pub(crate) mod synced;
 pub(crate) mod tail;

@@ -24,6 +24,7 @@ use crate::log::frame::{HEAD_LEN, seal};
 use crate::log::listing::Listing;
 use crate::log::segment::Segment;
 use crate::log::segments::Segments;
+use crate::log::synced::{SYNCED, SyncedMark};
 use crate::log::tail::SegmentTail;
 use crate::manifest::Manifest;
 use crate::options::Options;
@@ -89,6 +90,8 @@ impl Opened {
         };
         let found = find_segments(disk, &manifest, &mut findings)?;
         let (synced_upto, last) = synced_upto(&found, manifest.position)?;
+        let marked = SyncedMark::load(disk).map_err(OpenError::io(SYNCED))?;
+        let synced_upto = synced_upto.max(if is_new { 0 } else { marked });
         let listed = manifest.segments.keys().map(|id| id.0 + 1).max();
         let fresh_id = SegmentId(
             files

@@ -38,7 +38,7 @@ fn a_write_can_be_read_at_once_and_after_a_restart() {
             recovery.rewritten_frames,
             recovery.torn_bytes
         ),
-        (1, 1, 0)
+        (1, 0, 0)
     );
     let entry = look(&engine, key(1, b"a"));
     assert_eq!(entry.position, Position::ZERO);

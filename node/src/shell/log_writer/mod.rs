@@ -80,6 +80,7 @@ impl LogWriter {
             does_upkeep,
             upkeep: Upkeep::default(),
             sync_at: None,
+            idle_at: None,
             unstored: None,
         };
         let (mut threads, mut task, mut delay) = (Vec::new(), None, None);
@@ -205,7 +206,9 @@ impl Drop for LogWriter {
 
 #[cfg(test)]
 mod tests {
-    use dunlin_storage::{MemoryDisk, Options, load_blob};
+    use dunlin_protocol::register::Change;
+    use dunlin_protocol::{Content, KeyspaceId, PartitionId, Record, Stamp};
+    use dunlin_storage::{KeyRef, MemoryDisk, Options, load_blob};
 
     use crate::data_directory::TOPOLOGY;
 
@@ -255,6 +258,38 @@ mod tests {
             while writer.progress().await.failed.is_none() {}
             assert!(engine.is_poisoned(), "peers would wait for its stamps");
         });
+    }
+
+    #[test]
+    fn rot_in_the_last_write_of_an_idle_log_is_found_after_a_loss_of_power() {
+        const VALUE: &[u8] = b"the last value";
+        for seed in 0..8 {
+            with_writer(async |disk, engine, _| {
+                let key = KeyRef {
+                    partition: PartitionId(3),
+                    keyspace: KeyspaceId::DEFAULT,
+                    key: b"k",
+                };
+                let stamp = Stamp::new(Millis(1), 0, 7);
+                let record = Record::plain(stamp, Content::value(VALUE), Millis::NONE);
+                let ballot = Stamp::ZERO;
+                let stored = engine.update(key, Some(&record), Millis(1), |_| {
+                    ((), Some(Change::Store { ballot }))
+                });
+                stored.expect("stores");
+                engine.end_turn();
+                tokio::time::sleep(Duration::from_secs(1)).await;
+                disk.crash(seed);
+                for name in disk.names() {
+                    let bytes = disk.contents(&name).expect("listed");
+                    if let Some(at) = bytes.windows(VALUE.len()).position(|part| part == VALUE) {
+                        disk.flip_bit(&name, at as u64 * 8);
+                    }
+                }
+                let opened = Engine::open(Arc::new(disk.clone()), Options::default());
+                assert!(opened.expect("opens").1.suspects.contains(key.partition));
+            });
+        }
     }
 
     #[test]

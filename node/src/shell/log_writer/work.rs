@@ -15,6 +15,9 @@ use crate::data_directory::{ClockFile, Identity, LIVES, TOPOLOGY};
 /// Time between two attempts to store a topology.
 const TRY_AGAIN: Duration = Duration::from_secs(1);
 
+/// The log is idle after this time without a write. Its synced position is then made durable.
+const IDLE_AFTER: Duration = Duration::from_millis(500);
+
 /// Writes the log and the node's small files.
 pub(super) struct Work {
     pub(super) engine: Arc<Engine>,
@@ -29,6 +32,8 @@ pub(super) struct Work {
     pub(super) upkeep: Upkeep,
     /// When to sync the log next, if the engine does not sync every batch.
     pub(super) sync_at: Option<Instant>,
+    /// When the log will be idle, if its synced position is not durable.
+    pub(super) idle_at: Option<Instant>,
     /// A topology that could not be stored, and when to try again.
     pub(super) unstored: Option<(Bytes, Instant)>,
 }
@@ -38,6 +43,7 @@ impl Work {
     pub(super) fn wake_at(&self) -> Option<Instant> {
         self.sync_at
             .into_iter()
+            .chain(self.idle_at)
             .chain(self.unstored.as_ref().map(|(_, at)| *at))
             .min()
     }
@@ -49,6 +55,7 @@ impl Work {
         if orders.log && !self.log_failed {
             match self.engine.write_pending() {
                 Ok(true) => {
+                    self.idle_at = None;
                     shared.report(|p| p.log = true);
                     // More may be pending by now. The engine wakes the writer only if nothing was
                     // pending before.
@@ -63,6 +70,7 @@ impl Work {
             }
         }
         self.sync_in_time(shared);
+        self.mark_when_idle(shared);
         self.log_disk_full();
         if self.does_upkeep {
             self.upkeep.step(&self.engine);
@@ -141,6 +149,23 @@ impl Work {
         if let Err(error) = self.engine.sync_written() {
             self.log_failed = true;
             shared.report(|p| p.failed = Some(error.into()));
+        }
+    }
+
+    /// Makes the synced position durable if the log has fallen idle.
+    fn mark_when_idle(&mut self, shared: &Shared) {
+        if !self.engine.is_mark_unsynced() || self.log_failed {
+            self.idle_at = None;
+            return;
+        }
+        let now = Instant::now();
+        if *self.idle_at.get_or_insert(now + IDLE_AFTER) > now {
+            return;
+        }
+        self.idle_at = None;
+        if let Err(error) = self.engine.sync_mark() {
+            self.log_failed = true;
+            shared.report(|p| (p.log, p.failed) = (true, Some(error.into())));
         }
     }
 

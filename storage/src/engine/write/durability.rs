@@ -7,6 +7,7 @@ use crate::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 pub(crate) struct Durability {
     upto: AtomicU64,
     is_unsynced: AtomicBool,
+    is_mark_unsynced: AtomicBool,
 }
 
 impl Durability {
@@ -14,6 +15,7 @@ impl Durability {
         Self {
             upto: AtomicU64::new(upto),
             is_unsynced: AtomicBool::new(false),
+            is_mark_unsynced: AtomicBool::new(false),
         }
     }
 
@@ -28,6 +30,15 @@ impl Durability {
     /// Whether something was written that is not synced.
     pub(crate) fn is_unsynced(&self) -> bool {
         self.is_unsynced.load(Ordering::Acquire)
+    }
+
+    /// Whether the mark of the synced position may not be on the disk yet.
+    pub(crate) fn is_mark_unsynced(&self) -> bool {
+        self.is_mark_unsynced.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn set_mark_unsynced(&self, is_unsynced: bool) {
+        self.is_mark_unsynced.store(is_unsynced, Ordering::Release);
     }
 
     pub(crate) fn set_unsynced(&self, is_unsynced: bool) {

@@ -8,6 +8,7 @@ use crate::engine::counters::count;
 use crate::engine::write::writer::Writer;
 use crate::error::{WriteError, is_disk_full};
 use crate::log::run::Run;
+use crate::log::synced::SYNCED;
 use crate::options::Sync as SyncOption;
 use crate::stopwatch::Stopwatch;
 use crate::sync::MutexGuard;
@@ -75,6 +76,29 @@ impl Engine {
         self.sync_if_dirty(&mut writer)
     }
 
+    /// Whether [`sync_mark`](Self::sync_mark) has something to do. Cheap.
+    pub fn is_mark_unsynced(&self) -> bool {
+        self.durability.is_mark_unsynced()
+    }
+
+    /// Notes durably how far the log is synced. After a loss of power, rot in its last batch can
+    /// then be told from a torn write. This costs a sync, so call it when the log falls idle.
+    ///
+    /// # Errors
+    /// The engine is poisoned now.
+    pub fn sync_mark(&self) -> Result<(), WriteError> {
+        let mut writer = self.lock_writer();
+        self.check_poison()?;
+        let stored = self.store_mark(&mut writer);
+        stored.map_err(|error| self.poisoned_with(error))
+    }
+
+    pub(crate) fn store_mark(&self, writer: &mut Writer) -> Result<(), WriteError> {
+        self.durability.set_mark_unsynced(false);
+        let stored = writer.mark.store(&*self.disk, writer.synced);
+        stored.map_err(WriteError::io(SYNCED))
+    }
+
     /// Writes what is pending, and notes durably that the log is whole up to its end. Damage of the
     /// last batches can then be told from a torn write.
     ///
@@ -90,6 +114,8 @@ impl Engine {
         let mut changed = manifest.clone();
         writer.note(&mut changed);
         self.replace_manifest(&mut manifest, changed)?;
+        self.durability.set_mark_unsynced(false);
+        writer.mark.clear().map_err(WriteError::io(SYNCED))?;
         writer.cut_left()
     }
 
@@ -198,7 +224,9 @@ impl Engine {
         count(&self.counters.syncs, 1);
         count(&self.counters.sync_nanos, nanos);
         self.counters.sync_time.record(nanos);
-        Ok(())
+        self.durability.set_mark_unsynced(true);
+        let marked = writer.mark.write(writer.synced);
+        marked.map_err(WriteError::io(SYNCED))
     }
 
     /// Adds the pause for what came into the memtable since the last step.

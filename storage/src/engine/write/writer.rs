@@ -6,6 +6,7 @@ use crate::disk::reserve::Reserve;
 use crate::error::WriteError;
 use crate::log::run::Run;
 use crate::log::segment::Segment;
+use crate::log::synced::SyncedMark;
 use crate::log::tail::SegmentTail;
 use crate::manifest::Manifest;
 
@@ -19,6 +20,8 @@ pub(crate) struct Writer {
     pub(crate) is_dirty: bool,
     /// The log is synced up to this position.
     pub(crate) synced: u64,
+    /// The file that says so.
+    pub(crate) mark: SyncedMark,
     /// The current segment was filled with zeros up to this offset.
     pub(crate) zeroed: u64,
     /// Bytes that memtables took after the last step.
@@ -41,6 +44,7 @@ impl Writer {
             end: tail.offset,
             is_dirty: false,
             synced,
+            mark: SyncedMark::default(),
             zeroed: 0,
             unflushed: 0,
             next_base,

@@ -2,6 +2,7 @@
 
 mod absences;
 mod healing;
+mod last_write;
 mod losses;
 mod outside;
 mod rot;

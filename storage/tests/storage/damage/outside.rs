@@ -382,7 +382,9 @@ fn damage_is_found_while_the_engine_is_open() {
     );
     whole(&disk);
     let mut kinds: BTreeMap<String, u64> = BTreeMap::new();
-    let names: Vec<_> = disk.names();
+    let mut names: Vec<_> = disk.names();
+    // It holds no data, and is overwritten in place: a crash may tear it.
+    names.retain(|name| name != "SYNCED");
     for name in &names {
         let bytes = disk.contents(name).expect("there");
         let end = bytes
@@ -412,12 +414,7 @@ fn damage_is_found_while_the_engine_is_open() {
             disk.flip_bit(name, bit);
         }
         let kind = name.rsplit(['.', '/']).next().expect("a part").to_owned();
-        // Only the very end of the log is not checked.
-        let may_pass = if kind == "seg" { 3 } else { 0 };
-        assert!(
-            looked - found_in_file <= may_pass && found_in_file > 0 || looked == 0,
-            "{name}: {found_in_file} of {looked}"
-        );
+        assert_eq!(found_in_file, looked, "{name}");
         *kinds.entry(kind).or_default() += found_in_file;
     }
     // The reserve has no contents.

@@ -177,7 +177,7 @@ fn no_flipped_bit_is_silent() {
 }
 
 #[test]
-fn without_an_orderly_end_a_flipped_bit_is_reported_or_in_the_torn_tail() {
+fn without_an_orderly_end_a_flipped_bit_is_reported_or_changes_nothing() {
     let disk = MemoryDisk::new();
     let expected = build(&disk, false);
     let files = files(&disk);
@@ -186,7 +186,7 @@ fn without_an_orderly_end_a_flipped_bit_is_reported_or_in_the_torn_tail() {
             let disk = copy(&files);
             disk.flip_bit(name, (byte * 8 + byte % 8) as u64);
             let (engine, recovery) = open(&disk);
-            let is_told = recovery.damage_count > 0 || recovery.torn_bytes > 0;
+            let is_told = recovery.damage_count > 0;
             let found = contents(&engine).expect("what is held can be read");
             assert!(is_told || found == expected, "{name} at {byte}");
         }

@@ -253,7 +253,8 @@ fn an_unreadable_end_of_the_log_is_no_torn_write() {
         .expect("it was stored");
     let copy = |is_broken: bool| {
         let copy = MemoryDisk::new();
-        for name in disk.names() {
+        // The power failed before the disk knew how far the log is synced.
+        for name in disk.names().into_iter().filter(|name| name != "SYNCED") {
             copy.insert(&name, &disk.contents(&name).expect("there"));
         }
         match is_broken {
