@@ -272,7 +272,7 @@ impl Client {
     }
 
     /// Returns the cluster's time as this client knows it. Returns `None` before the first answer
-    /// of a node.
+    /// of a node. Only within a minute after an operation is it a time that a majority confirms.
     pub fn cluster_time(&self) -> Option<dunlin_protocol::Millis> {
         self.core.cluster_time()
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use dunlin_protocol::{Change, Epoch, Keyspace, KeyspaceId, Setting, Size, Status, Topology};
 use tokio::time::{Instant, sleep};
 
-use crate::client::Client;
+use crate::client::{Client, ClusterStatus};
 use crate::error::Error;
 use crate::task::Task;
 use crate::ticks::end_of;
@@ -14,6 +14,8 @@ use crate::ticks::end_of;
 const PAUSE: Duration = Duration::from_millis(20);
 /// How long a node may take to say what it holds.
 const PATIENCE: Duration = Duration::from_secs(1);
+/// The length from which an upload first asks all nodes how much its keyspace holds.
+const ASKS_FROM: u64 = 4 << 20;
 
 /// A keyspace with its settings, and what it holds.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -77,17 +79,21 @@ impl Client {
             .await
     }
 
-    /// Drops a keyspace with all its keys. Then waits until no living node serves it any more, at
-    /// most for the client's timeout.
+    /// Drops a keyspace with all its keys. Succeeds once no quorum can answer for it any more, and
+    /// its name is free.
     ///
     /// # Errors
-    /// Fails with `UNKNOWN_KEYSPACE` if there is no keyspace of this name.
+    /// Fails with `UNKNOWN_KEYSPACE` if there is no keyspace of this name. Fails with
+    /// [`Error::Indefinite`] if the drop waits for nodes that are down or cut off, and names them.
+    /// It then ends by itself, and this call can be repeated to find out when.
     pub async fn drop_keyspace(&self, name: &str) -> Result<(), Error> {
-        let id = self.find_keyspace(name).await?;
-        self.decide(Change::DropKeyspace(id), |topology| {
-            topology.keyspace(id).is_none()
-        })
-        .await
+        let topology = self.refresh_topology().await?;
+        let named = topology.keyspaces.iter().find(|k| k.name == name);
+        let id = named.ok_or_else(|| unknown(name))?.id;
+        let is_gone = |topology: &Topology| {
+            !topology.may_get(id) && topology.keyspaces.iter().all(|k| k.id != id)
+        };
+        self.decide(Change::DropKeyspace(id), is_gone).await
     }
 
     /// Returns all keyspaces, in the order in which they were created.
@@ -96,18 +102,13 @@ impl Client {
     /// Fails if no node answers.
     pub async fn keyspaces(&self) -> Result<Vec<KeyspaceStatus>, Error> {
         let topology = self.refresh_topology().await?;
-        let keyspaces = topology.keyspaces.iter().map(|keyspace| KeyspaceStatus {
+        let keyspaces = topology.live_keyspaces().map(|keyspace| KeyspaceStatus {
             keyspace: keyspace.clone(),
             replicas: topology.assignments[usize::from(keyspace.assignment)].factor,
             size: Some(Size::default()),
         });
         let mut keyspaces: Vec<_> = keyspaces.collect();
-        let alive = self.status().await?.members.into_iter();
-        let asked = alive.filter(|member| member.alive).map(|member| {
-            let (client, timeout) = (self.clone(), self.core.timeout());
-            Task::spawn(async move { client.status_of(member.node, timeout).await })
-        });
-        for status in asked.collect::<Vec<_>>() {
+        for status in self.ask_living(self.core.timeout()).await? {
             let Ok(status) = status.await else {
                 keyspaces
                     .iter_mut()
@@ -115,7 +116,7 @@ impl Client {
                 break;
             };
             for (id, size) in status.keyspaces {
-                let place = topology.keyspaces.binary_search_by_key(&id, |k| k.id);
+                let place = keyspaces.binary_search_by_key(&id, |it| it.keyspace.id);
                 if let Ok(place) = place
                     && let Some(sum) = &mut keyspaces[place].size
                 {
@@ -126,13 +127,50 @@ impl Client {
         Ok(keyspaces)
     }
 
+    /// Asks all nodes that are alive for their state, at the same time.
+    async fn ask_living(
+        &self,
+        timeout: Duration,
+    ) -> Result<Vec<Task<Result<ClusterStatus, Error>>>, Error> {
+        let alive = self.status().await?.members.into_iter();
+        let asked = alive.filter(|member| member.alive).map(|member| {
+            let client = self.clone();
+            Task::spawn(async move { client.status_of(member.node, timeout).await })
+        });
+        Ok(asked.collect())
+    }
+
+    /// Fails with `KEYSPACE_FULL` if the quota of a keyspace has no room for `bytes` more. Only
+    /// what nodes tell soon counts as held.
+    pub(crate) async fn check_room(&self, keyspace: &Keyspace, bytes: u64) -> Result<(), Error> {
+        let (name, most, mut held) = (&keyspace.name, keyspace.max_bytes, 0);
+        if most == 0 {
+            return Ok(());
+        }
+        // The nodes refuse a smaller value after a few chunks, which costs less than asking all.
+        if (ASKS_FROM..=most).contains(&bytes) {
+            for status in self.ask_living(PATIENCE).await? {
+                let sizes = status.await.map(|status| status.keyspaces);
+                let sizes = sizes.unwrap_or_default().into_iter();
+                let own = sizes.filter(|(id, _)| *id == keyspace.id);
+                held += own.map(|(_, size)| size.bytes).sum::<u64>();
+            }
+        }
+        let message = match held {
+            _ if held.saturating_add(bytes) <= most => return Ok(()),
+            0 => format!("`{name}` may have {most} bytes: {bytes} do not fit"),
+            _ => {
+                format!("`{name}` has about {held} bytes, and may have {most}: {bytes} do not fit")
+            }
+        };
+        Err(Error::refused(Status::KeyspaceFull, message))
+    }
+
     /// Returns the keyspace that has this name now.
     async fn find_keyspace(&self, name: &str) -> Result<KeyspaceId, Error> {
         let topology = self.refresh_topology().await?;
-        topology.keyspace_named(name).map(|k| k.id).ok_or_else(|| {
-            let message = format!("no keyspace is named `{name}`");
-            Error::refused(Status::UnknownKeyspace, message)
-        })
+        let keyspace = topology.keyspace_named(name);
+        keyspace.map(|k| k.id).ok_or_else(|| unknown(name))
     }
 
     /// Lets the cluster decide a change. Returns once all nodes that are alive know of it.
@@ -175,6 +213,11 @@ impl Client {
             }
         }
     }
+}
+
+fn unknown(name: &str) -> Error {
+    let message = format!("no keyspace is named `{name}`");
+    Error::refused(Status::UnknownKeyspace, message)
 }
 
 /// Whether a keyspace has these settings.

@@ -12,6 +12,8 @@ use crate::clock::ClusterClock;
 /// How long a node that did not answer is avoided. Doubles each time, up to [`MAX_SHUNNED`].
 const SHUNNED: Duration = Duration::from_millis(500);
 const MAX_SHUNNED: Duration = Duration::from_secs(4);
+/// How long the time of a confirmed clock is preferred to that of any other.
+const CONFIRMED_FOR: Duration = Duration::from_secs(60);
 /// Difference between two successive origins of a session. It is odd, so all 2^64 origins are used
 /// before one repeats.
 const OTHER_ORIGIN: u64 = 0x9e37_79b9_7f4a_7c15;
@@ -23,6 +25,9 @@ const OTHER_ORIGIN: u64 = 0x9e37_79b9_7f4a_7c15;
 #[derive(Clone, Debug)]
 pub struct Session {
     clock: ClusterClock,
+    /// When a node last carried out an operation, and its time then. Only a node whose clock a
+    /// majority has confirmed does that.
+    confirmed: Option<(Tick, Millis)>,
     origin: u64,
     last_drawn: u64,
     seen: Stamp,
@@ -44,6 +49,7 @@ impl Session {
     pub fn new(origin: u64) -> Self {
         Self {
             clock: ClusterClock::default(),
+            confirmed: None,
             origin,
             last_drawn: 0,
             seen: Stamp::ZERO,
@@ -55,6 +61,15 @@ impl Session {
     /// Returns the estimate of the cluster's time.
     pub fn clock(&self) -> &ClusterClock {
         &self.clock
+    }
+
+    /// Returns the cluster's time: that of a node which has carried out an operation recently, or
+    /// else that of the node heard last.
+    pub(crate) fn cluster_time(&self, now: Tick) -> Option<Millis> {
+        match self.confirmed {
+            Some((at, time)) if now.since(at) < CONFIRMED_FOR => Some(time + now.since(at)),
+            _ => self.clock.now(NodeId(0), now),
+        }
     }
 
     /// Returns the highest stamp that a reply has contained.
@@ -81,6 +96,11 @@ impl Session {
                 self.unanswered(node, received);
             }
             _ => self.answered(node),
+        }
+        if let ReplyBody::Outcome(outcome) = &reply.body
+            && (outcome.status == Status::NotFound || !outcome.version.is_zero())
+        {
+            self.confirmed = self.clock.now(node, received).map(|time| (received, time));
         }
         // A node whose clock is not confirmed may report stamps that no other node has seen.
         match &reply.body {
@@ -272,5 +292,23 @@ mod tests {
         session.unanswered(node, now);
         session.replied(node, now, now, &reply(1, Stamp::ZERO));
         assert!(!session.is_silent(node, now));
+    }
+
+    #[test]
+    fn the_clusters_time_is_not_that_of_an_unconfirmed_clock() {
+        let mut session = Session::new(1);
+        let of = |millis, status| ClientReply {
+            body: ReplyBody::Outcome(dunlin_protocol::Outcome::of(status)),
+            ..reply(millis, Stamp::ZERO)
+        };
+        session.replied(NodeId(1), Tick(0), Tick(0), &of(1_000, Status::NotFound));
+        session.replied(
+            NodeId(2),
+            Tick(0),
+            Tick(0),
+            &of(9_000_000, Status::NotReady),
+        );
+        let later = Tick(0) + Duration::from_secs(1);
+        assert_eq!(session.cluster_time(later), Some(Millis(2_000)));
     }
 }

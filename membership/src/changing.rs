@@ -1,5 +1,6 @@
 //! [`next_topology`]: what the topology becomes when something changes (docs/protocol.md 1.9, 2.4).
 
+mod chore;
 mod recovery;
 
 use std::collections::BTreeSet;
@@ -15,6 +16,7 @@ use crate::keyspaces::{self, KeyspaceError};
 use crate::proposal::{ProposalError, propose};
 use crate::topology_codec::{MAX_TOPOLOGY_BYTES, encode_topology};
 
+pub use self::chore::{Chore, give_up_damaged};
 use self::recovery::give_up;
 pub use self::recovery::{impose, is_void};
 
@@ -70,33 +72,46 @@ pub fn next_topology(
     topology: &Topology,
     change: &Change,
 ) -> Result<Option<Topology>, ChangeError> {
+    follow(topology, |next| apply(next, change))
+}
+
+fn apply(next: &mut Topology, change: &Change) -> Result<(), ChangeError> {
+    match change {
+        Change::Join(member) => join(next, member, None)?,
+        Change::Leave(node) => {
+            leave(next, *node)?;
+            retarget(next)?;
+        }
+        Change::Replace { gone, by } => replace(next, *gone, by)?,
+        Change::Set { node, to } => set(next, *node, to)?,
+        Change::Recover { gone, .. } => give_up(next, gone)?,
+        Change::Settle(nodes) => settle(next, nodes)?,
+        Change::Copied { partitions, .. } => {
+            for moving in partitions {
+                finish(next, *moving);
+            }
+        }
+        Change::Renew { node, partitions } => renew(next, *node, partitions),
+        Change::CreateKeyspace { name, settings } => keyspaces::create(next, name, settings)?,
+        Change::DropKeyspace(keyspace) => keyspaces::begin_drop(next, *keyspace)?,
+        Change::AlterKeyspace { keyspace, settings } => {
+            keyspaces::alter(next, *keyspace, settings)?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns the topology of the next epoch as `edit` leaves it, or `None` if nothing changes.
+fn follow(
+    topology: &Topology,
+    edit: impl FnOnce(&mut Topology) -> Result<(), ChangeError>,
+) -> Result<Option<Topology>, ChangeError> {
     let mut next = topology.clone();
     next.epoch = Epoch(topology.epoch.0 + 1);
     // Whoever decides this topology needs a majority of the old keepers and of the new ones. So the
     // new ones have it, and nothing is left to copy.
     next.keepers.finish(next.epoch);
-    match change {
-        Change::Join(member) => join(&mut next, member, None)?,
-        Change::Leave(node) => {
-            leave(&mut next, *node)?;
-            retarget(&mut next)?;
-        }
-        Change::Replace { gone, by } => replace(&mut next, *gone, by)?,
-        Change::Set { node, to } => set(&mut next, *node, to)?,
-        Change::Recover { gone, .. } => give_up(&mut next, gone)?,
-        Change::Settle(nodes) => settle(&mut next, nodes)?,
-        Change::Copied { partitions, .. } => {
-            for moving in partitions {
-                finish(&mut next, *moving);
-            }
-        }
-        Change::Renew { node, partitions } => renew(&mut next, *node, partitions),
-        Change::CreateKeyspace { name, settings } => keyspaces::create(&mut next, name, settings)?,
-        Change::DropKeyspace(keyspace) => keyspaces::drop(&mut next, *keyspace)?,
-        Change::AlterKeyspace { keyspace, settings } => {
-            keyspaces::alter(&mut next, *keyspace, settings)?;
-        }
-    }
+    edit(&mut next)?;
     remove_idle(&mut next);
     let is_same = (&next.members, &next.newcomers) == (&topology.members, &topology.newcomers)
         && (&next.assignments, &next.keepers) == (&topology.assignments, &topology.keepers)
@@ -201,7 +216,7 @@ fn leave(next: &mut Topology, node: NodeId) -> Result<(), ChangeError> {
 /// Names the members that shall hold each partition now.
 fn retarget(next: &mut Topology) -> Result<(), ChangeError> {
     let staying: Vec<Member> = next.staying().cloned().collect();
-    for assignment in &mut next.assignments {
+    for assignment in next.assignments.iter_mut().filter(|a| !a.is_dropped()) {
         let target = |replicas: &Replicas| replicas.target().iter().map(|h| h.node).collect();
         let present: Vec<Vec<NodeId>> = assignment.partitions.iter().map(target).collect();
         let lists = propose(next.partitioning, &staying, assignment.factor, &present)?;
@@ -239,34 +254,24 @@ fn finish(next: &mut Topology, moving: Moving) {
     }
 }
 
-/// Makes a member that may have lost something a new replica, one at a time. Without a majority of
-/// others it stays as it is, since nobody could give it what it forgets. One that is only about to
-/// hold the partition has nothing that others need.
-///
-/// This holds for all keyspaces of a partition, or for none: the member answers for none of them
-/// before it has forgotten all that it had.
+/// Makes a member that may have lost something a new replica. It stays as it is unless the others
+/// have all that a quorum confirmed, since nobody could give it what it forgets. One that is only
+/// about to hold the partition has nothing that others need.
 fn renew(next: &mut Topology, node: NodeId, partitions: &[Moving]) {
     let epoch = next.epoch;
-    let mut kept = BTreeSet::new();
-    let mut renewed = Vec::new();
     for moving in partitions {
         let Some(replicas) = replicas_of(next, *moving) else {
             continue;
         };
-        let is_old = |since: Epoch| since <= moving.number;
         let others = replicas.voters().filter(|h| h.node != node).count();
-        let is_spare = others == replicas.voters().count() || others > replicas.old.len() / 2;
-        match replicas.since(node).is_some_and(is_old) {
-            true if is_spare => renewed.push(*moving),
-            true => drop(kept.insert(moving.partition)),
-            false => {}
-        }
-    }
-    for moving in renewed {
-        let replicas = replicas_of(next, moving);
-        if let Some(replicas) = replicas.filter(|_| !kept.contains(&moving.partition)) {
-            let target: Vec<NodeId> = replicas.target().iter().map(|h| h.node).collect();
-            replicas.retarget(epoch, &target, &[node]);
+        let is_spare = match moving.assignment {
+            _ if others == replicas.voters().count() => true,
+            // Keepers are not copied. Those that decide this have to be a majority.
+            Moving::KEEPERS => others > replicas.old.len() / 2,
+            _ => replicas.meets_every_quorum(|other| other != node),
+        };
+        if is_spare && replicas.since(node).is_some_and(|s| s <= moving.number) {
+            replicas.renew(epoch, &[node]);
             Mark::ReplicaRenewed.meet();
         }
     }
@@ -295,9 +300,8 @@ mod tests {
         next
     }
 
-    /// The storage engine knows only which partitions are damaged, not in which keyspace.
     #[test]
-    fn damaged_partition_begins_anew_in_all_keyspaces_or_in_none() {
+    fn damaged_partition_begins_anew_in_the_keyspaces_that_have_other_replicas() {
         let single = Change::CreateKeyspace {
             name: "single".into(),
             settings: vec![Setting::Replicas(1)],
@@ -320,8 +324,9 @@ mod tests {
             partitions,
         };
         let both = renew(vec![moving(0), moving(1)]);
-        assert_eq!(next_topology(&topology, &both), Ok(None));
-        changed(&topology, &renew(vec![moving(0)]));
+        let next = changed(&topology, &both);
+        assert_eq!(next, changed(&topology, &renew(vec![moving(0)])));
+        assert_eq!(next.assignments[1], topology.assignments[1]);
     }
 
     /// More nodes than a set of replicas can have would hold each partition while it moves.
@@ -535,12 +540,16 @@ mod tests {
         for other in [renew(1, 1), renew(2, 1)] {
             assert_eq!(next_topology(&renewing, &other), Ok(None));
         }
-        let two = founded("changing", 2);
-        assert_eq!(
-            next_topology(&two, &renew(1, 1)),
-            Ok(None),
-            "it has the only copy"
-        );
+        // Every quorum of two has both, so the other one is enough.
+        let one_of_two = changed(&founded("changing", 2), &renew(1, 1));
+        for alone in [&one_of_two, &founded("changing", 1)] {
+            let only = alone.assignments[0].partitions[7].old[0].node;
+            assert_eq!(
+                next_topology(alone, &renew(only.0, 1)),
+                Ok(None),
+                "it has the only copy"
+            );
+        }
     }
 
     #[test]

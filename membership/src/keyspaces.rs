@@ -21,7 +21,7 @@ pub enum KeyspaceError {
     /// The name is not valid.
     #[error(transparent)]
     Name(#[from] KeyspaceNameError),
-    /// There is a keyspace of this name with other settings.
+    /// There is a keyspace of this name with other settings, or one that is being dropped.
     #[error("there is a keyspace `{0}` already")]
     Taken(String),
     /// There are as many keyspaces as a cluster can have.
@@ -80,6 +80,9 @@ pub(crate) fn create(
     settings: &[Setting],
 ) -> Result<(), ChangeError> {
     Keyspace::check_name(name).map_err(KeyspaceError::from)?;
+    if next.dropping_keyspaces().any(|k| k.name == name) {
+        return Err(KeyspaceError::Taken(name.to_owned()).into());
+    }
     let default = next.keyspace(KeyspaceId::DEFAULT);
     let default = default.map_or(1, |default| factor_of(next, default));
     let factor = factor_in(settings, default)?;
@@ -99,8 +102,9 @@ pub(crate) fn create(
     if next.keyspaces.len() >= MAX_KEYSPACES || id >= KeyspaceId::TOPOLOGY {
         return Err(KeyspaceError::TooMany.into());
     }
-    keyspace.assignment = match next.assignments.iter().position(|a| a.factor == factor) {
-        Some(place) => place as u16,
+    let alike = next.live_keyspaces().find(|k| factor_of(next, k) == factor);
+    keyspace.assignment = match alike.map(|alike| alike.assignment) {
+        Some(place) => place,
         None => {
             let staying: Vec<Member> = next.staying().cloned().collect();
             let lists = propose(next.partitioning, &staying, factor, &[])?;
@@ -122,6 +126,7 @@ pub(crate) fn alter(
     settings: &[Setting],
 ) -> Result<(), ChangeError> {
     let place = next.keyspaces.iter().position(|k| k.id == id);
+    let place = place.filter(|_| next.keyspace(id).is_some());
     let place = place.ok_or(KeyspaceError::Unknown(id))?;
     let mut keyspace = next.keyspaces[place].clone();
     let is_factor = |setting: &Setting| matches!(setting, Setting::Replicas(_));
@@ -158,16 +163,27 @@ fn replicate(next: &mut Topology, keyspace: &Keyspace, factor: u8) -> Result<u16
         // that concerns another assignment ever counts for this one.
         replicas.retarget(next.epoch, &list, &[]);
     }
-    let mut others = next.keyspaces.iter().filter(|k| k.id != keyspace.id);
-    if others.any(|k| k.assignment == keyspace.assignment) {
-        return Ok(add_assignment(next, factor, partitions));
-    }
-    next.assignments[usize::from(keyspace.assignment)] = Assignment { factor, partitions };
-    Ok(keyspace.assignment)
+    Ok(assign_alone(next, keyspace, factor, partitions))
 }
 
-/// Drops a keyspace. Changes nothing if it was dropped before.
-pub(crate) fn drop(next: &mut Topology, id: KeyspaceId) -> Result<(), ChangeError> {
+/// Stores an assignment that only this keyspace will use, and returns its index.
+fn assign_alone(
+    next: &mut Topology,
+    keyspace: &Keyspace,
+    factor: u8,
+    partitions: Vec<Replicas>,
+) -> u16 {
+    let mut others = next.keyspaces.iter().filter(|k| k.id != keyspace.id);
+    if others.any(|k| k.assignment == keyspace.assignment) {
+        return add_assignment(next, factor, partitions);
+    }
+    next.assignments[usize::from(keyspace.assignment)] = Assignment { factor, partitions };
+    keyspace.assignment
+}
+
+/// Begins to drop a keyspace: its replicas hold nothing any more, and it keeps its name. Changes
+/// nothing if that was done before.
+pub(crate) fn begin_drop(next: &mut Topology, id: KeyspaceId) -> Result<(), ChangeError> {
     let Some(place) = next.keyspaces.iter().position(|k| k.id == id) else {
         return match id < next.next_keyspace {
             true => Ok(()),
@@ -178,11 +194,35 @@ pub(crate) fn drop(next: &mut Topology, id: KeyspaceId) -> Result<(), ChangeErro
         let name = next.keyspaces[place].name.clone();
         return Err(KeyspaceError::Permanent(name).into());
     }
-    next.keyspaces.remove(place);
+    let keyspace = next.keyspaces[place].clone();
+    if next.is_dropping(&keyspace) {
+        return Ok(());
+    }
+    let Assignment { factor, partitions } = &next.assignments[usize::from(keyspace.assignment)];
+    // Every quorum has a majority of the old replicas, so the new ones need not be waited for.
+    let dropped = |it: &Replicas| Replicas::dropped(next.epoch, it.old.iter().map(|h| h.node));
+    let (factor, partitions) = (*factor, partitions.iter().map(dropped).collect());
+    next.keyspaces[place].assignment = assign_alone(next, &keyspace, factor, partitions);
+    Ok(())
+}
+
+/// Removes a keyspace that is being dropped, and so frees its name.
+pub(crate) fn end_drop(next: &mut Topology, id: KeyspaceId) {
+    let dropping = next.dropping_keyspaces().find(|k| k.id == id);
+    let Some(place) = dropping.map(|keyspace| usize::from(keyspace.assignment)) else {
+        return;
+    };
+    next.keyspaces.retain(|keyspace| keyspace.id != id);
+    // Later assignments keep their indexes. This one fills the gap, and holds back no member.
+    let staying = next.staying().map(|member| member.id).take(1);
+    let filler = Replicas::founded(next.epoch, staying);
+    next.assignments[place] = Assignment {
+        factor: 1,
+        partitions: vec![filler; next.partitioning.count() as usize],
+    };
     while !is_used(next, next.assignments.len() - 1) {
         next.assignments.pop();
     }
-    Ok(())
 }
 
 /// Returns the number of replicas that the settings name, or else the default.
@@ -249,7 +289,7 @@ mod tests {
     use dunlin_protocol::{Change, KeyPrefix};
 
     use super::*;
-    use crate::changing::next_topology;
+    use crate::changing::{Chore, next_topology};
     use crate::founding::tests::founded;
 
     fn create(name: &str, settings: &[Setting]) -> Change {
@@ -264,6 +304,12 @@ mod tests {
         let next = next.expect("something changes");
         next.validate().expect("valid");
         next
+    }
+
+    fn dropped(topology: &Topology, id: KeyspaceId) -> Topology {
+        let begun = changed(topology, &Change::DropKeyspace(id));
+        let ended = Chore::EndDrops(vec![id]).next_topology(&begun);
+        ended.expect("possible").expect("something changes")
     }
 
     fn refused(topology: &Topology, change: &Change) -> KeyspaceError {
@@ -296,9 +342,16 @@ mod tests {
 
         let drop = |name, topology: &Topology| {
             let id = id_of(topology, name);
-            let next = changed(topology, &Change::DropKeyspace(id));
-            assert_eq!(next_topology(&next, &Change::DropKeyspace(id)), Ok(None));
-            assert!(!next.may_get(id));
+            let begun = changed(topology, &Change::DropKeyspace(id));
+            assert_eq!(
+                refused(&begun, &create(name, &[])).status(),
+                Status::PreconditionFailed
+            );
+            let next = dropped(topology, id);
+            for topology in [&begun, &next] {
+                assert_eq!(next_topology(topology, &Change::DropKeyspace(id)), Ok(None));
+                assert!(!topology.may_get(id) && topology.keyspace(id).is_none());
+            }
             next
         };
         // The assignment of `b` stays, because `d` uses it. That of `c` is the last one.
@@ -317,7 +370,7 @@ mod tests {
             topology = changed(&topology, &create(name, &[Setting::Replicas(replicas)]));
         }
         let a = id_of(&topology, "a");
-        topology = changed(&topology, &Change::DropKeyspace(a));
+        topology = dropped(&topology, a);
         topology = changed(&topology, &create("c", &[Setting::Replicas(4)]));
         let factors: Vec<_> = topology.assignments.iter().map(|a| a.factor).collect();
         assert_eq!(factors, [3, 4, 2]);

@@ -23,10 +23,11 @@ mod placement;
 mod proposal;
 mod push_pull;
 mod roll_call;
+mod shortage;
 mod swim;
 mod topology_codec;
 
-pub use changing::{ChangeError, impose, is_void, next_topology};
+pub use changing::{ChangeError, Chore, give_up_damaged, impose, is_void, next_topology};
 pub use first_format::decode_first_format;
 pub use founding::{Founders, FoundingError};
 pub use keepers::choose_keepers;
@@ -36,6 +37,7 @@ pub use placement::Placement;
 pub use proposal::{Move, ProposalError, plan, propose};
 pub use push_pull::{Exchange, ExchangeError, exchange};
 pub use roll_call::{Pledge, RollCall, RollConflict, RollStep};
+pub use shortage::{Shortage, can_do_without, name_keyspaces};
 pub use swim::{Swim, SwimConfig, SwimEffect, SwimError};
 pub use topology_codec::{
     MAX_TOPOLOGY_BYTES, TopologyError, decode_topology, encode_extended, encode_topology,

@@ -1,5 +1,7 @@
 //! [`Losses`]: what a cluster cannot do without some of its members.
 
+use std::collections::BTreeSet;
+
 use dunlin_protocol::{NodeId, Topology};
 
 /// What a cluster cannot do without some of its members.
@@ -19,7 +21,12 @@ pub struct Losses {
 impl Losses {
     /// Returns what is missing if only these members are there.
     pub fn with_only(topology: &Topology, is_there: impl Fn(NodeId) -> bool) -> Self {
-        let partitions = topology.assignments.iter().flat_map(|a| &a.partitions);
+        // Keyspaces share assignments, and one may be left that no keyspace uses.
+        let used: BTreeSet<u16> = topology.live_keyspaces().map(|k| k.assignment).collect();
+        let used = used
+            .iter()
+            .map(|at| &topology.assignments[usize::from(*at)]);
+        let partitions = used.flat_map(|assignment| &assignment.partitions);
         let lacking = partitions.filter(|replicas| !replicas.has_quorum(&is_there));
         let mut losses = Self {
             keepers: !topology.keepers.has_quorum(&is_there),

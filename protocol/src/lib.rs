@@ -26,6 +26,7 @@ mod manifest;
 mod mark;
 pub mod message;
 mod mutation;
+mod node_list;
 mod operation;
 mod outgoing;
 mod random;
@@ -53,6 +54,7 @@ pub use level::{Level, ParseLevelError};
 pub use manifest::{CHUNK_LEN, Manifest, ManifestError, WHOLE_LEN};
 pub use mark::Mark;
 pub use mutation::{Edit, Expiry, Mutation};
+pub use node_list::NodeList;
 pub use operation::{Action, Counts, Operation, Outcome};
 pub use outgoing::Outgoing;
 pub use random::SplitMix;
@@ -66,8 +68,9 @@ pub use time::{
 };
 pub use tokens::{Token, TokenError, Tokens};
 pub use topology::{
-    Assignment, Change, Holder, InvalidTopology, Keyspace, KeyspaceNameError, MAX_REPLICAS, Member,
-    MemberChange, Moving, PreferenceList, Quorums, ReplicaSet, Replicas, Setting, Size, Topology,
+    Assignment, Change, DropWait, Holder, InvalidTopology, Keyspace, KeyspaceNameError,
+    MAX_REPLICAS, Member, MemberChange, Moving, PreferenceList, Quorums, ReplicaSet, Replicas,
+    Setting, Size, Topology,
 };
 pub use topology::{Extended, Extension, NeedsFinish};
 pub use version::Version;

@@ -50,28 +50,41 @@ impl Target {
         self.is_met(self.quorums.all().without(lost))
     }
 
-    /// The number of replicas that must confirm, for failures.
-    fn need(&self) -> usize {
-        match self.level {
-            Level::Count(n) => n.get().into(),
-            Level::Quorum | Level::Serial => self.quorums.size(),
-            Level::All => self.quorums.all().len(),
+    /// Returns how many replicas must confirm, and how many of those are in `set`, for failures.
+    fn count(&self, set: ReplicaSet) -> (usize, usize) {
+        let all = self.quorums.all();
+        let spare = match self.level {
+            Level::Count(n) if usize::from(n.get()) > self.replicas => {
+                return (n.get().into(), set.and(all).len());
+            }
+            Level::Count(n) if usize::from(n.get()) > self.replicas / 2 + 1 => {
+                self.replicas - usize::from(n.get())
+            }
+            Level::Count(n) => return self.quorums.count(set, n.get().into()),
+            Level::Quorum | Level::Serial => return self.quorums.count_quorum(set),
+            Level::All => 0,
+        };
+        match (all.len().saturating_sub(spare), set.and(all).len()) {
+            (need, have) if have < need => (need, have),
+            _ if self.quorums.is_quorum(set) => (all.len().saturating_sub(spare), set.len()),
+            _ => self.quorums.count_quorum(set),
         }
     }
 
     /// Returns the failure of an operation that cannot begin, if too few replicas are alive.
     pub(crate) fn unavailable(&self) -> Option<Failure> {
-        (!self.is_met(self.alive)).then(|| Failure::Unavailable {
-            need: self.need(),
-            alive: self.alive.len(),
+        (!self.is_met(self.alive)).then(|| {
+            let (need, alive) = self.count(self.alive);
+            Failure::Unavailable { need, alive }
         })
     }
 
     /// The failure of an operation that only these replicas confirmed in time.
     pub(crate) fn timed_out(&self, confirmed: ReplicaSet, indefinite: bool) -> Failure {
+        let (need, got) = self.count(confirmed);
         Failure::TimedOut {
-            need: self.need(),
-            got: confirmed.len(),
+            need,
+            got,
             indefinite,
         }
     }
@@ -84,10 +97,11 @@ impl Target {
         confirmed: ReplicaSet,
         indefinite: bool,
     ) -> Failure {
+        let (need, got) = self.count(confirmed);
         Failure::Refused {
             status: status.unwrap_or(Status::Unavailable),
-            need: self.need(),
-            got: confirmed.len(),
+            need,
+            got,
             indefinite,
         }
     }

@@ -146,7 +146,7 @@ impl Core {
 
     pub(crate) fn cluster_time(&self) -> Option<Millis> {
         let now = self.ticks.now();
-        self.session().clock().now(NodeId(0), now)
+        self.session().cluster_time(now)
     }
 
     pub(crate) fn connection_to(&self, node: NodeId) -> Option<Arc<Connection>> {

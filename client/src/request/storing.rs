@@ -101,7 +101,9 @@ impl Write {
         let mut topology = core.topology();
         let limit =
             |topology: &Topology| topology.keyspace(keyspace).map_or(0, |k| k.max_value_len);
-        if limit(&topology) > 0 {
+        let large = len.filter(|len| is_large(*len));
+        let has_quota = topology.keyspace(keyspace).is_some_and(|k| k.max_bytes > 0);
+        if limit(&topology) > 0 || has_quota && large.is_some() {
             // It may have been raised since.
             topology = self.draft.client.refresh_topology().await?;
         }
@@ -139,7 +141,14 @@ impl Write {
                 .unwrap_or(Level::Quorum),
             timeout: self.draft.timeout,
         };
-        let cut = match upload.send(source, len).await {
+        let sent = async {
+            if let Some((keyspace, len)) = topology.keyspace(keyspace).zip(large) {
+                let bytes = len.saturating_add(key.as_bytes().len() as u64);
+                Box::pin(self.draft.client.check_room(keyspace, bytes)).await?;
+            }
+            upload.send(source, len).await
+        };
+        let cut = match sent.await {
             Ok(cut) => cut,
             // The caller may have sent a write with this id before, but not one that is too large
             // for all keyspaces.

@@ -65,7 +65,7 @@ pub(super) async fn status(
 ) -> Result<Response, Problem> {
     Query::of(query.as_deref())?.end()?;
     let status = app.link.status().await?;
-    let keyspaces = &app.link.client()?.topology().keyspaces;
+    let topology = app.link.client()?.topology();
     let members = status.members.into_iter().map(|member| Member {
         node: member.node.0,
         address: member.address,
@@ -82,8 +82,8 @@ pub(super) async fn status(
         reason: status.reason,
         keys: status.keys,
         disk_bytes: status.disk_bytes,
-        keyspaces: keyspaces
-            .iter()
+        keyspaces: topology
+            .live_keyspaces()
             .map(|keyspace| keyspace.name.clone())
             .collect(),
         members: members.collect(),

@@ -24,8 +24,20 @@ pub(super) fn give_up(next: &mut Topology, gone: &[NodeId]) -> Result<(), Change
         leave(next, *node)?;
     }
     let epoch = next.epoch;
-    let partitions = next.assignments.iter_mut().flat_map(|a| &mut a.partitions);
-    partitions.for_each(|replicas| replicas.give_up(epoch, gone));
+    let staying = next.staying().next().map(|member| member.id);
+    for assignment in &mut next.assignments {
+        let is_dropped = assignment.is_dropped();
+        for replicas in &mut assignment.partitions {
+            if !is_dropped {
+                replicas.give_up(epoch, gone);
+                continue;
+            }
+            // A drop does not wait for them. Every partition has to name some member.
+            let mut left: Vec<NodeId> = replicas.nodes().filter(|n| !gone.contains(n)).collect();
+            left.extend(staying.filter(|_| left.is_empty()));
+            *replicas = Replicas::dropped(replicas.number, left);
+        }
+    }
     retarget(next)?;
     // A partition without any replica begins anew, and empty.
     let partitions = next.assignments.iter_mut().flat_map(|a| &mut a.partitions);

@@ -1,9 +1,10 @@
 //! `dunlin keyspace`: creates, alters, lists and drops keyspaces.
 
+use std::collections::BTreeSet;
 use std::io::{self, IsTerminal};
 
 use dunlin_client::{Client, KeyPrefix, KeyspaceStatus, Setting};
-use dunlin_protocol::{Status, Tokens};
+use dunlin_protocol::{NodeList, Status, Tokens};
 use serde_json::{Value, json};
 
 use super::command::{Common, level, ttl};
@@ -192,6 +193,7 @@ pub(crate) async fn run(
         Keyspace::Create { name, settings } => create(client, &name, &settings, output).await,
         Keyspace::Alter { name, settings } => {
             client.alter_keyspace(&name, &settings).await?;
+            name_the_unaware(client).await;
             let line = format!("altered the keyspace `{name}`");
             output.result(&line, [("keyspace", name.into())])
         }
@@ -222,6 +224,19 @@ async fn create(
     }
     let line = format!("created the keyspace `{name}`");
     output.result(&line, [("keyspace", name.into())])
+}
+
+/// Names the nodes that cannot have heard of new settings.
+async fn name_the_unaware(client: &Client) {
+    let members = client.status().await.map(|status| status.members);
+    let away = members.iter().flatten().filter(|member| !member.alive);
+    let away: BTreeSet<_> = away.map(|member| member.node).collect();
+    if !away.is_empty() {
+        say(&format!(
+            "note: the new settings have not reached {}. A node that is cut off goes by the old ones until it is back",
+            NodeList(&away)
+        ));
+    }
 }
 
 /// Returns the tokens that have a right for this name, because an earlier keyspace had it.

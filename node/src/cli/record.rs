@@ -1,7 +1,7 @@
 //! [`change`]: changes a record of the keyspace `system`.
 
 use bytes::Bytes;
-use dunlin_client::Client;
+use dunlin_client::{Client, Millis, Status};
 
 use super::failure::Failure;
 
@@ -26,4 +26,12 @@ pub(crate) async fn change<T: Send>(
     });
     update.await?;
     edited.expect("an update calls its function")
+}
+
+/// Returns the cluster's time, by which records are cleared of what has ended. It comes with the
+/// answer to a read, which a node with an unconfirmed clock never gives.
+pub(crate) async fn confirmed_time(client: &Client, key: &[u8]) -> Result<Millis, Failure> {
+    client.in_keyspace("system").get(key).head_only().await?;
+    let now = client.cluster_time();
+    now.ok_or_else(|| Failure::new(Status::NotReady, "no node tells the time"))
 }

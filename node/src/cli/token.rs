@@ -88,8 +88,7 @@ impl TryFrom<RawToken> for Token {
 pub(crate) async fn run(common: &Common, token: Token, output: &mut Output) -> Result<(), Failure> {
     with_client(common, async |client| {
         let client = client.in_keyspace("system");
-        let now = client.cluster_time();
-        let now = now.ok_or_else(|| Failure::new(Status::NotReady, "no node tells the time"))?;
+        let now = record::confirmed_time(&client, Tokens::KEY).await?;
         match token {
             Token::Create { name, rights, ttl } => {
                 let ends_at = ttl.map_or(Millis::NONE, |ttl| now + ttl);

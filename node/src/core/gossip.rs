@@ -304,7 +304,9 @@ impl Gossip {
             tracing::info!(version = %extension.version, "the cluster has another version");
             self.connected = None;
         }
-        tracing::info!(epoch = %topology.epoch, "a newer topology is adopted");
+        if topology.epoch > self.placement.epoch() {
+            tracing::info!(epoch = %topology.epoch, "a newer topology is adopted");
+        }
         self.roll = None;
         self.holdings = holdings;
         self.placement = Arc::new(Placement::new(Arc::new(topology)).extended(extension.clone()));

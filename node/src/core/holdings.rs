@@ -14,6 +14,10 @@ use serde::{Deserialize, Serialize};
 /// last, once the engine has given up its data.
 const GENERATIONS: u8 = 128;
 
+/// Is set in the stored `since` of a damaged replica. That is an epoch which no topology names, so
+/// a program that does not know this bit stays silent, too.
+const DAMAGED: u64 = 1 << 63;
+
 /// What this node holds of one partition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(from = "(Epoch, u8, bool)", into = "(Epoch, u8, bool)")]
@@ -27,6 +31,8 @@ pub(crate) struct Holding {
     generation: u8,
     /// Whether nothing was ever stored in this generation.
     is_empty: bool,
+    /// Whether the replica may have lost something, although the engine does not say so any more.
+    is_damaged: bool,
 }
 
 impl Default for Holding {
@@ -38,16 +44,18 @@ impl Default for Holding {
 impl From<(Epoch, u8, bool)> for Holding {
     fn from((since, generation, is_empty): (Epoch, u8, bool)) -> Self {
         Self {
-            since,
+            since: Epoch(since.0 & !DAMAGED),
             generation,
             is_empty,
+            is_damaged: since.0 & DAMAGED != 0,
         }
     }
 }
 
 impl From<Holding> for (Epoch, u8, bool) {
     fn from(holding: Holding) -> Self {
-        (holding.since, holding.generation, holding.is_empty)
+        let since = holding.since.0 | if holding.is_damaged { DAMAGED } else { 0 };
+        (Epoch(since), holding.generation, holding.is_empty)
     }
 }
 
@@ -91,6 +99,7 @@ impl Holding {
         Some(Self {
             generation: others.find(|generation| is_free(*generation))?,
             is_empty: true,
+            is_damaged: false,
             ..self
         })
     }
@@ -238,7 +247,37 @@ impl Holdings {
         partition: PartitionId,
         since: Epoch,
     ) -> bool {
-        self.holding(keyspace, partition).since == since
+        let holding = self.holding(keyspace, partition);
+        holding.since == since && !holding.is_damaged
+    }
+
+    /// Whether the replica of a partition is [marked](Self::with_damaged) as damaged.
+    pub(crate) fn is_damaged(&self, keyspace: KeyspaceId, partition: PartitionId) -> bool {
+        self.holding(keyspace, partition).is_damaged
+    }
+
+    /// The partitions in which some replica is marked as damaged.
+    pub(crate) fn damaged(&self, topology: &Topology) -> BTreeSet<PartitionId> {
+        let held = self.shares.iter();
+        let held = held.flat_map(|share| topology.partitioning.all().zip(share));
+        let held = held.chain([(topology.own_partition(), &self.keepers)]);
+        let damaged = held.filter(|(_, holding)| holding.is_damaged);
+        damaged.map(|(partition, _)| partition).collect()
+    }
+
+    /// Returns the same with some replicas marked as damaged: in each of these partitions, those
+    /// that began in its epoch or before. They keep their data, and answer for nothing.
+    pub(crate) fn with_damaged(&self, damaged: &[(PartitionId, Epoch)], of: &Topology) -> Self {
+        let mut next = self.clone();
+        for (partition, noticed) in damaged {
+            let held = next.shares.iter_mut();
+            let held = held.filter_map(|share| share.get_mut(usize::from(partition.0)));
+            let keepers = (*partition == of.own_partition()).then_some(&mut next.keepers);
+            for holding in held.chain(keepers) {
+                holding.is_damaged |= !holding.is_empty && holding.since <= *noticed;
+            }
+        }
+        next
     }
 
     /// Returns the keyspace id under which the engine keeps a partition's data.

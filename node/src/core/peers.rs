@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use dunlin_protocol::{
-    BootNumber, KeyspaceId, NodeId, PreferenceList, ReplicaSet, Size, Tick, Topology,
+    BootNumber, Epoch, KeyspaceId, NodeId, PreferenceList, ReplicaSet, Size, Tick, Topology,
 };
 use dunlin_quorum::Latency;
 
@@ -18,6 +18,8 @@ pub(crate) struct Peers {
     quorum_micros: u32,
     /// When each node was heard last.
     heard: BTreeMap<NodeId, Tick>,
+    /// The latest epoch that each node has named. It has that topology durably.
+    epochs: BTreeMap<NodeId, Epoch>,
     /// Nodes that stayed silent although they were called.
     suspected: BTreeSet<NodeId>,
     /// Nodes that refused an operation because they are about to stop.
@@ -35,6 +37,7 @@ impl Peers {
             latencies: BTreeMap::new(),
             quorum_micros: 0,
             heard: BTreeMap::new(),
+            epochs: BTreeMap::new(),
             suspected: BTreeSet::new(),
             resting: BTreeSet::new(),
             sizes: BTreeMap::new(),
@@ -103,6 +106,17 @@ impl Peers {
     pub(crate) fn hear(&mut self, node: NodeId, now: Tick) {
         self.heard.insert(node, now);
         self.suspected.remove(&node);
+    }
+
+    /// Notes that a node has this epoch. Returns `true` if that is news.
+    pub(crate) fn hear_epoch(&mut self, node: NodeId, epoch: Epoch) -> bool {
+        let known = self.epochs.entry(node).or_default();
+        std::mem::replace(known, epoch.max(*known)) < epoch
+    }
+
+    /// Whether a node is known to have an epoch that this one has, or a later one.
+    pub(crate) fn has_epoch(&self, node: NodeId, epoch: Epoch) -> bool {
+        node == self.me || self.epochs.get(&node).is_some_and(|known| *known >= epoch)
     }
 
     /// Whether something has come from a node since this time.

@@ -13,7 +13,7 @@ impl Proposer {
     /// Ends an operation whose time is over. It may still be decided.
     pub fn give_up(&mut self, number: u64) {
         let is_it = |item: &Item| item.number == number;
-        let (need, got) = (self.quorums.size(), self.tally.yes().len());
+        let (need, got) = self.quorums.count_quorum(self.tally.yes());
         let timed_out = |need, got, indefinite| {
             Ending::Failed(Failure::TimedOut {
                 need,
@@ -79,7 +79,7 @@ impl Proposer {
     /// others.
     pub(super) fn conclude(&mut self, cx: &mut Context<'_>) {
         self.leave_accept();
-        let (need, got) = (self.quorums.size(), self.tally.yes().len());
+        let (need, got) = self.quorums.count_quorum(self.tally.yes());
         let blocked = self.tally.is_blocked(&self.quorums);
         match self.tally.status() {
             Some(status) if blocked && self.batch.len() > 1 && concerns_one(status) => {
@@ -98,7 +98,8 @@ impl Proposer {
                 self.finish_where(|_| true, refused);
             }
             None if blocked => {
-                let alive = self.quorums.all().without(self.tally.not_sent()).len();
+                let alive = self.quorums.all().without(self.tally.not_sent());
+                let (need, alive) = self.quorums.count_quorum(alive);
                 let unavailable = Ending::Failed(Failure::Unavailable { need, alive });
                 // The others may still be decided, and are tried again while there is time.
                 self.finish_where(|item| !item.may_take_effect(), |_| unavailable.clone());

@@ -28,7 +28,8 @@ pub enum Change {
         to: MemberChange,
     },
     /// Members are lost for good, and perhaps a majority of replicas with them. The others go on
-    /// with what they have.
+    /// with what they have. Without any member, the node that is asked gives up its damaged
+    /// replicas that cannot heal.
     Recover {
         /// The members.
         gone: Vec<NodeId>,
@@ -44,8 +45,8 @@ pub enum Change {
         /// The partitions.
         partitions: Vec<Moving>,
     },
-    /// A member may have lost something of these partitions, and begins anew. This needs a
-    /// majority of other old replicas.
+    /// A member may have lost something of these partitions, and begins anew. This needs other
+    /// old replicas that have a part in every quorum.
     Renew {
         /// The member.
         node: NodeId,
@@ -60,7 +61,8 @@ pub enum Change {
         /// The settings that differ from the defaults.
         settings: Vec<Setting>,
     },
-    /// A keyspace is dropped, with all its keys.
+    /// A keyspace is dropped, with all its keys. The reply comes once its name is free. It is
+    /// `TIMEOUT` while the drop waits for members.
     DropKeyspace(KeyspaceId),
     /// Settings of a keyspace change. The others stay.
     AlterKeyspace {

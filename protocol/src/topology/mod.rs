@@ -3,6 +3,7 @@
 
 mod change;
 mod extension;
+mod dropping;
 mod keyspace;
 mod quorums;
 mod replicas;
@@ -17,6 +18,7 @@ use crate::key_prefix::KeyPrefix;
 
 pub use self::change::{Change, MemberChange, Moving};
 pub use self::extension::{Extended, Extension, NeedsFinish};
+pub use self::dropping::DropWait;
 pub use self::keyspace::{Keyspace, KeyspaceNameError, Setting, Size};
 pub use self::quorums::{MAX_REPLICAS, Quorums, ReplicaSet};
 pub use self::replicas::{Holder, PreferenceList, Replicas};
@@ -81,7 +83,7 @@ pub struct Topology {
     /// The members that keep the newest topology: it is the value of a key of its own, and changes
     /// by compare-and-set.
     pub keepers: Replicas,
-    /// The keyspaces, in the order of their ids.
+    /// The keyspaces, in the order of their ids. Some may be [being dropped](Self::is_dropping).
     pub keyspaces: Vec<Keyspace>,
     /// The replicas of all partitions, for each replication rule in use.
     pub assignments: Vec<Assignment>,
@@ -212,10 +214,11 @@ impl Topology {
     }
 
     /// Returns the keyspace with this id. For a [keyspace for chunks](KeyspaceId::chunks) this is
-    /// its owner, whose replicas hold the chunks, too.
+    /// its owner, whose replicas hold the chunks, too. One that is being dropped does not count.
     pub fn keyspace(&self, id: KeyspaceId) -> Option<&Keyspace> {
         let place = self.keyspaces.binary_search_by_key(&id.owner(), |k| k.id);
-        place.ok().map(|at| &self.keyspaces[at])
+        let keyspace = place.ok().map(|at| &self.keyspaces[at]);
+        keyspace.filter(|keyspace| !self.is_dropping(keyspace))
     }
 
     /// Whether a keyspace may exist in a later topology. One that was dropped never comes back.
@@ -244,9 +247,9 @@ impl Topology {
         keyspace?.partition_by
     }
 
-    /// Returns the keyspace with this name.
+    /// Returns the keyspace with this name, unless it is being dropped.
     pub fn keyspace_named(&self, name: &str) -> Option<&Keyspace> {
-        self.keyspaces.iter().find(|k| k.name == name)
+        self.live_keyspaces().find(|k| k.name == name)
     }
 
     /// Returns the member with this id.
@@ -270,6 +273,15 @@ impl Topology {
         }
         let assignment = &self.assignments[usize::from(self.keyspace(keyspace)?.assignment)];
         assignment.partitions.get(usize::from(partition.0))
+    }
+
+    /// Returns the replicas that a partition has now, whatever number it names.
+    pub fn replicas_at(&self, moving: Moving) -> Option<&Replicas> {
+        if moving.assignment == Moving::KEEPERS {
+            return Some(&self.keepers);
+        }
+        let assignment = self.assignments.get(usize::from(moving.assignment))?;
+        assignment.partitions.get(usize::from(moving.partition.0))
     }
 
     /// Returns the members that hold a partition, the most preferred first. Returns `None` if there

@@ -109,6 +109,20 @@ impl Quorums {
             .all(|(s, len)| set.and(*s).len() >= count.min(len / 2 + 1))
     }
 
+    /// Returns how many replicas [`has`](Self::has) needs, and how many of them `set` contains.
+    /// While the replicas change, this counts the old or the new ones, whichever lack more.
+    pub fn count(&self, set: ReplicaSet, count: usize) -> (usize, usize) {
+        let sides = [(self.new, self.new.len()), (self.old, self.old_len)];
+        let sides = sides.map(|(side, len)| (count.min(len / 2 + 1), set.and(side).len()));
+        let lack = |(need, have): &(usize, usize)| *need as isize - *have as isize;
+        sides.into_iter().max_by_key(lack).expect("there are two")
+    }
+
+    /// Like [`count`](Self::count), for a quorum.
+    pub fn count_quorum(&self, set: ReplicaSet) -> (usize, usize) {
+        self.count(set, usize::MAX)
+    }
+
     /// Whether the replicas that are not in `lost` contain a quorum.
     pub fn is_possible(&self, lost: ReplicaSet) -> bool {
         self.is_quorum(self.all().without(lost))

@@ -143,6 +143,31 @@ impl Replicas {
         list.quorums.is_quorum(there.map(|(at, _)| at).collect())
     }
 
+    /// Whether these nodes have a part in every quorum, and so have all that a quorum confirmed.
+    /// Half of the old replicas are enough for that.
+    pub fn meets_every_quorum(&self, is_there: impl Fn(NodeId) -> bool) -> bool {
+        2 * self.voters().filter(|holder| is_there(holder.node)).count() >= self.old.len()
+    }
+
+    /// Lets nodes begin anew that may have lost something. If the others are no majority of the
+    /// old replicas, they go on alone. If there are no others, the partition begins empty.
+    pub fn renew(&mut self, epoch: Epoch, nodes: &[NodeId]) {
+        let target: Vec<NodeId> = self.target().iter().map(|holder| holder.node).collect();
+        self.give_up(epoch, nodes);
+        self.retarget(epoch, &target, nodes);
+        if self.old.is_empty() {
+            self.finish(epoch);
+        }
+    }
+
+    /// Creates the replicas of a keyspace that is being dropped: these nodes, which hold nothing.
+    pub fn dropped(epoch: Epoch, nodes: impl IntoIterator<Item = NodeId>) -> Self {
+        Self {
+            number: epoch,
+            ..Self::founded(NEVER, nodes)
+        }
+    }
+
     /// Goes on without replicas that are lost for good. They never count again, even if they come
     /// back. If the others are no majority of the old ones, what only the lost ones had is lost.
     /// The caller then names another target.

@@ -15,7 +15,13 @@ use crate::faults::{Fault, Kind};
 /// A mark that the simulator sees: its name, and whether a run reached it.
 type Sight = (&'static str, fn(&Run) -> bool);
 
-const SIGHTS: [Sight; 18] = [
+const SIGHTS: [Sight; 20] = [
+    ("the name of a dropped keyspace is used again", |run| {
+        run.tenancy.uses_a_name_again()
+    }),
+    ("the drop of a keyspace waits for nodes", |run| {
+        run.tenancy.waits > 0
+    }),
     ("a plain value that has ended is read", reads_ended_value),
     ("a brief key turns serial", |run| {
         let brief = |f: &Finished| !run.scenario.lasting().contains(&f.intent.key);

@@ -11,6 +11,7 @@ mod operator;
 pub(crate) mod run;
 pub(crate) mod scenario;
 mod upgrade;
+mod tenant;
 mod user;
 pub(crate) mod verdict;
 
@@ -165,12 +166,15 @@ async fn play(seed: u64, scenario: &Scenario, net: &Net, random: &Random) -> Run
     let operator = tokio::task::spawn_local(operator);
     let upgrade = upgrade::upgrade(net.clone(), scenario.clone(), random.fork("upgrade", 0));
     let upgrade = tokio::task::spawn_local(upgrade);
+    let tenant = tenant::live(net.clone(), scenario.clone(), random.fork("tenant", 0));
+    let tenant = tokio::task::spawn_local(tenant);
     let now = || Tick(0) + net.elapsed();
     net.sleep(calendar.healed().since(now())).await;
     net.world().heal();
     operator.await.expect("a panic ends the run");
     upgrade.await.expect("a panic ends the run");
+    let tenancy = tenant.await.expect("a panic ends the run");
     net.world().whole().await;
     net.sleep(calendar.end().since(now())).await;
-    observation::observe(scenario.clone(), keys, &record)
+    observation::observe(scenario.clone(), keys, &record, tenancy)
 }

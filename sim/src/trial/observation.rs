@@ -4,12 +4,18 @@ use dunlin_protocol::{Key, KeyspaceId, Mark, Tick};
 
 use super::run::Run;
 use super::scenario::Scenario;
+use super::tenant::Tenancy;
 use super::user::Record;
 use crate::faults::Kind;
 use crate::machine::replicas::held;
 
 /// Returns the record of a run. Call it while the machines still run.
-pub(super) fn observe(scenario: Scenario, keys: Vec<Key>, record: &Record) -> Run {
+pub(super) fn observe(
+    scenario: Scenario,
+    keys: Vec<Key>,
+    record: &Record,
+    tenancy: Tenancy,
+) -> Run {
     let world = record.net.world();
     let replicas: Vec<_> = keys
         .iter()
@@ -48,6 +54,7 @@ pub(super) fn observe(scenario: Scenario, keys: Vec<Key>, record: &Record) -> Ru
         partitions,
         finished,
         scanned,
+        tenancy,
         power_losses: machines().flat_map(|m| m.power_losses()).collect(),
         marks: Mark::take_met().collect(),
         clock_error: machines()

@@ -50,7 +50,10 @@ impl World {
     /// Whether a node is still a member, and no data are lost if its machine is lost now, although
     /// others fail for a while.
     pub(crate) fn can_lose(&self, node: usize) -> bool {
-        let has_copies = |topology: &Topology| topology.assignments.iter().all(|a| a.factor > 2);
+        let has_copies = |topology: &Topology| {
+            let mut keyspaces = topology.keyspaces.iter();
+            keyspaces.all(|k| topology.assignments[usize::from(k.assignment)].factor > 2)
+        };
         self.is_settled()
             && self
                 .topology()
@@ -124,7 +127,7 @@ impl World {
                 settings: vec![Setting::Replicas(replicas)],
             },
         };
-        let is_done = |t: &Topology| t.keyspace_named(name).is_some() != known.is_some();
+        let is_done = |t: &Topology| t.keyspaces.iter().any(|k| k.name == name) != known.is_some();
         self.insist(&change, is_done).await;
         known.is_none()
     }

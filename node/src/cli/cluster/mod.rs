@@ -1,6 +1,7 @@
 //! The state of the cluster: `dunlin status` and `dunlin ring`.
 
 mod moves;
+mod obstacles;
 mod plan;
 mod ring;
 mod survey;
@@ -22,6 +23,7 @@ use super::failure::Failure;
 use super::output::{Output, done, human_bytes};
 
 pub(crate) use self::moves::Moves;
+pub(crate) use self::obstacles::Obstacles;
 pub(crate) use self::plan::{Place, Plan, RawPlace, node_id};
 pub(crate) use self::ring::{RawRing, Ring, ring};
 
@@ -64,6 +66,8 @@ pub(crate) async fn status(common: &Common, output: &mut Output) -> Result<(), F
         .collect();
     let writes = survey.quorum_writes(&topology);
     let moves = Moves::of(&topology);
+    let is_alive = |node| seen.members.iter().any(|m| m.node == node && m.alive);
+    let obstacles = Obstacles::of(&topology, is_alive).sentences();
     let trouble = states.iter().filter(|state| !state.is_ready()).count();
     let failure = (trouble > 0).then(|| {
         let message = format!(
@@ -78,6 +82,7 @@ pub(crate) async fn status(common: &Common, output: &mut Output) -> Result<(), F
         let mut object = status_object(&seen, &own, &ends, &states, &topology);
         object.insert("quorum_writes".to_owned(), writes.word().into());
         object.insert("moving_partitions".to_owned(), moves.partitions.into());
+        object.insert("obstacles".to_owned(), obstacles.into());
         object.extend(failure.iter().flat_map(Failure::to_json));
         output.object(object)?;
         return failure.map_or(Ok(()), Err);
@@ -124,6 +129,7 @@ pub(crate) async fn status(common: &Common, output: &mut Output) -> Result<(), F
         ))?;
     }
     moves.print(output)?;
+    obstacles.iter().try_for_each(|line| output.line(line))?;
     failure.map_or(Ok(()), Err)
 }
 
@@ -168,9 +174,9 @@ fn row(
 /// Names the first keyspaces. `dunlin keyspace list` shows all, with their settings.
 fn name_keyspaces(topology: &Topology) -> String {
     const MOST: usize = 8;
-    let names = topology.keyspaces.iter().map(|keyspace| &*keyspace.name);
-    let first = names.take(MOST).collect::<Vec<_>>().join(", ");
-    match topology.keyspaces.len().saturating_sub(MOST) {
+    let names = topology.live_keyspaces().map(|keyspace| &*keyspace.name);
+    let first = names.clone().take(MOST).collect::<Vec<_>>().join(", ");
+    match names.count().saturating_sub(MOST) {
         0 => format!("keyspaces: {first}"),
         more => format!("keyspaces: {first} and {more} more"),
     }
@@ -218,7 +224,7 @@ fn status_object(
     object.insert("epoch".to_owned(), seen.epoch.0.into());
     object.insert("node".to_owned(), seen.node.0.into());
     object.insert("members".to_owned(), members.collect());
-    let keyspaces = topology.keyspaces.iter().map(|k| {
+    let keyspaces = topology.live_keyspaces().map(|k| {
         json!({
             "keyspace": k.name,
             "replicas": replicas(topology, k),

@@ -6,11 +6,11 @@ use std::time::Duration;
 use dunlin_client::NodeId;
 use dunlin_membership::{Losses, next_topology, plan};
 use dunlin_node::config::{LISTED_KEY_BYTES, host_of};
-use dunlin_protocol::{Change, DataId, Member, Replicas, Status, Topology};
+use dunlin_protocol::{Change, DataId, Keyspace, Member, Replicas, Status, Topology};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-use super::{Answers, or_dash};
+use super::{Answers, Obstacles, or_dash};
 use crate::cli::failure::Failure;
 use crate::cli::output::{Output, counted, human_bytes};
 
@@ -178,11 +178,29 @@ impl Plan {
         Losses::with_only(&self.next, is_alive).missing_quorums()
     }
 
-    /// The lowest number of replicas that a partition has in the end.
-    pub(crate) fn fewest_replicas(&self) -> usize {
-        let partitions = self.next.assignments.iter().flat_map(|a| &a.partitions);
-        let counts = partitions.map(|replicas| replicas.target().len());
-        counts.min().unwrap_or_default()
+    /// Whether the members that keep the topology would have no quorum with only these nodes.
+    pub(crate) fn lacks_keepers(&self, is_alive: impl Fn(NodeId) -> bool) -> bool {
+        !self.next.keepers.has_quorum(is_alive)
+    }
+
+    /// What would keep the change from ending if only these nodes, and the new ones, were alive.
+    pub(crate) fn obstacles(&self, is_alive: impl Fn(NodeId) -> bool) -> Obstacles {
+        let is_new = |node| {
+            self.nodes
+                .iter()
+                .any(|it| it.member.id == node && it.before == 0)
+        };
+        Obstacles::of(&self.next, |node| is_alive(node) || is_new(node)).lasting()
+    }
+
+    /// The keyspaces that have this number of replicas in the end.
+    pub(crate) fn keyspaces_with(&self, replicas: usize) -> Vec<String> {
+        let has = |keyspace: &&Keyspace| {
+            let partitions = &self.next.assignments[usize::from(keyspace.assignment)].partitions;
+            partitions.iter().any(|it| it.target().len() == replicas)
+        };
+        let keyspaces = self.next.live_keyspaces().filter(has);
+        keyspaces.map(|keyspace| keyspace.name.clone()).collect()
     }
 
     /// Says in one line what moves.

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_client::{ClusterStatus, Error, Health, NodeId};
-use dunlin_protocol::{Epoch, PreferenceList, Replicas, Status, Topology};
+use dunlin_protocol::{Epoch, NodeList, PreferenceList, Replicas, Status, Topology};
 
 /// The answer of each member, or the error if it did not answer.
 pub(super) struct Survey(BTreeMap<NodeId, Result<Answer, Silence>>);
@@ -203,7 +203,7 @@ impl Survey {
     /// majority of the key's replicas.
     pub(super) fn quorum_writes(&self, topology: &Topology) -> QuorumWrites {
         // Keyspaces share assignments, and one may be left that no keyspace uses.
-        let used: BTreeSet<_> = topology.keyspaces.iter().map(|k| k.assignment).collect();
+        let used: BTreeSet<_> = topology.live_keyspaces().map(|k| k.assignment).collect();
         let used = used
             .into_iter()
             .map(|at| &topology.assignments[usize::from(at)]);
@@ -263,15 +263,10 @@ impl std::fmt::Display for Names {
 }
 
 fn names(nodes: impl Iterator<Item = NodeId>) -> Names {
-    let ids: Vec<_> = nodes.map(|node| node.to_string()).collect();
-    let text = match &ids[..] {
-        [] => String::new(),
-        [one] => format!("node {one}"),
-        [first @ .., last] => format!("nodes {} and {last}", first.join(", ")),
-    };
+    let nodes: BTreeSet<NodeId> = nodes.collect();
     Names {
-        text,
-        count: ids.len(),
+        text: NodeList(&nodes).to_string(),
+        count: nodes.len(),
     }
 }
 

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use dunlin_client::{Client, Context, NodeId};
 use dunlin_node::transport::tls::ClusterCa;
-use dunlin_protocol::{Change, DataId, Millis, Status, Topology};
+use dunlin_protocol::system::INVITATIONS;
+use dunlin_protocol::{Change, DataId, Millis, Topology};
 
 use super::invitations::{Purpose, open};
 use super::join_token::JoinToken;
@@ -17,7 +18,8 @@ use crate::cli::command::Common;
 use crate::cli::context::find;
 use crate::cli::failure::Failure;
 use crate::cli::issuer;
-use crate::cli::output::{Output, counted, done};
+use crate::cli::output::{Output, counted, done, say};
+use crate::cli::record::confirmed_time;
 
 /// Maximum number of addresses in an invitation.
 const MAX_SEEDS: usize = 5;
@@ -71,6 +73,10 @@ pub(super) async fn invite(
         None => Some(root(&context)?),
         Some(_) => None,
     };
+    let obstacles = plan.obstacles(|node| is_alive(&seen, node)).sentences();
+    if !output.is_json() {
+        obstacles.iter().for_each(|it| say(&format!("note: {it}")));
+    }
     if !confirm(&plan, yes, &question, output)? {
         return Ok(());
     }
@@ -91,6 +97,7 @@ pub(super) async fn invite(
         object.insert("token".to_owned(), token.text().into());
         object.insert("join".to_owned(), command.into());
         object.insert("ends_at_millis".to_owned(), ends_at.0.into());
+        object.insert("obstacles".to_owned(), obstacles.into());
         object.extend(plan.facts());
         return output.object(object);
     }
@@ -147,8 +154,7 @@ async fn create(
     let seen = client.status().await?;
     let alive = seen.members.iter().filter(|m| m.alive);
     let seeds = alive.map(|m| m.address.clone()).take(MAX_SEEDS).collect();
-    let now = client.cluster_time();
-    let now = now.ok_or_else(|| Failure::new(Status::NotReady, "no node tells the time"))?;
+    let now = confirmed_time(client, INVITATIONS).await?;
     let ends_at = now + lasting;
     let made = issuer.issue_invitation(ends_at)?;
     let token = JoinToken::new(&made, &Context::load(context)?.ca, seeds)?;

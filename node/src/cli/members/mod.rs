@@ -20,6 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_client::{Client, ClusterStatus, NodeId};
+use dunlin_membership::name_keyspaces;
 use dunlin_node::config::{check_public_address, host_of};
 use dunlin_protocol::forms::{is_word, parse_integer};
 use dunlin_protocol::{Change, Status, Topology};
@@ -358,11 +359,15 @@ async fn leave(
     let (seen, answers) = ask_all(common, client).await?;
     let change = Change::Leave(node);
     let plan = Plan::new(&topology, &change, &answers)?;
-    let lost = plan.without_quorum(|node| is_alive(&seen, node));
-    if lost > 0 && !force {
+    let mut obstacles = plan.obstacles(|node| is_alive(&seen, node)).sentences();
+    if plan.lacks_keepers(|node| is_alive(&seen, node)) {
+        let keepers = "the nodes that keep the topology have no quorum: start those that are down";
+        obstacles.push(keepers.to_owned());
+    }
+    if !obstacles.is_empty() && !force {
         let message = format!(
-            "without node {node}, {lost} partitions have no quorum, because other nodes are down: start those first, replace them with `dunlin node \
-             replace`, or add --force"
+            "node {node} could not leave: {}. With --force, all else moves meanwhile",
+            obstacles.join(". ")
         );
         return Err(Failure::new(Status::Unavailable, message));
     }
@@ -395,12 +400,14 @@ fn confirm(plan: &Plan, yes: bool, question: &str, output: &mut Output) -> Resul
     if !output.is_json() {
         plan.print(output)?;
     }
-    let replicas = plan.fewest_replicas();
-    if replicas <= 2 {
-        let noun = if replicas == 1 { "replica" } else { "replicas" };
-        say(&format!(
-            "note: each key will have only {replicas} {noun}, and a quorum needs all of them"
-        ));
+    for (replicas, words) in [(1, "1 replica"), (2, "2 replicas")] {
+        let keyspaces = plan.keyspaces_with(replicas);
+        if !keyspaces.is_empty() {
+            say(&format!(
+                "note: in {}, each key will have only {words}, and a quorum needs all of them",
+                name_keyspaces(&keyspaces)
+            ));
+        }
     }
     Ok(yes || ask(&format!("{question}? [y/N] "))?)
 }

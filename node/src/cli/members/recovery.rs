@@ -1,37 +1,39 @@
-//! `dunlin recover`: goes on after a majority was lost for good.
+//! `dunlin recover`: goes on after a majority was lost for good, or is damaged.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use dunlin_client::{Client, NodeId};
-use dunlin_membership::Losses;
-use dunlin_protocol::{Change, Epoch, Status, Topology};
+use dunlin_membership::{Losses, name_keyspaces};
+use dunlin_protocol::{Change, Epoch, NodeList, Status, Topology};
 use tokio::time::{Instant, sleep};
 
 use super::{PATIENCE, PAUSE};
-use crate::cli::cluster::ask_all;
+use crate::cli::cluster::{Obstacles, ask_all};
 use crate::cli::command::Common;
 use crate::cli::context::with_client;
 use crate::cli::failure::Failure;
-use crate::cli::output::{Output, counted, done, say};
+use crate::cli::output::{Output, counted, say};
 use crate::cli::question::ask_for;
 
 /// What has to be typed before data are given up.
 const CONFIRMATION: &str = "lose data";
 
-/// Go on after so many nodes were lost for good that keys have no majority any more
+/// Go on after so many replicas were lost or damaged that keys have no majority any more
 ///
 /// Without an option, the command only says what is lost. If only one node is lost, and each key
-/// has three replicas or more, use `dunlin node replace` instead.
+/// has two replicas or more, use `dunlin node replace` instead.
 ///
 /// The nodes that are down are given up for good. If one of them can still be started with its data
-/// directory, do that instead.
+/// directory, do that instead. Damaged replicas are given up only if they cannot heal.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
   dunlin recover                  Say what is lost
   dunlin recover --accept-loss    Go on with what is left")]
 pub(crate) struct Recover {
-    /// Give up the nodes that are down, and all that only they had
+    /// Give up the nodes that are down and the replicas that cannot heal, with all that only they
+    /// had
     #[arg(long)]
     accept_loss: bool,
     /// Do not ask
@@ -45,17 +47,26 @@ pub(crate) async fn recover(
     output: &mut Output,
 ) -> Result<(), Failure> {
     with_client(common, async |client| {
-        let (topology, by, gone) = look(common, client).await?;
-        let losses = Losses::with_only(&topology, |node| !gone.contains(&node));
-        if losses.are_none() {
-            let line = "every partition has a majority: nothing has to be recovered";
-            return output.result(line, []);
+        let mut found = look(common, client).await?;
+        let is_there = |node| !found.gone.contains(&node);
+        let losses = Losses::with_only(&found.topology, is_there);
+        let obstacles = Obstacles::of(&found.topology, is_there);
+        if losses.are_none() && obstacles.drops.is_empty() && found.damaged.is_empty() {
+            let mut line = "every partition has a majority: nothing has to be recovered".to_owned();
+            if !found.gone.is_empty() {
+                let down = NodeList(&found.gone);
+                line += &format!(". Start {down}, or use `dunlin node replace`");
+            }
+            return output.result(&line, []);
         }
-        let report = report(&losses, &gone);
-        let nodes = gone.iter().map(|node| node.0).collect::<Vec<_>>();
+        let report = report(&losses, &obstacles, &found);
+        let facts = [
+            ("gone", found.gone.iter().map(|node| node.0).collect()),
+            ("damaged", found.damaged.keys().map(|node| node.0).collect()),
+        ];
         if !recover.accept_loss {
             let line = format!("{report}\nTo go on without them, add --accept-loss");
-            return output.result(&line, [("gone", nodes.into())]);
+            return output.result(&line, facts);
         }
         if !recover.yes {
             say(&report);
@@ -64,37 +75,70 @@ pub(crate) async fn recover(
                 return Err(Failure::local("nothing was changed"));
             }
         }
-        let epoch = topology.epoch;
-        let change = Change::Recover {
-            gone: gone.iter().copied().collect(),
-            epoch,
-        };
-        let decided = client.change_members_by(by, change, PATIENCE).await;
-        if let Err(error) = decided {
-            // The answer may have been lost, and the change made all the same.
-            let topology = client.refresh_topology().await?;
-            let is_there = |node: &NodeId| topology.member(*node).is_some_and(|m| !m.is_leaving);
-            if topology.epoch <= epoch || gone.iter().any(is_there) {
-                return Err(error.into());
-            }
+        let mut line = "the cluster goes on without the damaged replicas that could not heal";
+        if !found.gone.is_empty() {
+            found.topology = give_up_nodes(client, &found).await?;
+            line = "the cluster goes on without them. Never start these nodes again: delete their data directories";
         }
-        await_epoch(client, epoch).await?;
-        let line = "the cluster goes on without them. Never start these nodes again: delete their data directories";
-        let mut object = done(line);
-        object.insert("gone".to_owned(), nodes.into());
-        match output.is_json() {
-            true => output.object(object),
-            false => output.line(line),
+        for node in found.damaged.keys() {
+            give_up_damage(client, *node, found.topology.epoch).await?;
         }
+        output.result(line, facts)
     })
     .await
 }
 
-/// Finds the newest topology, a node that has it, and the members that are down.
-async fn look(
-    common: &Common,
-    client: &Client,
-) -> Result<(std::sync::Arc<Topology>, NodeId, BTreeSet<NodeId>), Failure> {
+/// What is wrong with a cluster.
+struct Found {
+    /// The newest topology.
+    topology: Arc<Topology>,
+    /// A node that has it.
+    by: NodeId,
+    /// The members that are down.
+    gone: BTreeSet<NodeId>,
+    /// The members with damaged replicas, and what they say of them.
+    damaged: BTreeMap<NodeId, String>,
+}
+
+/// Gives up the members that are down. Returns a topology that says so.
+async fn give_up_nodes(client: &Client, found: &Found) -> Result<Arc<Topology>, Failure> {
+    let (gone, epoch) = (&found.gone, found.topology.epoch);
+    let change = Change::Recover {
+        gone: gone.iter().copied().collect(),
+        epoch,
+    };
+    if let Err(error) = client.change_members_by(found.by, change, PATIENCE).await {
+        // The answer may have been lost, and the change made all the same.
+        let topology = client.refresh_topology().await?;
+        let is_there = |node: &NodeId| topology.member(*node).is_some_and(|m| !m.is_leaving);
+        if topology.epoch <= epoch || gone.iter().any(is_there) {
+            return Err(error.into());
+        }
+    }
+    await_epoch(client, epoch).await?;
+    Ok(client.topology())
+}
+
+/// Lets a node give up its replicas that cannot heal, once it has the epoch `least`.
+async fn give_up_damage(client: &Client, node: NodeId, least: Epoch) -> Result<(), Failure> {
+    let until = Instant::now() + PATIENCE;
+    loop {
+        let epoch = client.status_of(node, PATIENCE).await?.epoch.max(least);
+        let gone = Vec::new();
+        let change = Change::Recover { gone, epoch };
+        match client.change_members_by(node, change, PATIENCE).await {
+            // Epochs follow each other quickly while partitions move.
+            Err(error)
+                if error.status() == Status::PreconditionFailed && Instant::now() < until =>
+            {
+                sleep(PAUSE).await
+            }
+            ended => return Ok(ended?),
+        }
+    }
+}
+
+async fn look(common: &Common, client: &Client) -> Result<Found, Failure> {
     let (_, answers) = ask_all(common, client).await?;
     let answering = || answers.values().filter_map(|answer| answer.as_ref().ok());
     let newest = answering().max_by_key(|status| status.epoch);
@@ -123,15 +167,55 @@ async fn look(
         );
         return Err(Failure::new(Status::PreconditionFailed, message));
     }
-    Ok((topology, by, gone))
+    let damaged = answering().filter(|status| status.suspect_partitions > 0);
+    let damaged = damaged.map(|status| (status.node, status.reason.clone()));
+    Ok(Found {
+        damaged: damaged.collect(),
+        topology,
+        by,
+        gone,
+    })
 }
 
-/// Says what is lost with some nodes.
-fn report(losses: &Losses, gone: &BTreeSet<NodeId>) -> String {
+/// Says what is lost with the nodes that are down and the damaged replicas.
+fn report(losses: &Losses, obstacles: &Obstacles, found: &Found) -> String {
+    let mut lines = Vec::new();
+    if !found.gone.is_empty() {
+        lines = report_nodes(losses, obstacles, &found.gone);
+    }
+    for (node, reason) in &found.damaged {
+        lines.push(format!("Node {node} has damaged replicas: {reason}"));
+    }
+    if !found.damaged.is_empty() {
+        lines.push(
+            "A partition whose damaged replicas cannot heal would go on with its sound ones, and may lose acknowledged writes. If it has none, all its keys are lost"
+                .to_owned(),
+        );
+    }
+    lines.join("\n")
+}
+
+fn report_nodes(losses: &Losses, obstacles: &Obstacles, gone: &BTreeSet<NodeId>) -> Vec<String> {
     let ids: Vec<String> = gone.iter().map(ToString::to_string).collect();
     let mut lines = vec![format!("These nodes are down: {}", ids.join(", "))];
     let of = |count: usize| counted(count as u64, "partition");
-    let without = losses.partitions - losses.empty;
+    for shortage in &obstacles.shortages {
+        let (partitions, keyspaces) =
+            (of(shortage.partitions), name_keyspaces(&shortage.keyspaces));
+        let risk = match shortage.at_risk {
+            0 => ". The replicas that are left have all that a quorum confirmed",
+            _ => "",
+        };
+        lines.push(format!(
+            "No quorum is left in {partitions} of {keyspaces}{risk}"
+        ));
+    }
+    for drop in &obstacles.drops {
+        let name = &drop.keyspace;
+        lines.push(format!("The drop of the keyspace `{name}` waits for them"));
+    }
+    let at_risk: usize = obstacles.shortages.iter().map(|it| it.at_risk).sum();
+    let without = at_risk.saturating_sub(losses.empty);
     if without > 0 {
         lines.push(format!(
             "{} have lost the majority of their replicas. Writes that were acknowledged may be lost, deleted values may come back, and what was read before may be undone",
@@ -159,7 +243,7 @@ fn report(losses: &Losses, gone: &BTreeSet<NodeId>) -> String {
     lines.push(
         "If one of the nodes can be started with its data directory, do that instead".to_owned(),
     );
-    lines.join("\n")
+    lines
 }
 
 /// Waits until a topology after this epoch is known.

@@ -3,10 +3,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use dunlin_client::{Client, NodeId};
+use dunlin_client::{Client, Health, NodeId};
+use dunlin_protocol::{Status, Topology};
 use tokio::time::sleep;
 
-use crate::cli::cluster::Moves;
+use super::is_alive;
+use crate::cli::cluster::{Moves, Obstacles, ask_all};
 use crate::cli::command::Common;
 use crate::cli::failure::Failure;
 use crate::cli::output::counted;
@@ -18,7 +20,7 @@ const PAUSE: Duration = Duration::from_millis(200);
 const LOOKS: u32 = 25;
 
 /// Waits until no partition moves any more, and shows how many are left. If a node is named, waits
-/// only until it has left.
+/// only until it has left. Says what stands in the way, and fails if that takes an operator.
 pub(super) async fn wait(
     common: &Common,
     client: &Client,
@@ -33,7 +35,7 @@ pub(super) async fn wait(
     let progress = Progress::new(common.json, "partitions");
     let ended = tokio::select! {
         biased;
-        ended = watch(client, leaving, &progress) => ended,
+        ended = watch(common, client, leaving, &progress) => ended,
         () = interrupted => {
             let message = "interrupted, which does no harm: the partitions go on moving. `dunlin node wait` waits again";
             Err(Failure::local(message))
@@ -44,12 +46,14 @@ pub(super) async fn wait(
 }
 
 async fn watch(
+    common: &Common,
     client: &Client,
     leaving: Option<NodeId>,
     progress: &Progress,
 ) -> Result<(), Failure> {
     let (mut left, mut told) = (0, BTreeSet::new());
-    for look in 1.. {
+    let mut was_hopeless = false;
+    for look in 0.. {
         let topology = client.refresh_topology().await?;
         let moves = Moves::of(&topology);
         if leaving.map_or(moves.is_over, |node| topology.member(node).is_none()) {
@@ -62,25 +66,59 @@ async fn watch(
         }
         left = moves.partitions;
         if look % LOOKS == 0 {
-            let seen = client.status().await?;
-            let down = seen.members.iter().filter(|m| !m.alive).map(|m| m.node);
-            let is_down = |node: &NodeId| down.clone().any(|d| d == *node);
-            for node in moves.newcomers().filter(is_down) {
-                if told.insert(node) {
-                    let note = "gets its share of the data once it runs: start it";
-                    progress.note(&format!("note: node {node} {note}"));
+            let (seen, answers) = ask_all(common, client).await?;
+            let obstacles = Obstacles::of(&topology, |node| is_alive(&seen, node)).lasting();
+            let is_hopeless = is_hopeless(&topology, &moves, &obstacles);
+            if is_hopeless && was_hopeless {
+                let message = obstacles.sentences().join(". ");
+                return Err(Failure::new(Status::Unavailable, message));
+            }
+            was_hopeless = is_hopeless;
+            // Each is told once, although its numbers change.
+            let mut tell = |about: String, note: String| {
+                if told.insert(about) {
+                    progress.note(&format!("note: {note}"));
+                }
+            };
+            for shortage in &obstacles.shortages {
+                tell(shortage.keyspaces.concat(), shortage.to_string());
+            }
+            for drop in &obstacles.drops {
+                tell(drop.to_string(), drop.to_string());
+            }
+            for own in answers.values().flatten() {
+                let (node, reason) = (own.node, &own.reason);
+                if matches!(own.health, Health::Suspect | Health::Full | Health::Failed) {
+                    let about = reason.replace(|c: char| c.is_ascii_digit(), "");
+                    let state = own.health.word();
+                    tell(
+                        format!("{node}{about}"),
+                        format!("node {node} is {state}: {reason}"),
+                    );
                 }
             }
+            // A node that was just started gets some seconds.
+            let is_down = |node: &NodeId| look > 0 && !is_alive(&seen, *node);
+            for node in moves.newcomers().filter(is_down) {
+                let note = format!("node {node} gets its share of the data once it runs: start it");
+                tell(format!("{node} is down"), note);
+            }
             for node in moves.copiers().filter(is_down) {
-                if told.insert(node) {
-                    let partitions = counted(moves.to_copy(node), "partition");
-                    progress.note(&format!(
-                        "note: node {node} has to copy {partitions}, but is down: start it"
-                    ));
-                }
+                let partitions = counted(moves.to_copy(node), "partition");
+                let note = format!("node {node} has to copy {partitions}, but is down: start it");
+                tell(format!("{node} is down"), note);
             }
         }
         sleep(PAUSE).await;
     }
     Ok(())
+}
+
+/// Whether all that is left to do waits for members that leave and are down. Other members that are
+/// down are expected back.
+fn is_hopeless(topology: &Topology, moves: &Moves, obstacles: &Obstacles) -> bool {
+    let stuck: usize = obstacles.shortages.iter().map(|it| it.stuck).sum();
+    let leaves = |node| topology.member(node).is_some_and(|m| m.is_leaving);
+    let is_blocked = obstacles.nodes().next().is_some() && obstacles.nodes().all(leaves);
+    is_blocked && moves.partitions <= stuck as u64 && moves.newcomers().next().is_none()
 }

@@ -96,7 +96,9 @@ impl rustyline::completion::Completer for Completer {
             Wanted::Key(keyspace) => self.keys(keyspace, &word),
             Wanted::Keyspace => {
                 let topology = self.link.current().map(|client| client.topology());
-                let keyspaces = topology.iter().flat_map(|topology| &topology.keyspaces);
+                let keyspaces = topology
+                    .iter()
+                    .flat_map(|topology| topology.live_keyspaces());
                 keyspaces.map(|k| k.name.clone()).collect()
             }
         };

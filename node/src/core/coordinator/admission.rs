@@ -7,6 +7,7 @@ use dunlin_protocol::{
     Millis, Mutation, OpId, Operation, Outcome, Partitioning, Stamp, Status, Topology, system,
 };
 
+use super::quotas::least_value_len;
 use super::reply::undecided;
 use super::{Context, Coordinator, Requester};
 
@@ -59,6 +60,7 @@ impl Coordinator {
         }
         if operation.keyspace.is_chunks() {
             check_chunk(&operation, level, replicas, topology.partitioning)?;
+            self.check_chunked_len(keyspace, least_value_len(&operation).unwrap_or(0))?;
         }
         self.observe(operation.seen, cx)?;
         let brought = operation.op_id;
@@ -196,6 +198,19 @@ impl Coordinator {
             return Err(Outcome::because(Status::InvalidArgument, message));
         }
         Ok(())
+    }
+
+    /// Checks the length that a value in chunks has at least.
+    fn check_chunked_len(&self, keyspace: &Keyspace, len: u64) -> Result<(), Outcome> {
+        let most = match keyspace.max_value_len {
+            0 => self.config.max_chunked_bytes,
+            own => self.config.max_chunked_bytes.min(own),
+        };
+        if len <= most {
+            return Ok(());
+        }
+        let message = format!("`{}` takes values of up to {most} bytes", keyspace.name);
+        Err(Outcome::because(Status::ValueTooLarge, message))
     }
 
     /// Checks the operation's id, and draws one if there is none (docs/protocol.md 2.1).

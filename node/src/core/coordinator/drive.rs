@@ -213,8 +213,15 @@ impl Coordinator {
             .seen
             .max(outcome.version)
             .max(flight.operation.op_id);
-        outcome.counts.alive =
-            u8::try_from(cx.peers.alive(&flight.requests.list).len()).unwrap_or(u8::MAX);
+        let list = &flight.requests.list;
+        let alive = match cx.peers.alive(list) {
+            // While the replicas change, only the old or only the new ones may be too few.
+            alive if outcome.status == Status::Unavailable && !list.quorums.is_quorum(alive) => {
+                list.quorums.count_quorum(alive).1
+            }
+            alive => alive.len(),
+        };
+        outcome.counts.alive = u8::try_from(alive).unwrap_or(u8::MAX);
         let receipt = flight.receipt(&outcome);
         outcome.receipt = flight.operation.wants_receipt.then_some(receipt);
         let requester = flight.requester;

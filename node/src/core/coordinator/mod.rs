@@ -24,7 +24,7 @@ pub use copying::LISTED_KEY_BYTES;
 pub(crate) use flight::Requester;
 pub(crate) use quotas::own_sizes;
 pub(crate) use reply::Caller;
-pub(crate) use steward::Waiter;
+pub(crate) use steward::{Prospect, Waiter};
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use dunlin_protocol::{
-    Action, Edit, Keyspace, KeyspaceId, Mutation, NodeId, Operation, Outcome, Size, Status, Tick,
-    Topology,
+    Action, ChunkKey, Edit, Keyspace, KeyspaceId, Mutation, NodeId, Operation, Outcome, Size,
+    Status, Tick, Topology,
 };
 
 use super::reply::undecided;
@@ -129,6 +129,9 @@ fn growth_by(operation: &Operation) -> Option<u64> {
     let Action::Write { mutation, .. } = &operation.action else {
         return None;
     };
+    if operation.keyspace.is_chunks() {
+        return least_value_len(operation);
+    }
     let value_len = match mutation {
         Mutation::Put { value, .. } => value.len() as u64,
         Mutation::PutChunked { manifest, .. } => manifest.value_len(),
@@ -140,6 +143,20 @@ fn growth_by(operation: &Operation) -> Option<u64> {
         Mutation::Delete => return None,
     };
     Some(value_len + operation.key.as_bytes().len() as u64)
+}
+
+/// Returns how long a value is at least of which the operation stores a chunk. No chunk before
+/// this one is shorter. So limits end an upload at the first chunk beyond them.
+pub(super) fn least_value_len(operation: &Operation) -> Option<u64> {
+    let Action::Write {
+        mutation: Mutation::Put { value, .. },
+        ..
+    } = &operation.action
+    else {
+        return None;
+    };
+    let chunk = ChunkKey::from_bytes(operation.key.as_bytes())?;
+    Some((u64::from(chunk.index) + 1) * value.len() as u64)
 }
 
 /// How much each keyspace holds in the partitions that this node counts: those in which it is the

@@ -188,7 +188,15 @@ pub(super) fn of_failure(failure: Failure, is_write: bool) -> Outcome {
     let (status, message, counts) = match failure {
         Failure::Unavailable { need, alive } => (
             Status::Unavailable,
-            format!("{need} replicas are needed and {alive} are alive: nothing was sent"),
+            format!(
+                "{need} {} needed and {alive} {} alive: nothing was sent",
+                if need == 1 {
+                    "replica is"
+                } else {
+                    "replicas are"
+                },
+                if alive == 1 { "is" } else { "are" },
+            ),
             counts(need, 0, alive),
         ),
         Failure::TimedOut {

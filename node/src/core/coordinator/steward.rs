@@ -6,21 +6,26 @@
 //! unable to work.
 
 mod extending;
+mod drops;
 mod newcomers;
 mod recovery;
+mod soundness;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::mem::discriminant;
 use std::time::Duration;
 
-use dunlin_membership::{Losses, decode_topology, is_void, next_topology};
+use dunlin_membership::{Chore, Losses, decode_topology, is_void, next_topology};
 use dunlin_protocol::message::PeerRequest;
 use dunlin_protocol::{
     Action, Attributes, Change, Condition, Content, Epoch, Extended, Holder, Key, KeyspaceId,
-    Level, Mark, Moving, Mutation, NodeId, OpId, Outcome, PartitionId, Status, Tick, Topology,
+    Level, Mark, Moving, Mutation, NodeId, OpId, Outcome, Status, Tick, Topology,
     Version,
 };
 
+use self::drops::{DropWaiter, wait_of};
 use self::recovery::refuse_recovery;
+pub(crate) use self::soundness::{Prospect, Soundness};
 use super::flight::Requester;
 use super::launch::own_operation;
 use super::{Context, Coordinator, reply};
@@ -44,8 +49,22 @@ const MOST_WAITS: u32 = 5;
 
 /// A change that somebody wants.
 struct Wanted {
-    change: Change,
+    task: Task,
     to: Option<Waiter>,
+}
+
+/// What makes the next topology.
+enum Task {
+    Change(Change),
+    Chore(Chore),
+}
+
+impl From<Change> for Wanted {
+    /// A change for which nobody waits.
+    fn from(change: Change) -> Self {
+        let task = Task::Change(change);
+        Self { task, to: None }
+    }
 }
 
 /// A client that waits for a change.
@@ -66,8 +85,9 @@ pub(super) struct Steward {
     step: Step,
     /// The members that have copied each partition.
     copied: BTreeMap<Moving, BTreeSet<NodeId>>,
-    /// The members that have damaged data of a partition, and when each first and last said so.
-    damaged: BTreeMap<(u16, PartitionId), BTreeMap<NodeId, Damaged>>,
+    soundness: Soundness,
+    /// The clients that wait for the end of a drop.
+    drops: Vec<DropWaiter>,
     /// When the next round of reports is due.
     round_at: Tick,
     /// When the stored topology may next be read without a change.
@@ -86,13 +106,6 @@ pub(super) struct Steward {
 struct Proposal {
     next: Extended,
     op_id: OpId,
-}
-
-/// A member's reports of its damage in one partition.
-struct Damaged {
-    moving: Moving,
-    first: Tick,
-    last: Tick,
 }
 
 #[derive(Default)]
@@ -125,22 +138,10 @@ impl Coordinator {
             return;
         }
         if let Change::Renew { node, partitions } = &change {
-            let now = cx.now.tick;
-            for moving in partitions {
-                let place = (moving.assignment, moving.partition);
-                let of = self.steward.damaged.entry(place).or_default();
-                let damaged = of.entry(*node).or_insert(Damaged {
-                    moving: *moving,
-                    first: now,
-                    last: now,
-                });
-                if now.since(damaged.last) >= ROUND * 3 {
-                    // It has reported to other keepers meanwhile, and so have others.
-                    damaged.first = now;
-                }
-                (damaged.moving, damaged.last) = (*moving, now);
-            }
-            return;
+            return self
+                .steward
+                .soundness
+                .report(*node, partitions, cx.now.tick);
         }
         if let Change::Recover { gone, epoch } = &change
             && let Some(outcome) = self.recover(gone, *epoch, cx)
@@ -151,9 +152,31 @@ impl Coordinator {
             let message = "too many changes of the topology wait";
             return answer(to, Outcome::because(Status::Overloaded, message), cx);
         }
-        self.steward.wanted.push_back(Wanted { change, to });
+        let task = match change {
+            Change::Recover { gone, .. } if gone.is_empty() => {
+                let damaged = self.soundness().stuck(self.me, cx.placement.topology());
+                Task::Chore(Chore::GiveUpDamaged(damaged))
+            }
+            change => Task::Change(change),
+        };
+        self.steward.wanted.push_back(Wanted { task, to });
         self.next_change(cx);
         self.drain_inbox(cx);
+    }
+
+    /// Takes a chore, unless one of its kind waits already.
+    fn want_chore(&mut self, chore: Chore, cx: &mut Context<'_>) {
+        let is_alike = |wanted: &Wanted| matches!(&wanted.task, Task::Chore(other) if discriminant(other) == discriminant(&chore));
+        if !self.steward.wanted.iter().any(is_alike) {
+            let task = Task::Chore(chore);
+            self.steward.wanted.push_back(Wanted { task, to: None });
+            self.next_change(cx);
+        }
+    }
+
+    /// What the members have reported of their damage.
+    pub(crate) fn soundness(&self) -> &Soundness {
+        &self.steward.soundness
     }
 
     /// When [`handle_round`](Self::handle_round) is next due.
@@ -165,6 +188,8 @@ impl Coordinator {
     pub(crate) fn handle_round(&mut self, cx: &mut Context<'_>) {
         self.steward.round_at = cx.now.tick + ROUND;
         cx.peers.forget_resting();
+        let (topology, now) = (cx.placement.topology(), cx.now.tick);
+        self.steward.soundness.refresh(topology, cx.peers, now);
         self.plan_copies(cx);
         self.report_copies(cx);
         if let Step::Doubting(_) = &self.steward.step {
@@ -185,17 +210,23 @@ impl Coordinator {
             if !partitions.is_empty() || keepers.new.is_some() || self.has_to_look(cx) {
                 let node = self.me;
                 let change = Change::Copied { node, partitions };
-                self.steward.wanted.push_front(Wanted { change, to: None });
+                self.steward.wanted.push_front(change.into());
                 self.next_change(cx);
                 self.drain_inbox(cx);
             }
-            for (node, partitions) in self.renewable(cx) {
+            for (node, partitions) in self.soundness().renewable(topology, now) {
                 let change = Change::Renew { node, partitions };
-                self.steward.wanted.push_back(Wanted { change, to: None });
+                self.steward.wanted.push_back(change.into());
                 self.next_change(cx);
                 self.drain_inbox(cx);
+            }
+            if let Some(chore) = self.soundness().do_without(topology, now) {
+                self.want_chore(chore, cx);
             }
         }
+        self.ask_for_epochs(cx);
+        self.advance_drops(cx);
+        self.drain_inbox(cx);
         if matches!(self.steward.step, Step::Idle) {
             self.settle_newcomers(cx);
         }
@@ -211,43 +242,6 @@ impl Coordinator {
         let (topology, is_alive) = (cx.placement.topology(), |node| cx.peers.is_alive(node));
         let is_one_down = topology.members.iter().any(|member| !is_alive(member.id));
         is_one_down && cx.clock.is_confirmed() && topology.keepers.has_quorum(is_alive)
-    }
-
-    /// The damaged replicas that may forget what they hold, by member: all others have been alive
-    /// for long enough to report damage, and none of them did. This has to hold for all keyspaces
-    /// of a partition.
-    fn renewable(&mut self, cx: &Context<'_>) -> BTreeMap<NodeId, Vec<Moving>> {
-        let (now, topology) = (cx.now.tick, cx.placement.topology());
-        let mut renewable = BTreeMap::<_, Vec<Moving>>::new();
-        let mut kept = BTreeSet::new();
-        self.steward.damaged.retain(|place, of| {
-            of.retain(|_, damaged| now.since(damaged.last) < ROUND * 3);
-            let replicas = match place.0 {
-                Moving::KEEPERS => Some(&topology.keepers),
-                assignment => topology
-                    .assignments
-                    .get(usize::from(assignment))
-                    .and_then(|a| a.partitions.get(usize::from(place.1.0))),
-            };
-            let are_alive = replicas.is_some_and(|r| r.nodes().all(|node| cx.peers.is_alive(node)));
-            let is_only_one = of.len() == 1;
-            for (node, damaged) in of.iter_mut() {
-                if !are_alive {
-                    damaged.first = now;
-                }
-                if is_only_one && now.since(damaged.first) >= ROUND * 3 {
-                    renewable.entry(*node).or_default().push(damaged.moving);
-                } else {
-                    kept.insert((*node, place.1));
-                }
-            }
-            !of.is_empty()
-        });
-        for (node, partitions) in &mut renewable {
-            partitions.retain(|moving| !kept.contains(&(*node, moving.partition)));
-        }
-        renewable.retain(|_, partitions| !partitions.is_empty());
-        renewable
     }
 
     /// The member to which the others report now: a living one that keeps the topology.
@@ -271,6 +265,18 @@ impl Coordinator {
         }
     }
 
+    /// Tells all members of this node's damage. Whoever has the next turn then knows all of it, and
+    /// other damaged replicas can say what becomes of them.
+    pub(crate) fn report_damage(&mut self, partitions: Vec<Moving>, cx: &mut Context<'_>) {
+        let (node, soundness) = (self.me, &mut self.steward.soundness);
+        soundness.report(node, &partitions, cx.now.tick);
+        let request = PeerRequest::Change(Change::Renew { node, partitions });
+        let members = &cx.placement.topology().members;
+        for member in members.iter().filter(|member| member.id != node) {
+            let _ = cx.out.request(member.id, 0, &request);
+        }
+    }
+
     /// The partitions that a majority of the new replicas has copied, and every one that lives or
     /// holds nothing yet.
     fn finished(&mut self, cx: &Context<'_>) -> Vec<Moving> {
@@ -278,27 +284,24 @@ impl Coordinator {
         let replicas = |moving: &Moving| {
             let assignment = topology.assignments.get(usize::from(moving.assignment))?;
             let replicas = assignment.partitions.get(usize::from(moving.partition.0))?;
-            (replicas.number == moving.number).then_some((&replicas.old, replicas.new.as_ref()?))
+            (replicas.number == moving.number).then_some((replicas, replicas.new.as_ref()?))
         };
         self.steward
             .copied
             .retain(|moving, _| replicas(moving).is_some());
         let is_finished = |(moving, nodes): &(&Moving, &BTreeSet<NodeId>)| {
-            let Some((old, new)) = replicas(moving) else {
+            let Some((replicas, new)) = replicas(moving) else {
                 return false;
             };
+            let old = &replicas.old;
             let (mut copied, mut missing): (Vec<&Holder>, Vec<&Holder>) =
                 new.iter().partition(|holder| nodes.contains(&holder.node));
             // Without a new replica that has not started yet, there would be a copy too few for
             // ever.
             missing.retain(|holder| cx.peers.is_alive(holder.node) || !old.contains(holder));
             // A damaged one cannot copy, or has lost what it had copied. It begins anew.
-            let place = (moving.assignment, moving.partition);
-            let damaged = self.steward.damaged.get(&place);
-            let is_sound = |holder: &&Holder| {
-                let damaged = damaged.and_then(|of| of.get(&holder.node));
-                damaged.is_none_or(|damaged| holder.since > damaged.moving.number)
-            };
+            let soundness = &self.steward.soundness;
+            let is_sound = |it: &&Holder| !soundness.is_damaged(it.node, **moving, replicas);
             copied.retain(is_sound);
             missing.retain(is_sound);
             // One that died since may never come back with its copy, and the old replicas forget
@@ -327,6 +330,7 @@ impl Coordinator {
         if matches!(self.steward.step, Step::Learning) {
             self.steward.step = Step::Idle;
         }
+        self.advance_drops(cx);
         self.next_change(cx);
     }
 
@@ -452,19 +456,30 @@ impl Coordinator {
             let message = "the change had to wait for too long, and was not made";
             return self.end_change(Outcome::because(Status::Timeout, message), cx);
         }
-        if let Change::Recover { gone, epoch } = &wanted.change
+        if let Task::Change(Change::Recover { gone, epoch }) = &wanted.task
             && let Some(refusal) = refuse_recovery(present, gone, *epoch, cx)
         {
             return self.end_change(refusal, cx);
         }
-        let is_alter = |change: &Change| matches!(change, Change::AlterKeyspace { .. });
+        if let Task::Change(Change::CreateKeyspace { name, .. }) = &wanted.task
+            && let Some(old) = present.dropping_keyspaces().find(|k| k.name == *name)
+        {
+            let wait = wait_of(old, cx).map(|wait| wait.to_string());
+            let soon = || format!("the keyspace `{name}` is just being dropped: try again");
+            let outcome = Outcome::because(Status::PreconditionFailed, wait.unwrap_or_else(soon));
+            return self.end_change(outcome, cx);
+        }
+        let is_alter = matches!(wanted.task, Task::Change(Change::AlterKeyspace { .. }));
         let epoch = wanted.to.and_then(|waiter| waiter.epoch);
         let peers = &*cx.peers;
         let missing = |topology: &Topology| {
             Losses::with_only(topology, |node| peers.is_alive(node)).missing_quorums()
         };
         let raise = wanted.to.and_then(|waiter| waiter.raise);
-        let next = next_topology(present, &wanted.change);
+        let next = match &wanted.task {
+            Task::Change(change) => next_topology(present, change),
+            Task::Chore(chore) => chore.next_topology(present),
+        };
         match next.map(|next| extending::extend(whole, next, raise)) {
             Ok(None) => self.end_change(Outcome::because(Status::Ok, "nothing changes"), cx),
             Err(error) => {
@@ -476,7 +491,7 @@ impl Coordinator {
                 self.end_change(Outcome::because(Status::StaleEpoch, message), cx);
             }
             Ok(Some(next))
-                if is_alter(&wanted.change) && missing(&next.topology) > missing(present) =>
+                if is_alter && missing(&next.topology) > missing(present) =>
             {
                 let message = "partitions would have no quorum, because nodes are down: start or replace those first";
                 self.end_change(Outcome::because(Status::Unavailable, message), cx);
@@ -509,7 +524,10 @@ impl Coordinator {
     /// Answers whoever wanted the first change, and goes on with the next one.
     fn end_change(&mut self, outcome: Outcome, cx: &mut Context<'_>) {
         if let Some(wanted) = self.steward.wanted.pop_front() {
-            answer(wanted.to, outcome, cx);
+            match wanted.task.drops().zip(wanted.to) {
+                Some((id, to)) if outcome.status == Status::Ok => self.await_drop(id, to, cx),
+                _ => answer(wanted.to, outcome, cx),
+            }
         }
         self.next_change(cx);
     }
@@ -518,7 +536,8 @@ impl Coordinator {
 /// Notes which moves a topology has made, so that the simulator can crash the node right then.
 fn mark_moves(decided: &Topology) {
     let partitions = decided.assignments.iter().flat_map(|a| &a.partitions);
-    for replicas in partitions.filter(|replicas| replicas.number == decided.epoch) {
+    let moved = partitions.filter(|it| it.number == decided.epoch && it.voters().count() > 0);
+    for replicas in moved {
         match replicas.new {
             Some(_) => Mark::RetargetDecided.meet(),
             None => Mark::FinishDecided.meet(),

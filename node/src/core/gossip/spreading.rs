@@ -9,6 +9,7 @@ use dunlin_protocol::message::PeerReplyBody;
 use dunlin_protocol::{Epoch, Extended, KeyspaceId, Millis, NodeId, Now, Size, Status};
 
 use super::{EAGER_ROUND, Gossip};
+use crate::core::holdings::{Holdings, Standing};
 use crate::core::outbox::Outbox;
 
 impl Gossip {
@@ -127,6 +128,19 @@ impl Gossip {
             None => self.plan_to_store(whole),
             // The outbox may be storing that one, and then says so.
             Some(_) => self.next = Some(whole),
+        }
+    }
+
+    /// Stores other holdings under the present topology, unless something is being stored or the
+    /// topology is not whole. They count once they are durable.
+    pub(crate) fn hold(&mut self, holdings: Holdings) {
+        if self.storing.is_none() && self.is_whole() {
+            let standing = Standing {
+                topology: Topology::clone(self.placement.topology()),
+                extension: self.extension.clone(),
+                holdings: holdings.into(),
+            };
+            self.storing = Some((standing, false));
         }
     }
 }

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dunlin_protocol::{Change, Epoch, KeyspaceId, Mark, Moving, Now, PartitionId};
+use dunlin_protocol::{Epoch, KeyspaceId, Mark, Moving, Now, PartitionId};
 
 use crate::core::outbox::Outbox;
 use crate::core::replica::Work;
@@ -48,39 +48,13 @@ impl Node {
                     .or_insert(topology.epoch);
             }
         }
-        let (mut whole, mut renewed) = (Vec::new(), Vec::new());
-        for (partition, noticed) in &self.healing.damaged {
-            let before = renewed.len();
-            let mut check = |assignment: u16, keyspace: KeyspaceId| {
-                let replicas = topology.replicas(keyspace, *partition);
-                let since = replicas.and_then(|replicas| replicas.since(self.id));
-                if since.is_some_and(|since| since <= *noticed) {
-                    renewed.push(Moving {
-                        assignment,
-                        partition: *partition,
-                        number: *noticed,
-                    });
-                }
-            };
-            for keyspace in &topology.keyspaces {
-                check(keyspace.assignment, keyspace.id);
-            }
-            if *partition == topology.own_partition() {
-                check(Moving::KEEPERS, KeyspaceId::TOPOLOGY);
-            }
-            if renewed.len() == before {
-                whole.push(*partition);
-            }
+        let mut reports: Vec<Moving> = self.damaged_replicas().map(|(_, it)| it).collect();
+        reports.sort_unstable();
+        reports.dedup();
+        if !reports.is_empty() {
+            self.with_coordinator(now, out, |c, cx| c.report_damage(reports, cx));
         }
-        renewed.dedup();
-        if !renewed.is_empty() {
-            let change = Change::Renew {
-                node: self.id,
-                partitions: renewed,
-            };
-            self.with_coordinator(now, out, |c, cx| c.tell_steward(change, cx));
-        }
-        self.replica.renew(whole.iter().copied().collect());
+        let whole = self.end_suspicions();
         self.forget_given_up();
         let stale = self.gossip.holdings().stale().iter().copied();
         let pairs: Vec<_> = stale
@@ -96,6 +70,86 @@ impl Node {
                 self.healing.discarding = Some(discarding);
             }
         }
+    }
+
+    /// The keyspaces of which this node has a replica in a partition, each with its assignment and
+    /// the epoch in which the replica began.
+    fn replicas_in(
+        &self,
+        partition: PartitionId,
+    ) -> impl Iterator<Item = (KeyspaceId, u16, Epoch)> {
+        let topology = self.gossip.placement().topology();
+        let keepers = (KeyspaceId::TOPOLOGY, Moving::KEEPERS);
+        let keepers = (partition == topology.own_partition()).then_some(keepers);
+        let keyspaces = topology.live_keyspaces().map(|k| (k.id, k.assignment));
+        keyspaces
+            .chain(keepers)
+            .filter_map(move |(id, assignment)| {
+                let since = topology.replicas(id, partition)?.since(self.id)?;
+                Some((id, assignment, since))
+            })
+    }
+
+    /// The partitions of which some replica here may have lost something.
+    pub(super) fn damaged_partitions(&self) -> BTreeSet<PartitionId> {
+        let topology = self.gossip.placement().topology();
+        let mut damaged = self.gossip.holdings().damaged(topology);
+        let suspects = self.replica.engine().suspect_partitions();
+        if !suspects.is_empty() {
+            let all = topology.partitioning.all();
+            damaged.extend(all.filter(|partition| suspects.contains(*partition)));
+        }
+        damaged
+    }
+
+    /// This node's replicas that may have lost something, each with its keyspace.
+    pub(super) fn damaged_replicas(&self) -> impl Iterator<Item = (KeyspaceId, Moving)> {
+        self.damaged_partitions()
+            .into_iter()
+            .flat_map(move |partition| {
+                let noticed = self.healing.damaged.get(&partition).copied();
+                self.replicas_in(partition)
+                    .filter_map(move |(keyspace, assignment, since)| {
+                        let is_marked = self.gossip.holdings().is_damaged(keyspace, partition);
+                        let noticed = noticed.filter(|noticed| since <= *noticed);
+                        let moving = Moving {
+                            assignment,
+                            partition,
+                            number: noticed.or(is_marked.then_some(since))?,
+                        };
+                        Some((keyspace, moving))
+                    })
+            })
+    }
+
+    /// Returns the partitions that the engine need not suspect any more.
+    ///
+    /// The engine suspects a partition in all keyspaces. If only some of them have begun anew, the
+    /// others are first marked as damaged in the holdings. So each keyspace heals by itself.
+    fn end_suspicions(&mut self) -> Vec<PartitionId> {
+        let holdings = self.gossip.holdings().clone();
+        let (mut whole, mut mixed) = (Vec::new(), Vec::new());
+        for (partition, noticed) in &self.healing.damaged {
+            let (mut has_new, mut has_unmarked) = (false, false);
+            for (keyspace, _, since) in self.replicas_in(*partition) {
+                has_new |= since > *noticed;
+                has_unmarked |= since <= *noticed && !holdings.is_damaged(keyspace, *partition);
+            }
+            match (has_unmarked, has_new) {
+                (false, _) => whole.push(*partition),
+                (true, true) => mixed.push((*partition, *noticed)),
+                (true, false) => {}
+            }
+        }
+        if !mixed.is_empty() {
+            let marked = holdings.with_damaged(&mixed, self.gossip.placement().topology());
+            if marked != *holdings {
+                self.gossip.hold(marked);
+            }
+        }
+        let renewed = mixed.iter().map(|(partition, _)| partition).chain(&whole);
+        self.replica.renew(renewed.copied().collect());
+        whole
     }
 
     /// Forgets the names of what no file of the engine has any more.

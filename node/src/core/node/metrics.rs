@@ -65,7 +65,7 @@ impl Node {
                 round_trip: self.peers.round_trip(node),
                 clock_offset: offsets.get(&node).copied(),
             });
-        let keyspaces = topology.keyspaces.iter();
+        let keyspaces = topology.live_keyspaces();
         NodeMetrics {
             node: self.id,
             cluster: topology.cluster,

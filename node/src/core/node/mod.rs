@@ -12,7 +12,7 @@ use std::sync::Arc;
 use dunlin_membership::Placement;
 use dunlin_protocol::message::Life;
 use dunlin_protocol::{
-    DataId, HybridClock, KeyspaceId, Mark, Millis, NodeId, Now, PartitionId, Status, Tick, Times,
+    DataId, Epoch, HybridClock, KeyspaceId, Mark, Millis, NodeId, Now, PartitionId, Status, Tick, Times,
     Version,
 };
 use dunlin_storage::Engine;
@@ -285,6 +285,7 @@ impl Node {
                 }
                 // If the reply has brought the topology, there is no need to ask for it.
                 self.gossip.hear_epoch(from, epoch, now, out);
+                self.hear_epoch(judging, from, epoch, out);
             }
             Input::PeerConnected { node, life } => {
                 self.peers.connect(node, life.boot);
@@ -347,12 +348,22 @@ impl Node {
                     self.with_coordinator(judging, out, Coordinator::handle_round);
                     self.heal(judging, out);
                 }
-                self.replica.collect(judging, self.gossip.placement());
+                // Nothing is removed by a time that no majority has confirmed.
                 if self.clock.is_confirmed() {
+                    self.replica.collect(judging, self.gossip.placement());
                     self.replica.forget_promises(judging.wall);
+                } else {
+                    self.replica.postpone_collection(now.tick);
                 }
             }
             Input::Stopping => self.is_stopping = true,
+        }
+    }
+
+    /// Notes that a peer has an epoch. The drop of a keyspace may wait for that.
+    fn hear_epoch(&mut self, now: Now, peer: NodeId, epoch: Epoch, out: &mut dyn Outbox) {
+        if self.peers.hear_epoch(peer, epoch) {
+            self.with_coordinator(now, out, Coordinator::handle_peer_epoch);
         }
     }
 

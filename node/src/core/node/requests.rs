@@ -84,6 +84,7 @@ impl Node {
                     sizes = coordinator.limited_sizes(cx);
                 });
                 let answer = self.gossip.answer(from, theirs, mark, sizes, now, out);
+                self.hear_epoch(judging, from, epoch, out);
                 Some((asker, answer))
             }
             PeerRequest::Ping => Some((asker, PeerReplyBody::Pong)),

@@ -1,12 +1,14 @@
 //! The steps of a node that report its state: members, sizes and health.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
+use dunlin_membership::name_keyspaces;
 use dunlin_protocol::message::{Health, NodeSummary, ReplyBody};
-use dunlin_protocol::{KeyspaceId, Now, Tick};
+use dunlin_protocol::{KeyspaceId, NodeList, Now, Tick};
 
 use super::Node;
-use crate::core::coordinator::own_sizes;
+use crate::core::coordinator::{Prospect, own_sizes};
 
 /// A node is lagging if its log has made no progress for this long while replies wait for it.
 const LAGGING_AFTER: Duration = Duration::from_secs(2);
@@ -91,11 +93,48 @@ impl Node {
     }
 
     pub(super) fn suspect_partitions(&self) -> u32 {
-        let suspects = self.replica.engine().suspect_partitions();
-        let partitions = self.gossip.placement().topology().partitioning.all();
-        partitions
-            .filter(|partition| suspects.contains(*partition))
-            .count() as u32
+        self.damaged_partitions().len() as u32
+    }
+
+    /// Explains what becomes of the damaged replicas, keyspace by keyspace.
+    fn prospects(&self) -> String {
+        let topology = self.gossip.placement().topology();
+        let (mut stuck, mut waiting, mut down) =
+            (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+        for (keyspace, moving) in self.damaged_replicas() {
+            // The record of the topology is the cluster's own, like all in `system`.
+            let name = topology.keyspace(keyspace).map_or("system", |k| &k.name);
+            let (soundness, is_alive) = (self.coordinator.soundness(), |n| self.peers.is_alive(n));
+            match soundness.prospect(self.id, moving, topology, is_alive) {
+                Prospect::Heals => {}
+                Prospect::Waits(nodes) => {
+                    waiting.insert(name);
+                    down.extend(nodes);
+                }
+                Prospect::Stuck => drop(stuck.insert(name)),
+            }
+        }
+        let named = |names: BTreeSet<&str>| {
+            name_keyspaces(&names.into_iter().map(str::to_owned).collect::<Vec<_>>())
+        };
+        let mut sentences = Vec::new();
+        if !stuck.is_empty() {
+            sentences.push(format!(
+                "In {} they cannot heal, because too few sound replicas are left: `dunlin recover` says how to go on",
+                named(stuck)
+            ));
+        }
+        if !waiting.is_empty() {
+            sentences.push(format!(
+                "In {} they cannot heal without {}: start what is down, or give up what is lost for good with `dunlin recover`",
+                named(waiting),
+                NodeList(&down)
+            ));
+        }
+        match sentences.is_empty() {
+            true => "They heal by themselves".to_owned(),
+            false => sentences.join(". "),
+        }
     }
 
     /// Explains what to do if the data directory was deleted or moved away.
@@ -159,7 +198,8 @@ impl Node {
             0 => {}
             count => {
                 let reason = format!(
-                    "{count} of its partitions may have lost data, and it does not answer for them: `dunlin verify` on that machine says what is damaged"
+                    "{count} of its partitions may have lost data, and it does not answer for them: `dunlin verify` on that machine says what is damaged. {}",
+                    self.prospects()
                 );
                 return (Health::Suspect, reason);
             }

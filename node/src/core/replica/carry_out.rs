@@ -10,7 +10,7 @@ use dunlin_storage::{Place, Position, ReadError, Wait, WriteError};
 
 use super::cold_read::{Ready, Work, key_of, record_of};
 use super::reading::{Reading, Unread};
-use super::uploads::Upload;
+use super::uploads::{Upload, is_long_expired};
 use super::{Asker, Replica, refuse};
 
 /// Why a call has no result.
@@ -51,7 +51,7 @@ impl Replica {
         }
         observe_all(clock, wall, &call.request)?;
         let may_vote = self.check(wall, placement, call)?;
-        let answer = self.run_rule(wall, asker, call, ready)?;
+        let answer = self.run_rule(wall, clock.is_confirmed(), asker, call, ready)?;
         match may_vote {
             true => Ok(answer),
             false => Err(refuse(Status::Suspect, lost(call.partition)).into()),
@@ -62,6 +62,7 @@ impl Replica {
     fn run_rule(
         &mut self,
         wall: Millis,
+        is_time_confirmed: bool,
         asker: Asker,
         call: &RegisterCall,
         ready: Option<Ready>,
@@ -91,8 +92,11 @@ impl Replica {
                 // Some of the chunks may have been removed since.
                 return Err(prepare().into());
             }
-            self.take_manifest(wall, call, record, holding)
-                .map_err(|refusal| refusal.map_or_else(|| prepare().into(), Stop::Refused))?;
+            // By a clock that is far ahead, live values would seem to need no chunks.
+            if !(is_time_confirmed && is_long_expired(&record.head(), wall)) {
+                self.take_manifest(wall, call, record, holding)
+                    .map_err(|refusal| refusal.map_or_else(|| prepare().into(), Stop::Refused))?;
+            }
         }
         if let Some(upload) = Upload::of_chunk(call.keyspace, call.key.as_bytes()) {
             if self.collector.is_removing(&upload) {

@@ -13,6 +13,9 @@ use super::uploads::{Sweep, SweepPlace, Upload, Use};
 /// Maximum number of unused uploads that the collector remembers. It notices others later.
 const MAX_UNUSED: usize = 65_536;
 
+/// How long unfinished uploads stay at most, while they have more bytes than their keyspace may.
+const CROWDED_GRACE: Duration = Duration::from_secs(20);
+
 /// When a replica removes chunks that no key names. The defaults are for production.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CollectorConfig {
@@ -41,13 +44,23 @@ pub(super) struct Collector {
     place: SweepPlace,
     /// When the next step begins, or [`Tick::NEVER`] while one is under way.
     next_at: Tick,
-    /// The uploads that were seen unused, and since when. `None` after the upload was read or
-    /// written: the time begins again when the collector next sees it.
-    unused: BTreeMap<Upload, Option<Tick>>,
+    /// The quota of bytes that the keyspace of the present step has, or 0.
+    max_bytes: u64,
+    unused: BTreeMap<Upload, Unused>,
     /// The uploads that another thread removes at this moment. No manifest may name them.
     removing: BTreeSet<Upload>,
     /// How often uploads were removed. What was found before the latest time may be gone.
     removals: u64,
+}
+
+/// An upload that was seen unused.
+#[derive(Default)]
+struct Unused {
+    /// Since when. `None` after the upload was read or written: the time begins again when the
+    /// collector next sees it.
+    since: Option<Tick>,
+    /// The bytes of its chunks if it is unfinished. No quota counts them.
+    unfinished_bytes: u64,
 }
 
 impl Collector {
@@ -56,6 +69,7 @@ impl Collector {
             config,
             place: SweepPlace::default(),
             next_at: Tick(0),
+            max_bytes: 0,
             unused: BTreeMap::new(),
             removing: BTreeSet::new(),
             removals: 0,
@@ -81,8 +95,8 @@ impl Collector {
 
     /// Notes that a chunk of an upload was read or stored.
     pub(super) fn touch(&mut self, upload: &Upload) {
-        if let Some(since) = self.unused.get_mut(upload) {
-            *since = None;
+        if let Some(unused) = self.unused.get_mut(upload) {
+            unused.since = None;
         }
     }
 
@@ -94,7 +108,7 @@ impl Collector {
         let topology = placement.topology();
         self.unused
             .retain(|upload, _| topology.keyspace(upload.keyspace).is_some());
-        let keyspaces = topology.keyspaces.iter().map(|keyspace| keyspace.id);
+        let keyspaces = topology.live_keyspaces().map(|keyspace| keyspace.id);
         let users = keyspaces.filter(|id| *id != KeyspaceId::SYSTEM);
         let Some(keyspace) = users.clone().find(|id| *id >= self.place.keyspace) else {
             // All keyspaces were seen.
@@ -109,6 +123,7 @@ impl Collector {
             };
         }
         self.next_at = Tick::NEVER;
+        self.max_bytes = topology.keyspace(keyspace).map_or(0, |k| k.max_bytes);
         Some(Work::Sweep {
             place: self.place.clone(),
             last: PartitionId((topology.partitioning.count() - 1) as u16),
@@ -134,20 +149,22 @@ impl Collector {
             keyspace: KeyspaceId(keyspace.0 + 1),
             ..SweepPlace::default()
         });
+        let unfinished_grace = self.unfinished_grace(keyspace);
         for (upload, found) in sweep.uploads {
-            let grace = match found {
+            let (grace, bytes) = match found {
                 Use::Named => {
                     self.unused.remove(&upload);
                     continue;
                 }
-                Use::Replaced => self.config.replaced_grace,
-                Use::Unfinished => self.config.unfinished_grace,
+                Use::Replaced => (self.config.replaced_grace, 0),
+                Use::Unfinished(bytes) => (unfinished_grace, bytes),
             };
             if self.unused.len() >= MAX_UNUSED && !self.unused.contains_key(&upload) {
                 continue;
             }
-            let since = self.unused.entry(upload).or_default();
-            let since = *since.get_or_insert(now.tick);
+            let unused = self.unused.entry(upload).or_default();
+            unused.unfinished_bytes = bytes;
+            let since = *unused.since.get_or_insert(now.tick);
             if since + grace <= now.tick {
                 self.removing.insert(upload);
             }
@@ -160,6 +177,16 @@ impl Collector {
             uploads: self.removing.iter().copied().collect(),
             wall: now.wall,
         })
+    }
+
+    /// How long the unfinished uploads of the present step's keyspace stay.
+    fn unfinished_grace(&self, keyspace: KeyspaceId) -> Duration {
+        let own = self.unused.iter().filter(|(it, _)| it.keyspace == keyspace);
+        let bytes = own.map(|(_, unused)| unused.unfinished_bytes);
+        match self.max_bytes > 0 && bytes.sum::<u64>() > self.max_bytes {
+            true => self.config.unfinished_grace.min(CROWDED_GRACE),
+            false => self.config.unfinished_grace,
+        }
     }
 
     /// Notes that the uploads are removed, except those that a key names again.

@@ -8,7 +8,7 @@ use dunlin_protocol::{Ballot, ChunkKey, Content, KeyspaceId, Millis, Now, Record
 use dunlin_storage::{Place, Prepared, ReadError, WriteError};
 
 use super::cold_read::Done;
-use super::uploads::{Holding, Upload, is_long_expired};
+use super::uploads::{Holding, Upload};
 use super::{Replica, refuse};
 
 /// Maximum number of missing chunks that a replica remembers. It asks for the others when it is
@@ -30,9 +30,6 @@ impl Replica {
         let Some(manifest) = record.content.manifest() else {
             return Ok(());
         };
-        if is_long_expired(&record.head(), wall) {
-            return Ok(());
-        }
         let upload = Upload::of(call, manifest);
         if self.collector.is_removing(&upload) {
             let message = "the upload was unused, and its chunks are being removed";
@@ -113,6 +110,13 @@ impl Replica {
             && self.defer(work).is_err()
         {
             self.collector.postpone(now.tick);
+        }
+    }
+
+    /// Puts off the next step of the collector if it is due.
+    pub(crate) fn postpone_collection(&mut self, now: Tick) {
+        if self.collector.next_at() <= now {
+            self.collector.postpone(now);
         }
     }
 

@@ -81,8 +81,8 @@ pub(crate) enum Use {
     Named,
     /// The replica held a manifest that named it, and does not any more.
     Replaced,
-    /// No manifest has named it here yet.
-    Unfinished,
+    /// No manifest has named it here yet. Its chunks have this many bytes.
+    Unfinished(u64),
 }
 
 /// Where the collector continues: it goes through keyspaces, partitions and uploads in order.
@@ -254,7 +254,9 @@ impl Reading<'_> {
     /// Looks up whether a key of this replica names an upload.
     fn use_of(&self, upload: &Upload, wall: Millis) -> Result<Use, ReadError> {
         let Some(owner) = self.owner_of(upload)? else {
-            return Ok(Use::Unfinished);
+            let mut bytes = 0;
+            self.for_chunks(upload, &mut |_, len| bytes += u64::from(len))?;
+            return Ok(Use::Unfinished(bytes));
         };
         loop {
             match self.names(upload, &owner, wall) {

@@ -65,7 +65,7 @@ impl Home {
     }
 
     /// Lets an invited node join, and starts it.
-    fn join(&self, token: &str) -> Child {
+    pub(super) fn join(&self, token: &str) -> Child {
         let free = std::net::UdpSocket::bind("127.0.0.1:0").and_then(|socket| socket.local_addr());
         let address = free.expect("there is a port");
         let line = format!("node join {token} --address {address} --json");

@@ -7,6 +7,7 @@ mod contention;
 mod copying;
 mod crashes;
 mod downloads;
+mod few_replicas;
 mod files;
 mod first_hour;
 mod forms;

@@ -61,7 +61,7 @@ impl Upload {
         }
     }
 
-    fn put_chunk(&self, index: u32) -> Operation {
+    pub(super) fn put_chunk(&self, index: u32) -> Operation {
         let start = index as usize * CHUNK_LEN as usize;
         let end = self.value.len().min(start + CHUNK_LEN as usize);
         let value = Bytes::copy_from_slice(&self.value[start..end]);
@@ -103,7 +103,7 @@ const REPLACED: u64 = 100;
 const UNFINISHED: u64 = 1_000;
 
 /// A cluster that soon removes chunks that no key names.
-fn tidy_net() -> Net {
+pub(super) fn tidy_net() -> Net {
     Net::with(5, |config| {
         config.replica.collector = CollectorConfig {
             pause: Duration::from_millis(1),
@@ -123,7 +123,7 @@ impl Net {
     }
 
     /// Returns the number of chunks and owner entries that a node holds for an upload.
-    fn held_of(&self, node: usize, upload: &Upload) -> usize {
+    pub(super) fn held_of(&self, node: usize, upload: &Upload) -> usize {
         let prefix = upload.chunk_key(0).to_key();
         let range = ScanRange {
             prefix: &prefix.as_bytes()[..18],
@@ -143,7 +143,7 @@ impl Net {
     }
 
     /// Lets the collector run for a time.
-    fn collect(&mut self, millis: u64) {
+    pub(super) fn collect(&mut self, millis: u64) {
         (0..=millis / 10).for_each(|_| self.pass(10));
     }
 
@@ -167,7 +167,7 @@ impl Net {
         removal.expect("found")
     }
 
-    fn value_of(&mut self, upload: &Upload) -> Option<Vec<u8>> {
+    pub(super) fn value_of(&mut self, upload: &Upload) -> Option<Vec<u8>> {
         let found = self.operate(1, read(upload.key, Level::Quorum));
         let manifest = found.content.as_ref()?.manifest()?.clone();
         assert_eq!(manifest, upload.manifest);

@@ -48,7 +48,7 @@ fn replicate(net: &mut Net, node: usize, keyspace: KeyspaceId, replicas: u8) {
     assert_eq!(altered.status, Status::Ok, "{}", altered.message);
 }
 
-fn within(keyspace: KeyspaceId, operation: Operation) -> Operation {
+pub(super) fn within(keyspace: KeyspaceId, operation: Operation) -> Operation {
     Operation {
         keyspace,
         ..operation
@@ -281,7 +281,7 @@ fn nothing_beyond_the_largest_value_is_stored() {
 }
 
 /// Gives a keyspace a quota, and waits until all nodes know it.
-fn limit(net: &mut Net, keyspace: KeyspaceId, quota: Setting) {
+pub(super) fn limit(net: &mut Net, keyspace: KeyspaceId, quota: Setting) {
     let settings = vec![quota];
     let altered = net.change(0, Change::AlterKeyspace { keyspace, settings });
     assert_eq!(altered.status, Status::Ok, "{}", altered.message);

@@ -1,14 +1,16 @@
 //! Schedules of a few whole nodes, written by hand. Messages are held back, logs hang and clocks
-//! differ. Most of them have broken a promise once.
+//! differ.
 
 mod chunks;
 mod clocks;
 mod copying;
 mod counting;
+mod dropping;
 mod edits;
 mod explore;
 mod hand_over;
 mod hanging;
+mod healing;
 mod keyspaces;
 mod limits;
 mod members;
@@ -21,3 +23,4 @@ mod room;
 mod scans;
 mod slow;
 mod upgrades;
+mod unused_chunks;

@@ -10,6 +10,7 @@ use dunlin_protocol::{Key, Mark, NodeId, PartitionId, Tick};
 use self::finished::Finished;
 use self::scanned::Scanned;
 use super::scenario::Scenario;
+use super::tenant::Tenancy;
 use crate::faults::Fault;
 use crate::machine::replicas::Holding;
 use crate::machine::upkeep::Upkeep;
@@ -25,6 +26,7 @@ pub(crate) struct Run {
     pub(crate) partitions: Vec<PartitionId>,
     pub(crate) finished: Vec<Finished>,
     pub(crate) scanned: Vec<Scanned>,
+    pub(crate) tenancy: Tenancy,
     /// The times at which a node lost power.
     pub(crate) power_losses: Vec<Tick>,
     /// The rare paths that the nodes and clients took.

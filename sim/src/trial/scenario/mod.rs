@@ -63,6 +63,8 @@ pub(crate) struct Scenario {
     pub(crate) loses_machines: bool,
     /// Whether programs of the oldest version found the cluster, and are replaced during the run.
     pub(crate) is_upgraded: bool,
+    /// Whether a tenant creates and drops a keyspace again and again.
+    pub(crate) has_tenant: bool,
     /// Number of clients.
     pub(crate) users: usize,
     /// The keys that are used during the whole run, and how each is used.
@@ -87,13 +89,23 @@ impl Scenario {
             changes: Vec::new(),
             loses_machines: false,
             is_upgraded: random.fork("upgrade", 0).chance(0.15),
+            has_tenant: false,
             users: USERS,
             lasting: &LASTING,
         };
         let usual = usual.changing(random);
         match random.chance(0.02) {
             true => usual.crowded(random),
-            false => usual,
+            false => usual.rented(random),
+        }
+    }
+
+    /// Adds a tenant to some runs. It would use up low limits, and it does not rest.
+    fn rented(self, random: &mut Random) -> Self {
+        let is_fit = !self.is_tight && self.calendar.rests().is_empty();
+        Self {
+            has_tenant: is_fit && random.chance(0.2),
+            ..self
         }
     }
 
@@ -244,6 +256,7 @@ impl fmt::Display for Scenario {
             (self.has_large_values, "large values"),
             (self.has_brief_keys, "brief keys"),
             (self.is_upgraded, "an upgrade"),
+            (self.has_tenant, "a tenant"),
         ] {
             if is_so {
                 write!(f, ", {what}")?;

@@ -95,6 +95,7 @@ impl Verdict {
             })
         };
         run.mishaps.iter().cloned().for_each(&mut fail);
+        run.tenancy.check().unwrap_or_else(&mut fail);
         promised_success(run, &mut fail);
         convergence(run, &mut fail);
         liveliness(run, &counts, &mut fail);

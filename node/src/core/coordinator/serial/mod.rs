@@ -33,10 +33,8 @@ impl Coordinator {
         if (!tried || is_own) && !list.quorums.is_quorum(alive) {
             // Without a quorum a promise would achieve nothing, but turn the key serial. If another
             // node has handed the operation over, it knows whether that was tried, and goes on.
-            let failure = Failure::Unavailable {
-                need: list.quorums.size(),
-                alive: alive.len(),
-            };
+            let (need, alive) = list.quorums.count_quorum(alive);
+            let failure = Failure::Unavailable { need, alive };
             let outcome = reply::of_failure(failure, flight.operation.action.is_write());
             self.answer(number, outcome, cx);
             return self.set_timer(number, cx);

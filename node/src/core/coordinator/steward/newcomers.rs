@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use dunlin_protocol::{Change, NodeId};
 
-use super::Wanted;
 use crate::core::coordinator::{Context, Coordinator};
 
 /// How long new members that run wait for those that do not. All that start together then get their
@@ -33,7 +32,7 @@ impl Coordinator {
         let is_complete = rank == 0 && running.len() == newcomers.len();
         if is_complete || now.since(since) >= PATIENCE * (rank as u32 + 1) {
             let change = Change::Settle(running);
-            self.steward.wanted.push_back(Wanted { change, to: None });
+            self.steward.wanted.push_back(change.into());
             self.next_change(cx);
             self.drain_inbox(cx);
         }

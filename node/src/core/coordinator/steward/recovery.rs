@@ -1,6 +1,6 @@
 //! Goes on after members were lost for good, and a majority with them (docs/protocol.md 2.5).
 
-use dunlin_membership::{Losses, impose};
+use dunlin_membership::{Losses, give_up_damaged, impose};
 use dunlin_protocol::{Epoch, NodeId, Outcome, Status, Topology};
 
 use crate::core::coordinator::{Context, Coordinator};
@@ -24,8 +24,9 @@ pub(super) fn refuse_recovery(
 }
 
 impl Coordinator {
-    /// Gives members up. Returns `None` if the keepers of the topology can decide that like every
-    /// other change. If they cannot, this node imposes the next topology.
+    /// Gives members up, or without any, the damaged replicas that cannot heal. Returns `None` if
+    /// the keepers of the topology can decide that like every other change. If they cannot, this
+    /// node imposes the next topology.
     pub(super) fn recover(
         &mut self,
         gone: &[NodeId],
@@ -38,7 +39,9 @@ impl Coordinator {
             return Some(refusal);
         }
         let losses = Losses::with_only(topology, |node| cx.peers.is_alive(node));
-        if !losses.keepers && (cx.clock.is_confirmed() || !losses.clocks) {
+        let damaged = self.soundness().stuck(self.me, topology);
+        let lacks_keepers = losses.keepers || self.soundness().lacks_keepers(topology, cx.peers);
+        if !lacks_keepers && (cx.clock.is_confirmed() || !losses.clocks) {
             return None;
         }
         let extension = match super::extending::own_extension(cx.placement) {
@@ -60,7 +63,10 @@ impl Coordinator {
             ));
         }
         Some(match impose(topology, gone, self.draw_seed()) {
-            Ok(next) => {
+            Ok(mut next) => {
+                if gone.is_empty() {
+                    give_up_damaged(&mut next, &damaged);
+                }
                 let epoch = next.epoch;
                 tracing::warn!(?gone, %epoch, "members are given up, and what only they had");
                 let message = format!("the topology of epoch {} holds", next.epoch);

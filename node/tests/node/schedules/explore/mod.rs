@@ -56,7 +56,7 @@ fn every_schedule_keeps_its_promises() {
 fn every_schedule_keeps_its_promises_while_replicas_change() {
     Mark::take_met().for_each(drop);
     for seed in 0..seeds(10) {
-        if let Err((why, ledger)) = run_changing(seed) {
+        if let Err((why, ledger)) = run_changing(seed, 3) {
             panic!("seed {seed}: {why}\n{ledger:#x?}");
         }
     }
@@ -69,6 +69,18 @@ fn every_schedule_keeps_its_promises_while_replicas_change() {
     ] {
         assert!(met.contains(&mark), "no schedule met {mark:?}");
     }
+}
+
+/// Half of the replicas go on alone when the others are damaged or lost (docs/protocol.md 2.5).
+#[test]
+fn every_schedule_keeps_its_promises_with_an_even_number_of_replicas() {
+    Mark::take_met().for_each(drop);
+    for seed in 0..seeds(6) {
+        if let Err((why, ledger)) = run_changing(seed, [2, 2, 4][seed as usize % 3]) {
+            panic!("seed {seed}: {why}\n{ledger:#x?}");
+        }
+    }
+    assert!(Mark::take_met().any(|mark| mark == Mark::ReplicaRenewed));
 }
 
 /// Without this test, the first one could pass because it looks at nothing. To save time, the

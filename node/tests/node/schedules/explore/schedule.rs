@@ -62,12 +62,12 @@ struct World {
 
 /// Runs the schedule of a seed. Returns the broken promise, with what the clients were told.
 pub(super) fn run(seed: u64, broken: Break) -> Result<(), (String, Ledger)> {
-    explore(World::new(seed, broken), 1_500)
+    explore(World::new(seed, broken, 3), 1_500)
 }
 
 /// Like [`run`], while members come and go, and replicas lose what they hold.
-pub(super) fn run_changing(seed: u64) -> Result<(), (String, Ledger)> {
-    let mut world = World::new(seed, Break::Nothing);
+pub(super) fn run_changing(seed: u64, replicas: u8) -> Result<(), (String, Ledger)> {
+    let mut world = World::new(seed, Break::Nothing, replicas);
     world.members = Some(Members::default());
     explore(world, 8_000)
 }
@@ -83,10 +83,10 @@ fn explore(mut world: World, steps: usize) -> Result<(), (String, Ledger)> {
 }
 
 impl World {
-    fn new(seed: u64, broken: Break) -> Self {
+    fn new(seed: u64, broken: Break, replicas: u8) -> Self {
         let mut random = SplitMix::new(seed);
         let lineage = [1, 1, 64][random.draw() as usize % 3];
-        let mut net = Net::on_disks(NODES, 3, 64 << 10, |config| {
+        let mut net = Net::on_disks(NODES, replicas, 64 << 10, |config| {
             config.seed ^= seed << 8;
             config.coordinator.lineage = lineage;
             config.coordinator.round_timeout = Duration::from_millis(60);

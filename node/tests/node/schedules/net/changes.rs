@@ -2,9 +2,11 @@
 
 use std::sync::Arc;
 
-use dunlin_node::{Node, NodeConfig, Standing};
-use dunlin_protocol::message::ClientRequest;
-use dunlin_protocol::{Change, DataId, Member, Millis, NodeId, Outcome, Status, Topology};
+use dunlin_node::{Input, Node, NodeConfig, Standing};
+use dunlin_protocol::message::{ClientRequest, Health, ReplyBody};
+use dunlin_protocol::{
+    Change, DataId, KeyspaceId, Member, Millis, NodeId, Outcome, Setting, Status, Topology,
+};
 use dunlin_storage::{MemoryDisk, Sync};
 
 use super::{Net, Out, open};
@@ -91,6 +93,37 @@ impl Net {
     pub(crate) fn decide(&mut self, node: usize, change: Change) {
         let changed = self.change(node, change);
         assert_eq!(changed.status, Status::Ok, "{}", changed.message);
+    }
+
+    /// Creates a keyspace, and waits until all nodes know it.
+    pub(crate) fn create_keyspace(&mut self, name: &str, replicas: u8) -> KeyspaceId {
+        let (name, settings) = (name.to_owned(), vec![Setting::Replicas(replicas)]);
+        let id = self.nodes[0].placement().topology().next_keyspace;
+        self.decide(0, Change::CreateKeyspace { name, settings });
+        self.pass_seconds(1);
+        id
+    }
+
+    /// Cuts these nodes off from the others. Both sides notice it.
+    pub(crate) fn cut(&mut self, side: &'static [usize]) {
+        self.hold(move |m| side.contains(&m.from) != side.contains(&m.to));
+        for (a, b) in (0..self.nodes.len()).flat_map(|a| side.iter().map(move |b| (a, *b))) {
+            if !side.contains(&a) {
+                let lost = |node: usize| Input::PeerLost {
+                    node: NodeId(node as u64 + 1),
+                };
+                self.input(a, lost(b));
+                self.input(b, lost(a));
+            }
+        }
+    }
+
+    /// Returns what a node says of its own state.
+    pub(crate) fn health(&self, node: usize) -> (Health, String) {
+        match self.nodes[node].status(self.now(node)) {
+            ReplyBody::Status { health, reason, .. } => (health, reason),
+            body => panic!("no status: {body:?}"),
+        }
     }
 
     /// Passes this many seconds, in small steps.

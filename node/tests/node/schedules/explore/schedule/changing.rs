@@ -98,8 +98,10 @@ impl World {
     fn can_lose(&self) -> bool {
         let topology = self.newest();
         let partitions = topology.assignments.iter().flat_map(|a| &a.partitions);
-        let mut all = partitions.chain([&topology.keepers]);
-        self.is_sound() && all.all(|replicas| replicas.old.len() > 2)
+        let has_copies = partitions
+            .into_iter()
+            .all(|replicas| replicas.old.len() > 1);
+        self.is_sound() && has_copies && topology.keepers.old.len() > 2
     }
 
     /// Changes the members, or damages a replica.

@@ -1,0 +1,73 @@
+//! [`Chore`]: a change of the topology that the deciding node has found necessary itself.
+
+use std::collections::BTreeMap;
+
+use dunlin_protocol::{KeyspaceId, Moving, NodeId, Topology};
+
+use super::{ChangeError, follow, replicas_of};
+use crate::keyspaces;
+
+/// A change of the topology that follows from what the deciding node has seen. Unlike a
+/// [`Change`](dunlin_protocol::Change), it is never sent.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum Chore {
+    /// No quorum can answer for these keyspaces any more, which are being dropped.
+    EndDrops(Vec<KeyspaceId>),
+    /// Partitions go on without members that leave and are down. The replicas that are left are
+    /// sound, and have a part in every quorum.
+    DoWithout {
+        /// The members.
+        gone: Vec<NodeId>,
+        /// The partitions.
+        partitions: Vec<Moving>,
+    },
+    /// An operator gives up damaged replicas that cannot heal. A replica that began after the
+    /// number is a new one already.
+    GiveUpDamaged(Vec<(NodeId, Moving)>),
+}
+
+impl Chore {
+    /// Returns the topology that follows `topology` with this chore, or `None` if nothing changes.
+    pub fn next_topology(&self, topology: &Topology) -> Result<Option<Topology>, ChangeError> {
+        follow(topology, |next| {
+            match self {
+                Self::EndDrops(ids) => ids.iter().for_each(|id| keyspaces::end_drop(next, *id)),
+                Self::DoWithout { gone, partitions } => do_without(next, gone, partitions),
+                Self::GiveUpDamaged(damaged) => give_up_damaged(next, damaged),
+            }
+            Ok(())
+        })
+    }
+}
+
+fn do_without(next: &mut Topology, gone: &[NodeId], partitions: &[Moving]) {
+    let epoch = next.epoch;
+    for moving in partitions {
+        let replicas = replicas_of(next, *moving).filter(|r| r.number == moving.number);
+        if let Some(replicas) = replicas.filter(|r| r.meets_every_quorum(|n| !gone.contains(&n))) {
+            replicas.give_up(epoch, gone);
+        }
+    }
+}
+
+/// Lets damaged replicas begin anew, whatever is lost with them. A partition goes on with its sound
+/// replicas, or empty if it has none.
+pub fn give_up_damaged(next: &mut Topology, damaged: &[(NodeId, Moving)]) {
+    let mut places = BTreeMap::<_, (Moving, Vec<NodeId>)>::new();
+    for (node, moving) in damaged {
+        let since = replicas_of(next, *moving).and_then(|replicas| replicas.since(*node));
+        // Keepers without a majority decide nothing, so they begin anew only by `impose`.
+        if since.is_some_and(|since| since <= moving.number) && moving.assignment != Moving::KEEPERS
+        {
+            let place = places.entry((moving.assignment, moving.partition));
+            place.or_insert((*moving, Vec::new())).1.push(*node);
+        }
+    }
+    let epoch = next.epoch;
+    for (moving, nodes) in places.into_values() {
+        if let Some(replicas) = replicas_of(next, moving) {
+            replicas.renew(epoch, &nodes);
+        }
+    }
+}

@@ -1,0 +1,111 @@
+//! [`Shortage`]: keyspaces that lack quorums because members are down, and the way out.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use dunlin_protocol::{NodeId, NodeList, Replicas, Topology};
+
+/// Maximum number of keyspaces that a sentence names.
+const MOST_NAMED: usize = 8;
+
+/// Keyspaces with the same replicas, some partitions of which have no quorum. It displays as a
+/// sentence that says what to do.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Shortage {
+    /// The names of the keyspaces.
+    pub keyspaces: Vec<String>,
+    /// The number of partitions without a quorum.
+    pub partitions: usize,
+    /// How many of them get none by themselves.
+    pub stuck: usize,
+    /// How many of them may lose writes that a quorum confirmed, if the members never come back.
+    pub at_risk: usize,
+    /// The members that these partitions lack.
+    pub down: BTreeSet<NodeId>,
+}
+
+impl Shortage {
+    /// Returns the shortages if only these members are there.
+    pub fn all(topology: &Topology, is_there: impl Fn(NodeId) -> bool) -> Vec<Self> {
+        let leaving = topology.members.iter().filter(|m| m.is_leaving);
+        let gone: Vec<NodeId> = leaving.map(|m| m.id).filter(|n| !is_there(*n)).collect();
+        let mut all = Vec::new();
+        for (place, assignment) in topology.assignments.iter().enumerate() {
+            let own = topology.live_keyspaces();
+            let own = own.filter(|keyspace| usize::from(keyspace.assignment) == place);
+            let mut shortage = Self {
+                keyspaces: own.map(|keyspace| keyspace.name.clone()).collect(),
+                partitions: 0,
+                stuck: 0,
+                at_risk: 0,
+                down: BTreeSet::new(),
+            };
+            for replicas in &assignment.partitions {
+                if !replicas.has_quorum(&is_there) {
+                    shortage.partitions += 1;
+                    shortage.stuck += usize::from(!can_do_without(replicas, &gone, &is_there));
+                    shortage.at_risk += usize::from(!replicas.meets_every_quorum(&is_there));
+                    let down = replicas.nodes().filter(|node| !is_there(*node));
+                    shortage.down.extend(down);
+                }
+            }
+            if shortage.partitions > 0 && !shortage.keyspaces.is_empty() {
+                all.push(shortage);
+            }
+        }
+        all
+    }
+}
+
+/// Whether a partition has a quorum without the members `gone`, and loses no write that a quorum
+/// confirmed. `is_there` names the members that are alive and sound.
+pub fn can_do_without(
+    replicas: &Replicas,
+    gone: &[NodeId],
+    is_there: impl Fn(NodeId) -> bool,
+) -> bool {
+    let mut rest = replicas.clone();
+    rest.give_up(replicas.number, gone);
+    replicas.meets_every_quorum(&is_there) && rest.has_quorum(is_there)
+}
+
+/// Names keyspaces for a sentence: "the keyspace `a`", or "the keyspaces `a`, `b`".
+pub fn name_keyspaces(names: &[String]) -> String {
+    let first = names
+        .iter()
+        .take(MOST_NAMED)
+        .map(|name| format!("`{name}`"));
+    let first = first.collect::<Vec<_>>().join(", ");
+    match names.len() {
+        1 => format!("the keyspace {first}"),
+        count if count <= MOST_NAMED => format!("the keyspaces {first}"),
+        count => format!("the keyspaces {first} and {} more", count - MOST_NAMED),
+    }
+}
+
+impl fmt::Display for Shortage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (count, down) = (self.partitions, NodeList(&self.down));
+        let partitions = match count {
+            1 => "1 partition of",
+            _ => &format!("{count} partitions of"),
+        };
+        let verb = if count == 1 { "has" } else { "have" };
+        let keyspaces = name_keyspaces(&self.keyspaces);
+        write!(
+            f,
+            "{partitions} {keyspaces} {verb} no quorum without {down}"
+        )?;
+        if self.stuck == 0 {
+            return f.write_str(", for some seconds more");
+        }
+        f.write_str(", and cannot move: start what is down. If it is lost for good, ")?;
+        f.write_str(match (self.at_risk, self.down.len()) {
+            (0, 1) => {
+                "`dunlin node replace` or `dunlin node leave` goes on with the other replicas"
+            }
+            _ => "`dunlin recover` says what is lost, and how to go on",
+        })
+    }
+}

@@ -1,0 +1,119 @@
+//! Ends the drop of a keyspace once no quorum can answer for it any more (docs/protocol.md 2.4).
+
+use std::collections::BTreeSet;
+
+use dunlin_membership::Chore;
+use dunlin_protocol::message::PeerRequest;
+use dunlin_protocol::{Change, DropWait, Epoch, Keyspace, KeyspaceId, Outcome, Status};
+
+use super::{MAX_WANTED, PATIENCE, Task, Waiter, answer};
+use crate::core::coordinator::{Context, Coordinator};
+
+/// A client that waits for the end of a drop.
+pub(super) struct DropWaiter {
+    keyspace: KeyspaceId,
+    /// An epoch in which the drop has begun.
+    epoch: Epoch,
+    to: Waiter,
+}
+
+/// Returns what a drop waits for, by the epochs that this node has heard from the members.
+pub(super) fn wait_of(keyspace: &Keyspace, cx: &Context<'_>) -> Option<DropWait> {
+    let topology = cx.placement.topology();
+    topology.drop_waits_for(keyspace, |node, epoch| cx.peers.has_epoch(node, epoch))
+}
+
+impl Coordinator {
+    /// Lets a client wait for the end of a drop that is decided.
+    pub(super) fn await_drop(&mut self, keyspace: KeyspaceId, to: Waiter, cx: &mut Context<'_>) {
+        if self.steward.drops.len() >= MAX_WANTED {
+            let message = "the keyspace is being dropped, and too many clients wait for drops";
+            return answer(Some(to), Outcome::because(Status::Timeout, message), cx);
+        }
+        let decided = self.decided.as_ref().map(|topology| topology.epoch);
+        let epoch = decided.unwrap_or(cx.placement.epoch());
+        self.steward.drops.push(DropWaiter {
+            keyspace,
+            epoch,
+            to,
+        });
+        self.answer_drops(cx);
+    }
+
+    /// Goes on with the drops after a member has named a later epoch.
+    pub(crate) fn handle_peer_epoch(&mut self, cx: &mut Context<'_>) {
+        self.advance_drops(cx);
+        self.drain_inbox(cx);
+    }
+
+    /// Ends the drops that can end, if a client waits here or it is this node's turn.
+    pub(super) fn advance_drops(&mut self, cx: &mut Context<'_>) {
+        self.answer_drops(cx);
+        let dropping = cx.placement.topology().dropping_keyspaces();
+        if dropping.clone().next().is_none() || !self.sees_to_drops(cx) {
+            return;
+        }
+        let ended = dropping.filter(|keyspace| wait_of(keyspace, cx).is_none());
+        let ended: Vec<KeyspaceId> = ended.map(|keyspace| keyspace.id).collect();
+        if !ended.is_empty() {
+            self.want_chore(Chore::EndDrops(ended), cx);
+        }
+    }
+
+    /// Asks the members that a drop waits for. Every reply names an epoch.
+    pub(super) fn ask_for_epochs(&self, cx: &mut Context<'_>) {
+        let dropping = cx.placement.topology().dropping_keyspaces();
+        let waits = dropping.filter_map(|keyspace| wait_of(keyspace, cx));
+        let nodes: BTreeSet<_> = waits.flat_map(|wait| wait.nodes).collect();
+        if !nodes.is_empty() && self.sees_to_drops(cx) {
+            for node in nodes {
+                let _ = cx.out.request(node, 0, &PeerRequest::Ping);
+            }
+        }
+    }
+
+    fn sees_to_drops(&self, cx: &Context<'_>) -> bool {
+        !self.steward.drops.is_empty() || self.steward_now(cx) == Some(self.me)
+    }
+
+    /// Answers the clients whose drops have ended, or cannot end soon.
+    fn answer_drops(&mut self, cx: &mut Context<'_>) {
+        for waiter in std::mem::take(&mut self.steward.drops) {
+            match outcome_for(&waiter, cx) {
+                Some(outcome) => answer(Some(waiter.to), outcome, cx),
+                None => self.steward.drops.push(waiter),
+            }
+        }
+    }
+}
+
+/// Returns the answer for a client, or `None` if it is worth waiting longer.
+fn outcome_for(waiter: &DropWaiter, cx: &Context<'_>) -> Option<Outcome> {
+    let topology = cx.placement.topology();
+    let is_late = cx.now.tick.since(waiter.to.since) >= PATIENCE;
+    let keyspace = topology.keyspaces.iter().find(|k| k.id == waiter.keyspace);
+    let wait = match keyspace {
+        _ if topology.epoch < waiter.epoch => None,
+        None => return Some(Outcome::because(Status::Ok, "the keyspace is dropped")),
+        Some(keyspace) if is_late => wait_of(keyspace, cx),
+        Some(keyspace) => topology.drop_waits_for(keyspace, |node, epoch| {
+            cx.peers.is_alive(node) || cx.peers.has_epoch(node, epoch)
+        }),
+    };
+    let message = match wait {
+        Some(wait) => wait.to_string(),
+        None if is_late => "the keyspace is being dropped, and its name is not free yet".to_owned(),
+        None => return None,
+    };
+    Some(Outcome::because(Status::Timeout, message))
+}
+
+impl Task {
+    /// The keyspace that the task drops, if it does.
+    pub(super) fn drops(&self) -> Option<KeyspaceId> {
+        match self {
+            Self::Change(Change::DropKeyspace(keyspace)) => Some(*keyspace),
+            _ => None,
+        }
+    }
+}

@@ -1,0 +1,187 @@
+//! [`Soundness`]: which replicas are damaged or down, and what can be done about it
+//! (docs/protocol.md 2.5).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use dunlin_membership::{Chore, can_do_without};
+use dunlin_protocol::{Moving, NodeId, PartitionId, Replicas, Tick, Topology};
+
+use crate::core::peers::Peers;
+
+/// A member that is alive repeats the report of its damage several times within this.
+const REPORTED_WITHIN: Duration = Duration::from_secs(3);
+/// How long a member that leaves has to be down before partitions go on without it.
+const GONE_AFTER: Duration = Duration::from_secs(10);
+
+/// An assignment, and a partition of it.
+type Place = (u16, PartitionId);
+
+/// What the members have reported of their damage, and since when they are alive or down.
+#[derive(Default)]
+pub(crate) struct Soundness {
+    damaged: BTreeMap<Place, BTreeMap<NodeId, Report>>,
+    /// Whether each member is alive, and since when that is so.
+    members: BTreeMap<NodeId, (bool, Tick)>,
+}
+
+/// A member's reports of its damage in one partition.
+struct Report {
+    moving: Moving,
+    first: Tick,
+    last: Tick,
+}
+
+/// What becomes of a damaged replica.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Prospect {
+    /// It begins anew, and copies from the others.
+    Heals,
+    /// It heals once these members are alive.
+    Waits(BTreeSet<NodeId>),
+    /// Too few sound replicas are left. Only an operator can give up what may be lost.
+    Stuck,
+}
+
+impl Soundness {
+    /// Notes that a member has damaged data of these partitions.
+    pub(super) fn report(&mut self, node: NodeId, partitions: &[Moving], now: Tick) {
+        for moving in partitions {
+            let of = self.damaged.entry(place_of(*moving)).or_default();
+            let report = of.entry(node).or_insert(Report {
+                moving: *moving,
+                first: now,
+                last: now,
+            });
+            (report.moving, report.last) = (*moving, now);
+        }
+    }
+
+    /// Notes who is alive, and forgets the reports that were not repeated. Call it every round.
+    pub(super) fn refresh(&mut self, topology: &Topology, peers: &Peers, now: Tick) {
+        let state = |node: NodeId| {
+            let is_alive = peers.is_alive(node);
+            let known = self.members.get(&node).filter(|(was, _)| *was == is_alive);
+            (node, known.copied().unwrap_or((is_alive, now)))
+        };
+        self.members = topology.members.iter().map(|m| state(m.id)).collect();
+        self.damaged.retain(|_, of| {
+            of.retain(|_, report| now.since(report.last) < REPORTED_WITHIN);
+            !of.is_empty()
+        });
+    }
+
+    /// Whether a member has reported damage of the replica that it is now.
+    pub(super) fn is_damaged(&self, node: NodeId, moving: Moving, replicas: &Replicas) -> bool {
+        let report = self.damaged.get(&place_of(moving));
+        let report = report.and_then(|of| of.get(&node));
+        let since = replicas.since(node);
+        report.is_some_and(|report| since.is_some_and(|since| since <= report.moving.number))
+    }
+
+    /// Whether a member has been alive, or down, for this long.
+    fn has_been(&self, node: NodeId, is_alive: bool, time: Duration, now: Tick) -> bool {
+        let state = self.members.get(&node);
+        state.is_some_and(|(was, since)| *was == is_alive && now.since(*since) >= time)
+    }
+
+    /// Returns what becomes of the damaged replica that `node` has of a partition.
+    pub(crate) fn prospect(
+        &self,
+        node: NodeId,
+        moving: Moving,
+        topology: &Topology,
+        is_alive: impl Fn(NodeId) -> bool,
+    ) -> Prospect {
+        let Some(replicas) = topology.replicas_at(moving) else {
+            return Prospect::Heals;
+        };
+        let is_sound = |other| other != node && !self.is_damaged(other, moving, replicas);
+        let is_enough = match moving.assignment {
+            // They have to decide the renewal themselves.
+            Moving::KEEPERS => replicas.has_quorum(is_sound),
+            _ => replicas.meets_every_quorum(is_sound),
+        };
+        let holders = replicas.voters().chain(replicas.target());
+        let down = holders.map(|holder| holder.node).filter(|n| !is_alive(*n));
+        match down.collect::<BTreeSet<_>>() {
+            _ if !is_enough => Prospect::Stuck,
+            down if down.is_empty() => Prospect::Heals,
+            down => Prospect::Waits(down),
+        }
+    }
+
+    /// The damaged replicas that may forget what they hold, by member: all others have been alive
+    /// for long enough to report damage, and the sound ones have all that a quorum confirmed.
+    pub(super) fn renewable(
+        &self,
+        topology: &Topology,
+        now: Tick,
+    ) -> BTreeMap<NodeId, Vec<Moving>> {
+        let is_alive = |node| self.has_been(node, true, REPORTED_WITHIN, now);
+        let mut renewable = BTreeMap::<_, Vec<Moving>>::new();
+        for (node, report) in self.damaged.values().flatten() {
+            let prospect = self.prospect(*node, report.moving, topology, is_alive);
+            if prospect == Prospect::Heals && now.since(report.first) >= REPORTED_WITHIN {
+                renewable.entry(*node).or_default().push(report.moving);
+            }
+        }
+        renewable
+    }
+
+    /// Whether the keepers that are alive and sound are no quorum.
+    pub(super) fn lacks_keepers(&self, topology: &Topology, peers: &Peers) -> bool {
+        let keepers = &topology.keepers;
+        let moving = Moving {
+            assignment: Moving::KEEPERS,
+            partition: topology.own_partition(),
+            number: keepers.number,
+        };
+        !keepers.has_quorum(|node| peers.is_alive(node) && !self.is_damaged(node, moving, keepers))
+    }
+
+    /// All damaged replicas of the partitions in which that of `node` cannot heal.
+    pub(super) fn stuck(&self, node: NodeId, topology: &Topology) -> Vec<(NodeId, Moving)> {
+        let is_stuck = |of: &&BTreeMap<NodeId, Report>| {
+            let prospect = |own: &Report| self.prospect(node, own.moving, topology, |_| true);
+            of.get(&node).map(prospect) == Some(Prospect::Stuck)
+        };
+        let reports = self.damaged.values().filter(is_stuck).flatten();
+        reports.map(|(node, it)| (*node, it.moving)).collect()
+    }
+
+    /// Returns the chore that gives partitions a quorum again which lack it only because members
+    /// that leave are down, if there are any.
+    pub(super) fn do_without(&self, topology: &Topology, now: Tick) -> Option<Chore> {
+        let leaving = topology.members.iter().filter(|member| member.is_leaving);
+        let mut gone: Vec<NodeId> = leaving.map(|member| member.id).collect();
+        gone.retain(|node| self.has_been(*node, false, GONE_AFTER, now));
+        if gone.is_empty() {
+            return None;
+        }
+        let mut partitions = Vec::new();
+        for (assignment, of) in (0..).zip(&topology.assignments) {
+            for (partition, replicas) in topology.partitioning.all().zip(&of.partitions) {
+                let moving = Moving {
+                    assignment,
+                    partition,
+                    number: replicas.number,
+                };
+                let is_there = |node| {
+                    self.has_been(node, true, REPORTED_WITHIN, now)
+                        && !self.is_damaged(node, moving, replicas)
+                };
+                if !replicas.has_quorum(|node| !gone.contains(&node))
+                    && can_do_without(replicas, &gone, is_there)
+                {
+                    partitions.push(moving);
+                }
+            }
+        }
+        (!partitions.is_empty()).then_some(Chore::DoWithout { gone, partitions })
+    }
+}
+
+fn place_of(moving: Moving) -> Place {
+    (moving.assignment, moving.partition)
+}
