@@ -14,7 +14,7 @@ use crate::attempts::Attempts;
 
 pub use download::Download;
 pub(crate) use download::Place;
-pub(crate) use source::Source;
+pub(crate) use source::{Length, Source};
 pub(crate) use upload::{Cut, Upload};
 
 /// Maximum number of chunks that an upload or a download holds in memory.

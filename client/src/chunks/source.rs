@@ -10,6 +10,24 @@ use tokio::io::{AsyncRead, ReadBuf};
 /// The size of the first buffer for a reader. Most values are small.
 const FIRST_BYTES: usize = 16 << 10;
 
+/// What is known of a value's length before it is read.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Length {
+    /// The length by which limits are checked first.
+    pub(crate) expected: Option<u64>,
+    /// The length that the value must have.
+    pub(crate) exact: Option<u64>,
+}
+
+impl Length {
+    pub(crate) fn exactly(len: u64) -> Self {
+        Self {
+            expected: Some(len),
+            exact: Some(len),
+        }
+    }
+}
+
 /// The bytes of a value, which are taken piece by piece.
 pub(crate) enum Source<'a> {
     /// A value in memory. Its pieces are not copied.

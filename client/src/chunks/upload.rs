@@ -13,7 +13,7 @@ use dunlin_protocol::{
     WHOLE_LEN,
 };
 
-use super::{AHEAD, Source, operation_on, put_of};
+use super::{AHEAD, Length, Source, operation_on, put_of};
 use crate::core::Core;
 use crate::error::Error;
 
@@ -53,13 +53,8 @@ impl Upload {
         len < chunk_len as usize && len <= WHOLE_LEN
     }
 
-    /// Reads the source to its end, and stores the value's chunks. `len` is the length that the
-    /// value must have, if it is known.
-    pub(crate) async fn send(
-        &self,
-        source: &mut Source<'_>,
-        len: Option<u64>,
-    ) -> Result<Cut, Error> {
+    /// Reads the source to its end, and stores the value's chunks.
+    pub(crate) async fn send(&self, source: &mut Source<'_>, len: Length) -> Result<Cut, Error> {
         let chunk_len = self.core.options().chunk_len;
         if !(Manifest::MIN_CHUNK_LEN..=Manifest::MAX_CHUNK_LEN).contains(&chunk_len) {
             let message = format!("a chunk has 1 KiB to 1 MiB, not {chunk_len} bytes");
@@ -67,8 +62,8 @@ impl Upload {
         }
         let most = u64::from(chunk_len) * u64::from(Manifest::MAX_CHUNKS);
         let most = most.min(self.core.max_value_len()).min(self.max_len);
-        let check = |so_far: u64, is_end: bool| match len {
-            _ if so_far.max(len.unwrap_or(0)) > most => {
+        let check = |so_far: u64, is_end: bool| match len.exact {
+            _ if so_far.max(len.expected.unwrap_or(0)) > most => {
                 let message = format!("a value has at most {most} bytes");
                 Err(Error::refused(Status::ValueTooLarge, message))
             }

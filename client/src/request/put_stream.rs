@@ -9,7 +9,7 @@ use dunlin_protocol::{Condition, Level, OpId, Receipt, Stamp, UploadId};
 use tokio::io::AsyncRead;
 
 use super::{Settled, Write, Written};
-use crate::chunks::Source;
+use crate::chunks::{Length, Source};
 use crate::client::Client;
 use crate::error::Error;
 use crate::value::IntoBytes;
@@ -39,7 +39,7 @@ use crate::value::IntoBytes;
 pub struct PutStream<'a> {
     write: Write,
     source: Source<'a>,
-    len: Option<u64>,
+    len: Length,
     upload: UploadId,
     is_resumed: bool,
 }
@@ -81,7 +81,7 @@ impl<'a> PutStream<'a> {
         Self {
             write: Write::put(client, key, Bytes::new()),
             source: Source::reader(source),
-            len: None,
+            len: Length::default(),
             upload: client.core.draw_upload_id(),
             is_resumed: false,
         }
@@ -89,7 +89,14 @@ impl<'a> PutStream<'a> {
 
     /// Says how many bytes the source has. If it has more or fewer, the put fails.
     pub fn len(mut self, len: u64) -> Self {
-        self.len = Some(len);
+        self.len = Length::exactly(len);
+        self
+    }
+
+    /// Says how many bytes the source probably has, such as a file that may still grow. If that is
+    /// too much for a limit or a quota, the put fails before anything is sent.
+    pub fn expected_len(mut self, len: u64) -> Self {
+        self.len.expected = Some(len);
         self
     }
 

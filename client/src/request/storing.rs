@@ -8,7 +8,7 @@ use dunlin_protocol::{
 };
 
 use super::{ResponseFuture, Write, Written};
-use crate::chunks::{Cut, Source, Upload};
+use crate::chunks::{Cut, Length, Source, Upload};
 use crate::error::{Error, InDoubt, MAX_VALUE};
 
 impl Write {
@@ -87,7 +87,7 @@ impl Write {
     pub(super) async fn take_from(
         &mut self,
         source: &mut Source<'_>,
-        len: Option<u64>,
+        len: Length,
         id: UploadId,
         is_resumed: bool,
     ) -> Result<(u64, [u8; 32]), Error> {
@@ -95,13 +95,13 @@ impl Write {
         let (keyspace, key) = self.draft.place().await?;
         let core = self.draft.client.core.clone();
         let is_large = |len| len > WHOLE_LEN as u64;
-        if len.is_none_or(is_large) {
+        if len.exact.is_none_or(is_large) {
             self.look_first().await?;
         }
         let mut topology = core.topology();
         let limit =
             |topology: &Topology| topology.keyspace(keyspace).map_or(0, |k| k.max_value_len);
-        let large = len.filter(|len| is_large(*len));
+        let large = len.expected.filter(|len| is_large(*len));
         let has_quota = topology.keyspace(keyspace).is_some_and(|k| k.max_bytes > 0);
         if limit(&topology) > 0 || has_quota && large.is_some() {
             // It may have been raised since.
@@ -257,12 +257,14 @@ impl IntoFuture for Write {
                 let (id, value) = (core.draw_upload_id(), std::mem::take(value));
                 let (len, is_named) = (value.len() as u64, self.draft.keyspace.is_none());
                 let mut source = Source::Memory(value.clone());
-                let taken = Box::pin(self.take_from(&mut source, Some(len), id, false)).await;
+                let taken =
+                    Box::pin(self.take_from(&mut source, Length::exactly(len), id, false)).await;
                 match taken {
                     Err(error) if is_named && error.status() == Status::UnknownKeyspace => {
                         self.draft.keyspace = None;
                         let mut source = Source::Memory(value);
-                        Box::pin(self.take_from(&mut source, Some(len), id, false)).await?;
+                        Box::pin(self.take_from(&mut source, Length::exactly(len), id, false))
+                            .await?;
                     }
                     taken => drop(taken?),
                 }

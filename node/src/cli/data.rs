@@ -40,7 +40,7 @@ pub(crate) async fn put(common: &Common, put: Put, output: &mut Output) -> Resul
     }
     with_client(common, async |client| {
         let meter = input.meter();
-        let write = client.put_stream(put.key.to_bytes(), input);
+        let write = input.put(client, &put.key);
         let write = write.level(put.level);
         let mut write = put.ttl.into_iter().fold(write, PutStream::ttl);
         for (name, value) in put.attributes {

@@ -7,7 +7,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use dunlin_client::{Download, PutStream, Uploaded};
+use dunlin_client::{Client, Download, Key, PutStream, Uploaded};
 use dunlin_protocol::{CHUNK_LEN, Status, WHOLE_LEN};
 use rustix::fs::{FileType, fstat};
 use tokio::fs::File;
@@ -27,6 +27,8 @@ const MOST_JSON_BYTES: u64 = 16 << 20;
 pub(crate) struct Input {
     reader: Pin<Box<dyn AsyncRead + Send>>,
     meter: Meter,
+    /// The length that it had when it was opened, or 0 if that is not known.
+    len: u64,
 }
 
 impl Input {
@@ -62,12 +64,14 @@ impl Input {
             Source::Stdin | Source::Pipe => (Box::pin(tokio::io::stdin()), None),
         };
         let meter = Meter::new(common.json, len);
-        Ok(Self { reader, meter })
+        let len = len.unwrap_or(0);
+        Ok(Self { reader, meter, len })
     }
 
     /// Reads a file that is open.
     pub(crate) fn of_file(file: std::fs::File, meter: &Meter) -> Self {
         Self {
+            len: file.metadata().map_or(0, |found| found.len()),
             reader: Box::pin(File::from_std(file)),
             meter: meter.clone(),
         }
@@ -86,6 +90,12 @@ impl Input {
                 Err(Failure::new(Status::ValueTooLarge, message))
             }
         }
+    }
+
+    /// Returns the put that stores it under a key.
+    pub(crate) fn put<'a>(self, client: &Client, key: &Key) -> PutStream<'a> {
+        let len = self.len;
+        client.put_stream(key.to_bytes(), self).expected_len(len)
     }
 
     pub(crate) fn meter(&self) -> Meter {

@@ -165,7 +165,7 @@ async fn copy_large(client: Client, file: PathBuf, len: u64, key: Key, meter: Me
     let put = || {
         meter.restart();
         let put = File::open(&file).map(|opened| {
-            let put = client.put_stream(key.to_bytes(), Input::of_file(opened, &meter));
+            let put = Input::of_file(opened, &meter).put(&client, &key);
             match upload {
                 Some(upload) => put.resume(upload),
                 None => {
