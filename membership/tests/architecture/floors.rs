@@ -78,6 +78,7 @@ const FLOORS: &[(&str, &[&str])] = &[
             "routes",
             "body link request",
             "budget json receipt",
+            "deadline",
             "problem",
         ],
     ),

@@ -84,7 +84,7 @@ fn default_idle_timeout_millis() -> u64 {
     620_000
 }
 
-/// A file that `dunlin` writes leaves the default out, so that releases without the setting read it.
+/// Files that `dunlin` writes leave the default out, so that older releases can read them.
 fn is_default_idle_timeout(millis: &u64) -> bool {
     *millis == default_idle_timeout_millis()
 }
