@@ -2,8 +2,8 @@
 //! (docs/protocol.md 2.4).
 
 mod change;
-mod extension;
 mod dropping;
+mod extension;
 mod keyspace;
 mod quorums;
 mod replicas;
@@ -17,8 +17,8 @@ use crate::key::Partitioning;
 use crate::key_prefix::KeyPrefix;
 
 pub use self::change::{Change, MemberChange, Moving};
-pub use self::extension::{Extended, Extension, NeedsFinish};
 pub use self::dropping::DropWait;
+pub use self::extension::{Extended, Extension, NeedsFinish};
 pub use self::keyspace::{Keyspace, KeyspaceNameError, Setting, Size};
 pub use self::quorums::{MAX_REPLICAS, Quorums, ReplicaSet};
 pub use self::replicas::{Holder, PreferenceList, Replicas};

@@ -10,8 +10,8 @@ mod observation;
 mod operator;
 pub(crate) mod run;
 pub(crate) mod scenario;
-mod upgrade;
 mod tenant;
+mod upgrade;
 mod user;
 pub(crate) mod verdict;
 

@@ -7,6 +7,7 @@ use crate::disk::reserve::RESERVE;
 use crate::disk::{Disk, FileDisk, blob};
 use crate::error::OpenError;
 use crate::index::digest_file::DigestsId;
+use crate::log::synced::SYNCED;
 use crate::manifest::MANIFEST;
 use crate::place::{SEGMENTS_DIR, SegmentId, TABLES_DIR};
 use crate::table::TableId;
@@ -75,6 +76,7 @@ pub fn engine_files(disk: &dyn Disk) -> io::Result<Vec<String>> {
         MANIFEST,
         &blob::temporary(MANIFEST),
         RESERVE,
+        SYNCED,
     ];
     let mut names = list("")?;
     names.retain(|name| own.contains(&name.as_str()));

@@ -5,8 +5,8 @@
 //! of the members that keep the topology. They take turns, because one that lives may still be
 //! unable to work.
 
-mod extending;
 mod drops;
+mod extending;
 mod newcomers;
 mod recovery;
 mod soundness;
@@ -19,8 +19,7 @@ use dunlin_membership::{Chore, Losses, decode_topology, is_void, next_topology};
 use dunlin_protocol::message::PeerRequest;
 use dunlin_protocol::{
     Action, Attributes, Change, Condition, Content, Epoch, Extended, Holder, Key, KeyspaceId,
-    Level, Mark, Moving, Mutation, NodeId, OpId, Outcome, Status, Tick, Topology,
-    Version,
+    Level, Mark, Moving, Mutation, NodeId, OpId, Outcome, Status, Tick, Topology, Version,
 };
 
 use self::drops::{DropWaiter, wait_of};
@@ -490,9 +489,7 @@ impl Coordinator {
                 let message = "the topology has changed meanwhile: try again";
                 self.end_change(Outcome::because(Status::StaleEpoch, message), cx);
             }
-            Ok(Some(next))
-                if is_alter && missing(&next.topology) > missing(present) =>
-            {
+            Ok(Some(next)) if is_alter && missing(&next.topology) > missing(present) => {
                 let message = "partitions would have no quorum, because nodes are down: start or replace those first";
                 self.end_change(Outcome::because(Status::Unavailable, message), cx);
             }

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use dunlin_membership::{Exchange, decode_topology, exchange};
 use dunlin_protocol::message::PeerReplyBody;
-use dunlin_protocol::{Epoch, Extended, KeyspaceId, Millis, NodeId, Now, Size, Status};
+use dunlin_protocol::{Epoch, Extended, KeyspaceId, Millis, NodeId, Now, Size, Status, Topology};
 
 use super::{EAGER_ROUND, Gossip};
 use crate::core::holdings::{Holdings, Standing};

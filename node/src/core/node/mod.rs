@@ -12,8 +12,8 @@ use std::sync::Arc;
 use dunlin_membership::Placement;
 use dunlin_protocol::message::Life;
 use dunlin_protocol::{
-    DataId, Epoch, HybridClock, KeyspaceId, Mark, Millis, NodeId, Now, PartitionId, Status, Tick, Times,
-    Version,
+    DataId, Epoch, HybridClock, KeyspaceId, Mark, Millis, NodeId, Now, PartitionId, Status, Tick,
+    Times, Version,
 };
 use dunlin_storage::Engine;
 

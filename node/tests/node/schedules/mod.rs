@@ -22,5 +22,5 @@ mod recovery;
 mod room;
 mod scans;
 mod slow;
-mod upgrades;
 mod unused_chunks;
+mod upgrades;

@@ -30,7 +30,7 @@ impl Coordinator {
             let message = "the keyspace is being dropped, and too many clients wait for drops";
             return answer(Some(to), Outcome::because(Status::Timeout, message), cx);
         }
-        let decided = self.decided.as_ref().map(|topology| topology.epoch);
+        let decided = self.decided.as_ref().map(|next| next.topology.epoch);
         let epoch = decided.unwrap_or(cx.placement.epoch());
         self.steward.drops.push(DropWaiter {
             keyspace,
