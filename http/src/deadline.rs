@@ -10,6 +10,26 @@ use crate::problem::Problem;
 /// A step with a time limit of its own gets this much longer, because its error says more.
 const GRACE: Duration = Duration::from_millis(50);
 
+/// Runs a read within the time limit, if the request names one.
+pub(crate) async fn read_within<T>(
+    limit: Option<Duration>,
+    read: impl Future<Output = T>,
+) -> Result<T, Problem> {
+    match limit {
+        Some(limit) => Deadline::after(limit).bound(read).await,
+        None => Ok(read.await),
+    }
+}
+
+/// Runs a change of the topology within the time limit, if the request names one.
+pub(crate) async fn change_within<T>(
+    limit: Option<Duration>,
+    change: impl Future<Output = T>,
+) -> Result<T, Problem> {
+    let ended = read_within(limit, change).await;
+    ended.map_err(|_| Problem::late_change())
+}
+
 /// The end of a request's time limit.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Deadline(Instant);

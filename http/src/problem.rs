@@ -114,6 +114,17 @@ impl Problem {
         }
     }
 
+    /// Creates the problem of a change of the topology that ran out of time. The usual advice names
+    /// an operation id, which such a change lacks.
+    pub(crate) fn late_change() -> Self {
+        let detail =
+            "the change was not confirmed in time. It may still take effect: send it again";
+        Self {
+            detail: detail.to_owned(),
+            ..Self::of(Status::Timeout, "")
+        }
+    }
+
     /// Says where a list goes on.
     pub(crate) fn with_cursor(self, cursor: Option<String>) -> Self {
         Self { cursor, ..self }

@@ -1,8 +1,8 @@
 //! Headers that would have no effect, or another one than the client expects.
 
 use axum::http::header::{
-    AUTHORIZATION, CONTENT_ENCODING, CONTENT_RANGE, CONTENT_TYPE, IF_MATCH, IF_NONE_MATCH,
-    IF_RANGE, RANGE, TRANSFER_ENCODING,
+    AUTHORIZATION, CONTENT_ENCODING, CONTENT_RANGE, IF_MATCH, IF_NONE_MATCH, IF_RANGE, RANGE,
+    TRANSFER_ENCODING,
 };
 use axum::http::{HeaderMap, HeaderName, Method, StatusCode};
 
@@ -10,8 +10,9 @@ use super::attributes;
 use crate::problem::Problem;
 use crate::receipt;
 
-/// Headers that have one value. If there are two, nobody knows which one was meant.
-const SINGLE: [HeaderName; 4] = [AUTHORIZATION, CONTENT_TYPE, RANGE, IF_RANGE];
+/// Headers that have one value. If there are two, nobody knows which one was meant. Those that
+/// are stored with a value are checked as [`attributes`].
+const SINGLE: [HeaderName; 3] = [AUTHORIZATION, RANGE, IF_RANGE];
 
 /// Checks what holds for the headers of all requests.
 pub(crate) fn check(method: &Method, headers: &HeaderMap) -> Result<(), Problem> {

@@ -108,6 +108,22 @@ impl Query {
         Ok(timeout)
     }
 
+    /// Reads the query of a request about the cluster or its keyspaces, and returns its time limit.
+    ///
+    /// Programs add their `consistency` to every request, and browser libraries add `_` to get past
+    /// caches. Neither changes the answer.
+    pub(crate) fn of_cluster(
+        text: Option<&str>,
+        longest: Duration,
+    ) -> Result<Option<Duration>, Problem> {
+        let mut query = Self::of(text)?;
+        query.level()?;
+        query.bytes("_");
+        let timeout = query.timeout(longest)?;
+        query.end()?;
+        Ok(timeout)
+    }
+
     /// Fails if there is a parameter that nobody took.
     pub(crate) fn end(self) -> Result<(), Problem> {
         match self.pairs.first() {

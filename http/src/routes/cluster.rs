@@ -7,6 +7,7 @@ use utoipa::ToSchema;
 
 use super::openapi::Refused;
 use super::{App, json_response};
+use crate::deadline::read_within;
 use crate::problem::Problem;
 use crate::request::Query;
 
@@ -63,8 +64,8 @@ pub(super) async fn status(
     State(app): State<App>,
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
-    Query::of(query.as_deref())?.end()?;
-    let status = app.link.status().await?;
+    let limit = Query::of_cluster(query.as_deref(), app.longest_timeout)?;
+    let status = read_within(limit, app.link.status()).await??;
     let topology = app.link.client()?.topology();
     let members = status.members.into_iter().map(|member| Member {
         node: member.node.0,

@@ -1,5 +1,7 @@
 //! `/v1/keyspaces`: creates, alters, lists and drops keyspaces.
 
+use std::time::Duration;
+
 use axum::Extension;
 use axum::body::HttpBody;
 use axum::extract::{Path, RawQuery, Request, State};
@@ -16,6 +18,7 @@ use super::openapi::{KeyspacePath, NoKeyspace, NotJson, Refused};
 use super::post::{parse, receive_json};
 use super::{App, json_response};
 use crate::budget::Budget;
+use crate::deadline::{change_within, read_within};
 use crate::problem::Problem;
 use crate::request::{Query, headers};
 
@@ -153,10 +156,10 @@ impl From<KeyspaceStatus> for Keyspace {
     }
 }
 
-/// Fails if a request to change a keyspace has parameters or conditions. None would be heeded.
-fn check_change(head: &Parts) -> Result<(), Problem> {
-    Query::of(head.uri.query())?.end()?;
-    headers::refuse_conditions(&head.headers, "keyspaces have no versions, so leave it out")
+/// Returns the time limit of a request to change a keyspace. Fails if the request has conditions.
+fn check_change(app: &App, head: &Parts) -> Result<Option<Duration>, Problem> {
+    headers::refuse_conditions(&head.headers, "keyspaces have no versions, so leave it out")?;
+    Query::of_cluster(head.uri.query(), app.longest_timeout)
 }
 
 /// Lists the keyspaces that the client may read
@@ -171,8 +174,9 @@ pub(super) async fn list(
     Extension(rights): Extension<Rights>,
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
-    Query::of(query.as_deref())?.end()?;
-    let keyspaces = app.link.client()?.keyspaces().await?.into_iter();
+    let limit = Query::of_cluster(query.as_deref(), app.longest_timeout)?;
+    let client = app.link.client()?;
+    let keyspaces = read_within(limit, client.keyspaces()).await??.into_iter();
     let readable = keyspaces.filter(|k| rights.check(&k.keyspace.name, Right::Read).is_ok());
     Ok(json_response(&Keyspaces {
         keyspaces: readable.map(Keyspace::from).collect(),
@@ -216,13 +220,13 @@ pub(super) async fn create(
 ) -> Result<Response, Problem> {
     rights.check("*", Right::Admin)?;
     let (head, body) = request.into_parts();
-    check_change(&head)?;
+    let limit = check_change(&app, &head)?;
     let settings = match body.is_end_stream() {
         true => Settings::default(),
         false => parse(&receive_json(&app, &budget, &head.headers, body, SETTINGS_LEN).await?)?,
     };
     let client = app.link.client()?;
-    client.create_keyspace(&name, &settings.check()?).await?;
+    change_within(limit, client.create_keyspace(&name, &settings.check()?)).await??;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
@@ -259,14 +263,14 @@ pub(super) async fn alter(
 ) -> Result<Response, Problem> {
     rights.check(&name, Right::Admin)?;
     let (head, body) = request.into_parts();
-    check_change(&head)?;
+    let limit = check_change(&app, &head)?;
     let body = receive_json(&app, &budget, &head.headers, body, SETTINGS_LEN).await?;
     let settings = parse::<Settings>(&body)?.check()?;
     if !settings.iter().all(Setting::is_own) {
         rights.check("*", Right::Admin)?;
     }
     let client = app.link.client()?;
-    client.alter_keyspace(&name, &settings).await?;
+    change_within(limit, client.alter_keyspace(&name, &settings)).await??;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
@@ -287,7 +291,7 @@ pub(super) async fn drop(
     head: Parts,
 ) -> Result<Response, Problem> {
     rights.check(&name, Right::Admin)?;
-    check_change(&head)?;
-    app.link.client()?.drop_keyspace(&name).await?;
+    let limit = check_change(&app, &head)?;
+    change_within(limit, app.link.client()?.drop_keyspace(&name)).await??;
     Ok(StatusCode::NO_CONTENT.into_response())
 }

@@ -12,9 +12,14 @@ use crate::problem::Problem;
 use crate::request::headers;
 
 /// What some libraries send in place of no body.
-const EMPTY: [&[u8]; 3] = [b"", b"{}", b"null"];
-/// Maximum length of such a body, with space around it.
+const EMPTY: [&[u8]; 5] = [b"", b"{}", b"[]", b"\"\"", b"null"];
+/// Maximum length of such a body, with its white space.
 const EMPTY_LEN: usize = 16;
+
+fn is_empty(body: &[u8]) -> bool {
+    let marks = body.iter().filter(|byte| !byte.is_ascii_whitespace());
+    EMPTY.iter().any(|empty| marks.clone().eq(*empty))
+}
 
 /// Checks the headers of every request, and that reads and deletes have no body.
 pub(super) async fn refuse(
@@ -32,7 +37,7 @@ pub(super) async fn refuse(
             let message = "the body of the request does not arrive";
             return Err(Problem::http(StatusCode::REQUEST_TIMEOUT, message));
         };
-        if !body.is_ok_and(|body| EMPTY.contains(&body.trim_ascii())) {
+        if !body.is_ok_and(|body| is_empty(&body)) {
             return Err(Problem::invalid(format!(
                 "the body of a {method} would have no effect: use parameters and headers, or POST"
             )));

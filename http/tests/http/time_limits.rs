@@ -57,6 +57,18 @@ fn a_batch_begins_no_item_after_its_time() {
     }
 }
 
+#[test]
+fn a_change_of_a_keyspace_that_runs_out_of_time_is_in_doubt() {
+    let cluster = Local::start(1).expect("it starts");
+    let server = serve_with(cluster.options(), 1, settings());
+    drop(cluster);
+    let mut http = Connection::open(server.local_addr());
+    let listed = http.send("GET", "/v1/keyspaces?timeout=10ms", &[], b"");
+    assert_eq!(listed.expect(504).json()["code"], "READ_TIMEOUT");
+    let dropped = http.send("DELETE", "/v1/keyspaces/k?timeout=10ms", &[], b"");
+    assert!(dropped.expect(504).text().contains("send it again"));
+}
+
 /// The interface has to ask the cluster for a keyspace that it does not know.
 #[test]
 fn the_look_for_a_keyspace_has_the_time_of_the_request() {

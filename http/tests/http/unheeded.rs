@@ -60,6 +60,33 @@ fn what_nobody_would_heed_is_refused_and_changes_nothing() {
 }
 
 #[test]
+fn what_programs_add_to_every_request_is_accepted() {
+    let setup = Setup::new();
+    let mut http = setup.connect();
+    for query in ["timeout=30s", "consistency=quorum", "_=1700000000000"] {
+        for (method, path, body, status) in [
+            ("GET", "cluster", "", 200),
+            ("GET", "keyspaces", "", 200),
+            ("PUT", "keyspaces/k", "", 204),
+            ("PATCH", "keyspaces/k", r#"{"ttl": "1d"}"#, 204),
+            ("DELETE", "keyspaces/k", "", 204),
+        ] {
+            let path = format!("/v1/{path}?{query}");
+            http.send(method, &path, &[JSON], body.as_bytes())
+                .expect(status);
+        }
+    }
+    let types = [JSON, ("Content-Type", "application/json; charset=utf-8")];
+    for body in ["", "{ }", "{\r\n}\r\n", "[]", "\"\""] {
+        http.send("POST", "/v1/kv/default:put", &types, PUT.as_bytes())
+            .expect(200);
+        http.send("GET", KEY, &types, body.as_bytes()).expect(200);
+        http.send("DELETE", KEY, &types, body.as_bytes())
+            .expect(204);
+    }
+}
+
+#[test]
 fn a_transfer_coding_is_never_stored_as_the_value() {
     let setup = Setup::new();
     for codings in ["gzip, chunked", "deflate\r\nTransfer-Encoding: chunked"] {
