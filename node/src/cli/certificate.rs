@@ -171,7 +171,7 @@ impl TryFrom<RawCertificate> for Certificate {
                 (
                     Subject::Node {
                         id: NodeId(id),
-                        hosts,
+                        hosts: super::forms::hosts(&hosts),
                         authority,
                     },
                     days,

@@ -277,7 +277,7 @@ impl Deletion {
             }
             object
         });
-        let message = format!("{line}. Run the same command again to retry");
+        let message = format!("{line}. {}", super::failure::how_to_retry(first.status));
         Err(Failure::new(first.status, message)
             .fact("deleted", self.deleted)
             .fact("failed", self.failed.len())

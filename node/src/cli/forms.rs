@@ -4,6 +4,8 @@ use clap::builder::{TypedValueParser, ValueParser};
 use clap::{Arg, Command, value_parser};
 use dunlin_protocol::forms::{Integer, parse_integer, parse_size, trim, unquote};
 
+use super::output::say;
+
 /// Gives the numbers, the sizes and the lists of a command and its subcommands their parsers. A
 /// number is a size if its value is named `BYTES`.
 pub(super) fn apply(command: Command) -> Command {
@@ -47,6 +49,20 @@ fn number<T: Integer + Send + Sync + 'static>(is_size: bool) -> ValueParser {
         true => ValueParser::new(parse_size::<T>),
         false => ValueParser::new(parse_integer::<T>),
     }
+}
+
+/// Returns the names in `--hosts`, which spaces separate like commas. Prints a note for each one
+/// that no host can have.
+pub(super) fn hosts(typed: &[String]) -> Vec<String> {
+    let names = typed.iter().flat_map(|names| names.split_whitespace());
+    let names: Vec<_> = names.map(str::to_owned).collect();
+    let is_part = |c: char| c.is_alphanumeric() || "-._*:[]%".contains(c);
+    for name in names.iter().filter(|name| !name.chars().all(is_part)) {
+        say(&format!(
+            "note: `{name}` in --hosts has no effect: write a name such as db1.example, or an IP address"
+        ));
+    }
+    names
 }
 
 /// Parses a number of seconds, or a duration that has whole seconds.

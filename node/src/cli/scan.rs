@@ -82,7 +82,7 @@ impl TryFrom<RawScan> for Scan {
 
     fn try_from(raw: RawScan) -> Result<Self, Failure> {
         let bytes = |text: Option<OsString>| text.map(OsStringExt::into_vec).unwrap_or_default();
-        Ok(Self {
+        let scan = Self {
             prefix: bytes(raw.prefix.or(raw.prefix_option)),
             start: bytes(raw.start),
             end: bytes(raw.end),
@@ -90,7 +90,27 @@ impl TryFrom<RawScan> for Scan {
             cursor: raw.cursor,
             keys_only: raw.keys_only,
             level: level(raw.level)?,
-        })
+        };
+        if let Some(why) = scan.contradiction() {
+            say(&format!("note: no key can be listed: {why}"));
+        }
+        Ok(scan)
+    }
+}
+
+impl Scan {
+    /// Returns why the bounds leave no room for any key, or `None` if they do.
+    fn contradiction(&self) -> Option<&'static str> {
+        let is_past_end = |key: &[u8]| !self.end.is_empty() && key >= self.end.as_slice();
+        if is_past_end(&self.start) {
+            Some("--start must sort before --end")
+        } else if is_past_end(&self.prefix) {
+            Some("--end is a whole key, and excludes all keys with the prefix")
+        } else if self.start > self.prefix && !self.start.starts_with(&self.prefix) {
+            Some("--start is a whole key, and sorts after all keys with the prefix")
+        } else {
+            None
+        }
     }
 }
 

@@ -164,6 +164,7 @@ impl ConfigFile {
             partitioning: Partitioning::new(cluster.partition_bits)?,
         };
         founders.validate()?;
+        self.storage.warn_of_ignored();
         let configs = (0..).zip(&nodes);
         let configs = configs.map(|(at, node)| self.node(at, *node, &nodes, &founders, folder));
         configs.collect()

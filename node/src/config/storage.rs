@@ -104,6 +104,16 @@ impl Default for StorageSection {
 }
 
 impl StorageSection {
+    /// Logs a warning for a setting that differs from its default, but has no effect.
+    pub(super) fn warn_of_ignored(&self) {
+        let is_set = self.sync_interval_millis != Self::default().sync_interval_millis;
+        if is_set && self.sync != SyncSection::Interval {
+            tracing::warn!(
+                "storage.sync_interval_millis has no effect without `sync = \"interval\"`"
+            );
+        }
+    }
+
     /// Returns the settings of each of `nodes` nodes.
     pub(super) fn check(&self, nodes: u64) -> Result<(Options, ScrubSettings), ConfigProblem> {
         let (least, most) = (Options::MIN_SEGMENT_BYTES, Options::MAX_SEGMENT_BYTES);

@@ -65,9 +65,9 @@ pub(crate) struct RawBench {
     /// Use the keys of an earlier run, and do not store any before the measurement
     #[arg(long)]
     stored: bool,
-    /// Size of a value, such as 100 or 4KiB
-    #[arg(long, value_name = "BYTES", default_value_t = 100)]
-    value_size: usize,
+    /// Size of a value, such as 100 or 4KiB [default: 100]
+    #[arg(long, value_name = "BYTES")]
+    value_size: Option<usize>,
     /// Consistency: one, two, three, a number, quorum, all or serial [default: the keyspace's]
     #[arg(long, value_name = "LEVEL")]
     level: Option<String>,
@@ -111,7 +111,7 @@ impl TryFrom<RawBench> for Bench {
             rate,
             duration: Duration::from_secs(raw.seconds.0.into()),
             keys: raw.keys.unwrap_or(defaults.keys),
-            value_bytes: raw.value_size,
+            value_bytes: raw.value_size.unwrap_or(defaults.value_bytes),
             level: level(raw.level)?,
             hot_share: if raw.hot {
                 1.0
@@ -130,6 +130,16 @@ impl TryFrom<RawBench> for Bench {
             say(&format!(
                 "note: --stored has no effect: {workload} stores no keys beforehand"
             ));
+        }
+        if raw.value_size.is_some() && workload == Workload::Increment {
+            say("note: --value-size has no effect: incr stores numbers");
+        }
+        let only_reads = raw.stored && matches!(workload, Workload::Get | Workload::Serial);
+        if raw.value_size.is_some() && only_reads {
+            say("note: --value-size has no effect: --stored reads the values of an earlier run");
+        }
+        if raw.keys.is_some() && plan.hot_share == 1.0 {
+            say("note: --keys has no effect: all requests go to one key");
         }
         Ok(Self {
             plan,

@@ -159,7 +159,7 @@ pub(crate) async fn run(common: &Common, copy: Copy, output: &mut Output) -> Res
         ),
         _ => Failure::new(
             status,
-            format!("{line}. Run the same command again to retry"),
+            format!("{line}. {}", super::failure::how_to_retry(status)),
         ),
     };
     Err(facts

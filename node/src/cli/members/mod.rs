@@ -229,7 +229,7 @@ impl TryFrom<RawNode> for Node {
                         What::New(New {
                             address,
                             nodes,
-                            hosts,
+                            hosts: super::forms::hosts(&hosts),
                             out,
                         })
                     }

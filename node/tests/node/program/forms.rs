@@ -91,6 +91,69 @@ fn an_endless_file_is_refused_by_its_name() {
 }
 
 #[test]
+fn what_has_no_effect_gets_a_note() {
+    let home = Home::new();
+    for (line, note) in [
+        ("bench incr --value-size 5", Some("--value-size")),
+        ("bench get --stored --value-size 5", Some("--value-size")),
+        ("bench put --hot --keys 5", Some("--keys")),
+        ("bench get --value-size 5 --keys 5", None),
+        ("scan --start b --end a", Some("before --end")),
+        ("scan --start a --end a", Some("before --end")),
+        ("scan user: --end 5", Some("--end is a whole key")),
+        ("scan a: --start b", Some("--start is a whole key")),
+        ("scan b --start a --end c", None),
+        ("scan b --start b1 --end b2", None),
+    ] {
+        // Notes come before the command looks for its cluster.
+        let err = home.dunlin(&format!("{line} --context none")).err;
+        let found = err.lines().find(|line| line.starts_with("note:"));
+        assert_eq!(found.is_some(), note.is_some(), "{line}: {err}");
+        assert!(note.is_none_or(|note| err.contains(note)), "{line}: {err}");
+    }
+    for (storage, warns) in [
+        ("sync_interval_millis = 50", true),
+        ("sync_interval_millis = 50, sync = 'never'", true),
+        ("sync_interval_millis = 50, sync = 'interval'", false),
+        ("", false),
+    ] {
+        let config = format!(
+            "id = 1\ndata = 'data'\nstorage = {{ {storage} }}\n\
+             cluster = {{ name = 'c', founders = [{{ id = 1, address = '127.0.0.1:1' }}] }}\n\
+             tls = {{ ca = 'none', cert = 'none', key = 'none' }}\n"
+        );
+        fs::write(home.path("node.toml"), config).expect("written");
+        let err = home.serve_until_it_ends("node.toml").err;
+        assert_eq!(err.contains("has no effect"), warns, "{storage}: {err}");
+    }
+}
+
+#[test]
+fn a_copy_that_cannot_succeed_is_not_simply_to_be_repeated() {
+    let home = Home::new();
+    let dev = home.dev(1);
+    let err = home.dunlin("cp dunlin://default/none file").expect(3).err;
+    assert!(err.contains("Remove the cause"), "{err}");
+    dev.stop();
+}
+
+#[test]
+fn spaces_separate_hosts() {
+    let home = Home::new();
+    home.dunlin("certificate authority").expect(0);
+    let issue = |id, hosts| home.run(["certificate", "node", id, "--hosts", hosts]);
+    let ran = issue("1", "a b, [::2]:7480\n*.c").expect(0);
+    assert!(!ran.err.contains("no effect"), "{}", ran.err);
+    let pem = fs::read_to_string(home.path("node-1.pem")).expect("there");
+    let hosts = dunlin_node::transport::tls::hosts_of(&pem).expect("valid");
+    for host in ["a", "b", "::2", "*.c"] {
+        assert!(hosts.iter().any(|found| found == host), "{hosts:?}");
+    }
+    let ran = issue("2", "https://a").expect(0);
+    assert!(ran.err.contains("`https://a` in --hosts"), "{}", ran.err);
+}
+
+#[test]
 fn names_stay_text() {
     let home = Home::new();
     let dev = home.dev(1);
