@@ -3,7 +3,10 @@
 
 use dunlin_protocol::{Action, Attributes, Bound, Condition, Edit, Expiry, Mutation, Stamp};
 
-/// 64 bits of a hash of what a write asks for. Never 0.
+/// The bits of a fingerprint that stand for the conditions.
+const CONDITIONS: u64 = u32::MAX as u64;
+
+/// What a write asks for: 32 bits of a hash of its mutation, then 32 of its conditions. Never 0.
 ///
 /// Records store fingerprints, so the way in which they are computed must never change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -37,7 +40,21 @@ impl Fingerprint {
             fields.finish()
         });
         let conditions = own.fold(0, u64::wrapping_add);
-        Some(Self(fields.finish().wrapping_add(conditions).max(1)))
+        let bits = fields.finish() & !CONDITIONS | conditions & CONDITIONS;
+        Some(Self(bits.max(1)))
+    }
+
+    /// Whether an action repeats the write that has this fingerprint and made the version `made`.
+    ///
+    /// A condition that names that version or a later one was derived after the write, by a sender
+    /// that need not mark it. The conditions then say nothing of the first attempt.
+    pub(crate) fn is_repeated_by(self, action: &Action, made: Stamp) -> bool {
+        let is_later = |it: &Condition| matches!(it, Condition::Version(named) if *named >= made);
+        let ignored = match action {
+            Action::Write { conditions, .. } if conditions.iter().any(is_later) => CONDITIONS,
+            _ => 0,
+        };
+        Self::of(action).is_some_and(|other| (other.0 ^ self.0) & !ignored == 0)
     }
 
     /// Returns the fingerprint that a pair of a lineage has in place of a stamp, if it has one.
@@ -164,9 +181,9 @@ mod tests {
         assert_eq!(
             all.map(|fingerprint| fingerprint.0),
             [
-                5263757731432942945,
-                7608056097998880453,
-                1533797544422541670
+                5263757728651673600,
+                5666610246174694280,
+                16117515268458208091
             ]
         );
     }

@@ -11,7 +11,6 @@ use dunlin_protocol::{
 };
 
 use crate::effect::Ending;
-use crate::fingerprint::Fingerprint;
 use crate::lineage::Lineage;
 
 use self::writing::{Change, Stop};
@@ -280,7 +279,7 @@ impl Case<'_> {
         Mark::AlreadyApplied.meet();
         let is_current = self.head().op_id == self.op_id;
         let is_other = match self.lineage.fingerprint(self.op_id) {
-            Some(known) => Fingerprint::of(self.action) != Some(known),
+            Some(known) => !known.is_repeated_by(self.action, version),
             None => is_current && self.differs(mutation),
         };
         if is_other {

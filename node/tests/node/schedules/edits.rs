@@ -78,6 +78,34 @@ fn another_write_under_an_id_is_refused_by_the_next_proposer() {
     assert_eq!(value(&found), Some(&b"abb"[..]));
 }
 
+/// For `If-Match: *`, a gateway of 2bbb64f reads the version before each attempt, and does not mark
+/// the condition as derived.
+#[test]
+fn write_that_is_sent_again_with_the_version_that_it_made_is_the_same_write() {
+    let mut net = Net::new(3);
+    let before = net.operate(0, put("k", "0", Level::Serial)).version;
+    let id = with_id(&net, 7, put("k", "", Level::Serial));
+    let attempt = |net: &mut Net, version, value| {
+        let mut action = put("k", value, Level::Serial).action;
+        if let Action::Write { conditions, .. } = &mut action {
+            conditions.push(Condition::Version(version));
+        }
+        let id = id.clone();
+        let outcome = net.operate(0, Operation { action, ..id });
+        (outcome.status, outcome.version)
+    };
+    let (status, made) = attempt(&mut net, before, "1");
+    assert_eq!(status, Status::Ok);
+    assert_eq!(attempt(&mut net, made, "1"), (Status::Ok, made));
+    let later = net.operate(0, put("k", "2", Level::Serial)).version;
+    assert_eq!(attempt(&mut net, later, "1"), (Status::Ok, made));
+    assert_eq!(attempt(&mut net, later, "3").0, Status::OpIdReused);
+    let earlier = Stamp::from_hlc(before.hlc() - 1, 1);
+    assert_eq!(attempt(&mut net, earlier, "1").0, Status::OpIdReused);
+    let found = net.operate(0, read("k", Level::Serial));
+    assert_eq!(value(&found), Some(&b"2"[..]));
+}
+
 /// Any attempt under such an id may be the second one, whatever the client says. After a failed
 /// condition, no other attempt may still apply the write.
 #[test]
