@@ -112,6 +112,7 @@ fn follow(
     // new ones have it, and nothing is left to copy.
     next.keepers.finish(next.epoch);
     edit(&mut next)?;
+    keyspaces::clear_drops(&mut next);
     remove_idle(&mut next);
     let is_same = (&next.members, &next.newcomers) == (&topology.members, &topology.newcomers)
         && (&next.assignments, &next.keepers) == (&topology.assignments, &topology.keepers)

@@ -198,30 +198,40 @@ pub(crate) fn begin_drop(next: &mut Topology, id: KeyspaceId) -> Result<(), Chan
     if next.is_dropping(&keyspace) {
         return Ok(());
     }
-    let Assignment { factor, partitions } = &next.assignments[usize::from(keyspace.assignment)];
+    let partitions = &next.assignments[usize::from(keyspace.assignment)].partitions;
     // Every quorum has a majority of the old replicas, so the new ones need not be waited for.
     let dropped = |it: &Replicas| Replicas::dropped(next.epoch, it.old.iter().map(|h| h.node));
-    let (factor, partitions) = (*factor, partitions.iter().map(dropped).collect());
-    next.keyspaces[place].assignment = assign_alone(next, &keyspace, factor, partitions);
+    let partitions = partitions.iter().map(dropped).collect();
+    // No keyspace can have 0 replicas. So a node that knows no drops neither gives this assignment
+    // to a new keyspace, nor moves its partitions.
+    next.keyspaces[place].assignment = assign_alone(next, &keyspace, 0, partitions);
     Ok(())
 }
 
 /// Removes a keyspace that is being dropped, and so frees its name.
 pub(crate) fn end_drop(next: &mut Topology, id: KeyspaceId) {
-    let dropping = next.dropping_keyspaces().find(|k| k.id == id);
-    let Some(place) = dropping.map(|keyspace| usize::from(keyspace.assignment)) else {
-        return;
-    };
-    next.keyspaces.retain(|keyspace| keyspace.id != id);
-    // Later assignments keep their indexes. This one fills the gap, and holds back no member.
-    let staying = next.staying().map(|member| member.id).take(1);
-    let filler = Replicas::founded(next.epoch, staying);
-    next.assignments[place] = Assignment {
-        factor: 1,
-        partitions: vec![filler; next.partitioning.count() as usize],
-    };
-    while !is_used(next, next.assignments.len() - 1) {
-        next.assignments.pop();
+    if next.dropping_keyspaces().any(|keyspace| keyspace.id == id) {
+        next.keyspaces.retain(|keyspace| keyspace.id != id);
+    }
+}
+
+/// Removes the assignments of drops that have ended. A node that knows no drops leaves them behind.
+pub(crate) fn clear_drops(next: &mut Topology) {
+    for place in (0..next.assignments.len()).rev() {
+        let is_dropped = next.assignments.get(place).is_some_and(|a| a.is_dropped());
+        if !is_dropped || is_used(next, place) {
+            continue;
+        }
+        // Later assignments keep their indexes. This one fills the gap, and holds back no member.
+        let staying = next.staying().map(|member| member.id).take(1);
+        let filler = Replicas::founded(next.epoch, staying);
+        next.assignments[place] = Assignment {
+            factor: 1,
+            partitions: vec![filler; next.partitioning.count() as usize],
+        };
+        while !is_used(next, next.assignments.len() - 1) {
+            next.assignments.pop();
+        }
     }
 }
 
@@ -361,6 +371,25 @@ mod tests {
         assert_eq!(topology.assignments.len(), 1);
         topology = changed(&topology, &create("d", &[]));
         assert_eq!(ids(&topology), [0, 1, 2, 6]);
+    }
+
+    /// A node of 2bbb64f gives a new keyspace the first assignment with its number of replicas, and
+    /// drops one by leaving it out.
+    #[test]
+    fn assignment_of_a_drop_misleads_no_node_that_knows_no_drops() {
+        let mut topology = founded("keyspaces", 5);
+        for (name, replicas) in [("a", 2), ("b", 4)] {
+            topology = changed(&topology, &create(name, &[Setting::Replicas(replicas)]));
+        }
+        let a = id_of(&topology, "a");
+        topology = changed(&topology, &Change::DropKeyspace(a));
+        let Assignment { factor, .. } = topology.assignments[1];
+        assert!(topology.assignments[1].is_dropped());
+        assert!(factor_in(&[Setting::Replicas(factor)], 3).is_err());
+
+        topology.keyspaces.retain(|keyspace| keyspace.id != a);
+        topology = changed(&topology, &create("c", &[]));
+        assert!(!topology.assignments.iter().any(Assignment::is_dropped));
     }
 
     #[test]
