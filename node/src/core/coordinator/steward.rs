@@ -24,6 +24,7 @@ use dunlin_protocol::{
 
 use self::drops::{DropWaiter, wait_of};
 use self::recovery::refuse_recovery;
+use self::soundness::REPORTED_WITHIN;
 pub(crate) use self::soundness::{Prospect, Soundness};
 use super::flight::Requester;
 use super::launch::own_operation;
@@ -213,21 +214,31 @@ impl Coordinator {
                 self.next_change(cx);
                 self.drain_inbox(cx);
             }
-            for (node, partitions) in self.soundness().renewable(topology, now) {
-                let change = Change::Renew { node, partitions };
-                self.steward.wanted.push_back(change.into());
-                self.next_change(cx);
-                self.drain_inbox(cx);
-            }
-            if let Some(chore) = self.soundness().do_without(topology, now) {
-                self.want_chore(chore, cx);
-            }
+            self.rely_on_sound_replicas(cx);
         }
         self.ask_for_epochs(cx);
         self.advance_drops(cx);
         self.drain_inbox(cx);
         if matches!(self.steward.step, Step::Idle) {
             self.settle_newcomers(cx);
+        }
+    }
+
+    /// Renews damaged replicas, and does without members that are gone, where the others are sound.
+    fn rely_on_sound_replicas(&mut self, cx: &mut Context<'_>) {
+        // Members of version 1 may report their damage only to the keeper whose turn it is.
+        if Duration::from_millis(cx.now.wall.0 % TURN.as_millis() as u64) < REPORTED_WITHIN {
+            return;
+        }
+        let (topology, now) = (cx.placement.topology(), cx.now.tick);
+        for (node, partitions) in self.soundness().renewable(topology, now) {
+            let change = Change::Renew { node, partitions };
+            self.steward.wanted.push_back(change.into());
+            self.next_change(cx);
+            self.drain_inbox(cx);
+        }
+        if let Some(chore) = self.soundness().do_without(topology, now) {
+            self.want_chore(chore, cx);
         }
     }
 

@@ -1,10 +1,10 @@
 //! Keyspaces with few replicas meet damage and lost members, beside keyspaces with more.
 
-use dunlin_protocol::message::Health;
+use dunlin_protocol::message::{Health, PeerRequest};
 use dunlin_protocol::{Change, KeyspaceId, Level, NodeId, PartitionId, Status};
 
 use super::keyspaces::within;
-use super::net::{Net, put, read, value};
+use super::net::{Body, Net, put, read, value};
 
 /// Writes keys at both levels that a quorum confirms.
 fn fill(net: &mut Net, keyspace: KeyspaceId) -> Vec<String> {
@@ -98,6 +98,35 @@ fn one_of_two_replicas_heals_from_the_other() {
     for key in &keys {
         assert_eq!(status_of(&mut net, pair, key, Level::All), Status::Ok);
     }
+}
+
+/// A member of 2bbb64f reports its damage only to the keeper whose turn it is.
+#[test]
+fn damaged_replica_is_not_taken_for_sound_when_a_turn_begins() {
+    let mut net = Net::new(3);
+    let pair = net.create_keyspace("pair", 2);
+    let (_, partition) = key_of(&net, pair, 3);
+    let topology = net.nodes[0].placement().topology().clone();
+    let replicas = topology.replicas(pair, partition).expect("placed");
+    for node in replicas.nodes() {
+        let engine = &net.engines[node.0 as usize - 1];
+        engine.mark_suspect(partition).expect("marked");
+    }
+    let keepers: Vec<NodeId> = topology.keepers.nodes().collect();
+    for _ in 0..350 {
+        let turn = (net.wall().0 + 100) / 10_000;
+        let steward = keepers[turn as usize % keepers.len()].0 as usize - 1;
+        net.hold(move |m| {
+            let is_report = matches!(
+                m.body,
+                Body::Request(_, PeerRequest::Change(Change::Renew { .. }))
+            );
+            is_report && m.from == 2 && m.to != steward
+        });
+        net.pass(100);
+    }
+    let topology = net.nodes[0].placement().topology();
+    assert_eq!(topology.replicas(pair, partition), Some(replicas));
 }
 
 #[test]

@@ -10,7 +10,7 @@ use dunlin_protocol::{Moving, NodeId, PartitionId, Replicas, Tick, Topology};
 use crate::core::peers::Peers;
 
 /// A member that is alive repeats the report of its damage several times within this.
-const REPORTED_WITHIN: Duration = Duration::from_secs(3);
+pub(super) const REPORTED_WITHIN: Duration = Duration::from_secs(3);
 /// How long a member that leaves has to be down before partitions go on without it.
 const GONE_AFTER: Duration = Duration::from_secs(10);
 
