@@ -2,14 +2,14 @@
 
 use dunlin_protocol::{ClusterId, Epoch, Extended, Topology};
 
-use crate::topology_codec::{TopologyError, decode_topology};
+use crate::topology_codec::{TopologyError, decode_extended};
 
 /// What a node does next, after a peer has shown its epoch or topology.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[must_use]
-pub enum Exchange {
+pub enum Exchange<T = Topology> {
     /// Adopt the peer's topology, because it is newer.
-    Adopt(Box<Extended>),
+    Adopt(Box<T>),
     /// Ask the peer for its topology, because its epoch is newer.
     Ask,
     /// Send this node's topology, because the peer's is older.
@@ -64,6 +64,20 @@ pub enum ExchangeError {
 /// topology. Only a newer topology of the same cluster is adopted. An error is for the logs, and
 /// changes nothing.
 pub fn exchange(own: &Topology, epoch: Epoch, bytes: &[u8]) -> Result<Exchange, ExchangeError> {
+    Ok(match exchange_extended(own, epoch, bytes)? {
+        Exchange::Adopt(whole) => Exchange::Adopt(Box::new(whole.topology)),
+        Exchange::Ask => Exchange::Ask,
+        Exchange::Answer => Exchange::Answer,
+        Exchange::Nothing => Exchange::Nothing,
+    })
+}
+
+/// Like [`exchange`], with the extension of the topology, which a node must not drop.
+pub fn exchange_extended(
+    own: &Topology,
+    epoch: Epoch,
+    bytes: &[u8],
+) -> Result<Exchange<Extended>, ExchangeError> {
     if bytes.is_empty() {
         return Ok(match epoch.cmp(&own.epoch) {
             std::cmp::Ordering::Greater => Exchange::Ask,
@@ -71,7 +85,7 @@ pub fn exchange(own: &Topology, epoch: Epoch, bytes: &[u8]) -> Result<Exchange, 
             std::cmp::Ordering::Equal => Exchange::Nothing,
         });
     }
-    let whole = decode_topology(bytes)?;
+    let whole = decode_extended(bytes)?;
     let theirs = &whole.topology;
     if theirs.cluster != own.cluster {
         return Err(ExchangeError::OtherCluster {
@@ -102,7 +116,7 @@ mod tests {
     use super::*;
     use crate::founding::tests::{founded, founders};
     use crate::topology_codec::encode_topology;
-    use dunlin_protocol::{Extension, Partitioning, Version};
+    use dunlin_protocol::Partitioning;
     use proptest::prelude::*;
 
     fn at_epoch(epoch: u64) -> Topology {
@@ -121,7 +135,7 @@ mod tests {
         let (old, new) = (at_epoch(2), at_epoch(5));
         assert_eq!(
             show(&old, &new).expect("judged"),
-            Exchange::Adopt(Box::new(Extension::of(Version::OLDEST).extend(new.clone())))
+            Exchange::Adopt(Box::new(new.clone()))
         );
         assert_eq!(show(&new, &old).expect("judged"), Exchange::Answer);
         assert_eq!(show(&new, &new).expect("judged"), Exchange::Nothing);

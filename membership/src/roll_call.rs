@@ -97,7 +97,14 @@ impl RollCall {
     /// Creates the roll call of the founder `me` with the data directory `data`. `draft` comes from
     /// [`Founders::draft`](crate::Founders::draft) or, if this founder has pledged itself in an
     /// earlier life, from its disk.
-    pub fn new(me: NodeId, data: DataId, mut draft: Topology, version: Version) -> Self {
+    ///
+    /// The cluster begins at the oldest version.
+    pub fn new(me: NodeId, data: DataId, draft: Topology) -> Self {
+        Self::at_version(me, data, draft, Version::OLDEST)
+    }
+
+    /// Like [`new`](Self::new), for a cluster that begins at `version`.
+    pub fn at_version(me: NodeId, data: DataId, mut draft: Topology, version: Version) -> Self {
         let is_pledged = draft.members.iter().all(|m| m.data != DataId::UNKNOWN);
         let own = draft.members.iter_mut().find(|m| m.id == me);
         if let (Some(own), false) = (own, is_pledged) {
@@ -295,7 +302,7 @@ mod tests {
             let drafts = [draft(count, 0), draft(count, 1)];
             let host = |i: usize| {
                 let data = DataId(i as u128 + 1);
-                let roll = RollCall::new(
+                let roll = RollCall::at_version(
                     NodeId(i as u64 + 1),
                     data,
                     drafts[0].clone(),
@@ -383,7 +390,7 @@ mod tests {
                 }
                 _ => draft.clone(),
             };
-            host.roll = RollCall::new(me, host.data, draft, Version::NEWEST);
+            host.roll = RollCall::at_version(me, host.data, draft, Version::NEWEST);
         }
 
         fn correct(&mut self, at: usize, zone: usize) {
@@ -425,7 +432,8 @@ mod tests {
         let mut world = World::new(2);
         let mut moved = draft(2, 0);
         moved.members[0].address = "elsewhere:1".into();
-        world.hosts[1].roll = RollCall::new(NodeId(2), world.hosts[1].data, moved, Version::NEWEST);
+        world.hosts[1].roll =
+            RollCall::at_version(NodeId(2), world.hosts[1].data, moved, Version::NEWEST);
         world.meet();
         assert_eq!(world.founded.len(), 2);
     }
@@ -506,8 +514,8 @@ mod tests {
         for member in &mut draft.members {
             member.data = DataId(member.id.0.into());
         }
-        let old = RollCall::new(NodeId(1), DataId(1), draft.clone(), Version::OLDEST);
-        let mut new = RollCall::new(NodeId(2), DataId(2), draft, Version::NEWEST);
+        let old = RollCall::at_version(NodeId(1), DataId(1), draft.clone(), Version::OLDEST);
+        let mut new = RollCall::at_version(NodeId(2), DataId(2), draft, Version::NEWEST);
         let ((data, pledge), founder) = (old.call(), NodeId(1));
         let conflict = RollConflict::Version { founder };
         assert_eq!(new.hear(founder, data, pledge), Err(conflict));

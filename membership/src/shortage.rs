@@ -98,7 +98,7 @@ impl fmt::Display for Shortage {
             "{partitions} {keyspaces} {verb} no quorum without {down}"
         )?;
         if self.stuck == 0 {
-            return f.write_str(", for some seconds more");
+            return f.write_str(", until they have moved");
         }
         f.write_str(", and cannot move: start what is down. If it is lost for good, ")?;
         f.write_str(match (self.at_risk, self.down.len()) {

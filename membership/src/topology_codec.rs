@@ -100,11 +100,16 @@ fn encode(topology: &impl Serialize) -> Bytes {
     out.freeze()
 }
 
+/// Decodes and validates a topology, and leaves its extension out. Nodes use [`decode_extended`].
+pub fn decode_topology(bytes: &[u8]) -> Result<Topology, TopologyError> {
+    decode_extended(bytes).map(|whole| whole.topology)
+}
+
 /// Decodes and validates a topology for a node. The bytes may come from anywhere.
 ///
 /// Unlike a client, a node skips nothing that it does not know: it would pass the topology on
 /// without that, or decide the next one.
-pub fn decode_topology(bytes: &[u8]) -> Result<Extended, TopologyError> {
+pub fn decode_extended(bytes: &[u8]) -> Result<Extended, TopologyError> {
     if bytes.len() > MAX_TOPOLOGY_BYTES {
         return Err(TopologyError::TooLarge { len: bytes.len() });
     }
@@ -163,7 +168,7 @@ mod tests {
     fn topologies_come_back() {
         let topology = topology();
         let bytes = encode_topology(&topology);
-        assert_eq!(decode_topology(&bytes).expect("decoded").topology, topology);
+        assert_eq!(decode_extended(&bytes).expect("decoded").topology, topology);
         // The field names are there, for versions that know more or fewer of them.
         assert!(bytes.windows(12).any(|w| w == b"partitioning"));
     }
@@ -174,7 +179,7 @@ mod tests {
         let has_setting = |topology: &Topology| {
             let bytes = encode_topology(topology);
             assert_eq!(
-                decode_topology(&bytes).expect("decoded").topology,
+                decode_extended(&bytes).expect("decoded").topology,
                 *topology
             );
             bytes.windows(12).any(|w| w == b"partition_by")
@@ -205,7 +210,7 @@ mod tests {
             topology,
             extension,
         };
-        assert_eq!(decode_topology(&bytes).expect("decoded"), whole);
+        assert_eq!(decode_extended(&bytes).expect("decoded"), whole);
     }
 
     #[test]
@@ -235,7 +240,7 @@ mod tests {
             renamed(encode_topology(&topology), b"max_keys"),
             encode_extended(&topology, &newer),
         ] {
-            let refused = decode_topology(&bytes).expect_err("it is not whole");
+            let refused = decode_extended(&bytes).expect_err("it is not whole");
             assert_eq!(refused.status(), Status::VersionMismatch, "{refused}");
         }
         let mut extension = Extension::of(Version::NEWEST);
@@ -243,7 +248,7 @@ mod tests {
             .clients
             .insert(topology.keyspaces[1].id, Version::NEWEST);
         let bytes = renamed(encode_extended(&topology, &extension), b"clients");
-        assert!(decode_topology(&bytes).is_err());
+        assert!(decode_extended(&bytes).is_err());
     }
 
     #[test]
@@ -252,30 +257,30 @@ mod tests {
         let mut longer = good.to_vec();
         longer.push(0xc0);
         assert!(matches!(
-            decode_topology(&longer),
+            decode_extended(&longer),
             Err(TopologyError::Trailing { trailing: 1 })
         ));
         assert!(matches!(
-            decode_topology(&good[..good.len() - 1]),
+            decode_extended(&good[..good.len() - 1]),
             Err(TopologyError::Malformed(_))
         ));
         assert!(matches!(
-            decode_topology(&[]),
+            decode_extended(&[]),
             Err(TopologyError::Malformed(_))
         ));
         let huge = vec![0x91; MAX_TOPOLOGY_BYTES + 1];
         assert!(matches!(
-            decode_topology(&huge),
+            decode_extended(&huge),
             Err(TopologyError::TooLarge { .. })
         ));
         assert!(matches!(
-            decode_topology(&huge[1..]),
+            decode_extended(&huge[1..]),
             Err(TopologyError::Malformed(_))
         ));
         let mut contradictory = topology();
         contradictory.assignments[0].partitions[0].old[0].node = dunlin_protocol::NodeId(9);
         assert!(matches!(
-            decode_topology(&encode_topology(&contradictory)),
+            decode_extended(&encode_topology(&contradictory)),
             Err(TopologyError::Invalid(_))
         ));
     }
@@ -283,7 +288,7 @@ mod tests {
     proptest! {
         #[test]
         fn garbage_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
-            prop_assert!(decode_topology(&bytes).is_err());
+            prop_assert!(decode_extended(&bytes).is_err());
         }
 
         #[test]
@@ -291,7 +296,7 @@ mod tests {
             let mut bytes = encode_topology(&topology()).to_vec();
             let at = at.index(bytes.len());
             bytes[at] = with;
-            if let Ok(Extended { topology, .. }) = decode_topology(&bytes) {
+            if let Ok(Extended { topology, .. }) = decode_extended(&bytes) {
                 prop_assert_eq!(topology.validate(), Ok(()));
                 let placement = crate::Placement::new(std::sync::Arc::new(topology));
                 prop_assert!(placement.epoch().0 > 0);

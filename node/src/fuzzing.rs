@@ -5,7 +5,7 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use dunlin_membership::{Placement, decode_first_format, decode_topology, encode_extended};
+use dunlin_membership::{Placement, decode_extended, decode_first_format, encode_extended};
 use dunlin_protocol::codec::DecodeError;
 use dunlin_protocol::frame::{Frame, FrameError, read_frame, read_frame_of};
 use dunlin_protocol::message::{
@@ -53,9 +53,9 @@ pub fn topology(bytes: &[u8]) {
     if let Some(Ok(topology)) = decode_first_format(bytes, 3) {
         Placement::new(Arc::new(topology));
     }
-    if let Ok(whole) = decode_topology(bytes) {
+    if let Ok(whole) = decode_extended(bytes) {
         let encoded = encode_extended(&whole.topology, &whole.extension);
-        assert_eq!(decode_topology(&encoded).expect("just encoded"), whole);
+        assert_eq!(decode_extended(&encoded).expect("just encoded"), whole);
         Placement::new(Arc::new(whole.topology));
     }
 }

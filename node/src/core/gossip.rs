@@ -105,7 +105,7 @@ impl Gossip {
             holdings,
         } = standing;
         let roll = (!topology.is_founded())
-            .then(|| RollCall::new(me, data, topology.clone(), extension.version));
+            .then(|| RollCall::at_version(me, data, topology.clone(), extension.version));
         // A new member got its first topology through a client, which drops what it does not know.
         let placement = Arc::new(match topology.newcomers.contains_key(&me) {
             true => Placement::new(Arc::new(topology)),

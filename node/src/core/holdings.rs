@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use dunlin_membership::{TopologyError, decode_topology, encode_extended};
+use dunlin_membership::{TopologyError, decode_extended, encode_extended};
 use dunlin_protocol::{
     Epoch, Extension, KeyspaceId, NodeId, PartitionId, Replicas, Topology, Version,
 };
@@ -326,7 +326,7 @@ impl Standing {
         let (len, rest) = bytes.split_first_chunk::<4>().unwrap_or((&[0; 4], bytes));
         let len = (u32::from_le_bytes(*len) as usize).min(rest.len());
         let (holdings, topology) = rest.split_at(len);
-        let whole = decode_topology(topology)?;
+        let whole = decode_extended(topology)?;
         Ok(Self {
             topology: whole.topology,
             extension: whole.extension,

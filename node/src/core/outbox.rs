@@ -32,12 +32,14 @@ pub trait Outbox {
     /// Keeps a connection to each of these members from now on, and to nobody else.
     fn connect(&mut self, members: &[Member]);
 
-    /// Has no connection to a peer that lacks this version from now on.
-    fn require(&mut self, version: Version);
+    /// Has no connection to a peer that lacks this version from now on. The default suits a driver
+    /// whose nodes all run the same program.
+    fn require(&mut self, _version: Version) {}
 
     /// Locks programs that lack this version out of the data directory, durably. Answered by
-    /// [`Input::FormatStored`](crate::Input::FormatStored), unless it fails.
-    fn store_format(&mut self, version: Version);
+    /// [`Input::FormatStored`](crate::Input::FormatStored), unless it fails. The default never
+    /// answers, so no upgrade is finished.
+    fn store_format(&mut self, _version: Version) {}
 
     /// Makes the hybrid clock's reserve durable up to this time. Answered by
     /// [`Input::Reserved`](crate::Input::Reserved).

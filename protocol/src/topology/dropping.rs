@@ -33,9 +33,9 @@ impl fmt::Display for DropWait {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "the keyspace `{}` is being dropped, and its name is not free yet, because {} may not \
-             know that and still answer for it. The drop ends by itself: start or reconnect what \
-             is down, or give up what is lost for good with `dunlin recover`",
+            "the keyspace `{}` is being dropped, and its name is not free yet, because {} could \
+             still answer for it. The drop ends by itself: start or reconnect what is down, or \
+             give up what is lost for good with `dunlin recover`",
             self.keyspace,
             NodeList(&self.nodes)
         )

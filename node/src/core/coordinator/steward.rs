@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem::discriminant;
 use std::time::Duration;
 
-use dunlin_membership::{Chore, Losses, decode_topology, is_void, next_topology};
+use dunlin_membership::{Chore, Losses, decode_extended, is_void, next_topology};
 use dunlin_protocol::message::PeerRequest;
 use dunlin_protocol::{
     Action, Attributes, Change, Condition, Content, Epoch, Extended, Holder, Key, KeyspaceId,
@@ -428,7 +428,7 @@ impl Coordinator {
             (Status::NotFound, _) if own.keepers.began_in(own.epoch) => {
                 (whole(), Condition::Absent)
             }
-            (Status::Ok, Some(Content::Value(value, _))) => match decode_topology(value) {
+            (Status::Ok, Some(Content::Value(value, _))) => match decode_extended(value) {
                 Ok(stored) if is_void(stored.topology.epoch, own.epoch) => {
                     (whole(), Condition::Version(read.version))
                 }

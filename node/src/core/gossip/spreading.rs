@@ -4,7 +4,7 @@
 //! its extension. It passes nothing on until a peer has sent it a whole one.
 
 use bytes::Bytes;
-use dunlin_membership::{Exchange, decode_topology, exchange};
+use dunlin_membership::{Exchange, decode_extended, exchange_extended};
 use dunlin_protocol::message::PeerReplyBody;
 use dunlin_protocol::{Epoch, Extended, KeyspaceId, Millis, NodeId, Now, Size, Status, Topology};
 
@@ -92,9 +92,9 @@ impl Gossip {
         let (is_whole, is_new) = (self.is_whole(), |whole: &Extended| {
             whole.topology.newcomers.contains_key(&from)
         });
-        match exchange(self.placement.topology(), epoch, encoded) {
+        match exchange_extended(self.placement.topology(), epoch, encoded) {
             Ok(Exchange::Nothing) if !is_whole && self.storing.is_none() => {
-                if let Some(whole) = decode_topology(encoded).ok().filter(|whole| !is_new(whole)) {
+                if let Some(whole) = decode_extended(encoded).ok().filter(|whole| !is_new(whole)) {
                     self.plan_to_store(whole);
                 }
             }

@@ -1,6 +1,6 @@
 //! The cluster's version: how it rises, that no node drops it, and what older clients get.
 
-use dunlin_membership::{decode_topology, encode_topology};
+use dunlin_membership::{decode_extended, encode_topology};
 use dunlin_protocol::message::{
     ClientRequest, PeerReply, PeerReplyBody, PeerRequest, ReplyBody, Upgrade,
 };
@@ -192,6 +192,6 @@ fn old_clients_lack_only_the_keyspaces_with_newer_rules() {
         }
     };
     assert_eq!(topology(OLD), encode_topology(&known));
-    let whole = decode_topology(&topology(NEW)).expect("valid");
+    let whole = decode_extended(&topology(NEW)).expect("valid");
     assert_eq!(whole.extension, extension);
 }
