@@ -118,8 +118,9 @@ pub(super) fn of_serial(ending: SerialEnding, operation: &Operation, in_doubt: b
         },
         SerialEnding::NotANumber => Outcome::of(Status::NotANumber),
         SerialEnding::TooLarge => {
-            let message =
-                format!("only values of up to {WHOLE_LEN} bytes are compared or appended to");
+            let message = format!(
+                "only values of up to {WHOLE_LEN} bytes are compared or appended to, which no setting raises"
+            );
             Outcome::because(Status::ValueTooLarge, message)
         }
         SerialEnding::OutcomeApplied { version } => Outcome {
@@ -206,12 +207,12 @@ pub(super) fn of_failure(failure: Failure, is_write: bool) -> Outcome {
         } if is_write => (
             Status::Unavailable,
             format!("{got} of {need} replicas answered in time: nothing was changed"),
-            counts(need, got, 0),
+            counts(need, got, got),
         ),
         Failure::TimedOut { need, got, .. } => (
             timeout(is_write),
             format!("{got} of {need} replicas answered in time"),
-            counts(need, got, 0),
+            counts(need, got, got),
         ),
         Failure::Refused {
             status,
@@ -227,7 +228,7 @@ pub(super) fn of_failure(failure: Failure, is_write: bool) -> Outcome {
             } else {
                 (status, format!("{confirmed}: {}", status.sentence()))
             };
-            (status, message, counts(need, got, 0))
+            (status, message, counts(need, got, got))
         }
     };
     Outcome {
@@ -289,6 +290,7 @@ mod tests {
                 in_doubt.message
             );
             let definite = refused(false);
+            assert!(definite.counts.alive >= definite.counts.got);
             assert!(
                 definite.status == status && definite.message.ends_with(status.sentence()),
                 "{definite:?}"

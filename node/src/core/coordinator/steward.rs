@@ -22,7 +22,7 @@ use dunlin_protocol::{
     Level, Mark, Moving, Mutation, NodeId, OpId, Outcome, Status, Tick, Topology, Version,
 };
 
-use self::drops::{DropWaiter, wait_of};
+use self::drops::DropWaiter;
 use self::recovery::refuse_recovery;
 use self::soundness::REPORTED_WITHIN;
 pub(crate) use self::soundness::{Prospect, Soundness};
@@ -474,7 +474,8 @@ impl Coordinator {
         if let Task::Change(Change::CreateKeyspace { name, .. }) = &wanted.task
             && let Some(old) = present.dropping_keyspaces().find(|k| k.name == *name)
         {
-            let wait = wait_of(old, cx).map(|wait| wait.to_string());
+            let knows = |node, epoch| cx.peers.has_epoch(node, epoch);
+            let wait = present.drop_waits_for(old, knows).map(|it| it.to_string());
             let soon = || format!("the keyspace `{name}` is just being dropped: try again");
             let outcome = Outcome::because(Status::PreconditionFailed, wait.unwrap_or_else(soon));
             return self.end_change(outcome, cx);

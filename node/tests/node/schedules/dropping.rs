@@ -1,9 +1,10 @@
 //! A keyspace is dropped while some of its replicas cannot hear of it.
 
+use dunlin_protocol::message::PeerReplyBody;
 use dunlin_protocol::{Change, KeyspaceId, Level, NodeId, Setting, Status};
 
 use super::keyspaces::within;
-use super::net::{Net, put, read};
+use super::net::{Body, Net, put, read};
 
 fn create() -> Change {
     Change::CreateKeyspace {
@@ -100,4 +101,29 @@ fn drop_ends_once_a_lost_replica_is_given_up() {
     let again = net.create_keyspace("a", 1);
     let written = net.operate(0, within(again, put("k", "1", Level::Quorum)));
     assert_eq!(written.status, Status::Ok, "{}", written.message);
+}
+
+#[test]
+fn drop_ends_while_a_creation_reads_the_topology() {
+    let mut net = Net::new(5);
+    let old = net.create_keyspace("a", 3);
+    net.cut(&[3, 4]);
+    let waiting = net.change(1, Change::DropKeyspace(old));
+    assert!(waiting.status.is_indefinite(), "{}", waiting.status);
+    net.pass_seconds(1);
+    net.hold(|m| {
+        let is_view = matches!(&m.body, Body::Reply(_, reply)
+            if matches!(reply.body, PeerReplyBody::Register(_)));
+        m.to == 0 && is_view
+    });
+    let creating = net.begin_change(0, create());
+    net.run();
+    net.reconnect();
+    net.decide(1, Change::DropKeyspace(old));
+    while net.nodes[0].placement().epoch() < net.nodes[1].placement().epoch() {
+        net.pass(1);
+    }
+    net.let_go();
+    let status = net.wait_for(creating).status;
+    assert!(matches!(status, Status::Ok | Status::PreconditionFailed));
 }

@@ -18,7 +18,7 @@ pub(super) struct DropWaiter {
 }
 
 /// Returns what a drop waits for, by the epochs that this node has heard from the members.
-pub(super) fn wait_of(keyspace: &Keyspace, cx: &Context<'_>) -> Option<DropWait> {
+fn wait_of(keyspace: &Keyspace, cx: &Context<'_>) -> Option<DropWait> {
     let topology = cx.placement.topology();
     topology.drop_waits_for(keyspace, |node, epoch| cx.peers.has_epoch(node, epoch))
 }
