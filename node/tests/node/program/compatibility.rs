@@ -1,7 +1,8 @@
 //! JSON fields, routes, settings and metrics of a release stay in every later one.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::net::UdpSocket;
 use std::path::Path;
 
 use dunlin_client::Context;
@@ -12,7 +13,8 @@ use super::Home;
 use super::metrics::get;
 use crate::snapshot::assert_kept;
 
-/// Command lines with their exit codes, in the order in which they run.
+/// Command lines with their exit codes, in the order in which they run. `OP_ID` and `TOKEN` stand
+/// for the last such field that a command has printed, and `ADDRESS` for one that is not in use.
 const COMMANDS: &[(&str, i32)] = &[
     ("put a 1 --ttl 1h --attr type=text --receipt", 0),
     ("get a --receipt", 0),
@@ -20,6 +22,7 @@ const COMMANDS: &[(&str, i32)] = &[
     ("get nothing", 3),
     ("get a --level 9", 2),
     ("cas a 2 --if-value 1", 0),
+    ("outcome a OP_ID", 0),
     ("cas a 3 --if-value 1", 4),
     ("incr n", 0),
     ("append log line", 0),
@@ -28,6 +31,7 @@ const COMMANDS: &[(&str, i32)] = &[
     ("cp d/dev.toml dunlin://default/file", 0),
     ("cp dunlin://default/file copy", 0),
     ("delete log", 0),
+    ("batch items", 3),
     (
         "keyspace create logs --ttl 1d --partition-by / --max-keys 9",
         0,
@@ -37,6 +41,8 @@ const COMMANDS: &[(&str, i32)] = &[
         0,
     ),
     ("keyspace list", 0),
+    ("keyspace create gone", 0),
+    ("keyspace drop gone --yes", 0),
     ("token create shop --write default --ttl 1d", 0),
     ("token list", 0),
     ("token revoke shop", 0),
@@ -49,9 +55,23 @@ const COMMANDS: &[(&str, i32)] = &[
     ("certificate client", 0),
     ("certificate delegate --authority d", 0),
     ("node invite --yes", 0),
+    ("node join TOKEN --address ADDRESS --out joined", 0),
+    ("node leave 3 --yes", 0),
+    ("node renew 2", 0),
+    ("node set 2 --zone z --yes", 0),
+    ("node drain 2 --force", 0),
+    ("node drain 2 --undo", 0),
+    ("upgrade status", 0),
+    ("upgrade finish --yes", 0),
     ("bench put --seconds 1 --clients 1 --keys 9", 0),
     ("verify --data d/n1/data", 0),
 ];
+
+/// The input of `batch`.
+const ITEMS: &str = r#"{"op": "put", "key": "b", "value": "1"}
+{"op": "get", "key": "a"}
+{"op": "get", "key": "nothing"}
+"#;
 
 /// Notes the path and the type of every field.
 fn note_fields(path: &str, value: &Value, fields: &mut BTreeSet<String>) {
@@ -131,9 +151,22 @@ fn json_fields_routes_and_metrics_stay() {
     let home = Home::new();
     let dev = home.dev(2);
     let mut fields = BTreeSet::new();
+    fs::write(home.path("items"), ITEMS).expect("written");
+    let unused = UdpSocket::bind("127.0.0.1:0").expect("there is a port");
+    let address = unused.local_addr().expect("it is bound").to_string();
+    drop(unused);
+    let mut known = BTreeMap::from([("ADDRESS", address)]);
     for (line, code) in COMMANDS {
-        let told = home.dunlin(&format!("{line} --json")).expect(*code).json();
-        note_fields(&format!("{line}: "), &told, &mut fields);
+        let words = line.split(' ');
+        let words = words.map(|word| known.get(word).map_or(word, String::as_str));
+        let ran = home.run(words.chain(["--json"])).expect(*code);
+        for told in ran.text().lines() {
+            let told: Value = serde_json::from_str(told).expect("it is JSON");
+            note_fields(&format!("{line}: "), &told, &mut fields);
+            for (word, field) in [("OP_ID", "op_id"), ("TOKEN", "token")] {
+                known.extend(told[field].as_str().map(|text| (word, text.to_owned())));
+            }
+        }
     }
     assert_kept("json.txt", &fields);
     let context = Context::load(home.path("d/context.toml")).expect("it is valid");
