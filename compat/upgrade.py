@@ -37,9 +37,9 @@ def expect(holds: bool, what: str) -> None:
         raise Failed(what)
 
 
-def build(source: Path) -> Path:
+def build(source: Path, *options: str) -> Path:
     """Builds the program in a source tree, and returns its path."""
-    command = ["cargo", "build", "--locked", "--bin", "dunlin", "--message-format=json"]
+    command = ["cargo", "build", "--locked", "--bin", "dunlin", "--message-format=json", *options]
     lines = subprocess.run(command, cwd=source, check=True, stdout=subprocess.PIPE).stdout
     built = (json.loads(line).get("executable") for line in lines.splitlines())
     return Path(next(path for path in built if path))
@@ -51,8 +51,8 @@ def build_commit(commit: str) -> Path:
     source.mkdir(parents=True, exist_ok=True)
     archive = subprocess.check_output(["git", "archive", commit], cwd=REPOSITORY)
     subprocess.run(["tar", "-x"], cwd=source, input=archive, check=True)
-    # With a shared CARGO_TARGET_DIR, the next build would replace it.
-    return Path(shutil.copy(build(source), source / "dunlin"))
+    # In a shared CARGO_TARGET_DIR, cargo would take the crates of one tree for those of the other.
+    return build(source, "--target-dir", str(source / "target"))
 
 
 def free_addresses(count: int) -> list[str]:
@@ -254,6 +254,8 @@ def upgrade(cluster: Cluster, load: Load, old: Path, new: Path) -> None:
     cluster.start(5, old)
     log = cluster.home / "n5.log"
     wait_until(lambda: "newer release" in log.read_text(), "node 5 is told what it lacks")
+    told = cluster.run(new, "upgrade", "status").decode()
+    expect("node 5 knows versions" in told, f"the status does not say what node 5 lacks: {told}")
     cluster.stop(5)
     cluster.start(5, new)
     cluster.await_ready()

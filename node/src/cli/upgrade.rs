@@ -59,16 +59,7 @@ pub(crate) async fn run(
 async fn status(client: &Client, output: &mut Output) -> Result<(), Failure> {
     let status = client.upgrade_status().await?;
     let (version, newest, obstacles) = (status.version, status.newest, status.obstacles());
-    let line = match (status.is_finished(), obstacles.is_empty()) {
-        (true, _) => format!("the cluster has version {version}, which is the newest"),
-        (false, true) => format!(
-            "the cluster has version {version}. `dunlin upgrade finish` raises it to {newest}"
-        ),
-        (false, false) => format!(
-            "the cluster has version {version}. Before it can get version {newest}:\n  {}",
-            obstacles.join("\n  ")
-        ),
-    };
+    let line = summary(version, newest, &obstacles);
     if output.is_json() {
         let mut object = done(&line);
         let can_finish = !status.is_finished() && obstacles.is_empty();
@@ -88,6 +79,18 @@ async fn status(client: &Client, output: &mut Output) -> Result<(), Failure> {
     }
     output.table(["NODE", "PROGRAM", "VERSION", "STATE"], &rows(&status))?;
     output.line(line)
+}
+
+/// Says how far the upgrade is, and what to do next.
+fn summary(version: u16, newest: u16, obstacles: &[String]) -> String {
+    let next = match (version >= newest, obstacles.is_empty()) {
+        (true, _) => ", which is the newest".to_owned(),
+        (false, true) => format!(". `dunlin upgrade finish` raises it to {newest}"),
+        (false, false) => format!(". Before it can get version {newest}:"),
+    };
+    // A machine may join with an older program after the finish, too.
+    let first = format!("the cluster has version {version}{next}");
+    [&[first], obstacles].concat().join("\n  ")
 }
 
 fn object_of(node: NodeId, answer: &Result<MemberVersion, Error>) -> Value {
@@ -167,4 +170,23 @@ async fn finish(
     })?;
     let line = format!("the cluster has version {version}");
     output.result(&line, [("version", version.into())])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_summary_says_what_to_do_also_after_the_finish() {
+        let old = ["node 4 is old".to_owned()];
+        for (version, obstacles, end) in [
+            (1, &[][..], "1. `dunlin upgrade finish` raises it to 2"),
+            (1, &old, "1. Before it can get version 2:\n  node 4 is old"),
+            (2, &[], "2, which is the newest"),
+            (2, &old, "2, which is the newest\n  node 4 is old"),
+        ] {
+            let expected = format!("the cluster has version {end}");
+            assert_eq!(summary(version, 2, obstacles), expected);
+        }
+    }
 }
