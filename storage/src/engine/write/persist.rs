@@ -115,8 +115,9 @@ impl Engine {
         writer.note(&mut changed);
         self.replace_manifest(&mut manifest, changed)?;
         self.durability.set_mark_unsynced(false);
-        writer.mark.clear().map_err(WriteError::io(SYNCED))?;
-        writer.cut_left()
+        let cleared = writer.mark.clear().map_err(WriteError::io(SYNCED));
+        let cut = cleared.and_then(|()| writer.cut_left());
+        cut.map_err(|error| self.poisoned_with(error))
     }
 
     /// Syncs the log up to a position. Returns `false` if the log has not been written that far
