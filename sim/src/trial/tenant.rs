@@ -8,11 +8,14 @@ use std::time::Duration;
 use dunlin_client::{Client, Error, Level, Setting};
 use dunlin_protocol::Tick;
 
-use super::scenario::Scenario;
 use super::scenario::calendar::{FIRST, HEALED};
+use super::scenario::{NODES, Scenario};
 use crate::cluster::Net;
+use crate::faults::{Fault, Kind};
 use crate::random::Random;
+use crate::site::Site;
 use crate::trace::seconds;
+use crate::world::trouble::Origin;
 
 const NAME: &str = "tenant";
 const CLIENTS: usize = 3;
@@ -89,6 +92,8 @@ struct Tenant {
     net: Net,
     told: RefCell<Tenancy>,
     until: Tick,
+    /// Where its clients are.
+    sites: RefCell<Vec<Site>>,
 }
 
 /// Plays the tenant while there are faults, if the scenario has one. Returns once its last keyspace
@@ -100,6 +105,7 @@ pub(super) async fn live(net: Net, scenario: Scenario, mut random: Random) -> Te
     let tenant = Rc::new(Tenant {
         net,
         told: RefCell::default(),
+        sites: RefCell::default(),
         until: Tick(0) + scenario.calendar.at(HEALED),
     });
     // The first clients are those of the other users, which faults name by their numbers.
@@ -121,18 +127,19 @@ impl Tenant {
         Tick(0) + self.net.elapsed()
     }
 
-    async fn connect(&self) -> Client {
+    async fn connect(&self) -> (Client, Site) {
         loop {
+            let site = self.net.world().next_client();
             let timeout = Duration::from_secs(2);
             match self.net.client_with(|it| it.timeout = timeout).await {
-                Ok(client) => return client,
+                Ok(client) => return (client, site),
                 Err(_) => self.net.sleep(Duration::from_millis(500)).await,
             }
         }
     }
 
     async fn administer(&self, scenario: &Scenario, random: &mut Random) {
-        let client = self.connect().await;
+        let (client, _) = self.connect().await;
         // An only replica that rots or is lost would keep members from changing.
         let fewest = match scenario.changes.is_empty() {
             true => 1,
@@ -147,6 +154,9 @@ impl Tenant {
                 self.note_dropped();
                 let created = self.now();
                 self.net.sleep(random.millis(1_000, 5_000)).await;
+                if scenario.changes.is_empty() && random.chance(0.3) {
+                    self.cut_clients_off(random);
+                }
                 self.told.borrow_mut().lives.push(Life {
                     created,
                     doomed: self.now(),
@@ -168,6 +178,21 @@ impl Tenant {
         }
     }
 
+    /// Cuts the clients off with two nodes, which are a quorum of some keys. Other faults hardly
+    /// ever do that from before a drop until after it.
+    fn cut_clients_off(&self, random: &mut Random) {
+        let length = random.millis(3_000, 6_000);
+        if self.now() + length >= self.until {
+            return;
+        }
+        let first = random.index(NODES);
+        let mut one = self.sites.borrow().clone();
+        one.extend([first, first + 1].map(|node| Site::Node(node % NODES + 1)));
+        let fault = Fault::new(Kind::Partition { one });
+        let fault = fault.at(self.now().since(Tick(0))).lasting(length);
+        self.net.world().play(Tick(0), fault, Origin::Schedule);
+    }
+
     fn note_dropped(&self) {
         if let Some(life) = self.told.borrow_mut().lives.last_mut() {
             life.dropped = life.dropped.min(self.now());
@@ -176,7 +201,9 @@ impl Tenant {
 
     /// Claims keys and reads them. A key keeps its first value as long as its keyspace lives.
     async fn work(self: Rc<Self>, number: usize, mut random: Random) {
-        let client = self.connect().await.in_keyspace(NAME);
+        let (client, site) = self.connect().await;
+        let client = client.in_keyspace(NAME);
+        self.sites.borrow_mut().push(site);
         for own in (number as i64..).step_by(CLIENTS) {
             self.net.sleep(random.millis(0, 400)).await;
             let (key, invoked) = (random.below(KEYS), self.now());

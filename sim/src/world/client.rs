@@ -19,6 +19,11 @@ fn address_of(client: usize) -> SocketAddr {
 }
 
 impl World {
+    /// The site of the next client that connects.
+    pub(crate) fn next_client(&self) -> Site {
+        Site::Client(self.clients.get() + 1)
+    }
+
     /// Connects another client. `adjust` may change its options.
     pub(crate) async fn connect(
         &self,
