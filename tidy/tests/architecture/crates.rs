@@ -41,6 +41,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ),
     ("hunt", &["sim"]),
     ("compat", &["client", "sim"]),
+    ("tidy", &[]),
     (
         "benches",
         &[
