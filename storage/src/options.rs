@@ -55,7 +55,8 @@ pub struct Options {
     /// [staging](crate::Engine::stage), so that other writes do not wait for them. Default: 64 KiB.
     pub stage_bytes: usize,
     /// Memory that changes may take before they are flushed. They may take as much again during the
-    /// flush, and then writes are refused as overload. 1 KiB to 1 GiB. Default: 32 MiB.
+    /// flush, and then writes are refused as overload. 1 KiB to 1 GiB. Default: 32 MiB, with which
+    /// the engine stays within 256 MiB during a bulk load. A larger memtable saves CPU time.
     pub memtable_bytes: u64,
     /// Maximum length of a table. Merged tables are shorter while there is little data: a 128th of
     /// all tables, at least 1 MiB. 1 KiB to 1 GiB. Default: 64 MiB.

@@ -1,5 +1,7 @@
 //! `Topology`: the members of a cluster, its keyspaces, and the replicas of each partition
 //! (docs/protocol.md 2.4).
+//!
+//! The types are in this crate because clients route by them. `dunlin-membership` computes them.
 
 mod change;
 mod dropping;

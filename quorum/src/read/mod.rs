@@ -2,7 +2,8 @@
 //!
 //! This file asks replicas and judges what they show. `fetching.rs` fetches a value that the
 //! answers did not carry, and `write_back.rs` counts who holds a record that is written back. A
-//! read decides nothing about a serial key: it leaves that to a proposer.
+//! read decides nothing about a serial key: it leaves that to a proposer. Serial reads follow
+//! the rule of quorum reads, so this machine serves them, too.
 
 mod fetching;
 mod write_back;

@@ -1,4 +1,5 @@
-//! `Indexed`: what the index holds for a key. Tables and the memtable encode it alike.
+//! `Indexed`: what the index holds for a key. Tables and the memtable encode it alike, so a flush
+//! copies bytes and a merge decodes nothing.
 //!
 //! The first byte has flags. If it is zero, nothing follows: this is the [mark](crate::table::mark)
 //! of a forgotten key. Otherwise these fields follow, in this order, as the flags say

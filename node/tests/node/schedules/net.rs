@@ -1,5 +1,6 @@
 //! `Net`: whole nodes with disks in memory, connected by one queue of messages. A test may hold
-//! messages back.
+//! messages back. It must not duplicate them: a request arrives at most once over QUIC, and
+//! definite refusals rely on that (docs/protocol.md 2.1).
 
 mod changes;
 mod operations;
