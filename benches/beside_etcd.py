@@ -24,21 +24,21 @@ from urllib.request import urlopen
 from dunlin_dev import Cluster, Processes, folder_on_disk
 
 NODES = 3
-# Work, clients, whether all use one key, and the goals for the ratios of rates and of CPU time.
+# Work, clients, whether all use one key.
 ROWS = [
-    ("put", 1, False, "", ""),
-    ("put", 64, False, "8", "10"),
-    ("put", 256, False, "", ""),
-    ("serial", 1, False, "", ""),
-    ("serial", 64, False, "10", ""),
-    ("serial", 256, False, "", ""),
-    ("cas", 1, False, "3", ""),
-    ("cas", 64, False, "8", ""),
-    ("cas", 256, False, "", ""),
-    ("cas", 16, True, "20", ""),
-    ("cas", 256, True, "", ""),
-    ("incr", 16, True, "100", ""),
-    ("incr", 256, True, "200", ""),
+    ("put", 1, False),
+    ("put", 64, False),
+    ("put", 256, False),
+    ("serial", 1, False),
+    ("serial", 64, False),
+    ("serial", 256, False),
+    ("cas", 1, False),
+    ("cas", 64, False),
+    ("cas", 256, False),
+    ("cas", 16, True),
+    ("cas", 256, True),
+    ("incr", 16, True),
+    ("incr", 256, True),
 ]
 NAMES = {"put": "put", "serial": "linearizable read", "cas": "compare-and-set", "incr": "increment"}
 # The load generator for etcd has the same number.
@@ -104,12 +104,12 @@ class Dunlin(Cluster):
 HEAD = """\
 Each cell has Dunlin first and etcd second.
 
-| work | clients | per second | times more | to reach | p50 in ms | p99 in ms \
-| CPU of the nodes per operation in us | times less | to reach | CPU of the client in us |
-|---|---|---|---|---|---|---|---|---|---|---|"""
+| work | clients | per second | times more | p50 in ms | p99 in ms \
+| CPU of the nodes per operation in us | times less | CPU of the client in us |
+|---|---|---|---|---|---|---|---|---|"""
 
 
-def line(load, goals, results):
+def line(load, results):
     """Returns a line of the table. Each result is a pair, ours first."""
     work, clients, hot = load
 
@@ -131,12 +131,10 @@ def line(load, goals, results):
         clients,
         both(rate, "{:,.0f}"),
         f"{ratio(rate):.3g}",
-        goals[0],
         both(lambda result: result["latency_micros"]["p50"] / 1000),
         both(lambda result: result["latency_micros"]["p99"] / 1000),
         both(cpu, "{:,.0f}"),
         f"{1 / max(ratio(cpu), 0.001):.3g}",
-        goals[1],
         both(lambda result: result["cpu"]["client_micros_per_operation"], "{:,.0f}"),
     ]
     return "| " + " | ".join(map(str, cells)) + " |"
@@ -156,13 +154,13 @@ def main():
     with tempfile.TemporaryDirectory(dir=folder_on_disk()) as folder, Processes() as processes:
         stores = Dunlin(program, folder, processes), Etcd(folder, processes)
         print(HEAD, flush=True)
-        for work, clients, hot, *goals in ROWS:
+        for work, clients, hot in ROWS:
             load = (work, clients, hot)
             if not arguments.quick:
                 for store in stores:
                     store.measure(*load, 1)  # warms up
             results = [[store.measure(*load, seconds) for store in stores] for _ in range(turns)]
-            print(line(load, goals, results), flush=True)
+            print(line(load, results), flush=True)
             for name, result in zip(["Dunlin", "etcd"] * turns, sum(results, [])):
                 errors = {k: n for k, n in result["errors"].items() if k != "PRECONDITION_FAILED"}
                 if errors:

@@ -1,4 +1,4 @@
-//! The rows of the table: what is measured, in which unit, and the target.
+//! The rows of the table: what is measured, and in which unit.
 
 use std::fmt;
 
@@ -28,7 +28,6 @@ struct About {
     name: &'static str,
     is_of: &'static str,
     unit: Unit,
-    to_reach: f64,
     work: Work,
 }
 
@@ -51,11 +50,10 @@ impl Row {
     const LONG: [Self; 2] = [Self::LoadMany, Self::ScanMany];
 
     fn about(self) -> About {
-        let about = |name, is_of, unit, to_reach, work| About {
+        let about = |name, is_of, unit, work| About {
             name,
             is_of,
             unit,
-            to_reach,
             work,
         };
         match self {
@@ -63,79 +61,65 @@ impl Row {
                 "load",
                 "1 M puts, no sync, one thread",
                 Unit::Rate,
-                600e3,
                 Work::Load,
             ),
             Self::DurableMany => about(
                 "durable-64",
                 "durable puts, 64 writers, group commit",
                 Unit::Rate,
-                150e3,
                 Work::PutDurably(64),
             ),
             Self::DurableOne => about(
                 "durable-1",
                 "durable puts, one writer",
                 Unit::Rate,
-                14e3,
                 Work::PutDurably(1),
             ),
             Self::Get => about(
                 "get",
                 "random warm gets of 1 M keys, one thread",
                 Unit::Rate,
-                800e3,
                 Work::Read,
             ),
-            Self::GetAbsent => about(
-                "get-absent",
-                "gets of absent keys",
-                Unit::Rate,
-                3e6,
-                Work::Read,
-            ),
+            Self::GetAbsent => about("get-absent", "gets of absent keys", Unit::Rate, Work::Read),
             Self::Scan => about(
                 "scan",
                 "ordered scan with values, 1 M entries",
                 Unit::Rate,
-                5e6,
                 Work::Read,
             ),
             Self::LargePuts => about(
                 "large",
                 "16 KiB puts, 512 MiB, synced at the end",
                 Unit::Bytes,
-                700e6,
                 Work::PutLarge,
             ),
             Self::LargeWritten => {
                 let is_of = "bytes written for each logical byte, 16 KiB values";
-                about("large-written", is_of, Unit::Factor, 1.1, Work::PutLarge)
+                about("large-written", is_of, Unit::Factor, Work::PutLarge)
             }
             Self::Space => {
                 let is_of = "space for each live byte after 5 overwrites, at rest";
-                about("space", is_of, Unit::Factor, 1.3, Work::Overwrite)
+                about("space", is_of, Unit::Factor, Work::Overwrite)
             }
             Self::Reopen => {
                 let is_of = "reopen after kill -9, 5 M keys, until the first get";
-                about("reopen", is_of, Unit::Seconds, 0.3, Work::Reopen)
+                about("reopen", is_of, Unit::Seconds, Work::Reopen)
             }
             Self::Memory => about(
                 "memory",
                 "memory with 5 M keys open, after 10,000 gets",
                 Unit::Memory,
-                64e6,
                 Work::Reopen,
             ),
             Self::LoadMany => {
                 let is_of = "most memory ever in use while 20 M keys are loaded";
-                about("load-20m", is_of, Unit::Memory, 268e6, Work::LoadMany)
+                about("load-20m", is_of, Unit::Memory, Work::LoadMany)
             }
             Self::ScanMany => about(
                 "scan-5m",
                 "ordered scan with values, 5 M entries",
                 Unit::Rate,
-                5e6,
                 Work::ScanMany,
             ),
         }
@@ -159,10 +143,6 @@ impl Row {
     /// The work that gives this row. It may give other rows, too.
     pub(crate) fn work(self) -> Work {
         self.about().work
-    }
-
-    pub(crate) fn to_reach(self) -> String {
-        self.show(self.about().to_reach)
     }
 
     pub(crate) fn show(self, value: f64) -> String {

@@ -16,8 +16,8 @@ impl Table {
 
     pub(crate) fn head(&self) {
         let names: Vec<&str> = self.stores.iter().map(|kind| kind.name()).collect();
-        println!("| row | work | {} | to reach |", names.join(" | "));
-        println!("|---|---|{}---|", "---|".repeat(names.len()));
+        println!("| row | work | {} |", names.join(" | "));
+        println!("|---|---|{}", "---|".repeat(names.len()));
     }
 
     /// Prints the median of each store's runs, and the CPU time of one operation in brackets.
@@ -34,11 +34,10 @@ impl Table {
         });
         let cells: Vec<String> = cells.collect();
         println!(
-            "| `{}` | {} | {} | {} |",
+            "| `{}` | {} | {} |",
             row.name(),
             row.is_of(),
-            cells.join(" | "),
-            row.to_reach()
+            cells.join(" | ")
         );
     }
 }
