@@ -148,7 +148,7 @@ fn hosts_come_and_go_while_links_fail() {
     }
     let mut network = Network::new(5);
     found(&mut network);
-    let guide = blocks("docs/deployment.md", "Adding, replacing and removing nodes");
+    let guide = blocks("docs/operations.md", "Adding, replacing and removing nodes");
     let invite = commands(&guide[0]).remove(0);
     let (replace, leave) = (guide[2].trim(), guide[3].trim());
     let book = Book::default();
