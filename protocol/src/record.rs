@@ -128,7 +128,8 @@ impl Content {
     }
 }
 
-/// What a key holds at one stamp. A record never changes, and one stamp names one record.
+/// What a key holds at one stamp. A record never changes, and one stamp names one record. The only
+/// exception is a [stub](RecordHead::is_stub), which has the stamp of the value that it replaces.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 pub struct Record {
     /// The stamp that names the record and orders it. Zero if the key was never written.
@@ -235,9 +236,14 @@ impl RecordHead {
         self.chunked_len.unwrap_or(self.value_len.into())
     }
 
-    /// Whether the value has expired at `now`.
+    /// Whether this is a stub: an expired value whose content was given up (docs/protocol.md 2.3).
+    pub fn is_stub(&self) -> bool {
+        self.tombstone && self.expires_at.is_some()
+    }
+
+    /// Whether the value has expired at `now`. A stub has at any time.
     pub fn is_expired(&self, now: Millis) -> bool {
-        self.expires_at.is_some() && self.expires_at <= now
+        self.is_stub() || self.expires_at.is_some() && self.expires_at <= now
     }
 
     /// Whether the key has a value at `now`.

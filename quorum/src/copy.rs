@@ -425,9 +425,7 @@ impl PartitionCopy {
             None => {
                 let shows = |replica: &usize| {
                     let mut shown = views.iter().filter(|(r, _)| r == replica);
-                    shown.any(|(_, v)| {
-                        (v.ballot, v.record.head.stamp) == (current.ballot, head.stamp)
-                    })
+                    shown.any(|(_, v)| (v.ballot, v.record.head) == (current.ballot, head))
                 };
                 let mut order = self.order.iter().copied();
                 let next = order.find(|r| !open.asked.contains(*r) && shows(r));

@@ -48,8 +48,7 @@ pub(crate) fn next_step(views: &[(usize, View)], quorums: &Quorums) -> RepairSte
             },
         },
         None => {
-            let holds =
-                |v: &View| v.ballot == current.ballot && v.record.head.stamp == current.stamp;
+            let holds = |v: &View| v.ballot == current.ballot && v.record.head == head;
             let holders = views
                 .iter()
                 .filter(|(_, v)| holds(v))

@@ -29,20 +29,21 @@ pub(crate) fn newest_settled(views: &[(usize, View)], quorums: &Quorums) -> Curr
     combine(&records, quorums).current
 }
 
-/// Returns the record or pending with this stamp, if the view shows it.
-pub(crate) fn record_at(view: &View, stamp: Stamp) -> Option<&RecordView> {
-    view.records().find(|record| record.head.stamp == stamp)
+/// Returns the record or pending with this stamp, if the view shows it and it is no stub.
+pub(crate) fn value_at(view: &View, stamp: Stamp) -> Option<&RecordView> {
+    view.records()
+        .find(|record| record.head.stamp == stamp && !record.head.is_stub())
 }
 
 /// Returns the content of the record with this head, if any view carries it. One stamp names one
-/// record, so it does not matter which view this is.
+/// value, so it does not matter which view this is.
 pub(crate) fn content_in(views: &[(usize, View)], head: &RecordHead) -> Option<Content> {
     if head.tombstone {
         return Some(Content::Tombstone);
     }
     views
         .iter()
-        .filter_map(|(_, view)| record_at(view, head.stamp))
+        .filter_map(|(_, view)| value_at(view, head.stamp))
         .find_map(|record| record.content.clone())
 }
 
@@ -61,8 +62,9 @@ pub(crate) fn whole_in(views: &[(usize, View)], current: &Current) -> Option<Rec
     let lineage = if current.ballot.is_zero() {
         Vec::new()
     } else {
-        let shown = views.iter().filter_map(|(_, v)| record_at(v, stamp));
-        shown.filter_map(|record| record.lineage.clone()).next()?
+        let shown = views.iter().flat_map(|(_, view)| view.records());
+        let mut same = shown.filter(|record| record.head.stamp == stamp);
+        same.find_map(|record| record.lineage.clone())?
     };
     Some(Record {
         stamp,

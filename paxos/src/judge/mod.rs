@@ -119,8 +119,10 @@ impl Case<'_> {
         &self.current.head
     }
 
+    /// Whether the record is a value that has expired, or its stub. Other replicas may still hold
+    /// the value of a stub, so its end has to be decided, too.
     fn is_expired(&self) -> bool {
-        !self.head().tombstone && self.head().is_expired(self.now)
+        self.head().is_expired(self.now)
     }
 
     fn is_live(&self) -> bool {

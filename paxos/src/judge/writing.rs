@@ -132,6 +132,10 @@ impl Case<'_> {
     /// Whether the record, which an operation with the same id made, shows that it was another one.
     pub(super) fn differs(&self, mutation: &Mutation) -> bool {
         let (head, content) = (self.head(), self.current.content.as_ref());
+        if head.is_stub() {
+            // A put made the value, and nothing else is left to compare.
+            return mutation.stored(self.op_id).is_none();
+        }
         if let Some((stored, _)) = mutation.stored(self.op_id) {
             let has_other = |content: &Content| !content.has_value_of(&stored);
             return head.tombstone

@@ -2,7 +2,7 @@
 //! one operation after the other (2.1).
 
 use dunlin_protocol::register::{RecordView, RegisterRequest, combine};
-use dunlin_protocol::{Ballot, Content, DrawError, Mark, Record, ReplicaSet, Stamp, WHOLE_LEN};
+use dunlin_protocol::{Ballot, DrawError, Mark, Record, ReplicaSet, Stamp, WHOLE_LEN};
 
 use crate::config::Context;
 use crate::effect::Ending;
@@ -241,8 +241,8 @@ impl Proposer {
             mark,
         } = draft;
         // A mark alone changes nothing that a user sees. A compare-and-set by version must still
-        // succeed.
-        let is_kept = mark.is_some() && (content == Content::Tombstone) == head.tombstone;
+        // succeed. The only other record with a mark is the tombstone that ends an expired value.
+        let is_kept = mark.is_some() && expires_at == head.expires_at;
         if !op_id.is_zero() {
             self.memory.add(op_id, stamp);
         }

@@ -1,6 +1,7 @@
 //! What the views of several replicas say together: P2 of docs/protocol.md 1.5, and the judgement
 //! of a quorum read (1.6).
 
+use crate::record::RecordHead;
 use crate::time::{Ballot, Stamp};
 use crate::topology::{Quorums, ReplicaSet};
 
@@ -168,12 +169,15 @@ fn was_dropped_in_part(entry: &Current, views: &[(usize, View)]) -> bool {
         && views.iter().any(|(_, v)| written_again(v))
 }
 
+/// Returns the plain record of the highest stamp. A value goes before its own stub, so that one
+/// replica's clock does not end a value that the others hold (2.3).
 fn newest_plain(views: &[(usize, View)]) -> Current {
     let plain = views.iter().filter(|(_, v)| v.ballot.is_zero());
     let newest = plain.max_by_key(|(r, v)| {
         (
             v.record.head.stamp,
             v.record.head.reach,
+            !v.record.head.is_stub(),
             std::cmp::Reverse(*r),
         )
     });
@@ -187,6 +191,20 @@ fn newest_plain(views: &[(usize, View)]) -> Current {
         // If no view had ballot zero, there would be a top entry. One that was set aside has a
         // plain record above it.
         None => unreachable!("views without an entry have a plain one"),
+    }
+}
+
+/// Whether a replica with the view `own` holds the record that another one shows with this ballot
+/// and head, or one that wins over it by P2. Pendings do not count.
+///
+/// A serial tombstone and a plain record long after it do not cover each other. The plain one wins
+/// by the exception of P2, but loses to any older value with a ballot that a third replica holds.
+/// An Install answers `Unsettled` in both directions, and a proposer has to decide.
+pub fn covers(own: &View, ballot: Ballot, head: &RecordHead) -> bool {
+    let held = &own.record.head;
+    match (own.ballot.is_zero(), ballot.is_zero()) {
+        (false, true) => !(held.tombstone && head.stamp.is_long_after(held.stamp)),
+        _ => (own.ballot, held.stamp) >= (ballot, head.stamp),
     }
 }
 

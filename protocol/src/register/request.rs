@@ -52,11 +52,11 @@ pub enum RegisterRequest {
         /// A record that another replica showed.
         record: Record,
     },
-    /// Forget a tombstone that all replicas hold, if it has aged. No node sends this yet (1.10).
+    /// Forget a tombstone, an expired plain value or a promise, if it has aged (1.10).
     Drop {
-        /// The tombstone's ballot.
+        /// The ballot of the record.
         ballot: Ballot,
-        /// The tombstone's stamp.
+        /// The stamp of the record.
         stamp: Stamp,
         /// The time at which the collector started, by its own clock.
         started_at: Millis,

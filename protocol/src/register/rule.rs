@@ -138,12 +138,8 @@ impl<P: Copy> Register<P> {
                 stamp,
                 started_at,
             } => {
-                let head = self.head();
-                let same = self.ballot == *ballot
-                    && head.stamp == *stamp
-                    && head.tombstone
-                    && self.pending.is_none();
-                if same && self.is_aged(*started_at, wall, times) {
+                let same = self.ballot == *ballot && self.head().stamp == *stamp;
+                if same && self.is_collectable(*started_at, wall, times) {
                     change(RegisterReply::Dropped, Change::Forget)
                 } else {
                     answer(RegisterReply::NotDropped)

@@ -1,7 +1,7 @@
 //! P2 of docs/protocol.md 1.5 and the judgement of 1.6, line by line.
 
 use dunlin_protocol::register::{
-    Combination, Current, PendingView, ReadJudgement, RecordView, View, combine, judge_read,
+    Combination, Current, PendingView, ReadJudgement, RecordView, View, combine, covers, judge_read,
 };
 use dunlin_protocol::{Ballot, Content, Millis, Quorums, Record, ReplicaSet, Stamp};
 use proptest::prelude::*;
@@ -431,5 +431,58 @@ proptest! {
             ReadJudgement::WriteBack(of) => prop_assert!(!combination.has_entry && of == current),
             ReadJudgement::Propose => prop_assert!(views.iter().any(|(_, v)| v.is_serial())),
         }
+    }
+}
+
+#[test]
+fn a_value_goes_before_its_own_stub() {
+    let expiring = |mut view: View| {
+        view.record.head.expires_at = Millis(9);
+        view
+    };
+    let (value, stub) = (expiring(view(6, 0)), expiring(grave(6, 0)));
+    let views = [stub.clone(), value];
+    check(
+        "mixed",
+        &views,
+        ((1, false, 0, 6), false, true, &[0, 1], true),
+    );
+    let views = [view(5, 0), stub];
+    check(
+        "older",
+        &views,
+        ((1, false, 0, 6), false, false, &[1], false),
+    );
+}
+
+#[test]
+fn a_replica_covers_what_loses_to_its_record() {
+    for (rule, own, theirs, expected) in [
+        ("the same", view(6, 0), view(6, 0), true),
+        ("a later stamp", view(7, 0), view(6, 0), true),
+        ("under a promise", promised(9, view(7, 0)), view(6, 0), true),
+        ("an earlier stamp", view(5, 0), view(6, 0), false),
+        ("absent", view(0, 0), grave(6, 0), false),
+        ("a higher ballot", view(6, 8), view(7, 7), true),
+        ("a lower ballot", view(6, 7), view(6, 8), false),
+        (
+            "only a pending",
+            pending(8, 6, view(0, 0)),
+            view(6, 8),
+            false,
+        ),
+        ("a ballot", view(6, 5), view(LATER, 0), true),
+        ("no ballot", view(LATER, 0), view(6, 5), false),
+        ("a tombstone, soon before", grave(6, 5), view(7, 0), true),
+        (
+            "a tombstone, long before",
+            grave(6, 5),
+            view(LATER, 0),
+            false,
+        ),
+        ("long after a tombstone", view(LATER, 0), grave(6, 5), false),
+    ] {
+        let found = covers(&own, theirs.ballot, &theirs.record.head);
+        assert_eq!(found, expected, "{rule}");
     }
 }

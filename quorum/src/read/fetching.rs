@@ -3,7 +3,7 @@
 use dunlin_protocol::register::{View, Want};
 use dunlin_protocol::{Mark, ReplicaSet, Stamp, Status, Tick};
 
-use crate::settled::{newest_settled, record_at};
+use crate::settled::{newest_settled, value_at};
 
 use super::{Phase, Read, ReadEnding, has_content};
 
@@ -37,7 +37,7 @@ impl Read {
         let shows = |r: usize| {
             self.views
                 .iter()
-                .any(|(v, view)| *v == r && record_at(view, *stamp).is_some())
+                .any(|(v, view)| *v == r && value_at(view, *stamp).is_some())
         };
         let holder = self
             .candidates

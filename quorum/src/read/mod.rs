@@ -19,7 +19,7 @@ use dunlin_protocol::{Answer, Ballot, Failure, Mark, Record, ReplicaSet, Stamp, 
 use crate::candidates::Candidates;
 use crate::effect::Effect;
 use crate::repair::{RepairStep, next_step, note_installed};
-use crate::settled::{content_in, newest_settled, record_at, whole_in};
+use crate::settled::{content_in, newest_settled, value_at, whole_in};
 use crate::target::Target;
 
 use self::write_back::WriteBack;
@@ -283,7 +283,7 @@ impl Read {
     fn take_view(&mut self, now: Tick, replica: usize, view: View) {
         remove(&mut self.outstanding, replica);
         self.candidates.answer(replica);
-        let has_content_of = |stamp| record_at(&view, stamp).is_some_and(has_content);
+        let has_content_of = |stamp| value_at(&view, stamp).is_some_and(has_content);
         let judge = match &self.phase {
             Phase::Asking => true,
             Phase::Fetching { stamp, tried, .. } => {

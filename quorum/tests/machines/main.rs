@@ -8,4 +8,5 @@ mod proposer;
 mod read;
 mod run;
 mod scan;
+mod stubs;
 mod write;

@@ -1,5 +1,6 @@
 //! One table for each rule.
 
+mod stubs;
 mod writing;
 
 use bytes::Bytes;

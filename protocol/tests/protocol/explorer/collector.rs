@@ -1,5 +1,4 @@
-//! `Collector`: collects a tombstone (docs/protocol.md 1.10). Nodes do not do this yet, so only the
-//! explorer has one.
+//! `Collector`: collects a tombstone (docs/protocol.md 1.10).
 
 use std::collections::VecDeque;
 
