@@ -50,6 +50,7 @@ pub(crate) struct Tally {
 
 impl Tally {
     pub(crate) fn count(&mut self, replica: usize, vote: Vote) {
+        debug_assert!(!self.has_answered(replica), "a replica counts once");
         let set = match vote {
             Vote::Yes => &mut self.yes,
             Vote::Rejected => &mut self.rejected,

@@ -85,6 +85,7 @@ impl Candidates {
     }
 
     pub(crate) fn answer(&mut self, replica: usize) {
+        debug_assert!(self.asked.contains(replica), "{replica} was not asked");
         self.answered.insert(replica);
     }
 
@@ -95,6 +96,7 @@ impl Candidates {
 
     /// Notes that a replica failed. Its answer does not count, not even a later one.
     pub(crate) fn fail(&mut self, replica: usize, status: Option<Status>) {
+        debug_assert!(self.asked.contains(replica), "{replica} was not asked");
         self.failed.insert(replica);
         self.answered = self.answered.without(self.failed);
         if let Some(status) = status {

@@ -394,6 +394,11 @@ impl PartitionCopy {
             return;
         }
         let views = &open.views;
+        debug_assert!(
+            self.quorums
+                .is_quorum(views.iter().map(|(r, _)| *r).collect()),
+            "a key is copied from a quorum"
+        );
         let combination = combine(views, &self.quorums);
         let current = combination.current;
         let is_serial = views.iter().any(|(_, view)| view.is_serial());

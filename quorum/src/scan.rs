@@ -244,6 +244,11 @@ impl Scan {
     }
 
     fn merge(&mut self) {
+        debug_assert_eq!(
+            self.pages.len(),
+            self.candidates.answered().len(),
+            "each replica that counts has shown one page"
+        );
         let last = |page: &ReplicaPage| page.entries.last().map(|e| (e.partition, e.key.clone()));
         let unfinished = self.pages.iter().filter(|(_, page)| !page.done);
         let mut complete_upto = unfinished.filter_map(|(_, page)| last(page)).min();
@@ -275,6 +280,7 @@ impl Scan {
             }
             items.extend(self.judge(place, &shown));
         }
+        debug_assert!(items.len() <= self.plan.limit as usize);
         self.finish(ScanEnding::Page {
             items,
             complete_upto,
@@ -318,6 +324,7 @@ impl Scan {
     }
 
     fn finish(&mut self, ending: ScanEnding) {
+        debug_assert!(!self.ended, "a scan ends once");
         self.ended = true;
         self.effects.push_back(Effect::Finish(ending));
     }

@@ -122,6 +122,11 @@ impl Write {
             Answer::NotSent => self.fail(replica, None, false),
             Answer::Lost => self.fail(replica, None, true),
         }
+        debug_assert_eq!(
+            self.confirmed.len() + self.serial.len() + self.failed.len(),
+            self.all().without(self.unanswered()).len(),
+            "a replica counts once"
+        );
         if !self.ended {
             self.judge(now);
         }
@@ -258,7 +263,27 @@ impl Write {
         self.finish(WriteEnding::Failed(failure));
     }
 
+    /// Whether the answers so far allow this ending. One that says "nothing happened" needs the word
+    /// of every replica.
+    fn is_justified(&self, ending: &WriteEnding) -> bool {
+        match ending {
+            WriteEnding::Written { .. } => self.target.is_met(self.confirmed),
+            WriteEnding::GoSerial { tried: doubt }
+            | WriteEnding::Failed(
+                Failure::Refused {
+                    indefinite: doubt, ..
+                }
+                | Failure::TimedOut {
+                    indefinite: doubt, ..
+                },
+            ) => *doubt || !self.resend && !self.may_be_stored && self.unanswered().is_empty(),
+            WriteEnding::Failed(Failure::Unavailable { .. }) => self.confirmed.is_empty(),
+        }
+    }
+
     fn finish(&mut self, ending: WriteEnding) {
+        debug_assert!(!self.ended, "a write ends once");
+        debug_assert!(self.is_justified(&ending), "{ending:?} of {self:?}");
         self.ended = true;
         self.ending = Some(ending);
     }

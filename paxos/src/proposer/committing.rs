@@ -21,6 +21,7 @@ impl Proposer {
         self.backoff.reset();
         self.memory.chosen(&self.config, cx.now.wall);
         let accepted = self.tally.yes();
+        debug_assert!(self.quorums.is_quorum(accepted), "only a quorum chooses");
         self.finish_decided(accepted.len());
         self.pay(accepted.len());
         self.next = (!next.is_zero()).then(|| Next {

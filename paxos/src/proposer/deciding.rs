@@ -33,6 +33,7 @@ impl Proposer {
             return;
         };
         let views = std::mem::take(views);
+        debug_assert_eq!(views.len(), self.tally.yes().len(), "a view a promise");
         #[cfg(test)]
         let views = crate::explore::bend_views(self.broken, views);
         let combination = combine(&views, &self.quorums);
@@ -281,6 +282,11 @@ impl Proposer {
     /// Asks all replicas to accept a record, and to promise a ballot for the next round.
     fn accept(&mut self, cx: &mut Context<'_>, record: Record) {
         Mark::Proposes.meet();
+        let is_unused = std::mem::replace(&mut self.proposed, self.ballot) < self.ballot;
+        #[cfg(test)]
+        let is_unused = is_unused || self.broken.is_some();
+        debug_assert!(is_unused, "one ballot carries one proposal");
+        debug_assert!(self.batch.len() <= self.config.batch.max(1));
         // Without a promise, the next round begins with a Prepare.
         let next = cx.clock.draw_above(self.ballot, cx.now.wall);
         let next = next.unwrap_or(Ballot::ZERO);

@@ -140,6 +140,7 @@ impl Proposer {
     }
 
     pub(super) fn finish(&mut self, item: Item, ending: Ending) {
+        debug_assert!(item.allows(&ending), "{ending:?} of {item:?}");
         self.effects.push_back(Effect::Finish {
             number: item.number,
             in_doubt: item.may_take_effect(),

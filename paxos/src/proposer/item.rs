@@ -1,6 +1,6 @@
 //! `Item`: an operation in the hands of a proposer.
 
-use dunlin_protocol::{Action, Stamp};
+use dunlin_protocol::{Action, Failure, Stamp};
 
 use crate::attempt::Attempt;
 use crate::effect::Ending;
@@ -60,6 +60,20 @@ impl Item {
     /// outcome queries.
     pub(super) fn may_take_effect(&self) -> bool {
         self.attempt.action.is_write() && (self.attempt.tried || self.in_doubt)
+    }
+
+    /// Whether the operation may end in this way. A failure is definite only if the operation cannot
+    /// take effect any more.
+    pub(super) fn allows(&self, ending: &Ending) -> bool {
+        match ending {
+            Ending::Failed(
+                Failure::TimedOut { indefinite, .. } | Failure::Refused { indefinite, .. },
+            ) => *indefinite || !self.may_take_effect(),
+            Ending::Failed(Failure::Unavailable { .. }) => !self.may_take_effect(),
+            Ending::Redraw { .. } => !self.is_tried(),
+            Ending::Crowded => !self.sent,
+            _ => true,
+        }
     }
 
     /// Adds the number that an increment made, if a later round found it applied and this proposer

@@ -86,6 +86,8 @@ pub struct Proposer {
     /// When the first operation of the round expires.
     deadline: Millis,
     ballot: Ballot,
+    /// The ballot of the last proposal.
+    proposed: Ballot,
     seen: Stamp,
     effects: VecDeque<Effect>,
     #[cfg(test)]
@@ -117,6 +119,7 @@ impl Proposer {
             timer: Tick::NEVER,
             deadline: Millis::NONE,
             ballot: Ballot::ZERO,
+            proposed: Ballot::ZERO,
             seen: Stamp::ZERO,
             effects: VecDeque::new(),
             #[cfg(test)]
@@ -225,6 +228,11 @@ impl Proposer {
 
     /// Returns the next effect, if there is one.
     pub fn poll_effect(&mut self) -> Option<Effect> {
+        let undecided = self.queue.len() + self.batch.len() + self.winners.len();
+        debug_assert!(
+            undecided == 0 || !matches!(self.state, State::Rest(_)),
+            "no operation waits for a proposer that rests"
+        );
         let effect = self.effects.pop_front();
         if effect.is_none() && self.is_idle() {
             // It may stay for long. A driver keeps many of them.

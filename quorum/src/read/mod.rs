@@ -350,6 +350,7 @@ impl Read {
         if !self.candidates.is_met() {
             return;
         }
+        debug_assert!(self.has_enough_views(), "{:?}", self.candidates);
         let quorums = self.candidates.target().quorums;
         if !self.candidates.target().is_quorum() {
             return self.answer_or_fetch(now, newest_settled(&self.views, &quorums));
@@ -362,6 +363,12 @@ impl Read {
             },
             ReadJudgement::Propose => self.try_again(now),
         }
+    }
+
+    /// Whether the views come from different replicas, which meet the level.
+    fn has_enough_views(&self) -> bool {
+        let shown: ReplicaSet = self.views.iter().map(|(replica, _)| *replica).collect();
+        shown.len() == self.views.len() && self.candidates.target().is_met(shown)
     }
 
     fn answer_or_fetch(&mut self, now: Tick, current: Current) {
@@ -407,6 +414,10 @@ impl Read {
     }
 
     fn write_back(&mut self, record: Record) {
+        debug_assert!(
+            self.views.iter().all(|(_, view)| !view.is_serial()),
+            "only a proposer changes a serial key"
+        );
         Mark::ReadWritesBack.meet();
         self.repairs = true;
         self.outstanding = ReplicaSet::EMPTY;
@@ -452,6 +463,10 @@ impl Read {
     }
 
     fn end(&mut self, ending: ReadEnding) {
+        debug_assert!(
+            !matches!(self.phase, Phase::Repairing { .. } | Phase::Over),
+            "a read ends once"
+        );
         self.confirmed = match &self.phase {
             Phase::WritingBack(write_back) => write_back.equal.len(),
             _ => self.candidates.answered().len(),

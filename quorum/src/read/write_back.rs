@@ -32,6 +32,10 @@ impl WriteBack {
 
     /// Takes a replica's answer. Returns `false` if it says nothing new.
     pub(super) fn take(&mut self, replica: usize, answer: &Answer, quorums: &Quorums) -> bool {
+        debug_assert!(
+            self.equal.and(self.lost).is_empty(),
+            "a replica counts once"
+        );
         if !quorums
             .all()
             .without(self.equal)
