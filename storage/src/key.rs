@@ -45,6 +45,16 @@ impl KeyRef<'_> {
     }
 }
 
+/// Encodes a partition and keyspace.
+pub(crate) fn prefix(keyspace: KeyspaceId, partition: PartitionId) -> Prefix {
+    let key = KeyRef {
+        partition,
+        keyspace,
+        key: b"",
+    };
+    key.prefix()
+}
+
 /// Encodes a key.
 pub(crate) fn encode_key(key: KeyRef<'_>) -> Vec<u8> {
     [&key.prefix(), key.key].concat()

@@ -58,6 +58,7 @@ pub use disk::blob::{load_blob, store_blob};
 pub use disk::{Disk, DiskFile, FileDisk, MemoryDisk, Wait, read_past_damage, write_all};
 pub use engine::Engine;
 pub use engine::read::found::Found;
+pub use engine::read::listed::Listed;
 pub use engine::read::pinned::Pinned;
 pub use engine::read::range::ScanRange;
 pub use engine::read::visited::Visited;

@@ -100,7 +100,12 @@ impl Position {
     /// Below all other positions. Stands for everything that is known to be durable.
     pub const ZERO: Self = Self(0);
 
-    /// The number, for traces and metrics.
+    /// The position with a number that [`get`](Self::get) returned.
+    pub fn new(number: u64) -> Self {
+        Self(number)
+    }
+
+    /// The number, for messages, traces and metrics.
     pub fn get(self) -> u64 {
         self.0
     }

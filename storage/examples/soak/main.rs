@@ -8,6 +8,8 @@
 //! The exit code is 0 if everything was right. Without `--dir` the data are in a temporary
 //! directory, which stays if something was wrong.
 
+#![allow(deprecated, reason = "deprecated functions have to keep working")]
+
 mod model;
 mod round;
 

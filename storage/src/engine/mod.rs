@@ -6,6 +6,7 @@
 //!
 //! No lock that a read or an update takes is held across I/O.
 
+mod blobs;
 pub(crate) mod counters;
 mod fail;
 mod publish;
@@ -48,10 +49,10 @@ use crate::table::BlockCache;
 /// The storage engine of a node. It is shared between threads; every method takes `&self`.
 ///
 /// - **Keys:** [`entry`](Self::entry), [`get`](Self::get), [`update`](Self::update),
-///   [`load`](Self::load) and [`scan`](Self::scan). [`pin`](Self::pin) keeps all keys as they are
-///   at one moment.
-/// - **Digests** of what a partition holds: [`digest`](Self::digest),
-///   [`digest_roots`](Self::digest_roots) and [`scan_leaf`](Self::scan_leaf).
+///   [`load`](Self::load) and [`scan`](Self::scan).
+/// - **Comparing replicas:** [`root_as_of`](Self::root_as_of) is the digest of what a partition
+///   holds, [`changes`](Self::changes) lists what was written after a position, and
+///   [`unsettled_keys`](Self::unsettled_keys) what has a pending.
 /// - **Large records:** [`stage`](Self::stage) them first, then call
 ///   [`update_staged`](Self::update_staged).
 /// - **Durability:** `update` appends in memory only. It wakes the writer thread
@@ -93,6 +94,8 @@ pub struct Engine {
     blocks: BlockCache,
     /// Number of keys that are held.
     keys: AtomicU64,
+    /// The log's end at the opening. Replayed entries have no position, and changed before it.
+    opened_at: u64,
     /// Open pins. Locked before shards.
     pins: Mutex<Vec<Arc<Pin>>>,
 
@@ -143,6 +146,7 @@ impl Engine {
             view: RwLock::new(Arc::new(view)),
             blocks: BlockCache::new(options.cache_bytes - options.entry_cache_bytes()),
             keys: AtomicU64::new(keys),
+            opened_at: end,
             pins: Mutex::default(),
             writer: Mutex::new(Writer::new(&tail, end, next_base)),
             maintenance: Mutex::default(),

@@ -1,5 +1,5 @@
-//! `PartitionDigest`: two replicas of a partition compare their digests to find out where they
-//! differ (Merkle, 1987; Demers et al., 1987).
+//! `Digest`: two replicas of a partition compare their digests to find out whether they differ
+//! (Demers et al., 1987).
 //!
 //! A register that holds a record or a tombstone **contributes** the first 16 bytes of the BLAKE3
 //! hash of these bytes, with little-endian numbers:
@@ -11,21 +11,19 @@
 //! | 32.. | the key, without partition and keyspace |
 //!
 //! Promises and pending records contribute nothing. A register that has one, and that a copy has to
-//! look at for that reason, is **unsettled** ([`is_unsettled`]). The highest six bits of a key's
-//! hash (see [`key`](crate::key)) are the number of its **leaf**. A leaf's digest is the exclusive
-//! or of what its keys contribute, and the partition's **root** is the exclusive or of its leaves.
-//! So a write changes both in place, and a caller can combine the roots of any partitions.
+//! look at for that reason, is **unsettled** ([`is_unsettled`]). A partition's **root** is the
+//! exclusive or of what its keys contribute. So a write changes it in place, and a caller can
+//! combine the roots of any partitions. The highest six bits of a key's hash (see
+//! [`key`](crate::key)) are the number of its **leaf**, whose digest is computed only on demand.
 //!
 //! Nodes compare digests, so none of this may change without a new version of the protocol.
 
 use std::fmt;
 use std::ops::{BitXor, BitXorAssign};
-use std::sync::Arc;
 
 use dunlin_protocol::register::Register;
 use dunlin_protocol::{Ballot, Stamp};
 
-use crate::index::digests::Leaves;
 use crate::key::{FullKey, KeyRef, PREFIX_LEN};
 use crate::place::{Place, Position};
 
@@ -107,24 +105,27 @@ impl Leaf {
 /// The digest of what a partition holds of a keyspace.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PartitionDigest {
-    pub(crate) leaves: Arc<Leaves>,
+    pub(crate) root: Digest,
+    pub(crate) records: u64,
+    pub(crate) leaves: Box<[Digest; Leaf::LEAVES]>,
+    pub(crate) unsettled: u64,
     pub(crate) position: Position,
 }
 
 impl PartitionDigest {
     /// The digest of all records.
     pub fn root(&self) -> Digest {
-        self.leaves.root
+        self.root
     }
 
     /// The digest of each leaf's records.
     pub fn leaves(&self) -> &[Digest; Leaf::LEAVES] {
-        &self.leaves.leaves
+        &self.leaves
     }
 
     /// The number of records, including tombstones.
     pub fn records(&self) -> u64 {
-        self.leaves.records
+        self.records
     }
 
     /// The leaves that have an unsettled register, a bit for each, the lowest for the first leaf.
@@ -133,7 +134,7 @@ impl PartitionDigest {
     /// with the same digest of a leaf hold the same only if the leaf is settled at all of them
     /// (docs/protocol.md 1.9).
     pub fn unsettled(&self) -> u64 {
-        self.leaves.unsettled_leaves()
+        self.unsettled
     }
 
     /// The digest has everything that was appended to the log up to this position. It may be shown

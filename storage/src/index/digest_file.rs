@@ -5,15 +5,18 @@
 //! continues from there. If the file is damaged, or a flush had no room for it on a full disk, the
 //! digests are made from the tables.
 //!
-//! The contents, little-endian: format version, 4 (4); the number of digests (4); for each its
-//! partition (2), keyspace (4), number of keys (8), of records (8), and of those with a value (8),
-//! the length of the keys and values of these (8), a bit for each leaf that is not zero, the lowest
-//! bit for the first leaf (8), these leaves (16 each), a bit for each leaf with unsettled registers
-//! (8), and their numbers (4 each). Earlier versions counted less: 3 no lengths, 2 neither keys nor
-//! unsettled registers, and 1 no values. Their digests are made from the tables, too.
+//! The contents, little-endian: 3 (4), 0xffffffff (4), format version, 5 (4); the number of digests
+//! (4); for each its partition (2), keyspace (4), number of keys (8), of records (8), and of those
+//! with a value (8), the length of the keys and values of these (8), its root (16), the number of
+//! unsettled registers (8), and of those with a pending (8).
+//!
+//! Versions 1 to 4 begin with their number, followed by the number of digests. Up to 3 they counted
+//! too little, so every program ignores them and makes the digests from the tables. The first 3
+//! makes a program that knows only version 4 do that, too. Version 4 has, instead of the root and
+//! what follows it, a bit for each leaf that is not zero (8), these leaves (16 each), a bit for
+//! each leaf with unsettled registers (8), and their numbers (4 each).
 
 use std::io;
-use std::sync::Arc;
 
 use dunlin_protocol::register::Register;
 
@@ -21,18 +24,22 @@ use crate::disk::blob::{self, BlobWriter, load_blob};
 use crate::disk::{Disk, Wait};
 use crate::error::{Affected, Damage, DamageKind, FileError, Malformed, OpenError, ReadError};
 use crate::findings::{Findings, add_suspects};
-use crate::index::digest::{Digest, Leaf};
-use crate::index::digests::{Captured, DigestChange, Digests, Leaves};
+use crate::index::digest::Digest;
+use crate::index::digests::{Captured, DigestChange, Digests, Summary};
 use crate::index::indexed::Indexed;
 use crate::index::levels::Levels;
 use crate::index::merging::Merging;
-use crate::key::{Prefix, hash_key, split_key};
+use crate::key::{Prefix, split_key};
 use crate::place::{LIMIT, TABLES_DIR, id_in};
 use crate::table::PassedOver;
 
-const VERSION: u32 = 4;
-/// Maximum length of one digest in the file.
-const MAX_ENCODED_LEN: usize = 54 + 20 * Leaf::LEAVES;
+const VERSION: u32 = 5;
+/// The last version with leaves.
+const LEAVES_VERSION: u32 = 4;
+/// The two words before the version.
+const IGNORED: [u32; 2] = [3, u32::MAX];
+/// The length of one digest in the file.
+const ENCODED_LEN: usize = 70;
 /// About this many bytes are written at once.
 const PIECE_LEN: usize = 64 << 10;
 
@@ -54,34 +61,41 @@ impl DigestsId {
 
 fn decode(bytes: &[u8]) -> Result<Digests, BadContents> {
     let mut rest = bytes;
-    let version = word(&mut rest)?;
-    if version != VERSION {
+    let mut version = word(&mut rest)?;
+    let mut count = word(&mut rest)?;
+    let known = match [version, count] == IGNORED {
+        true => {
+            (version, count) = (word(&mut rest)?, word(&mut rest)?);
+            VERSION
+        }
+        false => LEAVES_VERSION,
+    };
+    if version != known {
         return Err(BadContents::Version(version));
     }
     let mut digests = Digests::default();
-    for _ in 0..word(&mut rest)? {
+    for _ in 0..count {
         let (partition, keyspace) = (u16::from_le_bytes(take(&mut rest)?), word(&mut rest)?);
-        let mut leaves = Leaves {
-            keys: u64::from_le_bytes(take(&mut rest)?),
-            records: u64::from_le_bytes(take(&mut rest)?),
-            values: u64::from_le_bytes(take(&mut rest)?),
-            bytes: u64::from_le_bytes(take(&mut rest)?),
-            ..Leaves::default()
+        let mut summary = Summary {
+            keys: long(&mut rest)?,
+            records: long(&mut rest)?,
+            values: long(&mut rest)?,
+            bytes: long(&mut rest)?,
+            ..Summary::default()
         };
-        let present = u64::from_le_bytes(take(&mut rest)?);
-        for (number, leaf) in leaves.leaves.iter_mut().enumerate() {
-            if present >> number & 1 > 0 {
-                *leaf = Digest::from_bytes(take(&mut rest)?);
-                leaves.root ^= *leaf;
+        if version == LEAVES_VERSION {
+            for _ in 0..long(&mut rest)?.count_ones() {
+                summary.root ^= Digest::from_bytes(take(&mut rest)?);
             }
-        }
-        let unsettled = u64::from_le_bytes(take(&mut rest)?);
-        for (number, count) in leaves.unsettled.iter_mut().enumerate() {
-            if unsettled >> number & 1 > 0 {
-                *count = word(&mut rest)?;
+            for _ in 0..long(&mut rest)?.count_ones() {
+                summary.unsettled += u64::from(word(&mut rest)?);
             }
+            summary.pendings = summary.unsettled;
+        } else {
+            summary.root = Digest::from_bytes(take(&mut rest)?);
+            (summary.unsettled, summary.pendings) = (long(&mut rest)?, long(&mut rest)?);
         }
-        if leaves.keys >= LIMIT {
+        if summary.keys >= LIMIT {
             return Err(BadContents::Malformed);
         }
         let mut prefix = Prefix::default();
@@ -90,7 +104,7 @@ fn decode(bytes: &[u8]) -> Result<Digests, BadContents> {
         if digests.find(&prefix).is_some() {
             return Err(BadContents::Malformed);
         }
-        digests.insert(prefix, Arc::new(leaves));
+        digests.insert(prefix, summary);
     }
     if rest.is_empty() {
         Ok(digests)
@@ -109,7 +123,7 @@ fn load(disk: &dyn Disk, id: DigestsId) -> Result<Result<Option<Digests>, Damage
         Err(error) => Err(error.into()),
         Ok(Some(contents)) => match decode(&contents) {
             Ok(digests) => Ok(Ok(Some(digests))),
-            Err(BadContents::Version(1..VERSION)) => Ok(Ok(None)),
+            Err(BadContents::Version(1..LEAVES_VERSION)) => Ok(Ok(None)),
             Err(BadContents::Version(found)) => Err(OpenError::Version {
                 file: name,
                 found,
@@ -175,8 +189,7 @@ fn of_tables(
     while let Some(key) = merging.key() {
         match Indexed::decode(merging.body()) {
             Ok(indexed) => {
-                let change =
-                    DigestChange::of(hash_key(key), key, &Register::default(), &indexed.register);
+                let change = DigestChange::of(key, &Register::default(), &indexed.register);
                 change.iter().for_each(|change| digests.apply(change));
             }
             Err(Malformed) => findings.add(Damage {
@@ -209,26 +222,22 @@ pub(crate) fn check(disk: &dyn Disk, id: DigestsId) -> Result<(Option<Damage>, u
     Ok((load(disk, id)?.err(), len))
 }
 
-/// Encodes digests and calls `add` with one piece after another. Many partitions take megabytes.
+/// Encodes digests and calls `add` with one piece after another.
 fn encode<E>(captured: &Captured, mut add: impl FnMut(&[u8]) -> Result<(), E>) -> Result<(), E> {
     let mut ordered: Vec<_> = captured.iter().collect();
     ordered.sort_unstable_by_key(|(prefix, _)| *prefix);
-    let mut out = Vec::with_capacity(PIECE_LEN + MAX_ENCODED_LEN);
-    out.extend_from_slice(&VERSION.to_le_bytes());
-    out.extend_from_slice(&(ordered.len() as u32).to_le_bytes());
-    for ([p0, p1, keyspace @ ..], leaves) in ordered {
+    let mut out = Vec::with_capacity(PIECE_LEN + ENCODED_LEN);
+    for word in [IGNORED[0], IGNORED[1], VERSION, ordered.len() as u32] {
+        out.extend_from_slice(&word.to_le_bytes());
+    }
+    for ([p0, p1, keyspace @ ..], summary) in ordered {
         out.extend_from_slice(&u16::from_be_bytes([*p0, *p1]).to_le_bytes());
         out.extend_from_slice(&u32::from_be_bytes(*keyspace).to_le_bytes());
-        for count in [leaves.keys, leaves.records, leaves.values, leaves.bytes] {
+        for count in [summary.keys, summary.records, summary.values, summary.bytes] {
             out.extend_from_slice(&count.to_le_bytes());
         }
-        let present = |at: usize| u64::from(leaves.leaves[at] != Digest::NONE) << at;
-        out.extend_from_slice(&(0..Leaf::LEAVES).map(present).sum::<u64>().to_le_bytes());
-        for leaf in leaves.leaves.iter().filter(|leaf| **leaf != Digest::NONE) {
-            out.extend_from_slice(&leaf.to_bytes());
-        }
-        out.extend_from_slice(&leaves.unsettled_leaves().to_le_bytes());
-        for count in leaves.unsettled.iter().filter(|count| **count > 0) {
+        out.extend_from_slice(&summary.root.to_bytes());
+        for count in [summary.unsettled, summary.pendings] {
             out.extend_from_slice(&count.to_le_bytes());
         }
         if out.len() >= PIECE_LEN {
@@ -256,6 +265,10 @@ fn word(bytes: &mut &[u8]) -> Result<u32, BadContents> {
     take(bytes).map(u32::from_le_bytes)
 }
 
+fn long(bytes: &mut &[u8]) -> Result<u64, BadContents> {
+    take(bytes).map(u64::from_le_bytes)
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
@@ -263,8 +276,7 @@ mod tests {
     use super::*;
 
     fn captured(digests: &Digests) -> Captured {
-        let mut captured = Captured::new();
-        digests.capture(&mut captured);
+        let mut captured: Captured = digests.iter().collect();
         captured.sort_unstable_by_key(|(prefix, _)| *prefix);
         captured
     }
@@ -284,18 +296,11 @@ mod tests {
 
     proptest! {
         #[test]
-        fn encoded_digests_are_decoded(entries in prop::collection::btree_map(any::<Prefix>(), (any::<u64>(), prop::collection::vec(any::<u128>(), 64)), 0..5)) {
+        fn encoded_digests_are_decoded(entries in prop::collection::btree_map(any::<Prefix>(), any::<([u64; 6], [u8; 16])>(), 0..5)) {
             let mut digests = Digests::default();
-            for (prefix, (mask, numbers)) in entries {
-                let keys = mask / 4;
-                let mut leaves = Leaves { keys, records: mask, values: mask / 2, bytes: !mask, ..Leaves::default() };
-                let odd = numbers.iter().map(|number| *number as u32 * (*number as u32 & 1));
-                leaves.unsettled.iter_mut().zip(odd).for_each(|(count, odd)| *count = odd);
-                for (at, number) in numbers.iter().enumerate().filter(|(at, _)| mask >> at & 1 > 0) {
-                    leaves.leaves[at] = Digest::from_bytes(number.to_le_bytes());
-                    leaves.root ^= leaves.leaves[at];
-                }
-                digests.insert(prefix, Arc::new(leaves));
+            for (prefix, ([keys, records, values, bytes, unsettled, pendings], root)) in entries {
+                let (keys, root) = (keys / 4, Digest::from_bytes(root));
+                digests.insert(prefix, Summary { root, keys, records, values, bytes, unsettled, pendings });
             }
             let bytes = encoded(&captured(&digests));
             prop_assert_eq!(decoded(&bytes), Ok(captured(&digests)));
@@ -308,45 +313,45 @@ mod tests {
         fn garbage_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..300), partitions in 0..3u8) {
             let _ = decode(&bytes);
             let _ = decode(&[&[4, 0, 0, 0, partitions, 0, 0, 0], &bytes[..]].concat());
+            let _ = decode(&[&[3, 0, 0, 0, 255, 255, 255, 255, 5, 0, 0, 0, partitions, 0, 0, 0], &bytes[..]].concat());
         }
     }
 
     #[test]
     fn the_format_is_what_it_says() {
-        let mut leaves = Leaves {
+        let mut summary = Summary {
+            root: Digest::from_bytes([3; 16]),
             keys: 4,
             records: 3,
             values: 2,
             bytes: 7,
-            ..Leaves::default()
+            unsettled: 6,
+            pendings: 1,
         };
-        leaves.unsettled[1] = 5;
-        leaves.leaves[0] = Digest::from_bytes([1; 16]);
-        leaves.leaves[63] = Digest::from_bytes([2; 16]);
-        leaves.root = Digest::from_bytes([3; 16]);
-        let captured = vec![([1, 2, 0, 0, 0, 5], Arc::new(leaves))];
-        let bytes = encoded(&captured);
-        assert_eq!(decoded(&bytes), Ok(captured));
-        let parts: [&[u8]; 13] = [
-            &[4, 0, 0, 0],
-            &[1, 0, 0, 0],
-            &[2, 1],
-            &[5, 0, 0, 0],
-            &[4, 0, 0, 0, 0, 0, 0, 0],
-            &[3, 0, 0, 0, 0, 0, 0, 0],
-            &[2, 0, 0, 0, 0, 0, 0, 0],
-            &[7, 0, 0, 0, 0, 0, 0, 0],
-            &[1, 0, 0, 0, 0, 0, 0, 0x80],
-            &[1; 16],
-            &[2; 16],
-            &[2, 0, 0, 0, 0, 0, 0, 0],
-            &[5, 0, 0, 0],
-        ];
+        let prefix = [1, 2, 0, 0, 0, 5];
+        let bytes = encoded(&vec![(prefix, summary)]);
+        assert_eq!(decoded(&bytes), Ok(vec![(prefix, summary)]));
+        let long = |number: u64| number.to_le_bytes();
+        let counts = [4, 3, 2, 7].map(long).concat();
+        let shared = [&[1, 0, 0, 0, 2, 1, 5, 0, 0, 0], &counts[..]].concat();
+        let first = [3, 0, 0, 0, 255, 255, 255, 255, 5, 0, 0, 0];
+        let parts: [&[u8]; 5] = [&first, &shared, &[3; 16], &long(6), &long(1)];
         assert_eq!(bytes, parts.concat());
         assert_eq!(
-            decoded(&[&[5], &bytes[1..]].concat()),
-            Err(BadContents::Version(5))
+            decoded(&[&bytes[..8], &[6], &bytes[9..]].concat()),
+            Err(BadContents::Version(6))
         );
+        let with_leaves: [&[u8]; 7] = [
+            &[4, 0, 0, 0],
+            &shared,
+            &long(1 << 63 | 1),
+            &[1; 16],
+            &[2; 16],
+            &long(0b110),
+            &[5, 0, 0, 0, 1, 0, 0, 0],
+        ];
+        summary.pendings = 6;
+        assert_eq!(decoded(&with_leaves.concat()), Ok(vec![(prefix, summary)]));
         let id = DigestsId(0xab);
         assert_eq!(
             DigestsId::of_file(

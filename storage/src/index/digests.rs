@@ -1,22 +1,19 @@
-//! `Digests`: the digests of all partitions in memory.
+//! `Digests`: the root and the counts of every partition, in memory.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use dunlin_protocol::register::Register;
 use dunlin_protocol::{KeyspaceId, PartitionId, Size};
 use hashbrown::HashTable;
 
-use crate::index::digest::{Digest, Leaf, contribution, is_unsettled, version};
+use crate::index::digest::{Digest, contribution, is_unsettled, version};
+use crate::index::recent::Recent;
 use crate::key::{PREFIX_LEN, Prefix};
 use crate::place::Place;
 
-/// The digest of what a partition holds of a keyspace.
-#[derive(Clone, PartialEq, Eq, Debug)]
-#[repr(C, align(64))]
-pub(crate) struct Leaves {
-    /// The exclusive or of all leaves. It is beside the counts, so that a change touches one cache
-    /// line besides the leaf's.
+/// The root and the counts of what a partition holds of a keyspace.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Summary {
     pub(crate) root: Digest,
     /// The number of registers that hold anything.
     pub(crate) keys: u64,
@@ -26,26 +23,14 @@ pub(crate) struct Leaves {
     pub(crate) values: u64,
     /// The length of their keys and values, as users see them.
     pub(crate) bytes: u64,
-    pub(crate) leaves: [Digest; Leaf::LEAVES],
-    /// The number of unsettled registers in each leaf.
-    pub(crate) unsettled: [u32; Leaf::LEAVES],
+    /// The number of unsettled registers.
+    pub(crate) unsettled: u64,
+    /// The number of those that have a pending. It may be too high if it came from a file of
+    /// version 4, but it never exceeds `unsettled`.
+    pub(crate) pendings: u64,
 }
 
-impl Default for Leaves {
-    fn default() -> Self {
-        Self {
-            root: Digest::NONE,
-            keys: 0,
-            records: 0,
-            values: 0,
-            bytes: 0,
-            leaves: [Digest::NONE; Leaf::LEAVES],
-            unsettled: [0; Leaf::LEAVES],
-        }
-    }
-}
-
-impl Leaves {
+impl Summary {
     pub(crate) fn size(&self) -> Size {
         Size {
             keys: self.values,
@@ -53,28 +38,27 @@ impl Leaves {
         }
     }
 
-    /// A bit for each leaf that has an unsettled register, the lowest for the first leaf.
-    pub(crate) fn unsettled_leaves(&self) -> u64 {
-        let bit = |(leaf, count): (usize, &u32)| u64::from(*count > 0) << leaf;
-        self.unsettled.iter().enumerate().map(bit).sum()
+    pub(crate) fn is_empty(&self) -> bool {
+        self.keys == 0 && self.root == Digest::NONE
     }
 }
 
 /// Roughly the memory that one digest takes.
-pub(crate) const LEAVES_LEN: u64 = size_of::<Leaves>() as u64 + 96;
+pub(crate) const DIGEST_LEN: u64 = size_of::<(Prefix, Summary, Recent)>() as u64 * 3 / 2;
 
 /// The digests of a shard's partitions, or of all partitions. Empty ones are removed.
 #[derive(Clone, Default)]
-pub(crate) struct Digests(HashTable<(Prefix, Arc<Leaves>)>);
+pub(crate) struct Digests(HashTable<(Prefix, Summary, Recent)>);
 
 /// What the change of a register does to its partition's digest.
 pub(crate) struct DigestChange {
     by: Digest,
     prefix: Prefix,
-    leaf: Leaf,
     counts: Counts,
     /// What is added to the length of keys and values.
     bytes: i64,
+    /// The second under which the change is noted for undoing, or 0 if it is not.
+    pub(super) second: u64,
 }
 
 /// What a register adds to the counts of its partition: 0 or 1 each. The difference of two of them
@@ -85,6 +69,7 @@ struct Counts {
     records: i8,
     values: i8,
     unsettled: i8,
+    pendings: i8,
 }
 
 impl Counts {
@@ -98,6 +83,7 @@ impl Counts {
                 .is_some_and(|held| !held.head.tombstone)
                 .into(),
             unsettled: is_unsettled(register).into(),
+            pendings: register.pending.is_some().into(),
         }
     }
 }
@@ -112,14 +98,8 @@ fn bytes_of(key: &[u8], register: &Register<Place>) -> u64 {
 }
 
 impl DigestChange {
-    /// Returns `None` if the change does not affect the digest. `key` is encoded, and `hash` is its
-    /// hash.
-    pub(crate) fn of(
-        hash: u64,
-        key: &[u8],
-        old: &Register<Place>,
-        new: &Register<Place>,
-    ) -> Option<Self> {
+    /// Returns `None` if the change does not affect the digest. `key` is encoded.
+    pub(crate) fn of(key: &[u8], old: &Register<Place>, new: &Register<Place>) -> Option<Self> {
         let (before, after) = (version(old), version(new));
         let (had, has) = (Counts::of(old), Counts::of(new));
         if before == after && had == has {
@@ -136,20 +116,30 @@ impl DigestChange {
         Some(Self {
             by,
             prefix: *key.first_chunk()?,
-            leaf: Leaf::of_hash(hash),
             counts: Counts {
                 keys: has.keys - had.keys,
                 records: has.records - had.records,
                 values: has.values - had.values,
                 unsettled: has.unsettled - had.unsettled,
+                pendings: has.pendings - had.pendings,
             },
             bytes: bytes_of(key, new).wrapping_sub(bytes_of(key, old)) as i64,
+            second: 0,
         })
+    }
+
+    /// Has the change noted for undoing, under the second of the new stamp or ballot. A change that
+    /// leaves no record has neither, and is never undone.
+    pub(crate) fn undoable(mut self, new: &Register<Place>) -> Self {
+        if let Some((stamp, ballot)) = version(new).filter(|_| self.by != Digest::NONE) {
+            self.second = stamp.max(ballot).wall().0 / 1000;
+        }
+        self
     }
 }
 
 /// All digests at one moment, in no order.
-pub(crate) type Captured = Vec<(Prefix, Arc<Leaves>)>;
+pub(crate) type Captured = Vec<(Prefix, Summary)>;
 
 /// Hashes a partition and keyspace. Few of their bits differ, and each one must matter.
 #[inline]
@@ -160,32 +150,41 @@ fn place_of(prefix: &Prefix) -> u64 {
 }
 
 impl Digests {
-    pub(crate) fn find(&self, prefix: &Prefix) -> Option<&Arc<Leaves>> {
-        self.0
-            .find(place_of(prefix), |(other, _)| other == prefix)
-            .map(|(_, leaves)| leaves)
+    fn entry(&self, prefix: &Prefix) -> Option<&(Prefix, Summary, Recent)> {
+        self.0.find(place_of(prefix), |(other, ..)| other == prefix)
     }
 
-    pub(crate) fn get(&self, prefix: &Prefix) -> Arc<Leaves> {
-        self.find(prefix).cloned().unwrap_or_default()
+    pub(crate) fn find(&self, prefix: &Prefix) -> Option<Summary> {
+        self.entry(prefix).map(|(_, summary, _)| *summary)
     }
 
-    pub(crate) fn remove(&mut self, prefix: &Prefix) -> Option<Arc<Leaves>> {
+    /// Returns the root with the noted changes of later seconds undone, and the number of unsettled
+    /// registers.
+    pub(crate) fn root_as_of(&self, prefix: &Prefix, second: u64) -> (Digest, u64) {
+        let Some((_, summary, recent)) = self.entry(prefix) else {
+            return (Digest::NONE, 0);
+        };
+        (summary.root ^ recent.after(second), summary.unsettled)
+    }
+
+    pub(crate) fn remove(&mut self, prefix: &Prefix) -> Option<Summary> {
         let entry = self
             .0
-            .find_entry(place_of(prefix), |(other, _)| other == prefix);
-        let ((_, leaves), _) = entry.ok()?.remove();
-        Some(leaves)
+            .find_entry(place_of(prefix), |(other, ..)| other == prefix);
+        let ((_, summary, _), _) = entry.ok()?.remove();
+        Some(summary)
+    }
+
+    /// The partitions and keyspaces that hold anything, in no order.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (Prefix, Summary)> {
+        self.0
+            .iter()
+            .map(|(prefix, summary, _)| (*prefix, *summary))
     }
 
     /// The number of registers that hold anything.
     pub(crate) fn keys(&self) -> u64 {
-        self.0.iter().map(|(_, leaves)| leaves.keys).sum()
-    }
-
-    /// The partitions and keyspaces that hold anything.
-    pub(crate) fn prefixes(&self) -> impl Iterator<Item = &Prefix> {
-        self.0.iter().map(|(prefix, _)| prefix)
+        self.iter().map(|(_, summary)| summary.keys).sum()
     }
 
     /// Adds how much is stored, by keyspace.
@@ -194,10 +193,10 @@ impl Digests {
         is_counted: &dyn Fn(PartitionId, KeyspaceId) -> bool,
         to: &mut BTreeMap<KeyspaceId, Size>,
     ) {
-        for ([p0, p1, keyspace @ ..], leaves) in &self.0 {
-            let keyspace = KeyspaceId(u32::from_be_bytes(*keyspace));
-            if is_counted(PartitionId(u16::from_be_bytes([*p0, *p1])), keyspace) {
-                *to.entry(keyspace).or_default() += leaves.size();
+        for ([p0, p1, keyspace @ ..], summary) in self.iter() {
+            let keyspace = KeyspaceId(u32::from_be_bytes(keyspace));
+            if is_counted(PartitionId(u16::from_be_bytes([p0, p1])), keyspace) {
+                *to.entry(keyspace).or_default() += summary.size();
             }
         }
     }
@@ -206,43 +205,36 @@ impl Digests {
         self.0.len()
     }
 
-    pub(crate) fn capture(&self, to: &mut Captured) {
-        to.extend(self.0.iter().cloned());
-    }
-
-    pub(crate) fn insert(&mut self, prefix: Prefix, leaves: Arc<Leaves>) {
+    pub(crate) fn insert(&mut self, prefix: Prefix, summary: Summary) {
+        let entry = (prefix, summary, Recent::default());
         self.0
-            .insert_unique(place_of(&prefix), (prefix, leaves), |(prefix, _)| {
-                place_of(prefix)
-            });
-    }
-
-    pub(crate) fn into_iter(self) -> impl Iterator<Item = (Prefix, Arc<Leaves>)> {
-        self.0.into_iter()
+            .insert_unique(place_of(&prefix), entry, |(prefix, ..)| place_of(prefix));
     }
 
     pub(crate) fn apply(&mut self, change: &DigestChange) {
         let prefix = &change.prefix;
         let entry = self.0.entry(
             place_of(prefix),
-            |(other, _)| other == prefix,
-            |(prefix, _)| place_of(prefix),
+            |(other, ..)| other == prefix,
+            |(prefix, ..)| place_of(prefix),
         );
-        let mut entry = entry.or_insert_with(|| (*prefix, Arc::default()));
-        let leaves = Arc::make_mut(&mut entry.get_mut().1);
-        let (leaf, counts) = (usize::from(change.leaf.number()), &change.counts);
-        leaves.leaves[leaf] ^= change.by;
-        leaves.root ^= change.by;
-        // After damage, the counts may include keys that are no longer found.
-        leaves.keys = leaves.keys.saturating_add_signed(counts.keys.into());
-        leaves.records = leaves.records.saturating_add_signed(counts.records.into());
-        leaves.values = leaves.values.saturating_add_signed(counts.values.into());
-        leaves.bytes = leaves.bytes.saturating_add_signed(change.bytes);
-        if counts.unsettled != 0 {
-            let unsettled = &mut leaves.unsettled[leaf];
-            *unsettled = unsettled.saturating_add_signed(counts.unsettled.into());
+        let mut entry = entry.or_insert_with(|| (*prefix, Summary::default(), Recent::default()));
+        let (_, summary, recent) = entry.get_mut();
+        summary.root ^= change.by;
+        if change.second > 0 {
+            recent.note(change.second, change.by);
         }
-        if leaves.keys == 0 && leaves.leaves.iter().all(|leaf| *leaf == Digest::NONE) {
+        // After damage, the counts may include keys that are no longer found.
+        let add = |count: &mut u64, by: i64| *count = count.saturating_add_signed(by);
+        let counts = &change.counts;
+        add(&mut summary.keys, counts.keys.into());
+        add(&mut summary.records, counts.records.into());
+        add(&mut summary.values, counts.values.into());
+        add(&mut summary.bytes, change.bytes);
+        add(&mut summary.unsettled, counts.unsettled.into());
+        add(&mut summary.pendings, counts.pendings.into());
+        summary.pendings = summary.pendings.min(summary.unsettled);
+        if summary.is_empty() {
             entry.remove();
         }
     }

@@ -156,6 +156,12 @@ impl<'a> Indexed<'a> {
         })
     }
 
+    /// Whether an encoded entry has a pending.
+    #[inline]
+    pub(crate) fn has_pending(bytes: &[u8]) -> bool {
+        bytes.first().is_some_and(|flags| flags & PENDING != 0)
+    }
+
     /// Returns an entry without its promise, if that was made before this time and nothing needs it
     /// any more. Damaged entries stay as they are.
     pub(crate) fn purged(bytes: &[u8], before: Millis) -> Option<Vec<u8>> {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::disk::Wait;
 use crate::error::ReadError;
 use crate::index::merging::Source;
-use crate::key::key_head;
+use crate::key::{Prefix, key_head};
 use crate::table::{PassedOver, RunCursor, Table, TableId};
 
 /// The number of levels. More are never needed.
@@ -107,6 +107,31 @@ impl Levels {
                     &tables[at..tables.len().min(at + 1)]
                 }
             })
+    }
+
+    /// Returns the tables that may have a change after `position` of a key between two prefixes,
+    /// both included. Tables above those come with them, because they may hide their entries.
+    pub(crate) fn changed_after(&self, position: u64, first: &Prefix, last: &Prefix) -> Self {
+        let mut levels = vec![Arc::default(); self.0.len()];
+        let mut below: Vec<&Arc<Table>> = Vec::new();
+        for (level, tables) in self.0.iter().enumerate().rev() {
+            let taken_before = below.len();
+            // Older tables of level 0 lie below newer ones.
+            for table in tables.iter().rev() {
+                let meta = table.meta();
+                let is_in_range = *meta.largest >= first[..]
+                    && meta.smallest.first_chunk().is_none_or(|own| own <= last);
+                let hides = |other: &&Arc<Table>| {
+                    other.meta().smallest <= meta.largest && meta.smallest <= other.meta().largest
+                };
+                if is_in_range && (meta.position > position || below.iter().any(hides)) {
+                    below.push(table);
+                }
+            }
+            let taken = below[taken_before..].iter().rev();
+            levels[level] = taken.map(|table| Arc::clone(table)).collect();
+        }
+        Self(levels)
     }
 
     pub(crate) fn total_bytes(&self) -> u64 {

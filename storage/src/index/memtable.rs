@@ -6,22 +6,21 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use dunlin_protocol::register::Register;
 use dunlin_protocol::{KeyspaceId, PartitionId, Size};
 
-use crate::index::digests::{Captured, DigestChange, Digests, LEAVES_LEN};
+use crate::index::digests::{Captured, DIGEST_LEN, DigestChange, Digests};
 use crate::index::entry_cache::EntryCache;
 use crate::index::frozen::{Frozen, Moment};
 use crate::index::pin::Pin;
-use crate::index::shard::{Copied, Shard};
+use crate::index::shard::Shard;
 use crate::key::Prefix;
 use crate::options::Options;
-use crate::place::{Place, Position};
+use crate::place::Position;
 use crate::sync::atomic::{AtomicU64, Ordering};
 use crate::sync::{Mutex, MutexGuard};
 
-/// Changes of a shard's digests are applied in groups of this size. Each one has to wait for four
-/// reads of uncached memory, one after another. The processor overlaps the reads of changes that
+/// Changes of a shard's digests are applied in groups of this size. Each one has to wait for
+/// reads of uncached memory. The processor overlaps the reads of changes that
 /// are applied in a row.
 const DIGEST_CHANGES: usize = 64;
 
@@ -31,6 +30,8 @@ pub(crate) struct Memtable {
     bytes: AtomicU64,
     frozen_bytes: AtomicU64,
     digest_bytes: AtomicU64,
+    /// The highest second of any change that was noted for undoing.
+    latest_second: AtomicU64,
 }
 
 impl Memtable {
@@ -43,6 +44,7 @@ impl Memtable {
             bytes: AtomicU64::new(0),
             frozen_bytes: AtomicU64::new(0),
             digest_bytes: AtomicU64::new(0),
+            latest_second: AtomicU64::new(0),
         }
     }
 
@@ -70,27 +72,26 @@ impl Memtable {
     /// Sets the digests of what the tables hold, before any change.
     pub(crate) fn begin_with(&self, digests: Digests) {
         self.digest_bytes
-            .store(digests.len() as u64 * LEAVES_LEN, Ordering::Relaxed);
-        for (prefix, leaves) in digests.into_iter() {
+            .store(digests.len() as u64 * DIGEST_LEN, Ordering::Relaxed);
+        for (prefix, summary) in digests.iter() {
             let [p0, p1, ..] = prefix;
             self.lock(PartitionId(u16::from_be_bytes([p0, p1])))
                 .digests
-                .insert(prefix, leaves);
+                .insert(prefix, summary);
         }
     }
 
-    /// Notes the change of a register for its partition's digest. `shard` is the key's, `key` is
-    /// encoded, and `hash` is its hash.
-    pub(crate) fn change_digest(
-        &self,
-        shard: &mut Shard,
-        (hash, key): (u64, &[u8]),
-        old: &Register<Place>,
-        new: &Register<Place>,
-    ) {
-        shard
-            .digest_changes
-            .extend(DigestChange::of(hash, key, old, new));
+    pub(crate) fn latest_second(&self) -> u64 {
+        self.latest_second.load(Ordering::Acquire)
+    }
+
+    /// Notes the change of a register for its partition's digest. `shard` is the key's.
+    pub(crate) fn change_digest(&self, shard: &mut Shard, change: DigestChange) {
+        if change.second > self.latest_second() {
+            self.latest_second
+                .fetch_max(change.second, Ordering::AcqRel);
+        }
+        shard.digest_changes.push(change);
         if shard.digest_changes.len() >= DIGEST_CHANGES {
             self.digests(shard);
         }
@@ -111,7 +112,7 @@ impl Memtable {
         let grown = (shard.digests.len() as u64).wrapping_sub(before);
         if grown != 0 {
             self.digest_bytes
-                .fetch_add(grown.wrapping_mul(LEAVES_LEN), Ordering::Relaxed);
+                .fetch_add(grown.wrapping_mul(DIGEST_LEN), Ordering::Relaxed);
         }
         &shard.digests
     }
@@ -122,11 +123,11 @@ impl Memtable {
         let mut shard = self.lock(PartitionId(u16::from_be_bytes([p0, p1])));
         // Changes that wait must not bring the digest back.
         self.digests(&mut shard);
-        let Some(leaves) = shard.digests.remove(pair) else {
+        let Some(summary) = shard.digests.remove(pair) else {
             return 0;
         };
-        self.digest_bytes.fetch_sub(LEAVES_LEN, Ordering::Relaxed);
-        leaves.keys
+        self.digest_bytes.fetch_sub(DIGEST_LEN, Ordering::Relaxed);
+        summary.keys
     }
 
     /// Removes cached entries of keys that `is_gone` names.
@@ -145,8 +146,8 @@ impl Memtable {
             let mut shard = shard
                 .lock()
                 .expect("no thread panics while it holds a shard");
-            let mut prefixes = self.digests(&mut shard).prefixes();
-            prefixes.any(|[p0, p1, ..]| is_wanted(PartitionId(u16::from_be_bytes([*p0, *p1]))))
+            let mut held = self.digests(&mut shard).iter();
+            held.any(|([p0, p1, ..], _)| is_wanted(PartitionId(u16::from_be_bytes([p0, p1]))))
         })
     }
 
@@ -208,18 +209,6 @@ impl Memtable {
         }
     }
 
-    /// Copies up to `limit` entries of a partition and keyspace, in order. They begin at `start`,
-    /// or after it if `inclusive` is not set.
-    pub(crate) fn copy(
-        shard: &mut Shard,
-        prefix: &Prefix,
-        start: &[u8],
-        inclusive: bool,
-        limit: usize,
-    ) -> Vec<Copied> {
-        shard.copy(prefix, start, inclusive, limit)
-    }
-
     /// Freezes all entries at one moment, while all shards are locked. It first calls `moment` with
     /// the digests, and then `publish` with the frozen memtable.
     ///
@@ -237,7 +226,7 @@ impl Memtable {
         let (mut pins, mut captured) = (Vec::new(), Captured::new());
         let taken = shards.iter_mut().map(|shard| {
             pins = std::mem::take(&mut shard.pins);
-            self.digests(shard).capture(&mut captured);
+            captured.extend(self.digests(shard).iter());
             shard.take()
         });
         let taken = taken.collect();

@@ -14,5 +14,6 @@ pub(crate) mod levels;
 pub(crate) mod memtable;
 pub(crate) mod merging;
 pub(crate) mod pin;
+pub(crate) mod recent;
 pub(crate) mod shard;
 pub(crate) mod view;

@@ -301,12 +301,13 @@ impl Shard {
     }
 
     /// Copies up to `limit` entries of a partition and keyspace, in order. They begin at `start`,
-    /// or after it if `inclusive` is not set.
-    pub(super) fn copy(
+    /// or after it if `inclusive` is not set. With `changed_after`, those up to that position are
+    /// left out.
+    pub(crate) fn copy(
         &mut self,
         prefix: &Prefix,
-        start: &[u8],
-        inclusive: bool,
+        (start, inclusive): (&[u8], bool),
+        changed_after: Option<Position>,
         limit: usize,
     ) -> Vec<Copied> {
         self.order();
@@ -322,7 +323,7 @@ impl Shard {
             self.insert(&order.new, &mut order.sorted);
             order.new.clear();
         }
-        let copied = self.copy_of(&order.sorted, start, inclusive, limit);
+        let copied = self.copy_of(&order.sorted, (start, inclusive), changed_after, limit);
         self.orders.insert(*prefix, order);
         copied
     }
@@ -331,8 +332,8 @@ impl Shard {
     pub(crate) fn copy_of(
         &self,
         sorted: &[u32],
-        start: &[u8],
-        inclusive: bool,
+        (start, inclusive): (&[u8], bool),
+        changed_after: Option<Position>,
         limit: usize,
     ) -> Vec<Copied> {
         let is_below = |slot: &u32| {
@@ -347,8 +348,9 @@ impl Shard {
         // of many of them at once.
         let slots: Vec<&Slot> = sorted[from..]
             .iter()
-            .take(limit)
             .map(|&slot| &self.slots[slot as usize])
+            .filter(|slot| changed_after.is_none_or(|after| slot.position > after.0))
+            .take(limit)
             .collect();
         let mut bytes = Vec::with_capacity(
             slots

@@ -11,7 +11,7 @@ use crate::error::ReadError;
 use crate::index::frozen::{Frozen, FrozenCursor};
 use crate::index::levels::Levels;
 use crate::index::merging::{Merging, Source};
-use crate::key::{KeyRef, hash_key, split_key};
+use crate::key::{KeyRef, Prefix, hash_key, split_key};
 use crate::place::Position;
 use crate::table::{Block, BlockCache, BlockCursor, Located, PassedOver, Table, TableId};
 
@@ -184,6 +184,44 @@ impl View {
                 Ok(found.body.map(|body| (body, Position::ZERO)))
             }
         }
+    }
+
+    /// Returns the part of the view that has the changes after `position` of the keys between two
+    /// prefixes, both included. An entry that is the newest in that part is the newest of all.
+    pub(crate) fn changed_after(&self, position: Position, first: &Prefix, last: &Prefix) -> Self {
+        let levels = self.levels.changed_after(position.0, first, last);
+        // A frozen memtable has a position at least as high as everything below it.
+        let frozen = self.frozen.iter();
+        let frozen = frozen.filter(|frozen| frozen.moment.position > position.0);
+        Self {
+            frozen: frozen.cloned().collect(),
+            levels: Arc::new(levels),
+            freezes: self.freezes,
+            discards: self.discards.clone(),
+        }
+    }
+
+    /// No entry of the view has changed after this position.
+    pub(crate) fn position(&self) -> u64 {
+        let frozen = self.frozen.iter().map(|frozen| frozen.moment.position);
+        let tables = self.levels.tables().map(|table| table.meta().position);
+        frozen.chain(tables).max().unwrap_or(0)
+    }
+
+    /// Divides the view into parts, the newest first: the frozen memtables, each table of level 0,
+    /// and each deeper level.
+    pub(crate) fn layers(&self) -> impl Iterator<Item = Self> {
+        let layer = |frozen, levels| Self {
+            frozen,
+            levels: Arc::new(Levels(levels)),
+            freezes: self.freezes,
+            discards: self.discards.clone(),
+        };
+        let newest = self.levels.level(0).iter();
+        let newest = newest.map(|table| Arc::from([table.clone()]));
+        let runs = newest.chain(self.levels.0.iter().skip(1).cloned());
+        let tables = runs.map(move |run| layer(Vec::new(), vec![Arc::default(), run]));
+        std::iter::once(layer(self.frozen.clone(), Vec::new())).chain(tables)
     }
 
     /// Merges all entries from a key on. For `passes_over` see [`PassedOver`].

@@ -6,6 +6,7 @@ use dunlin_protocol::register::{Change, Held};
 
 use crate::discards::Discards;
 use crate::error::ReadError;
+use crate::index::digests::DigestChange;
 use crate::index::indexed::Indexed;
 use crate::index::memtable::Memtable;
 use crate::index::view::View;
@@ -130,7 +131,9 @@ impl Base<'_> {
         let new = indexed.register;
         self.encoded.clear();
         indexed.encode(&mut self.encoded);
-        memtable.change_digest(&mut shard, (full.hash, full.bytes()), &old, &new);
+        if let Some(change) = DigestChange::of(full.bytes(), &old, &new) {
+            memtable.change_digest(&mut shard, change);
+        }
         memtable.put(
             &mut shard,
             slot,

@@ -22,7 +22,11 @@ const OTHER: KeyspaceId = KeyspaceId(9);
 const LAST: u16 = 40;
 
 /// Computes what a key contributes, by the definition.
-fn contribution(key: KeyRef<'_>, stamp: dunlin_protocol::Stamp, ballot: Ballot) -> Digest {
+pub(crate) fn contribution(
+    key: KeyRef<'_>,
+    stamp: dunlin_protocol::Stamp,
+    ballot: Ballot,
+) -> Digest {
     let mut bytes = stamp.to_bits().to_le_bytes().to_vec();
     bytes.extend_from_slice(&ballot.to_bits().to_le_bytes());
     bytes.extend_from_slice(key.key);
@@ -34,6 +38,8 @@ fn contribution(key: KeyRef<'_>, stamp: dunlin_protocol::Stamp, ballot: Ballot) 
 pub(crate) fn check_digests(engine: &Engine, keyspace: KeyspaceId, last: PartitionId) {
     let mut expected = BTreeMap::<u16, ([Digest; Leaf::LEAVES], u64, u64)>::new();
     let mut size = Size::default();
+    // Tombstones, unsettled registers and pendings.
+    let mut counts = BTreeMap::<u16, [u64; 3]>::new();
     let all = ScanRange::all(keyspace, PartitionId(0), last);
     let ended = engine.scan(all, usize::MAX, &mut |partition, name, entry| {
         let register = &entry.register;
@@ -52,6 +58,12 @@ pub(crate) fn check_digests(engine: &Engine, keyspace: KeyspaceId, last: Partiti
         let leaf = usize::from(Leaf::of(key).number());
         let is_promised = !register.promised.is_zero() && register.ballot.is_zero();
         *unsettled |= u64::from(is_promised || register.pending.is_some()) << leaf;
+        let is_deleted = register.record.is_some_and(|held| held.head.tombstone);
+        let has_pending = register.pending.is_some();
+        let own = [is_deleted, is_promised || has_pending, has_pending];
+        for (count, own) in counts.entry(partition.0).or_default().iter_mut().zip(own) {
+            *count += u64::from(own);
+        }
         if let Some(held) = register.record {
             if !held.head.tombstone {
                 size += Size {
@@ -85,6 +97,14 @@ pub(crate) fn check_digests(engine: &Engine, keyspace: KeyspaceId, last: Partiti
             digest.root(),
             leaves.iter().fold(Digest::NONE, |root, leaf| root ^ *leaf)
         );
+        let [tombstones, unsettled_keys, pendings] =
+            counts.remove(&partition.0).unwrap_or_default();
+        assert_eq!(engine.tombstones(keyspace, partition), tombstones);
+        assert_eq!(
+            engine.root_as_of(keyspace, partition, u64::MAX),
+            (digest.root(), unsettled_keys)
+        );
+        assert!((pendings..=unsettled_keys).contains(&engine.pendings(keyspace, partition)));
         if is_held {
             roots.push((partition, digest.root(), unsettled == 0));
         }
@@ -429,6 +449,8 @@ fn a_damaged_or_missing_digest_file_is_reported_and_rebuilt() {
 fn digests_of_an_earlier_version_are_made_anew() {
     let (disk, name) = filled();
     let mut contents = load_blob(&disk, &name).expect("loads").expect("there");
+    // Without the two words before the version, as earlier versions have it.
+    contents.drain(..8);
     contents[0] = 3;
     store_blob(&disk, &name, &contents).expect("stores");
     let (engine, recovery) = open(&disk);
@@ -440,7 +462,7 @@ fn digests_of_an_earlier_version_are_made_anew() {
 fn a_newer_digest_file_is_no_damage() {
     let (disk, name) = filled();
     let mut contents = load_blob(&disk, &name).expect("loads").expect("there");
-    contents[0] = 5;
+    contents[8] = 6;
     store_blob(&disk, &name, &contents).expect("stores");
     let refused = Engine::open(Arc::new(disk), TINY)
         .err()
@@ -449,8 +471,8 @@ fn a_newer_digest_file_is_no_damage() {
         matches!(
             refused,
             OpenError::Version {
-                found: 5,
-                known: 4,
+                found: 6,
+                known: 5,
                 ..
             }
         ),

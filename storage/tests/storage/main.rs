@@ -1,6 +1,9 @@
 //! The engine from outside: against a model, across crashes, and with faults of every kind.
 
+#![allow(deprecated, reason = "deprecated functions have to keep working")]
+
 mod basics;
+mod changes;
 mod cold;
 mod collection;
 mod crash;

@@ -8,6 +8,7 @@ use dunlin_protocol::register::Held;
 use crate::disk::Wait;
 use crate::engine::Engine;
 use crate::engine::read::range::ScanRange;
+use crate::engine::read::scan::Scope;
 use crate::engine::read::visited::Visited;
 use crate::entry::{Entry, Stored};
 use crate::error::ReadError;
@@ -55,7 +56,7 @@ impl Pinned {
         visit: &mut dyn FnMut(&Visited<'_>) -> bool,
     ) -> Result<bool, ReadError> {
         self.engine
-            .scan_of(Some(&self.pin), range, limit, Wait::Allowed, visit)
+            .scan_of(Scope::Pinned(&self.pin), range, limit, Wait::Allowed, visit)
     }
 
     /// Reads a record that the key's register held at the pinned moment, and verifies its checksum.

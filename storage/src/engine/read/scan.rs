@@ -13,12 +13,11 @@ use crate::entry::Entry;
 use crate::error::{Affected, Damage, DamageKind, ReadError};
 use crate::index::frozen::Frozen;
 use crate::index::indexed::Indexed;
-use crate::index::memtable::Memtable;
 use crate::index::merging::Merging;
 use crate::index::pin::Pin;
 use crate::index::shard::Copied;
 use crate::index::view::View;
-use crate::key::{KeyRef, Prefix, encode_key, split_key};
+use crate::key::{KeyRef, Prefix, encode_key, prefix, split_key};
 use crate::place::Position;
 
 /// How many memtable entries a scan copies under one lock at first. The number doubles with each
@@ -54,7 +53,7 @@ impl Engine {
     ) -> Result<bool, ReadError> {
         let visit =
             &mut |visited: &Visited<'_>| visit(visited.partition, visited.key, visited.entry);
-        self.scan_of(None, range, limit, wait, visit)
+        self.scan_of(Scope::All, range, limit, wait, visit)
     }
 
     /// Like [`scan`](Self::scan), but `visit` also gets the records that are small.
@@ -64,22 +63,31 @@ impl Engine {
         limit: usize,
         visit: &mut dyn FnMut(&Visited<'_>) -> bool,
     ) -> Result<bool, ReadError> {
-        self.scan_of(None, range, limit, Wait::Allowed, visit)
+        self.scan_of(Scope::All, range, limit, Wait::Allowed, visit)
     }
 
-    /// Scans the keys as they are now, or as they were at the moment of a pin.
+    /// Scans the keys of a scope.
     pub(super) fn scan_of(
         &self,
-        pin: Option<&Pin>,
+        scope: Scope<'_>,
         range: ScanRange<'_>,
         limit: usize,
         wait: Wait,
         visit: &mut dyn FnMut(&Visited<'_>) -> bool,
     ) -> Result<bool, ReadError> {
         let mut left = limit;
-        let mut below = Below { wait, kept: None };
+        let prefix = |partition| prefix(range.keyspace, partition);
+        let changed_after = match scope {
+            Scope::After(position) => Some((position, prefix(range.first), prefix(range.last))),
+            Scope::All | Scope::Pinned(_) => None,
+        };
+        let mut below = Below {
+            wait,
+            changed_after,
+            kept: None,
+        };
         for partition in (range.first.0..=range.last.0).map(PartitionId) {
-            let ended = self.scan_partition(pin, &range, partition, &mut below, &mut left, visit);
+            let ended = self.scan_partition(scope, &range, partition, &mut below, &mut left, visit);
             if !ended.inspect_err(|error| self.note_read_error(error))? {
                 return Ok(false);
             }
@@ -89,7 +97,7 @@ impl Engine {
 
     fn scan_partition(
         &self,
-        pin: Option<&Pin>,
+        scope: Scope<'_>,
         range: &ScanRange<'_>,
         partition: PartitionId,
         below: &mut Below,
@@ -120,9 +128,10 @@ impl Engine {
                 upto,
                 shown_from,
                 view,
-            } = match pin {
-                None => self.newer(&wanted),
-                Some(pin) => self.newer_pinned(pin, &wanted),
+            } = match scope {
+                Scope::All => self.newer(&wanted, None),
+                Scope::After(position) => self.newer(&wanted, Some(position)),
+                Scope::Pinned(pin) => self.newer_pinned(pin, &wanted),
             };
             step = (2 * step).min(MAX_SCAN_STEP);
             let merging = below.at(view, &from, inclusive)?;
@@ -140,7 +149,7 @@ impl Engine {
     }
 
     /// Copies the memtable's next entries, and takes the view of the same moment.
-    fn newer(&self, wanted: &Wanted<'_>) -> Newer {
+    fn newer(&self, wanted: &Wanted<'_>, changed_after: Option<Position>) -> Newer {
         let Wanted {
             partition,
             prefix,
@@ -149,8 +158,12 @@ impl Engine {
             step,
         } = *wanted;
         let mut shard = self.memtable.lock(partition);
-        let entries = Memtable::copy(&mut shard, prefix, from, inclusive, step);
         let view = self.view();
+        // Entries that were replayed or moved have no position. They changed before the opening or
+        // before the view's position, and may hide entries of the view.
+        let changed_after =
+            changed_after.filter(|after| after.0 >= self.opened_at.max(view.position()));
+        let entries = shard.copy(prefix, (from, inclusive), changed_after, step);
         drop(shard);
         Newer {
             upto: wanted.upto(&entries),
@@ -180,7 +193,7 @@ impl Engine {
             if pin.frozen().is_some() {
                 return None;
             }
-            let mut entries = Memtable::copy(&mut shard, prefix, from, inclusive, step);
+            let mut entries = shard.copy(prefix, (from, inclusive), None, step);
             let upto = wanted.upto(&entries);
             pin.restore(&mut entries);
             Some((entries, upto))
@@ -276,6 +289,17 @@ fn malformed_key() -> ReadError {
     })
 }
 
+/// What a scan looks at.
+#[derive(Clone, Copy)]
+pub(super) enum Scope<'a> {
+    /// All keys as they are now.
+    All,
+    /// At least the keys that changed after this position, as they are now.
+    After(Position),
+    /// All keys as they were at the moment of a pin.
+    Pinned(&'a Pin),
+}
+
 /// Which of the memtable's entries a scan wants next.
 struct Wanted<'a> {
     partition: PartitionId,
@@ -308,6 +332,8 @@ struct Newer {
 /// stays the same.
 struct Below {
     wait: Wait,
+    /// The arguments of [`View::changed_after`], if only that part is wanted.
+    changed_after: Option<(Position, Prefix, Prefix)>,
     kept: Option<(Arc<View>, Merging)>,
 }
 
@@ -324,7 +350,12 @@ impl Below {
             Arc::ptr_eq(of, &view) && merging.key().is_none_or(|key| key >= from)
         };
         if !self.kept.as_ref().is_some_and(is_good) {
-            let merging = view.sources(from, None, self.wait)?;
+            let part = self.changed_after.as_ref();
+            let part = part.map(|(after, first, last)| view.changed_after(*after, first, last));
+            let merging = part
+                .as_ref()
+                .unwrap_or(&view)
+                .sources(from, None, self.wait)?;
             self.kept = Some((view, merging));
         }
         let (_, merging) = self.kept.as_mut().expect("just put there");

@@ -50,6 +50,7 @@ impl<'a> Visited<'a> {
     }
 
     /// The leaf of the partition's digest that the key belongs to.
+    #[deprecated(note = "the engine keeps no leaves")]
     pub fn leaf(&self) -> Leaf {
         Leaf::of(KeyRef {
             partition: self.partition,

@@ -16,7 +16,7 @@ use crate::discards::Until;
 use crate::engine::Engine;
 use crate::engine::upkeep::maintenance::Maintenance;
 use crate::error::WriteError;
-use crate::key::{KeyRef, Prefix};
+use crate::key::{Prefix, prefix};
 use crate::log::segment::subtract;
 
 impl Engine {
@@ -41,15 +41,7 @@ impl Engine {
     ) -> Result<(), WriteError> {
         let mut maintenance = self.maintenance.lock().expect("upkeep does not panic");
         self.check_poison()?;
-        let prefix = |(partition, keyspace): &(PartitionId, KeyspaceId)| {
-            let (partition, keyspace) = (*partition, *keyspace);
-            let key = KeyRef {
-                partition,
-                keyspace,
-                key: b"",
-            };
-            key.prefix()
-        };
+        let prefix = |&(partition, keyspace)| prefix(keyspace, partition);
         let pairs: Vec<Prefix> = pairs.iter().map(prefix).collect();
         let before = self.view().discards.clone();
         if whole.is_empty() && pairs.iter().all(|pair| before.pairs.contains_key(pair)) {

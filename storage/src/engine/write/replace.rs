@@ -7,6 +7,7 @@ use crate::engine::Engine;
 use crate::engine::counters::count;
 use crate::engine::read::found::Found;
 use crate::error::WriteError;
+use crate::index::digests::DigestChange;
 use crate::index::indexed::Indexed;
 use crate::index::view::Glance;
 use crate::key::{FullKey, KeyRef};
@@ -87,8 +88,13 @@ impl Engine {
                 (false, true) => subtract(&self.keys, 1),
                 _ => {}
             }
-            self.memtable
-                .change_digest(shard, (full.hash, full.bytes()), &old, &new);
+            if let Some(mut change) = DigestChange::of(full.bytes(), &old, &new) {
+                // Replicas never compare their chunks.
+                if !key.keyspace.is_chunks() {
+                    change = change.undoable(&new);
+                }
+                self.memtable.change_digest(shard, change);
+            }
             self.memtable
                 .put(shard, slot, full.hash, full.bytes(), &body, position);
             return Ok(reply);

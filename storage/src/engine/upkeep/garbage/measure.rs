@@ -24,7 +24,7 @@ impl Engine {
             return;
         }
         // What changes from here on is looked at the next time.
-        let at = Some(self.changes());
+        let at = Some(self.changed());
         let segments = self.segments.all();
         let held = segments
             .into_iter()
@@ -40,7 +40,7 @@ impl Engine {
 
     fn is_survey_due(&self, survey: &Survey, is_idle: bool) -> bool {
         let Some(at) = survey.at else { return true };
-        let now = self.changes();
+        let now = self.changed();
         let enough = match is_idle {
             true => 1,
             false => self.options.segment_bytes / CHANGED_PART,
@@ -50,7 +50,7 @@ impl Engine {
             || survey.held.iter().any(|held| !held.is_held())
     }
 
-    fn changes(&self) -> Changes {
+    fn changed(&self) -> Changes {
         Changes {
             bytes: self.segments.changed_bytes(),
             flushes: self.counters.flushes.load(Ordering::Relaxed),
