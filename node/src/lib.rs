@@ -2,9 +2,15 @@
 //!
 //! [`Node`] is the whole node as one synchronous state machine. [`Server`] runs it on a disk, a
 //! clock and a [`transport`], as its [`config`] says.
+//!
+//! The feature `admin` adds what an operator does to a cluster, and `daemon` the server process.
 
+#[cfg(feature = "admin")]
+pub mod admin;
 pub mod config;
 mod core;
+#[cfg(feature = "daemon")]
+pub mod daemon;
 pub mod data_directory;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;

@@ -6,6 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use dunlin_client::{Client, Context};
+use dunlin_node::admin::issuer;
 use dunlin_node::transport::tls::{
     AUTHORITY_DAYS, CERTIFICATE_DAYS, CertifiedKey, ClusterCa, Expiry, TlsError,
 };
@@ -15,7 +16,6 @@ use dunlin_protocol::{NodeId, Rights, Status};
 use super::command::Common;
 use super::context::{find, with_client};
 use super::failure::Failure;
-use super::issuer;
 use super::output::{Output, say};
 use super::rights::RawRights;
 
@@ -54,7 +54,7 @@ enum RawKind {
     /// Create the authority that issues all other certificates: ca.pem and ca-key.pem
     Authority {
         #[command(flatten)]
-        place: RawPlace,
+        folder: RawOut,
         /// Number of days for which it is valid
         #[arg(long, value_name = "N", default_value_t = AUTHORITY_DAYS)]
         days: u32,
@@ -108,7 +108,7 @@ impl RawCertificate {
 }
 
 #[derive(clap::Args, Debug)]
-struct RawPlace {
+struct RawOut {
     /// Folder for the new files
     #[arg(long, value_name = "DIR", default_value = ".")]
     out: PathBuf,
@@ -117,7 +117,7 @@ struct RawPlace {
 #[derive(clap::Args, Debug)]
 struct RawIssue {
     #[command(flatten)]
-    place: RawPlace,
+    folder: RawOut,
     /// Folder with ca.pem and ca-key.pem
     #[arg(long, value_name = "DIR", default_value = ".")]
     authority: PathBuf,
@@ -154,13 +154,13 @@ impl TryFrom<RawCertificate> for Certificate {
 
     fn try_from(raw: RawCertificate) -> Result<Self, Failure> {
         let (subject, days, out) = match raw.kind {
-            RawKind::Authority { place, days } => (Subject::Authority, days, place.out),
+            RawKind::Authority { folder, days } => (Subject::Authority, days, folder.out),
             RawKind::Node {
                 id,
                 hosts,
                 issue:
                     RawIssue {
-                        place,
+                        folder,
                         authority,
                         days,
                     },
@@ -175,7 +175,7 @@ impl TryFrom<RawCertificate> for Certificate {
                         authority,
                     },
                     days,
-                    place.out,
+                    folder.out,
                 )
             }
             RawKind::Client {
@@ -183,7 +183,7 @@ impl TryFrom<RawCertificate> for Certificate {
                 rights,
                 issue:
                     RawIssue {
-                        place,
+                        folder,
                         authority,
                         days,
                     },
@@ -207,7 +207,7 @@ impl TryFrom<RawCertificate> for Certificate {
                     rights,
                     authority,
                 };
-                (subject, days, place.out)
+                (subject, days, folder.out)
             }
             RawKind::Delegate { .. } => {
                 return Err(Failure::usage("`delegate` needs a running cluster"));
@@ -293,7 +293,10 @@ pub(crate) async fn delegate(
     output: &mut Output,
 ) -> Result<(), Failure> {
     let root = load(authority)?;
-    with_client(common, async |client| issuer::install(client, &root).await).await?;
+    with_client(common, async |client| {
+        Ok(issuer::install(client, &root).await?)
+    })
+    .await?;
     output.result(
         "from now on, the cluster issues the certificates of its nodes",
         [],

@@ -152,6 +152,16 @@ pub(crate) struct Outcome {
     pub(crate) op_id: OpId,
 }
 
+impl Common {
+    /// Returns how long the cluster may take to decide a change of its members or its version.
+    pub(crate) fn change_timeout(&self) -> Duration {
+        match self.own_timeout {
+            true => self.timeout,
+            false => dunlin_node::admin::members::CHANGE_TIMEOUT,
+        }
+    }
+}
+
 impl TryFrom<Args> for Command {
     type Error = Failure;
 

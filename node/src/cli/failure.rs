@@ -4,6 +4,11 @@ use std::fmt;
 use std::io;
 
 use dunlin_client::{ConnectError, Error, InDoubt};
+use dunlin_node::ServeError;
+use dunlin_node::admin::AdminError;
+use dunlin_node::config::ConfigError;
+use dunlin_node::daemon::DaemonError;
+use dunlin_node::transport::tls::TlsError;
 use dunlin_protocol::Status;
 use serde_json::{Map, Value};
 
@@ -96,20 +101,6 @@ impl Failure {
     }
 }
 
-/// Formats an error with its causes, but leaves out those that its message already contains.
-pub(crate) fn with_causes(error: &dyn std::error::Error) -> String {
-    let mut message = error.to_string();
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        let words = error.to_string();
-        if !message.contains(&words) {
-            message = format!("{message}: {words}");
-        }
-        cause = error.source();
-    }
-    message
-}
-
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.message)
@@ -127,9 +118,12 @@ impl From<io::Error> for Failure {
     }
 }
 
-impl From<Error> for Failure {
-    fn from(error: Error) -> Self {
+impl From<AdminError> for Failure {
+    fn from(error: AdminError) -> Self {
         let failure = Self::new(error.status(), error.to_string());
+        let AdminError::Request(error) = error else {
+            return failure;
+        };
         match error {
             Error::Precondition { current, .. } if current.is_zero() => failure,
             Error::Precondition { current, .. } => failure.fact("version", current.to_string()),
@@ -138,10 +132,6 @@ impl From<Error> for Failure {
             }
             Error::Indefinite(doubt) if doubt.op_id.is_zero() => with_counts(failure, doubt.counts),
             Error::Indefinite(InDoubt { op_id, counts, .. }) => {
-                let failure = Self {
-                    message: format!("{} Operation id: {op_id}", failure.message),
-                    ..failure
-                };
                 with_counts(failure, counts).fact("op_id", op_id.to_string())
             }
             Error::Value(_) => failure,
@@ -159,24 +149,39 @@ fn with_counts(failure: Failure, counts: dunlin_protocol::Counts) -> Failure {
         .fact("alive", counts.alive)
 }
 
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        AdminError::from(error).into()
+    }
+}
+
 impl From<ConnectError> for Failure {
     fn from(error: ConnectError) -> Self {
-        let status = error.status();
-        let message = match error {
-            ConnectError::Untrusted { .. }
-            | ConnectError::OtherNode { .. }
-            | ConnectError::Unreachable { .. } => {
-                format!("{error}. {}", status.sentence())
-            }
-            ConnectError::Expired { .. } => {
-                format!(
-                    "{error}: create a new one with `dunlin certificate node`, or correct the clocks"
-                )
-            }
-            // The message of each other error already says what to do.
-            _ => error.to_string(),
-        };
-        Self::new(status, message)
+        AdminError::from(error).into()
+    }
+}
+
+impl From<TlsError> for Failure {
+    fn from(error: TlsError) -> Self {
+        AdminError::from(error).into()
+    }
+}
+
+impl From<DaemonError> for Failure {
+    fn from(error: DaemonError) -> Self {
+        Self::new(error.status(), error.to_string())
+    }
+}
+
+impl From<ServeError> for Failure {
+    fn from(error: ServeError) -> Self {
+        DaemonError::from(error).into()
+    }
+}
+
+impl From<ConfigError> for Failure {
+    fn from(error: ConfigError) -> Self {
+        Self::new(error.status(), error.to_string())
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::io::{self, IsTerminal};
 
 use dunlin_client::{Client, KeyPrefix, KeyspaceStatus, Setting};
-use dunlin_protocol::{NodeList, Status, Tokens};
+use dunlin_protocol::{NodeList, Status};
 use serde_json::{Value, json};
 
 use super::command::{Common, level, ttl};
@@ -241,11 +241,7 @@ async fn name_the_unaware(client: &Client) {
 
 /// Returns the tokens that have a right for this name, because an earlier keyspace had it.
 async fn tokens_for(client: &Client, name: &str) -> Result<Vec<String>, Failure> {
-    let record = client.in_keyspace("system").get(Tokens::KEY).await?;
-    let Some(record) = record else {
-        return Ok(Vec::new());
-    };
-    let tokens = Tokens::from_bytes(&record.value)?;
+    let tokens = dunlin_node::admin::tokens::all(client).await?;
     let names = |token: &dunlin_protocol::Token| token.rights.iter().any(|(at, _)| at == name);
     let named = tokens.0.iter().filter(|(_, token)| names(token));
     Ok(named.map(|(token, _)| format!("`{token}`")).collect())

@@ -12,6 +12,8 @@ use unicode_width::UnicodeWidthStr;
 use super::failure::Failure;
 use super::spool;
 
+pub(crate) use dunlin_node::admin::counted;
+
 /// Buffered stdout.
 pub(crate) struct Output {
     out: BufWriter<Box<dyn Write>>,
@@ -159,14 +161,6 @@ pub(crate) fn json_bytes(name: &str, bytes: &[u8]) -> (String, Value) {
             let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
             (format!("{name}_hex"), hex.into())
         }
-    }
-}
-
-/// Formats a count with its noun: "1 file", "2 files".
-pub(crate) fn counted(count: u64, noun: &str) -> String {
-    match count {
-        1 => format!("1 {noun}"),
-        _ => format!("{count} {noun}s"),
     }
 }
 

@@ -5,6 +5,7 @@ use std::os::unix::ffi::OsStringExt;
 use std::time::Duration;
 
 use dunlin_client::{Error, InDoubt};
+use dunlin_node::daemon::with_causes;
 use dunlin_protocol::{Condition, Counts, Key, KeyspaceId, Level, Stamp, Status};
 
 use super::args::{Args, RawCommon};
@@ -13,7 +14,7 @@ use super::command::{Command, Port, Request, Source, Task, duration};
 use super::copy::Copy;
 use super::delete::What;
 use super::edit::{Change, Edit};
-use super::failure::{Failure, with_causes};
+use super::failure::Failure;
 use super::terms::Terms;
 
 const VERSION: &str = "01JD7Z0M8T00000Q3WPNC2X5RV";

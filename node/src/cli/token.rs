@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use dunlin_client::Client;
-use dunlin_protocol::{Millis, Rights, Status, TokenError, Tokens};
-use rand::TryRng;
-use rand::rngs::SysRng;
+use dunlin_node::admin::tokens;
+use dunlin_protocol::{Millis, Rights};
 use serde_json::{Map, Value, json};
 use time::OffsetDateTime;
 
@@ -13,7 +12,6 @@ use super::command::Common;
 use super::context::with_client;
 use super::failure::Failure;
 use super::output::{Output, counted, done, say};
-use super::record;
 use super::rights::RawRights;
 
 /// Create, list and revoke the tokens of HTTP clients
@@ -87,15 +85,14 @@ impl TryFrom<RawToken> for Token {
 
 pub(crate) async fn run(common: &Common, token: Token, output: &mut Output) -> Result<(), Failure> {
     with_client(common, async |client| {
-        let client = client.in_keyspace("system");
-        let now = record::confirmed_time(&client, Tokens::KEY).await?;
+        let now = tokens::now(client).await?;
         match token {
             Token::Create { name, rights, ttl } => {
                 let ends_at = ttl.map_or(Millis::NONE, |ttl| now + ttl);
-                create(&client, &name, rights, (now, ends_at), output).await
+                create(client, &name, rights, (now, ends_at), output).await
             }
-            Token::List => list(&client, now, output).await,
-            Token::Revoke { name } => revoke(&client, &name, output).await,
+            Token::List => list(client, now, output).await,
+            Token::Revoke { name } => revoke(client, &name, output).await,
         }
     })
     .await
@@ -108,14 +105,7 @@ async fn create(
     (now, ends_at): (Millis, Millis),
     output: &mut Output,
 ) -> Result<(), Failure> {
-    let mut secret = [0; 32];
-    SysRng
-        .try_fill_bytes(&mut secret)
-        .map_err(|e| Failure::local(format!("the system has no random numbers: {e}")))?;
-    let text = change(client, |tokens| {
-        Ok(tokens.create(name, secret, rights.clone(), now, ends_at)?)
-    });
-    let text = text.await?;
+    let text = tokens::create(client, name, &rights, (now, ends_at)).await?;
     let topology = client.topology();
     for (keyspace, _) in rights.iter() {
         if keyspace != "*" && topology.keyspace_named(keyspace).is_none() {
@@ -136,25 +126,17 @@ async fn create(
 }
 
 async fn list(client: &Client, now: Millis, output: &mut Output) -> Result<(), Failure> {
-    let tokens = match client.get(Tokens::KEY).await? {
-        Some(found) => Tokens::from_bytes(&found.value)?,
-        None => Tokens::default(),
-    };
-    let usable: Vec<_> = tokens
-        .0
-        .iter()
-        .filter(|(_, token)| !token.has_ended(now))
-        .collect();
+    let usable = tokens::list(client, now).await?.0;
     if output.is_json() {
         let mut object = done(&counted(usable.len() as u64, "token"));
-        let tokens = usable.into_iter().map(|(name, token)| {
+        let tokens = usable.iter().map(|(name, token)| {
             Value::Object(facts(name, &token.rights, token.created_at, token.ends_at))
         });
         object.insert("tokens".to_owned(), tokens.collect());
         return output.object(object);
     }
     let rows: Vec<_> = usable
-        .into_iter()
+        .iter()
         .map(|(name, token)| {
             let rights = token.rights.iter();
             let rights: Vec<_> = rights
@@ -176,27 +158,9 @@ async fn list(client: &Client, now: Millis, output: &mut Output) -> Result<(), F
 }
 
 async fn revoke(client: &Client, name: &str, output: &mut Output) -> Result<(), Failure> {
-    let removed = change(client, |tokens| {
-        let missing = || Failure::new(Status::NotFound, format!("there is no token `{name}`"));
-        tokens.0.remove(name).map(drop).ok_or_else(missing)
-    });
-    removed.await?;
+    tokens::revoke(client, name).await?;
     let line = format!("revoked the token `{name}`");
     output.result(&line, [("name", name.into())])
-}
-
-/// Changes the record of the tokens. If another client changes it meanwhile, `edit` runs again.
-async fn change<T: Send>(
-    client: &Client,
-    mut edit: impl FnMut(&mut Tokens) -> Result<T, Failure> + Send,
-) -> Result<T, Failure> {
-    record::change(client, Tokens::KEY, |record| {
-        let tokens = record.map(Tokens::from_bytes).transpose()?;
-        let mut tokens = tokens.unwrap_or_default();
-        let made = edit(&mut tokens)?;
-        Ok((made, tokens.to_bytes()?))
-    })
-    .await
 }
 
 fn facts(name: &str, rights: &Rights, created_at: Millis, ends_at: Millis) -> Map<String, Value> {
@@ -217,16 +181,4 @@ fn day(at: Millis) -> String {
     let seconds = i64::try_from(at.0 / 1_000).ok().filter(|_| at.is_some());
     let time = seconds.and_then(|seconds| OffsetDateTime::from_unix_timestamp(seconds).ok());
     time.map_or("-".to_owned(), |time| time.date().to_string())
-}
-
-impl From<TokenError> for Failure {
-    fn from(error: TokenError) -> Self {
-        let status = match error {
-            TokenError::Name => Status::InvalidArgument,
-            TokenError::Taken => Status::PreconditionFailed,
-            TokenError::TooMany => Status::ValueTooLarge,
-            TokenError::Damaged(_) => Status::Corruption,
-        };
-        Self::new(status, error.to_string())
-    }
 }

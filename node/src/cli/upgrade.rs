@@ -1,7 +1,6 @@
 //! `dunlin upgrade`: shows the versions of the members, and raises that of the cluster.
 
 use std::io::IsTerminal;
-use std::time::Duration;
 
 use dunlin_client::{Client, Error, MemberVersion, NodeId, UpgradeStatus};
 use serde_json::{Value, json};
@@ -11,9 +10,6 @@ use super::context::with_client;
 use super::failure::Failure;
 use super::output::{Output, done, say};
 use super::question::ask;
-
-/// How long the cluster may take to finish an upgrade, unless `--timeout` says it.
-const PATIENCE: Duration = Duration::from_secs(30);
 
 /// Show the versions of the nodes, and finish an upgrade
 ///
@@ -161,13 +157,13 @@ async fn finish(
             return Err(Failure::local("nothing was changed"));
         }
     }
-    let patience = match common.own_timeout {
-        true => common.timeout,
-        false => PATIENCE,
-    };
-    let version = client.finish_upgrade(patience).await.map_err(|error| {
-        Failure::from(error).advice("`dunlin upgrade status` shows which nodes can still go back")
-    })?;
+    let version = client
+        .finish_upgrade(common.change_timeout())
+        .await
+        .map_err(|error| {
+            Failure::from(error)
+                .advice("`dunlin upgrade status` shows which nodes can still go back")
+        })?;
     let line = format!("the cluster has version {version}");
     output.result(&line, [("version", version.into())])
 }

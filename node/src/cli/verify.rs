@@ -3,6 +3,7 @@
 use std::io::IsTerminal;
 use std::path::PathBuf;
 
+use dunlin_node::daemon::with_causes;
 use dunlin_node::data_directory;
 use dunlin_protocol::Status;
 use dunlin_storage::{
@@ -12,7 +13,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::{Value, json};
 
 use super::args::RawVerify;
-use super::failure::{Failure, with_causes};
+use super::failure::Failure;
 use super::output::{Output, counted, done, human_bytes};
 
 #[derive(Clone, PartialEq, Eq, Debug)]

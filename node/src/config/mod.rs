@@ -11,9 +11,9 @@ mod http;
 mod ids;
 mod network;
 mod storage;
-#[cfg(all(test, feature = "cli"))]
+#[cfg(all(test, feature = "daemon"))]
 mod tests;
-#[cfg(feature = "cli")]
+#[cfg(feature = "daemon")]
 mod text;
 mod values;
 

@@ -1,4 +1,4 @@
-//! Reads a [`Config`] from TOML. Only the program needs this, so it comes with the feature `cli`.
+//! Reads a [`Config`] from TOML. Only a server needs this, so it comes with the feature `daemon`.
 
 use std::fs::File;
 use std::net::SocketAddr;

@@ -36,7 +36,14 @@ const FLOORS: &[(&str, &[&str])] = &[
     ("paxos/src", &["proposer", "judge"]),
     (
         "node/src",
-        &["cli fuzzing", "shell", "config data_directory", "core"],
+        &[
+            "cli fuzzing",
+            "daemon",
+            "admin",
+            "shell",
+            "config data_directory",
+            "core",
+        ],
     ),
     (
         "node/src/core",

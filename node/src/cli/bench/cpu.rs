@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::cli::stat::Stat;
+use dunlin_node::daemon::ProcessStat;
 
 /// Measures the nodes whose process ids are in the files `n1/pid`, `n2/pid` and so on of a dev
 /// cluster's folder. It reads `/proc/<pid>/stat`. A node that starts during the measurement counts
@@ -50,7 +50,7 @@ impl CpuUsed {
 impl CpuMeter {
     /// Starts to measure the nodes of the dev cluster in `folder`.
     pub(crate) fn start(folder: PathBuf) -> Self {
-        let own = Stat::of_process("self").map(|stat| Ticks {
+        let own = ProcessStat::of_process("self").map(|stat| Ticks {
             before: stat.ticks,
             now: stat.ticks,
         });
@@ -69,13 +69,13 @@ impl CpuMeter {
 
     /// Reads the CPU time of all processes.
     pub(crate) fn sample(&mut self) {
-        let own = Stat::of_process("self");
+        let own = ProcessStat::of_process("self");
         if let (Some(ticks), Some(stat)) = (&mut self.own, &own) {
             ticks.now = stat.ticks;
         }
         for (node, pid) in pids(&self.folder) {
             // The pid file may be stale, and another program may have its process id now.
-            let Some(stat) = Stat::of_process(&pid.to_string())
+            let Some(stat) = ProcessStat::of_process(&pid.to_string())
                 .filter(|s| own.as_ref().is_some_and(|own| own.name == s.name))
             else {
                 continue;
@@ -165,7 +165,7 @@ mod tests {
             meter.used().nodes.keys().copied().collect::<Vec<_>>(),
             [1, 3]
         );
-        let own = Stat::of_process("self").expect("Linux has /proc");
+        let own = ProcessStat::of_process("self").expect("Linux has /proc");
         assert!(meter.nodes[&(3, std::process::id())].now <= own.ticks);
         assert_eq!(meter.nodes[&(3, std::process::id())].before, 0);
         assert!(meter.used().own.is_some());

@@ -1,19 +1,17 @@
 //! The state of the cluster: `dunlin status` and `dunlin ring`.
 
 mod moves;
-mod obstacles;
-mod plan;
+pub(crate) mod plan;
 mod ring;
 mod survey;
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
-use dunlin_client::{Client, ClusterStatus, Error, NodeId, NodeSummary};
+use dunlin_client::{Client, ClusterStatus, NodeId, NodeSummary};
+use dunlin_node::admin::{Moves, Obstacles, Statuses};
 use dunlin_node::transport::tls::Expiry;
 use dunlin_protocol::{Keyspace, Status, Topology};
 use serde_json::{Map, Value, json};
-use tokio::task::JoinSet;
 
 use self::survey::{Answer, State, Survey};
 use super::certificate::warn_of_ends;
@@ -22,20 +20,12 @@ use super::context::with_client;
 use super::failure::Failure;
 use super::output::{Output, done, human_bytes};
 
-pub(crate) use self::moves::Moves;
-pub(crate) use self::obstacles::Obstacles;
-pub(crate) use self::plan::{Place, Plan, RawPlace, node_id};
+pub(crate) use self::plan::{RawSite, node_id};
 pub(crate) use self::ring::{RawRing, Ring, ring};
-
-/// The answers of all nodes to a request for their state.
-pub(crate) type Answers = BTreeMap<NodeId, Result<ClusterStatus, Error>>;
-
-/// How long `dunlin status` waits for the answer of each node.
-const PATIENCE: Duration = Duration::from_secs(1);
 
 pub(crate) async fn status(common: &Common, output: &mut Output) -> Result<(), Failure> {
     let asked = with_client(common, async |client| {
-        let (seen, answers) = ask_all(common, client).await?;
+        let Statuses { seen, answers, .. } = ask_all(common, client).await?;
         let answering = answers.iter().filter(|(_, answer)| answer.is_ok());
         warn_of_ends(common, client, answering.map(|(node, _)| *node)).await?;
         let mut topology = client.topology();
@@ -128,7 +118,7 @@ pub(crate) async fn status(common: &Common, output: &mut Output) -> Result<(), F
             member.node, state.word, state.reason
         ))?;
     }
-    moves.print(output)?;
+    moves::print(&moves, output)?;
     obstacles.iter().try_for_each(|line| output.line(line))?;
     failure.map_or(Ok(()), Err)
 }
@@ -237,23 +227,9 @@ fn status_object(
 }
 
 /// Asks one node for the state of the cluster, and then every node for its own.
-pub(crate) async fn ask_all(
-    common: &Common,
-    client: &Client,
-) -> Result<(ClusterStatus, Answers), Failure> {
+pub(crate) async fn ask_all(common: &Common, client: &Client) -> Result<Statuses, Failure> {
     let seen = look(common, client).await?;
-    let patience = PATIENCE.min(common.timeout);
-    let mut asked = JoinSet::new();
-    for member in &seen.members {
-        let (client, node) = (client.clone(), member.node);
-        asked.spawn(async move { (node, client.status_of(node, patience).await) });
-    }
-    let mut answers = BTreeMap::new();
-    while let Some(joined) = asked.join_next().await {
-        let (node, answer) = joined.map_err(|e| Failure::local(e.to_string()))?;
-        answers.insert(node, answer);
-    }
-    Ok((seen, answers))
+    Ok(Statuses::ask(client, seen, common.timeout).await?)
 }
 
 /// Returns a text for a table, in which nothing is a dash.

@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 
 use dunlin_client::NodeId;
+use dunlin_node::admin::{Moves, Plan, Site};
 use dunlin_protocol::{Change, DataId, KeyspaceId, Status, Topology};
 use serde_json::{Map, Value, json};
 
-use super::plan::{Place, Plan, RawPlace, node_id};
-use super::{Moves, ask_all, or_dash};
+use super::plan::{self, RawSite, node_id};
+use super::{ask_all, moves, or_dash};
 use crate::cli::command::Common;
 use crate::cli::context::with_client;
 use crate::cli::failure::Failure;
@@ -42,7 +43,7 @@ enum RawTask {
 #[derive(clap::Subcommand, Debug)]
 enum RawChange {
     /// A new node joins
-    Join(RawPlace),
+    Join(RawSite),
     /// A node leaves
     Leave {
         /// Id of the node
@@ -53,7 +54,7 @@ enum RawChange {
         /// Id of the node that is gone
         gone: u64,
         #[command(flatten)]
-        place: RawPlace,
+        place: RawSite,
     },
 }
 
@@ -66,9 +67,9 @@ pub(crate) enum Ring {
 /// A change of which only the plan is wanted.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Planned {
-    Join(Place),
+    Join(Site),
     Leave(NodeId),
-    Replace(NodeId, Place),
+    Replace(NodeId, Site),
 }
 
 impl TryFrom<RawRing> for Ring {
@@ -100,7 +101,7 @@ async fn show_plan(common: &Common, planned: Planned, output: &mut Output) -> Re
     let (address, data) = ("new-node:7400", DataId(1));
     let plan = with_client(common, async |client| {
         let topology = client.refresh_topology().await?;
-        let (_, answers) = ask_all(common, client).await?;
+        let statuses = ask_all(common, client).await?;
         let change = match planned {
             Planned::Join(place) => Change::Join(place.member(address, data, None)),
             Planned::Leave(node) => Change::Leave(node),
@@ -109,15 +110,15 @@ async fn show_plan(common: &Common, planned: Planned, output: &mut Output) -> Re
                 Change::Replace { gone, by }
             }
         };
-        Plan::new(&topology, &change, &answers)
+        Ok(Plan::new(&topology, &change, &statuses)?)
     });
     let plan = plan.await?;
     if output.is_json() {
-        let mut object = done(&plan.summary());
-        object.extend(plan.facts());
+        let mut object = done(&plan::summary(&plan));
+        object.extend(plan::facts(&plan));
         return output.object(object);
     }
-    plan.print(output)
+    plan::print(&plan, output)
 }
 
 async fn show(common: &Common, output: &mut Output) -> Result<(), Failure> {
@@ -158,7 +159,7 @@ async fn show(common: &Common, output: &mut Output) -> Result<(), Failure> {
         ],
         &rows,
     )?;
-    Moves::of(&topology).print(output)
+    moves::print(&Moves::of(&topology), output)
 }
 
 /// The partitions of which a node holds the first replica, and those of which it holds any.

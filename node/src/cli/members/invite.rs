@@ -5,32 +5,26 @@ use std::path::Path;
 use std::time::Duration;
 
 use dunlin_client::{Client, Context, NodeId};
+use dunlin_node::admin::invitations::{self, Purpose};
+use dunlin_node::admin::{AdminError, JoinToken, Plan, Site, issuer};
 use dunlin_node::transport::tls::ClusterCa;
-use dunlin_protocol::system::INVITATIONS;
 use dunlin_protocol::{Change, DataId, Millis, Topology};
 
-use super::invitations::{Purpose, open};
-use super::join_token::JoinToken;
-use super::{confirm, is_alive, refuse_living};
+use super::confirm;
 use crate::cli::certificate::load;
-use crate::cli::cluster::{Place, Plan, ask_all};
+use crate::cli::cluster::{ask_all, plan};
 use crate::cli::command::Common;
 use crate::cli::context::find;
 use crate::cli::failure::Failure;
-use crate::cli::issuer;
 use crate::cli::output::{Output, counted, done, say};
-use crate::cli::record::confirmed_time;
-
-/// Maximum number of addresses in an invitation.
-const MAX_SEEDS: usize = 5;
 
 /// An invitation to create.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Invite {
-    pub(super) place: Place,
+    pub(super) site: Site,
     /// The member that the new one replaces, and whether to do so although it is alive.
     pub(super) gone: Option<(NodeId, bool)>,
-    pub(super) lasting: Duration,
+    pub(super) lifetime: Duration,
     pub(super) yes: bool,
 }
 
@@ -41,31 +35,31 @@ pub(super) async fn invite(
     output: &mut Output,
 ) -> Result<(), Failure> {
     let Invite {
-        place,
+        site,
         gone,
-        lasting,
+        lifetime,
         yes,
     } = invite;
     let topology = client.refresh_topology().await?;
-    let (seen, answers) = ask_all(common, client).await?;
+    let statuses = ask_all(common, client).await?;
     // The new machine names its address when it joins. The plan does not depend on it.
     let (address, data) = ("new-node:7400", DataId(1));
     let (purpose, change, question) = match gone {
         None => {
-            let change = Change::Join(place.clone().member(address, data, None));
-            (Purpose::Join(place), change, "Invite a new node".to_owned())
+            let change = Change::Join(site.clone().member(address, data, None));
+            (Purpose::Join(site), change, "Invite a new node".to_owned())
         }
         Some((gone, force)) => {
-            if is_alive(&seen, gone) && !force {
-                return Err(refuse_living(gone));
+            if statuses.is_alive(gone) && !force {
+                return Err(AdminError::StillAlive(gone).into());
             }
-            let by = place.clone().member(address, data, topology.member(gone));
-            let purpose = Purpose::Replace { gone, place, force };
+            let by = site.clone().member(address, data, topology.member(gone));
+            let purpose = Purpose::Replace { gone, site, force };
             let question = format!("Invite a new node that replaces node {gone}");
             (purpose, Change::Replace { gone, by }, question)
         }
     };
-    let plan = Plan::new(&topology, &change, &answers)?;
+    let plan = Plan::new(&topology, &change, &statuses)?;
     let context = find(common.context.as_deref())?;
     let known = issuer::find(client).await?;
     // Without an issuer, this needs the operator's authority. Find out before asking.
@@ -73,7 +67,7 @@ pub(super) async fn invite(
         None => Some(root(&context)?),
         Some(_) => None,
     };
-    let obstacles = plan.obstacles(|node| is_alive(&seen, node)).sentences();
+    let obstacles = plan.obstacles(|node| statuses.is_alive(node)).sentences();
     if !output.is_json() {
         obstacles.iter().for_each(|it| say(&format!("note: {it}")));
     }
@@ -85,7 +79,7 @@ pub(super) async fn invite(
         (None, Some(root)) => issuer::install(client, &root).await?,
         (None, None) => return Err(Failure::local("there is no issuer")),
     };
-    let (token, ends_at) = create(client, &context, &issuer, &purpose, lasting).await?;
+    let (token, ends_at) = create(client, &context, &issuer, &purpose, lifetime).await?;
     let mut address = suggestion(&topology);
     if address.starts_with('[') {
         // Shells take brackets for a pattern.
@@ -98,10 +92,10 @@ pub(super) async fn invite(
         object.insert("join".to_owned(), command.into());
         object.insert("ends_at_millis".to_owned(), ends_at.0.into());
         object.insert("obstacles".to_owned(), obstacles.into());
-        object.extend(plan.facts());
+        object.extend(plan::facts(&plan));
         return output.object(object);
     }
-    let minutes = counted(lasting.as_secs().div_ceil(60), "minute");
+    let minutes = counted(lifetime.as_secs().div_ceil(60), "minute");
     output.line(format!(
         "Run this on the new machine within {minutes}, with the address at which others reach it. It works once:"
     ))?;
@@ -113,13 +107,11 @@ pub(super) async fn renew(
     common: &Common,
     client: &Client,
     node: NodeId,
-    lasting: Duration,
+    lifetime: Duration,
     output: &mut Output,
 ) -> Result<(), Failure> {
     if client.refresh_topology().await?.member(node).is_none() {
-        return Err(Failure::usage(format!(
-            "node {node} is no member of the cluster"
-        )));
+        return Err(AdminError::NoMember(node).into());
     }
     let context = find(common.context.as_deref())?;
     let issuer = match issuer::find(client).await? {
@@ -127,7 +119,7 @@ pub(super) async fn renew(
         None => issuer::install(client, &root(&context)?).await?,
     };
     let purpose = Purpose::Renew(node);
-    let (token, ends_at) = create(client, &context, &issuer, &purpose, lasting).await?;
+    let (token, ends_at) = create(client, &context, &issuer, &purpose, lifetime).await?;
     let command = format!("dunlin node join --config FILE {}", token.text());
     if output.is_json() {
         let mut object = done(&format!("node {node} may fetch a new certificate"));
@@ -136,7 +128,7 @@ pub(super) async fn renew(
         object.insert("ends_at_millis".to_owned(), ends_at.0.into());
         return output.object(object);
     }
-    let minutes = counted(lasting.as_secs().div_ceil(60), "minute");
+    let minutes = counted(lifetime.as_secs().div_ceil(60), "minute");
     output.line(format!(
         "Run this on the machine of node {node} within {minutes}, with its configuration file. It works once:"
     ))?;
@@ -149,17 +141,10 @@ async fn create(
     context: &Path,
     issuer: &ClusterCa,
     purpose: &Purpose,
-    lasting: Duration,
+    lifetime: Duration,
 ) -> Result<(JoinToken, Millis), Failure> {
-    let seen = client.status().await?;
-    let alive = seen.members.iter().filter(|m| m.alive);
-    let seeds = alive.map(|m| m.address.clone()).take(MAX_SEEDS).collect();
-    let now = confirmed_time(client, INVITATIONS).await?;
-    let ends_at = now + lasting;
-    let made = issuer.issue_invitation(ends_at)?;
-    let token = JoinToken::new(&made, &Context::load(context)?.ca, seeds)?;
-    open(client, &token.secret(), purpose, (now, ends_at)).await?;
-    Ok((token, ends_at))
+    let ca_pem = Context::load(context)?.ca;
+    Ok(invitations::create(client, issuer, &ca_pem, purpose, lifetime).await?)
 }
 
 /// Loads the operator's authority, which lies beside the context file.

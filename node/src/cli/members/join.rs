@@ -8,17 +8,17 @@ use std::{fs, io};
 
 use bytes::Bytes;
 use dunlin_client::{Client, ConnectError, Credentials, NodeId, Options};
+use dunlin_node::admin::JoinToken;
+use dunlin_node::admin::enrolment::{check_address, enrol_beside};
+use dunlin_node::admin::members::await_topology;
 use dunlin_node::config::{Config, host_of};
 use dunlin_node::transport::tls::{CertifiedKey, draw_key, hosts_of, public_key};
 use dunlin_node::{install_authorities, install_certificate};
 use dunlin_protocol::Status;
-use dunlin_protocol::forms::read_pem;
+use dunlin_protocol::forms::{read_pem, read_text};
 use dunlin_protocol::message::{Admission, Joining};
 
-use super::enrolment::{check_address, enrol_beside};
 use super::folder::{Entered, Folder, go_on, mark};
-use super::join_token::JoinToken;
-use super::{await_topology, patience};
 use crate::cli::certificate::write_new;
 use crate::cli::command::Common;
 use crate::cli::failure::Failure;
@@ -58,10 +58,10 @@ pub(super) async fn join(common: &Common, join: Join, output: &mut Output) -> Re
     if join.serve && common.in_shell {
         return Err(Failure::usage("--serve does not work in the shell"));
     }
-    let token = JoinToken::find(&join.token)?;
+    let token = find_token(&join.token)?;
     let options = Options {
         timeout: common.timeout,
-        ..Options::new(token.nodes.clone(), token.credentials())
+        ..Options::new(token.nodes().to_vec(), token.credentials())
     };
     let client = Client::connect(options)
         .await
@@ -95,6 +95,28 @@ pub(super) async fn join(common: &Common, join: Join, output: &mut Output) -> Re
     Err(Failure::local(format!("cannot start the node: {error}")))
 }
 
+/// Finds the token in what was typed: the token itself, the name of a file, or `-` for stdin.
+fn find_token(typed: &str) -> Result<JoinToken, Failure> {
+    let cannot = |e: io::Error| {
+        let message = format!("cannot read an invitation from `{typed}`: {e}");
+        Failure::local(message)
+    };
+    let (text, place) = match typed {
+        "-" => (read_text(io::stdin()).map_err(cannot)?, "what stdin has"),
+        _ if typed.contains(JoinToken::START) && !Path::new(typed).exists() => {
+            (typed.to_owned(), "this")
+        }
+        file => (File::open(file).and_then(read_text).map_err(cannot)?, file),
+    };
+    JoinToken::parse(&text).ok_or_else(|| {
+        let message = format!(
+            "{place} is no invitation, or not all of it: it is one word that begins with `{}`",
+            JoinToken::START
+        );
+        Failure::new(Status::InvalidArgument, message)
+    })
+}
+
 /// Joins, and creates the files of the nodes. Returns the configuration.
 async fn enter(
     common: &Common,
@@ -105,7 +127,7 @@ async fn enter(
     output: &mut Output,
 ) -> Result<PathBuf, Failure> {
     let folder = Folder::begin(common, new, &token.secret(), &client.topology())?;
-    let entered = admit(common, client, token, new, folder.keys()).await?;
+    let entered = enrol(common, client, token, new, folder.keys()).await?;
     let nodes: Vec<_> = entered.nodes.iter().map(|(node, _)| *node).collect();
     let folder = folder.finish(entered)?;
     let config = folder.join("node.toml");
@@ -140,7 +162,7 @@ async fn enter(
 
 /// Makes the machine's nodes members. The invitation admits the first one, which has the rights to
 /// enrol the others.
-async fn admit(
+async fn enrol(
     common: &Common,
     client: &Client,
     token: &JoinToken,
@@ -165,14 +187,14 @@ async fn admit(
     for other in others {
         check_address(&client.topology(), other)?;
     }
-    let patience = patience(common);
-    let admitted = client.join(joining.clone(), patience).await;
+    let timeout = common.change_timeout();
+    let joined = client.join(joining.clone(), timeout).await;
     let Admission {
         node,
         certificate,
         authorities,
         settings,
-    } = admitted.map_err(|error| {
+    } = joined.map_err(|error| {
         let failure = Failure::from(error);
         match failure.status {
             Status::InvitationUsed => failure.advice(
@@ -182,9 +204,9 @@ async fn admit(
         }
     })?;
     let (first, topology) =
-        await_topology(client, patience, |topology| topology.member(node).cloned())
+        await_topology(client, timeout, |topology| topology.member(node).cloned())
             .await
-            .map_err(|failure| go_on(node, failure))?;
+            .map_err(|error| go_on(node, error.into()))?;
     let mut entered = Entered {
         nodes: vec![(node, certificate.clone())],
         address: first.address.clone(),
@@ -202,7 +224,7 @@ async fn admit(
     };
     let member = Client::connect(Options {
         timeout: common.timeout,
-        ..Options::new(token.nodes.clone(), credentials)
+        ..Options::new(token.nodes().to_vec(), credentials)
     });
     let member = member.await.map_err(|error| go_on(node, error.into()))?;
     let enrolled = Box::pin(async {
@@ -253,7 +275,7 @@ async fn renew(
         address: String::new(),
         hosts: hosts_of(&File::open(known).and_then(read_pem).map_err(cannot)?)?,
     };
-    let admission = client.join(joining, patience(common)).await?;
+    let admission = client.join(joining, common.change_timeout()).await?;
     let node = admission.node;
     let Some(config) = configs.iter().find(|config| config.id == node) else {
         let message = format!(

@@ -1,12 +1,9 @@
 //! `dunlin node`: members join, leave and replace each other.
 
 mod draining;
-mod enrolment;
 mod folder;
-mod invitations;
 mod invite;
 mod join;
-mod join_token;
 mod machine;
 mod recovery;
 mod setting;
@@ -16,36 +13,29 @@ pub(crate) use recovery::{Recover, recover};
 
 use std::io::{self, IsTerminal};
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
-use dunlin_client::{Client, ClusterStatus, NodeId};
+use dunlin_client::{Client, NodeId};
 use dunlin_membership::name_keyspaces;
+use dunlin_node::admin::{Plan, members};
 use dunlin_node::config::{check_public_address, host_of};
+use dunlin_protocol::Change;
 use dunlin_protocol::forms::{is_word, parse_integer};
-use dunlin_protocol::{Change, Status, Topology};
-use tokio::time::{Instant, sleep};
 
 use self::draining::{Drain, RawDrain, drain};
 use self::invite::{Invite, invite, renew};
 use self::join::{Join, New, What, join};
 use self::setting::{RawSet, Set, set};
 use self::waiting::wait;
-use super::cluster::{Plan, RawPlace, ask_all, node_id};
+use super::cluster::{RawSite, ask_all, node_id, plan};
 use super::command::{Common, duration};
 use super::context::with_client;
 use super::failure::Failure;
 use super::output::{Output, say};
 use super::question::ask;
 
-pub(crate) use self::enrolment::{certify, find};
-pub(crate) use self::invitations::{Purpose, claim};
-
-/// How long the cluster may take to decide a change, unless `--timeout` says otherwise.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
-const PAUSE: Duration = Duration::from_millis(50);
 /// How long an invitation is valid, unless `--expires` says otherwise.
-const LASTING: Duration = Duration::from_secs(3_600);
+const INVITATION_LIFETIME: Duration = Duration::from_secs(3_600);
 
 /// Maximum number of nodes on a machine.
 const MAX_NODES: u16 = 64;
@@ -165,7 +155,7 @@ enum RawTask {
 #[derive(clap::Args, Debug)]
 struct RawNew {
     #[command(flatten)]
-    place: RawPlace,
+    site: RawSite,
     /// Time for which the invitation is valid, such as 10m or 1d [default: 1h]
     #[arg(long, value_name = "TIME")]
     expires: Option<String>,
@@ -181,7 +171,7 @@ pub(crate) enum Node {
     Join(Join),
     Renew {
         node: NodeId,
-        lasting: Duration,
+        lifetime: Duration,
     },
     Leave {
         node: NodeId,
@@ -242,7 +232,7 @@ impl TryFrom<RawNode> for Node {
             }
             RawTask::Renew { id, expires } => Self::Renew {
                 node: node_id("ID", id)?,
-                lasting: lasting(expires)?,
+                lifetime: lifetime(expires)?,
             },
             RawTask::Leave {
                 id,
@@ -266,9 +256,9 @@ impl RawNew {
     /// `gone` is the member to replace.
     fn invite(self, gone: Option<(NodeId, bool)>) -> Result<Invite, Failure> {
         Ok(Invite {
-            place: self.place.try_into()?,
+            site: self.site.try_into()?,
             gone,
-            lasting: lasting(self.expires)?,
+            lifetime: lifetime(self.expires)?,
             yes: self.yes,
         })
     }
@@ -291,9 +281,9 @@ fn count(text: &str) -> Result<u16, Failure> {
     })
 }
 
-fn lasting(expires: Option<String>) -> Result<Duration, Failure> {
-    let lasting = expires.map(|text| duration("--expires", &text));
-    Ok(lasting.transpose()?.unwrap_or(LASTING))
+fn lifetime(expires: Option<String>) -> Result<Duration, Failure> {
+    let lifetime = expires.map(|text| duration("--expires", &text));
+    Ok(lifetime.transpose()?.unwrap_or(INVITATION_LIFETIME))
 }
 
 pub(crate) async fn run(common: &Common, task: Node, output: &mut Output) -> Result<(), Failure> {
@@ -316,8 +306,8 @@ pub(crate) async fn run(common: &Common, task: Node, output: &mut Output) -> Res
     with_client(common, async |client| match task {
         Node::Join(_) => Ok(()),
         Node::Invite(task) => Box::pin(invite(common, client, task, output)).await,
-        Node::Renew { node, lasting } => {
-            Box::pin(renew(common, client, node, lasting, output)).await
+        Node::Renew { node, lifetime } => {
+            Box::pin(renew(common, client, node, lifetime, output)).await
         }
         Node::Leave {
             node,
@@ -356,49 +346,22 @@ async fn leave(
     output: &mut Output,
 ) -> Result<bool, Failure> {
     let topology = client.refresh_topology().await?;
-    let (seen, answers) = ask_all(common, client).await?;
-    let change = Change::Leave(node);
-    let plan = Plan::new(&topology, &change, &answers)?;
-    let mut obstacles = plan.obstacles(|node| is_alive(&seen, node)).sentences();
-    if plan.lacks_keepers(|node| is_alive(&seen, node)) {
-        let keepers = "the nodes that keep the topology have no quorum: start those that are down";
-        obstacles.push(keepers.to_owned());
-    }
-    if !obstacles.is_empty() && !force {
-        let message = format!(
-            "node {node} could not leave: {}. With --force, all else moves meanwhile",
-            obstacles.join(". ")
-        );
-        return Err(Failure::new(Status::Unavailable, message));
+    let statuses = ask_all(common, client).await?;
+    let plan = Plan::new(&topology, &Change::Leave(node), &statuses)?;
+    if !force {
+        members::check_leave(&plan, &statuses, node)?;
     }
     if !confirm(&plan, yes, &format!("Let node {node} leave"), output)? {
         return Ok(false);
     }
-    let is_gone = |topology: &Topology| {
-        let stays = topology.member(node).is_some_and(|m| !m.is_leaving);
-        (!stays).then_some(())
-    };
-    decide(client, change, patience(common), is_gone).await?;
+    members::leave(client, node, common.change_timeout()).await?;
     Ok(true)
-}
-
-pub(crate) fn is_alive(seen: &ClusterStatus, node: NodeId) -> bool {
-    seen.members.iter().any(|m| m.node == node && m.alive)
-}
-
-/// The error for a living node that somebody wants to replace.
-pub(crate) fn refuse_living(gone: NodeId) -> Failure {
-    let message = format!(
-        "node {gone} is alive, or was a moment ago: let a new node join first, and then node {gone} leave. If it has just failed, wait some \
-         seconds, or add --force"
-    );
-    Failure::new(Status::PreconditionFailed, message)
 }
 
 /// Shows what a change moves, and asks whether to make it.
 fn confirm(plan: &Plan, yes: bool, question: &str, output: &mut Output) -> Result<bool, Failure> {
     if !output.is_json() {
-        plan.print(output)?;
+        plan::print(plan, output)?;
     }
     for (replicas, words) in [(1, "1 replica"), (2, "2 replicas")] {
         let keyspaces = plan.keyspaces_with(replicas);
@@ -410,53 +373,4 @@ fn confirm(plan: &Plan, yes: bool, question: &str, output: &mut Output) -> Resul
         }
     }
     Ok(yes || ask(&format!("{question}? [y/N] "))?)
-}
-
-/// How long the cluster may take to decide a change.
-fn patience(common: &Common) -> Duration {
-    match common.own_timeout {
-        true => common.timeout,
-        false => PATIENCE,
-    }
-}
-
-/// Lets the cluster decide a change. Returns what `find` finds in the topology after it.
-pub(crate) async fn decide<T>(
-    client: &Client,
-    change: Change,
-    patience: Duration,
-    find: impl Fn(&Topology) -> Option<T>,
-) -> Result<(T, Arc<Topology>), Failure> {
-    let decided = client.change_members(change, patience).await;
-    // The answer may have been lost, and the change made all the same.
-    let patience = match decided {
-        Ok(()) => patience,
-        Err(_) => PAUSE * 20,
-    };
-    let found = await_topology(client, patience, find).await;
-    match (found, decided) {
-        (Err(_), Err(error)) => Err(error.into()),
-        (found, _) => found,
-    }
-}
-
-/// Waits until `find` finds something in the topology. It takes a moment until all nodes know a new
-/// one.
-async fn await_topology<T>(
-    client: &Client,
-    patience: Duration,
-    find: impl Fn(&Topology) -> Option<T>,
-) -> Result<(T, Arc<Topology>), Failure> {
-    let until = Instant::now() + patience;
-    loop {
-        let topology = client.refresh_topology().await?;
-        if let Some(found) = find(&topology) {
-            return Ok((found, topology));
-        }
-        if Instant::now() >= until {
-            let message = "the change is decided, but no node that answers knows of it yet: `dunlin status` will show it";
-            return Err(Failure::new(Status::ReadTimeout, message));
-        }
-        sleep(PAUSE).await;
-    }
 }

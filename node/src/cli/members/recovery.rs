@@ -1,15 +1,14 @@
 //! `dunlin recover`: goes on after a majority was lost for good, or is damaged.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::collections::BTreeSet;
 
-use dunlin_client::{Client, NodeId};
+use dunlin_client::NodeId;
 use dunlin_membership::{Losses, name_keyspaces};
-use dunlin_protocol::{Change, Epoch, NodeList, Status, Topology};
-use tokio::time::{Instant, sleep};
+use dunlin_node::admin::Obstacles;
+use dunlin_node::admin::recovery::{Damage, accept_loss, assess};
+use dunlin_protocol::NodeList;
 
-use super::{PATIENCE, PAUSE};
-use crate::cli::cluster::{Obstacles, ask_all};
+use crate::cli::cluster::ask_all;
 use crate::cli::command::Common;
 use crate::cli::context::with_client;
 use crate::cli::failure::Failure;
@@ -47,7 +46,7 @@ pub(crate) async fn recover(
     output: &mut Output,
 ) -> Result<(), Failure> {
     with_client(common, async |client| {
-        let mut found = look(common, client).await?;
+        let found = assess(client, &ask_all(common, client).await?).await?;
         let is_there = |node| !found.gone.contains(&node);
         let losses = Losses::with_only(&found.topology, is_there);
         let obstacles = Obstacles::of(&found.topology, is_there);
@@ -75,110 +74,18 @@ pub(crate) async fn recover(
                 return Err(Failure::local("nothing was changed"));
             }
         }
+        accept_loss(client, &found).await?;
         let mut line = "the cluster goes on without the damaged replicas that could not heal";
         if !found.gone.is_empty() {
-            found.topology = give_up_nodes(client, &found).await?;
             line = "the cluster goes on without them. Never start these nodes again: delete their data directories";
-        }
-        for node in found.damaged.keys() {
-            give_up_damage(client, *node, found.topology.epoch).await?;
         }
         output.result(line, facts)
     })
     .await
 }
 
-/// What is wrong with a cluster.
-struct Found {
-    /// The newest topology.
-    topology: Arc<Topology>,
-    /// A node that has it.
-    by: NodeId,
-    /// The members that are down.
-    gone: BTreeSet<NodeId>,
-    /// The members with damaged replicas, and what they say of them.
-    damaged: BTreeMap<NodeId, String>,
-}
-
-/// Gives up the members that are down. Returns a topology that says so.
-async fn give_up_nodes(client: &Client, found: &Found) -> Result<Arc<Topology>, Failure> {
-    let (gone, epoch) = (&found.gone, found.topology.epoch);
-    let change = Change::Recover {
-        gone: gone.iter().copied().collect(),
-        epoch,
-    };
-    if let Err(error) = client.change_members_by(found.by, change, PATIENCE).await {
-        // The answer may have been lost, and the change made all the same.
-        let topology = client.refresh_topology().await?;
-        let is_there = |node: &NodeId| topology.member(*node).is_some_and(|m| !m.is_leaving);
-        if topology.epoch <= epoch || gone.iter().any(is_there) {
-            return Err(error.into());
-        }
-    }
-    await_epoch(client, epoch).await?;
-    Ok(client.topology())
-}
-
-/// Lets a node give up its replicas that cannot heal, once it has the epoch `least`.
-async fn give_up_damage(client: &Client, node: NodeId, least: Epoch) -> Result<(), Failure> {
-    let until = Instant::now() + PATIENCE;
-    loop {
-        let epoch = client.status_of(node, PATIENCE).await?.epoch.max(least);
-        let gone = Vec::new();
-        let change = Change::Recover { gone, epoch };
-        match client.change_members_by(node, change, PATIENCE).await {
-            // Epochs follow each other quickly while partitions move.
-            Err(error)
-                if error.status() == Status::PreconditionFailed && Instant::now() < until =>
-            {
-                sleep(PAUSE).await
-            }
-            ended => return Ok(ended?),
-        }
-    }
-}
-
-async fn look(common: &Common, client: &Client) -> Result<Found, Failure> {
-    let (_, answers) = ask_all(common, client).await?;
-    let answering = || answers.values().filter_map(|answer| answer.as_ref().ok());
-    let newest = answering().max_by_key(|status| status.epoch);
-    let Some((by, epoch)) = newest.map(|status| (status.node, status.epoch)) else {
-        return Err(Failure::new(Status::Connect, "no node answers"));
-    };
-    let mut topology = client.topology();
-    if topology.epoch < epoch {
-        topology = client.refresh_topology().await?;
-    }
-    if topology.epoch != epoch {
-        let message = "the topology is just changing: try again in a moment";
-        return Err(Failure::new(Status::StaleEpoch, message));
-    }
-    let is_silent = |node: &NodeId| !answers.get(node).is_some_and(Result::is_ok);
-    let members = topology.members.iter().map(|member| member.id);
-    // One that never ran had nothing.
-    let silent = members.filter(|node| is_silent(node) && !topology.newcomers.contains_key(node));
-    let gone: BTreeSet<NodeId> = silent.collect();
-    let seen = answering().flat_map(|status| &status.members);
-    let mut seen = seen.filter(|member| member.alive && gone.contains(&member.node));
-    if let Some(member) = seen.next() {
-        let message = format!(
-            "node {} does not answer, but other nodes still reach it: wait some seconds, or stop it",
-            member.node
-        );
-        return Err(Failure::new(Status::PreconditionFailed, message));
-    }
-    let damaged = answering().filter(|status| status.suspect_partitions > 0);
-    let damaged = damaged.map(|status| (status.node, status.reason.clone()));
-    Ok(Found {
-        damaged: damaged.collect(),
-        topology,
-        by,
-        gone,
-    })
-}
-
 /// Says what is lost with the nodes that are down and the damaged replicas.
-fn report(losses: &Losses, obstacles: &Obstacles, found: &Found) -> String {
+fn report(losses: &Losses, obstacles: &Obstacles, found: &Damage) -> String {
     let mut lines = Vec::new();
     if !found.gone.is_empty() {
         lines = report_nodes(losses, obstacles, &found.gone);
@@ -244,17 +151,4 @@ fn report_nodes(losses: &Losses, obstacles: &Obstacles, gone: &BTreeSet<NodeId>)
         "If one of the nodes can be started with its data directory, do that instead".to_owned(),
     );
     lines
-}
-
-/// Waits until a topology after this epoch is known.
-async fn await_epoch(client: &Client, epoch: Epoch) -> Result<(), Failure> {
-    let until = Instant::now() + PATIENCE;
-    while client.refresh_topology().await?.epoch <= epoch {
-        if Instant::now() >= until {
-            let message = "the change is decided, but no node that answers knows of it yet";
-            return Err(Failure::new(Status::ReadTimeout, message));
-        }
-        sleep(PAUSE).await;
-    }
-    Ok(())
 }

@@ -1,12 +1,12 @@
 //! `dunlin node set`: changes a member's address or place, or its share of the data.
 
 use dunlin_client::{Client, NodeId};
-use dunlin_membership::Losses;
-use dunlin_node::config::{check_public_address, host_of};
-use dunlin_protocol::{Change, MemberChange, Status, Topology};
+use dunlin_node::admin::{Plan, members};
+use dunlin_node::config::check_public_address;
+use dunlin_protocol::{Change, MemberChange};
 
-use super::{confirm, decide, is_alive, patience};
-use crate::cli::cluster::{Plan, ask_all, node_id};
+use super::confirm;
+use crate::cli::cluster::{ask_all, node_id};
 use crate::cli::command::Common;
 use crate::cli::failure::Failure;
 use crate::cli::output::Output;
@@ -80,37 +80,22 @@ pub(super) async fn set(
     wanted: Set,
     output: &mut Output,
 ) -> Result<(), Failure> {
-    let (node, mut to) = (wanted.node, wanted.to);
+    let node = wanted.node;
     let topology = client.refresh_topology().await?;
-    let Some(member) = topology.member(node) else {
-        let message = format!("node {node} is no member of the cluster");
-        return Err(Failure::new(Status::InvalidArgument, message));
-    };
-    if let (Some(address), None) = (&to.address, &to.host)
-        && member.host == host_of(&member.address)
-    {
-        to.host = Some(host_of(address).to_owned());
-    }
+    let to = members::complete(&topology, node, wanted.to)?;
     let change = Change::Set {
         node,
         to: to.clone(),
     };
-    let (seen, answers) = ask_all(common, client).await?;
-    let plan = Plan::new(&topology, &change, &answers)?;
-    let is_alive = |node| is_alive(&seen, node);
-    let before = Losses::with_only(&topology, is_alive).missing_quorums();
-    if plan.without_quorum(is_alive) > before && !wanted.force {
-        let message = "some partitions would have no quorum after this, because other nodes are down: start those first, or add --force";
-        return Err(Failure::new(Status::Unavailable, message));
+    let statuses = ask_all(common, client).await?;
+    let plan = Plan::new(&topology, &change, &statuses)?;
+    if !wanted.force {
+        members::check_set(&topology, &plan, &statuses)?;
     }
     if !confirm(&plan, wanted.yes, &format!("Change node {node}"), output)? {
         return Ok(());
     }
-    let is_set = |topology: &Topology| {
-        let member = topology.member(node)?;
-        (to.of(member) == *member).then_some(())
-    };
-    decide(client, change, patience(common), is_set).await?;
+    members::set(client, node, &to, common.change_timeout()).await?;
     let line = match &to.address {
         Some(address) => format!("the others expect node {node} at {address} now"),
         None => format!("node {node} has changed"),

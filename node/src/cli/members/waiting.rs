@@ -4,18 +4,18 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use dunlin_client::{Client, Health, NodeId};
+use dunlin_node::admin::{Moves, Obstacles};
 use dunlin_protocol::{Status, Topology};
 use tokio::time::sleep;
 
-use super::is_alive;
-use crate::cli::cluster::{Moves, Obstacles, ask_all};
+use crate::cli::cluster::ask_all;
 use crate::cli::command::Common;
 use crate::cli::failure::Failure;
 use crate::cli::output::counted;
 use crate::cli::progress::Progress;
 
 /// Time between two looks at the topology.
-const PAUSE: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The nodes are asked for their state once in so many looks.
 const LOOKS: u32 = 25;
 
@@ -66,8 +66,8 @@ async fn watch(
         }
         left = moves.partitions;
         if look % LOOKS == 0 {
-            let (seen, answers) = ask_all(common, client).await?;
-            let obstacles = Obstacles::of(&topology, |node| is_alive(&seen, node)).lasting();
+            let statuses = ask_all(common, client).await?;
+            let obstacles = Obstacles::of(&topology, |node| statuses.is_alive(node)).lasting();
             let is_hopeless = is_hopeless(&topology, &moves, &obstacles);
             if is_hopeless && was_hopeless {
                 let message = obstacles.sentences().join(". ");
@@ -86,7 +86,7 @@ async fn watch(
             for drop in &obstacles.drops {
                 tell(drop.to_string(), drop.to_string());
             }
-            for own in answers.values().flatten() {
+            for own in statuses.answering() {
                 let (node, reason) = (own.node, &own.reason);
                 if matches!(own.health, Health::Suspect | Health::Full | Health::Failed) {
                     let about = reason.replace(|c: char| c.is_ascii_digit(), "");
@@ -98,18 +98,18 @@ async fn watch(
                 }
             }
             // A node that was just started gets some seconds.
-            let is_down = |node: &NodeId| look > 0 && !is_alive(&seen, *node);
-            for node in moves.newcomers().filter(is_down) {
+            let is_down = |node: &NodeId| look > 0 && !statuses.is_alive(*node);
+            for node in moves.newcomers.iter().copied().filter(is_down) {
                 let note = format!("node {node} gets its share of the data once it runs: start it");
                 tell(format!("{node} is down"), note);
             }
-            for node in moves.copiers().filter(is_down) {
+            for node in moves.copying.keys().copied().filter(is_down) {
                 let partitions = counted(moves.to_copy(node), "partition");
                 let note = format!("node {node} has to copy {partitions}, but is down: start it");
                 tell(format!("{node} is down"), note);
             }
         }
-        sleep(PAUSE).await;
+        sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }
@@ -120,5 +120,5 @@ fn is_hopeless(topology: &Topology, moves: &Moves, obstacles: &Obstacles) -> boo
     let stuck: usize = obstacles.shortages.iter().map(|it| it.stuck).sum();
     let leaves = |node| topology.member(node).is_some_and(|m| m.is_leaving);
     let is_blocked = obstacles.nodes().next().is_some() && obstacles.nodes().all(leaves);
-    is_blocked && moves.partitions <= stuck as u64 && moves.newcomers().next().is_none()
+    is_blocked && moves.partitions <= stuck as u64 && moves.newcomers.is_empty()
 }

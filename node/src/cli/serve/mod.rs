@@ -1,22 +1,13 @@
 //! `dunlin serve`: runs the nodes of a configuration, which usually is one.
 
-mod admission;
-mod descriptors;
-mod http;
 mod log_format;
-mod metrics;
-mod node;
-mod nodes;
-mod own;
-mod renewal;
 
 use std::fs;
 use std::io::{self, IsTerminal};
 use std::path::PathBuf;
 
-use dunlin_node::ServeError;
-use dunlin_node::config::{Config, ConfigError, check_public_address};
-use dunlin_protocol::Status;
+use dunlin_node::config::Config;
+use dunlin_node::daemon::Daemon;
 use tokio::io::AsyncReadExt;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tracing_subscriber::Layer;
@@ -25,9 +16,8 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
 use super::command::Serve;
-use super::failure::{Failure, with_causes};
+use super::failure::Failure;
 use super::spool;
-use nodes::Nodes;
 
 pub(crate) fn run(serve: &Serve) -> Result<(), Failure> {
     log_to_stderr()?;
@@ -39,64 +29,36 @@ pub(crate) fn run(serve: &Serve) -> Result<(), Failure> {
         };
         config.data.clone_from(data);
     }
-    for config in &configs {
-        if let Some(address) = config.unreachable_address() {
-            tracing::warn!(
-                "other hosts cannot reach node {} at {address}, because it listens on {} only: change `listen`",
-                config.id,
-                config.listen
-            );
-        }
-    }
-    for founder in &configs[0].founders.members {
-        if let Err(why) = check_public_address(&founder.address) {
-            tracing::warn!("nobody can dial founder {}: {why}", founder.id);
-        }
-    }
-    descriptors::share(configs.iter_mut().map(|config| &mut config.storage));
+    let dropped = || spool::stderr().map_or(0, spool::Spool::dropped);
+    let daemon = Daemon::new(configs, serve.config.clone()).with_dropped_log_lines(dropped);
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .thread_name("dunlin-node")
         .build()
         .map_err(|e| Failure::local(format!("cannot start: {e}")))?;
-    let served = runtime.block_on(run_all(serve, configs));
+    let served = runtime.block_on(run_daemon(serve, daemon));
     // Dropping the runtime would wait for the thread that reads stdin.
     runtime.shutdown_background();
     served
 }
 
-/// Runs the nodes and what they share, until all have ended.
-async fn run_all(serve: &Serve, configs: Vec<Config>) -> Result<(), Failure> {
+/// Runs the nodes until all have ended.
+async fn run_daemon(serve: &Serve, daemon: Daemon) -> Result<(), Failure> {
     // Handle signals first, so that one during a long recovery is not lost.
     let stop = stop(serve.stop_with_stdin)?;
-    let (http, patience) = (configs[0].http.clone(), configs[0].shutdown);
-    let all: Vec<_> = configs
-        .iter()
-        .map(|config| (config.id, config.listen))
-        .collect();
-    let mut nodes = Nodes::start(configs, &serve.config);
-    let Some(running) = nodes.first().await else {
-        return nodes.ended().await;
+    let (mut hangup, reloader) = (listen(SignalKind::hangup())?, daemon.reloader());
+    tokio::spawn(async move {
+        while hangup.recv().await.is_some() {
+            reloader.reload();
+        }
+    });
+    let Some(serving) = daemon.start().await? else {
+        return Ok(());
     };
-    let http = http.map(|section| http::start(&section, &running, &all));
-    let http = http.transpose()?;
-    if let Some(http) = &http {
-        tracing::info!(address = %http.local_addr(), "serving HTTP");
-    }
     // If another process runs the other nodes, this one has failed by now, and that one keeps its
     // pid file.
     let _pid = serve.pid_file.clone().map(PidFile::write).transpose()?;
-    tokio::select! {
-        biased;
-        ended = nodes.ended() => return ended,
-        () = stop => {}
-    }
-    // HTTP requests need the nodes, so they end first.
-    if let Some(http) = http {
-        http.drain(patience).await;
-    }
-    nodes.stop();
-    nodes.ended().await
+    Ok(serving.run(stop).await?)
 }
 
 fn listen(kind: SignalKind) -> Result<Signal, Failure> {
@@ -175,22 +137,5 @@ impl Drop for PidFile {
         {
             tracing::warn!(file = %self.0.display(), %error, "cannot delete the pid file");
         }
-    }
-}
-
-impl From<ConfigError> for Failure {
-    fn from(error: ConfigError) -> Self {
-        Self::new(error.status(), error.to_string())
-    }
-}
-
-impl From<ServeError> for Failure {
-    fn from(error: ServeError) -> Self {
-        let status: Status = error.status();
-        let message = match status {
-            Status::Local | Status::InvalidConfig => with_causes(&error),
-            _ => format!("{}. {}", with_causes(&error), status.sentence()),
-        };
-        Self::new(status, message)
     }
 }

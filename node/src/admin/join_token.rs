@@ -1,24 +1,15 @@
 //! [`JoinToken`]: what an invited machine needs to reach the cluster, as one word.
 
-use std::fs::File;
-use std::io;
-use std::path::Path;
-
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use bytes::Bytes;
 use dunlin_client::Credentials;
-use dunlin_node::transport::tls::CertifiedKey;
-use dunlin_protocol::Status;
-use dunlin_protocol::forms::read_text;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use serde::{Deserialize, Serialize};
 
-use crate::cli::failure::Failure;
-
-/// How the word begins. Programs that look for leaked secrets can find it.
-const START: &str = "dunlin-join-";
+use super::AdminError;
+use crate::shell::transport::tls::CertifiedKey;
 
 /// Maximum number of lines into which a token may be broken.
 const MAX_PIECES: usize = 256;
@@ -26,7 +17,7 @@ const MAX_PIECES: usize = 256;
 /// What an invited machine needs to reach the cluster. Whoever has it can join in the machine's
 /// place, once.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct JoinToken {
+pub struct JoinToken {
     /// The key of the certificate.
     key: Bytes,
     /// The certificate with which the machine connects, and those on which it builds.
@@ -34,7 +25,7 @@ pub(crate) struct JoinToken {
     /// The authorities that vouch for the cluster's nodes.
     authorities: Vec<Bytes>,
     /// Addresses of some nodes.
-    pub(super) nodes: Vec<String>,
+    nodes: Vec<String>,
 }
 
 impl std::fmt::Debug for JoinToken {
@@ -46,13 +37,16 @@ impl std::fmt::Debug for JoinToken {
 }
 
 impl JoinToken {
+    /// How the word begins. Programs that look for leaked secrets can find it.
+    pub const START: &str = "dunlin-join-";
+
     pub(super) fn new(
         made: &CertifiedKey,
         ca_pem: &str,
         nodes: Vec<String>,
-    ) -> Result<Self, Failure> {
-        let unusable = |e| Failure::local(format!("cannot read a certificate: {e}"));
-        let certificates = |pem: &str| -> Result<Vec<Bytes>, Failure> {
+    ) -> Result<Self, AdminError> {
+        let unusable = |e| AdminError::Local(format!("cannot read a certificate: {e}"));
+        let certificates = |pem: &str| -> Result<Vec<Bytes>, AdminError> {
             CertificateDer::pem_slice_iter(pem.as_bytes())
                 .map(|der| Ok(Bytes::copy_from_slice(&der.map_err(unusable)?)))
                 .collect()
@@ -66,30 +60,11 @@ impl JoinToken {
         })
     }
 
-    /// Finds the token in what was typed: the token itself, the name of a file, or `-` for stdin.
-    pub(super) fn find(typed: &str) -> Result<Self, Failure> {
-        let cannot = |e: io::Error| {
-            let message = format!("cannot read an invitation from `{typed}`: {e}");
-            Failure::local(message)
-        };
-        let (text, place) = match typed {
-            "-" => (read_text(io::stdin()).map_err(cannot)?, "what stdin has"),
-            _ if typed.contains(START) && !Path::new(typed).exists() => (typed.to_owned(), "this"),
-            file => (File::open(file).and_then(read_text).map_err(cannot)?, file),
-        };
-        Self::parse(&text).ok_or_else(|| {
-            let message = format!(
-                "{place} is no invitation, or not all of it: it is one word that begins with `{START}`"
-            );
-            Failure::new(Status::InvalidArgument, message)
-        })
-    }
-
     /// Reads the first token in a text. It may be in quotes, and a mail may have broken it into
     /// lines.
-    fn parse(text: &str) -> Option<Self> {
+    pub fn parse(text: &str) -> Option<Self> {
         let is_between = |c: char| !c.is_ascii_alphanumeric() && !"-_".contains(c);
-        text.split(START).skip(1).find_map(|rest| {
+        text.split(Self::START).skip(1).find_map(|rest| {
             let pieces = rest.split(is_between).filter(|piece| !piece.is_empty());
             let mut word = String::new();
             pieces.take(MAX_PIECES).find_map(|piece| {
@@ -99,17 +74,24 @@ impl JoinToken {
         })
     }
 
-    pub(super) fn text(&self) -> String {
+    /// Returns the token as one word.
+    pub fn text(&self) -> String {
         let bytes = rmp_serde::to_vec(self).expect("memory takes every token");
-        format!("{START}{}", URL_SAFE_NO_PAD.encode(bytes))
+        format!("{}{}", Self::START, URL_SAFE_NO_PAD.encode(bytes))
     }
 
     /// Returns the secret that lets the machine join. The cluster knows its hash.
-    pub(super) fn secret(&self) -> [u8; 32] {
+    pub fn secret(&self) -> [u8; 32] {
         blake3::derive_key("dunlin 2026 secret of an invitation", &self.key)
     }
 
-    pub(super) fn credentials(&self) -> Credentials {
+    /// Returns the addresses of some nodes of the cluster.
+    pub fn nodes(&self) -> &[String] {
+        &self.nodes
+    }
+
+    /// Returns the certificates with which the machine connects.
+    pub fn credentials(&self) -> Credentials {
         let certificates = |all: &[Bytes]| all.iter().map(|der| pem("CERTIFICATE", der)).collect();
         Credentials {
             ca_pem: certificates(&self.authorities),
@@ -128,11 +110,11 @@ fn pem(kind: &str, der: &[u8]) -> String {
 mod tests {
     use std::time::Duration;
 
-    use dunlin_node::system_time;
-    use dunlin_node::transport::tls::ClusterCa;
     use dunlin_protocol::Rights;
 
     use super::*;
+    use crate::shell::system_time;
+    use crate::shell::transport::tls::ClusterCa;
 
     #[test]
     fn a_token_is_found_among_other_words() {
@@ -151,7 +133,7 @@ mod tests {
         for pasted in [
             format!("{} --address db4:7400", lines.join("\r\n  ")),
             format!("> {}\n> Regards", lines.join("\n> ")),
-            format!("Save it as {START}4.txt: `{text}`."),
+            format!("Save it as {}4.txt: `{text}`.", JoinToken::START),
             format!("{{\"token\":\"{text}\"}}"),
         ] {
             assert_eq!(JoinToken::parse(&pasted), Some(token.clone()), "{pasted}");

@@ -5,12 +5,11 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use dunlin_http::{Cluster, Server, Settings};
-use dunlin_node::config::HttpSection;
-use dunlin_protocol::{NodeId, Status};
+use dunlin_protocol::NodeId;
 
 use super::nodes::Running;
-use super::{metrics, own};
-use crate::cli::failure::Failure;
+use super::{DaemonError, metrics, own};
+use crate::config::HttpSection;
 
 /// Starts the interface. It reaches the cluster through the nodes of this process, and presents the
 /// certificate of the first one that runs. The others may run later. `nodes` are all of them, with
@@ -19,7 +18,8 @@ pub(super) fn start(
     section: &HttpSection,
     running: &Running,
     nodes: &[(NodeId, SocketAddr)],
-) -> Result<Server, Failure> {
+    metrics: metrics::Reader,
+) -> Result<Server, DaemonError> {
     if section.open_to_everybody && !section.listen.ip().is_loopback() {
         tracing::warn!(
             "everybody who reaches {} can read and change all keys: `open_to_everybody` is set",
@@ -36,24 +36,16 @@ pub(super) fn start(
         idle_timeout: Duration::from_millis(section.idle_timeout_millis),
         ..Settings::new(section.listen)
     };
-    let cannot = |what: String| {
-        move |error: io::Error| {
-            let status = match error.kind() {
-                io::ErrorKind::AddrInUse => Status::AddressInUse,
-                _ => Status::Local,
-            };
-            Failure::new(status, format!("{what}: {error}"))
-        }
-    };
     let first = running.all().into_iter().next();
-    let first = first.ok_or_else(|| Failure::local("no node runs"))?;
+    let first = first.ok_or_else(|| DaemonError::local("no node runs"))?;
     let options = own::options(&first.config, first.cluster, first.address);
-    let mut options = options.map_err(cannot("cannot read the certificates".to_owned()))?;
+    let mut options =
+        options.map_err(|e| DaemonError::Local(format!("cannot read the certificates: {e}")))?;
     let others = nodes.iter().filter(|(node, _)| *node != first.config.id);
     let others = others.map(|(_, address)| own::reachable(*address).to_string());
     options.contact_points.extend(others);
     let ids = nodes.iter().map(|(node, _)| *node).collect();
-    let (certified, metrics) = (running.clone(), metrics::Reader::new(running.clone()));
+    let certified = running.clone();
     let credentials = move || match certified.all().first() {
         Some(node) => own::read(&node.config.tls),
         None => Err(io::Error::other("no node runs")),
@@ -62,6 +54,6 @@ pub(super) fn start(
         Cluster::new(ids, options, credentials).with_metrics(move || metrics.clone().read());
     let watched = running.clone();
     let cluster = cluster.with_liveness(move || watched.check_liveness());
-    let what = format!("cannot serve HTTP on {} (tcp)", section.listen);
-    Server::start(settings, cluster).map_err(cannot(what))
+    let address = section.listen;
+    Server::start(settings, cluster).map_err(|source| DaemonError::Http { address, source })
 }

@@ -11,13 +11,13 @@ mod usage;
 
 use std::fmt;
 
-use dunlin_node::{Metrics, system_time};
 use dunlin_protocol::{Millis, NodeId};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use tokio::task::JoinSet;
 
 use super::nodes::Running;
+use crate::{Metrics, system_time};
 use page::Page;
 use usage::{NodeUsage, Usage};
 
@@ -26,6 +26,7 @@ use usage::{NodeUsage, Usage};
 pub(super) struct Reader {
     running: Running,
     started: Millis,
+    dropped_log_lines: Option<fn() -> u64>,
 }
 
 /// What the process shows at one moment.
@@ -37,9 +38,13 @@ struct Shown {
 
 impl Reader {
     /// Creates a reader for the nodes of this process, which has just started.
-    pub(super) fn new(running: Running) -> Self {
+    pub(super) fn new(running: Running, dropped_log_lines: Option<fn() -> u64>) -> Self {
         let started = system_time();
-        Self { running, started }
+        Self {
+            running,
+            started,
+            dropped_log_lines,
+        }
     }
 
     pub(super) async fn read(self) -> Box<dyn Collector> {
@@ -54,8 +59,8 @@ impl Reader {
                 )
             });
         }
-        let started = self.started;
-        let usage = blocking(move || Usage::read(started)).await;
+        let (started, dropped) = (self.started, self.dropped_log_lines);
+        let usage = blocking(move || Usage::read(started, dropped.map(|count| count()))).await;
         let mut nodes = reading.join_all().await;
         nodes.sort_unstable_by_key(|(node, ..)| *node);
         Box::new(Shown { nodes, usage })

@@ -1,25 +1,27 @@
-//! `Stat`: what the system tells of a process or of one of its threads.
+//! `ProcessStat`: what the system tells of a process or of one of its threads.
 
 use std::fs;
 use std::path::Path;
 
 /// A process or a thread, as `/proc/<pid>/stat` describes it.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Stat {
-    pub(crate) name: String,
+#[non_exhaustive]
+pub struct ProcessStat {
+    /// Its name, which the system may have cut.
+    pub name: String,
     /// Clock ticks of CPU time that it has used.
-    pub(crate) ticks: u64,
+    pub ticks: u64,
     /// Pages of the process in memory.
-    pub(crate) pages: u64,
+    pub pages: u64,
 }
 
-impl Stat {
+impl ProcessStat {
     /// Reads that of a process. Returns `None` without `/proc`, or if there is no such process.
-    pub(crate) fn of_process(pid: &str) -> Option<Self> {
+    pub fn of_process(pid: &str) -> Option<Self> {
         Self::read(Path::new(&format!("/proc/{pid}/stat")))
     }
 
-    pub(crate) fn read(file: &Path) -> Option<Self> {
+    pub(super) fn read(file: &Path) -> Option<Self> {
         Self::parse(&fs::read_to_string(file).ok()?)
     }
 
@@ -46,8 +48,8 @@ mod tests {
     fn a_stat_line_is_read_whatever_the_name_holds() {
         let line = "4711 (a (b) c) S 1 4711 4711 0 -1 4194560 150 0 0 0 37 5 0 0 20 0 4 0 1234 1000 200 184467";
         assert_eq!(
-            Stat::parse(line),
-            Some(Stat {
+            ProcessStat::parse(line),
+            Some(ProcessStat {
                 name: "a (b) c".to_owned(),
                 ticks: 42,
                 pages: 200,
@@ -59,7 +61,7 @@ mod tests {
             "1 (a) S 1 2",
             "1 (a) S 1 1 1 0 -1 0 0 0 0 0 x 5 0 0 20 0 4 0 1234 1000 200 1",
         ] {
-            assert_eq!(Stat::parse(line), None, "{line}");
+            assert_eq!(ProcessStat::parse(line), None, "{line}");
         }
     }
 }

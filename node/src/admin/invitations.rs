@@ -1,16 +1,20 @@
 //! The open invitations. One record of the keyspace `system` has all of them.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use dunlin_client::{Client, NodeId};
 use dunlin_protocol::message::Joining;
 use dunlin_protocol::system::INVITATIONS;
-use dunlin_protocol::{DataId, Millis, Status};
+use dunlin_protocol::{DataId, Millis};
 use serde::{Deserialize, Serialize};
 
-use crate::cli::cluster::Place;
-use crate::cli::failure::Failure;
-use crate::cli::record::change;
+use super::record::{change, confirmed_time};
+use super::{AdminError, JoinToken, Site};
+use crate::shell::transport::tls::ClusterCa;
+
+/// Maximum number of addresses in an invitation.
+const MAX_SEEDS: usize = 5;
 
 /// The invitations by the hashes of their secrets.
 type Invitations = BTreeMap<String, Invitation>;
@@ -26,13 +30,16 @@ struct Invitation {
 
 /// What an invited machine shall become.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) enum Purpose {
+#[non_exhaustive]
+pub enum Purpose {
     /// A new member.
-    Join(Place),
+    Join(Site),
     /// A new member in the place of another one.
     Replace {
+        /// The member to replace.
         gone: NodeId,
-        place: Place,
+        /// What differs from that member.
+        site: Site,
         /// Whether to replace the member although it is alive.
         force: bool,
     },
@@ -40,13 +47,32 @@ pub(crate) enum Purpose {
     Renew(NodeId),
 }
 
+/// Creates an invitation that is valid for `lifetime`. Returns its token, and when it ends. The
+/// invited machine will trust the authorities in `ca_pem`.
+pub async fn create(
+    client: &Client,
+    issuer: &ClusterCa,
+    ca_pem: &str,
+    purpose: &Purpose,
+    lifetime: Duration,
+) -> Result<(JoinToken, Millis), AdminError> {
+    let seen = client.status().await?;
+    let alive = seen.members.iter().filter(|m| m.alive);
+    let seeds = alive.map(|m| m.address.clone()).take(MAX_SEEDS).collect();
+    let now = confirmed_time(client, INVITATIONS).await?;
+    let ends_at = now + lifetime;
+    let token = JoinToken::new(&issuer.issue_invitation(ends_at)?, ca_pem, seeds)?;
+    store(client, &token.secret(), purpose, (now, ends_at)).await?;
+    Ok((token, ends_at))
+}
+
 /// Stores a new invitation.
-pub(super) async fn open(
+async fn store(
     client: &Client,
     secret: &[u8],
     purpose: &Purpose,
     (now, ends_at): (Millis, Millis),
-) -> Result<(), Failure> {
+) -> Result<(), AdminError> {
     change(client, INVITATIONS, |record| {
         let mut all = read(record)?;
         all.retain(|_, invitation| invitation.ends_at > now);
@@ -62,33 +88,26 @@ pub(super) async fn open(
 }
 
 /// Binds an invitation to a machine. That succeeds for one machine only, but as often as it asks.
-pub(crate) async fn claim(
+pub(super) async fn claim(
     client: &Client,
     joining: &Joining,
     now: Millis,
-) -> Result<Purpose, Failure> {
-    let refused = |status: Status| Failure::new(status, status.sentence());
+) -> Result<Purpose, AdminError> {
     change(client, INVITATIONS, |record| {
         let mut all = read(record)?;
         let found = all.get_mut(&name(&joining.invitation));
         let found = found.filter(|invitation| invitation.ends_at > now);
-        let found = found.ok_or_else(|| refused(Status::InvitationEnded))?;
+        let found = found.ok_or(AdminError::InvitationEnded)?;
         match (&found.purpose, joining.address.is_empty()) {
-            (Purpose::Renew(node), false) => {
-                let message = format!(
-                    "the invitation is for node {node}: name its configuration with --config"
-                );
-                return Err(Failure::usage(message));
-            }
+            (Purpose::Renew(node), false) => return Err(AdminError::InvitationForMember(*node)),
             (Purpose::Join(_) | Purpose::Replace { .. }, true) => {
-                let message = "the invitation is for a new node: name its --address";
-                return Err(Failure::usage(message));
+                return Err(AdminError::InvitationForNewNode);
             }
             _ => {}
         }
         let data = joining.data();
         if *found.used_by.get_or_insert(data) != data {
-            return Err(refused(Status::InvitationUsed));
+            return Err(AdminError::InvitationUsed);
         }
         Ok((found.purpose.clone(), write(&all)?))
     })
@@ -100,15 +119,15 @@ fn name(secret: &[u8]) -> String {
     blake3::hash(secret).to_hex().to_string()
 }
 
-fn read(record: Option<&[u8]>) -> Result<Invitations, Failure> {
+fn read(record: Option<&[u8]>) -> Result<Invitations, AdminError> {
     let read = record.map(rmp_serde::from_slice).transpose();
-    let damaged = |e| {
-        let message = format!("the record of the invitations is damaged: {e}");
-        Failure::new(Status::Corruption, message)
+    let damaged = |e: rmp_serde::decode::Error| AdminError::Damaged {
+        record: "the record of the invitations",
+        why: e.to_string(),
     };
     Ok(read.map_err(damaged)?.unwrap_or_default())
 }
 
-fn write(all: &Invitations) -> Result<Vec<u8>, Failure> {
-    rmp_serde::to_vec(all).map_err(|e| Failure::local(e.to_string()))
+fn write(all: &Invitations) -> Result<Vec<u8>, AdminError> {
+    rmp_serde::to_vec(all).map_err(AdminError::local)
 }

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use dunlin_client::Health;
-use dunlin_node::transport::TransportMetrics;
-use dunlin_node::{NodeMetrics, RequestKind};
 use dunlin_protocol::KeyspaceId;
 
 use super::page::{Labels, Page};
+use crate::transport::TransportMetrics;
+use crate::{NodeMetrics, RequestKind};
 
 const HEALTH: [Health; 7] = [
     Health::Ready,

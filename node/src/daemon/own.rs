@@ -5,10 +5,11 @@ use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 
 use dunlin_client::{Credentials, Options};
-use dunlin_node::config::{Config, TlsSection};
-use dunlin_node::transport::tls::fitting_key;
 use dunlin_protocol::ClusterId;
 use dunlin_protocol::forms::read_pem;
+
+use crate::config::{Config, TlsSection};
+use crate::transport::tls::fitting_key;
 
 /// Returns the options with which a client reaches the cluster through this node, which listens on
 /// `address`.

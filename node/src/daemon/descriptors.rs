@@ -8,7 +8,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 ///
 /// The soft limit is often 1,024, for the sake of old programs. A process may raise it to the hard
 /// limit without special rights.
-pub(crate) fn share<'a>(engines: impl ExactSizeIterator<Item = &'a mut Options>) {
+pub(super) fn share<'a>(engines: impl ExactSizeIterator<Item = &'a mut Options>) {
     let limit = getrlimit(Resource::Nofile);
     let raised = Rlimit {
         current: limit.maximum,

@@ -9,9 +9,8 @@ use rustix::param::{clock_ticks_per_second, page_size};
 use rustix::process::{Resource, getrlimit};
 
 use super::page::Page;
-use crate::cli::serve::nodes::Node;
-use crate::cli::spool;
-use crate::cli::stat::Stat;
+use crate::daemon::nodes::Node;
+use crate::daemon::stat::ProcessStat;
 
 const THREADS: (&str, &str) = (
     "dunlin_thread_cpu_seconds",
@@ -29,6 +28,7 @@ pub(super) struct Usage {
     threads: BTreeMap<String, f64>,
     open_files: Option<usize>,
     max_files: Option<u64>,
+    dropped_log_lines: Option<u64>,
 }
 
 /// CPU time and disk space of one node.
@@ -42,8 +42,8 @@ pub(super) struct NodeUsage {
 
 impl Usage {
     /// Reads that of this process, which was started then.
-    pub(super) fn read(started: Millis) -> Self {
-        let process = Stat::of_process("self");
+    pub(super) fn read(started: Millis, dropped_log_lines: Option<u64>) -> Self {
+        let process = ProcessStat::of_process("self");
         Self {
             started,
             cpu_seconds: process.as_ref().map(seconds),
@@ -51,6 +51,7 @@ impl Usage {
             threads: threads(),
             open_files: fs::read_dir("/proc/self/fd").ok().map(Iterator::count),
             max_files: getrlimit(Resource::Nofile).current,
+            dropped_log_lines,
         }
     }
 
@@ -60,7 +61,9 @@ impl Usage {
         page.counters(THREADS.0, THREADS.1, threads);
         let cpu = self.cpu_seconds.map(|seconds| (Vec::new(), seconds));
         page.counters("process_cpu_seconds", "CPU time of the process", cpu);
-        let dropped = spool::stderr().map(|log| (Vec::new(), log.dropped() as f64));
+        let dropped = self
+            .dropped_log_lines
+            .map(|lines| (Vec::new(), lines as f64));
         let help = "Lines of the log that were not read in time, or could not be written";
         page.counters("dunlin_log_dropped_lines", help, dropped);
         let started = self.started.0 as f64 / 1e3;
@@ -94,7 +97,7 @@ impl Usage {
 
 impl NodeUsage {
     pub(super) fn read(node: &Node) -> Self {
-        let thread = node.thread.as_deref().and_then(Stat::read);
+        let thread = node.thread.as_deref().and_then(ProcessStat::read);
         let disk = statvfs(&node.config.data).ok();
         Self {
             cpu_seconds: thread.as_ref().map(seconds),
@@ -125,7 +128,7 @@ impl NodeUsage {
     }
 }
 
-fn seconds(stat: &Stat) -> f64 {
+fn seconds(stat: &ProcessStat) -> f64 {
     stat.ticks as f64 / clock_ticks_per_second().max(1) as f64
 }
 
@@ -134,7 +137,7 @@ fn threads() -> BTreeMap<String, f64> {
     let mut threads = BTreeMap::new();
     let entries = fs::read_dir("/proc/self/task").into_iter().flatten();
     for entry in entries.flatten() {
-        let Some(stat) = Stat::read(&entry.path().join("stat")) else {
+        let Some(stat) = ProcessStat::read(&entry.path().join("stat")) else {
             continue;
         };
         let name = match stat.name.strip_prefix("dunlin-") {

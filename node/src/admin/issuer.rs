@@ -3,14 +3,15 @@
 //! The operator's authority vouches for it. The cluster keeps it with its key in the keyspace
 //! `system`, which only nodes and clients read that may do everything.
 
-use dunlin_client::Client;
-use dunlin_node::transport::tls::{ClusterCa, TlsError};
-use dunlin_protocol::Status;
+use dunlin_client::{Client, Credentials, NodeId};
 use dunlin_protocol::system::ISSUER;
 use serde::{Deserialize, Serialize};
 
-use super::failure::Failure;
+use super::AdminError;
 use super::record::change;
+use crate::shell::transport::tls::{
+    CertifiedKey, ClusterCa, NodeTls, draw_key, hosts_of, public_key,
+};
 
 /// The issuer as it is stored.
 #[derive(Serialize, Deserialize)]
@@ -20,19 +21,19 @@ struct Record {
 }
 
 /// Returns the cluster's issuer, if it has one.
-pub(crate) async fn find(client: &Client) -> Result<Option<ClusterCa>, Failure> {
+pub async fn find(client: &Client) -> Result<Option<ClusterCa>, AdminError> {
     let found = client.in_keyspace("system").get(ISSUER).await?;
     found.map(|found| read(&found.value)).transpose()
 }
 
 /// Gives the cluster an issuer for which `root` vouches, unless it has one. Returns it.
-pub(crate) async fn install(client: &Client, root: &ClusterCa) -> Result<ClusterCa, Failure> {
+pub async fn install(client: &Client, root: &ClusterCa) -> Result<ClusterCa, AdminError> {
     let next = root.delegate()?;
     let next = Record {
         cert_pem: next.cert_pem().to_owned(),
         key_pem: next.key_pem(),
     };
-    let next = rmp_serde::to_vec(&next).map_err(|e| Failure::local(e.to_string()))?;
+    let next = rmp_serde::to_vec(&next).map_err(AdminError::local)?;
     change(client, ISSUER, |present| {
         let kept = present.filter(|present| {
             // A damaged record is replaced, too.
@@ -43,25 +44,39 @@ pub(crate) async fn install(client: &Client, root: &ClusterCa) -> Result<Cluster
     })
     .await?;
     let found = find(client).await?;
-    found.ok_or_else(|| {
-        Failure::new(
-            Status::NotFound,
-            "somebody has deleted the cluster's issuer",
-        )
-    })
+    found.ok_or(AdminError::IssuerDeleted)
 }
 
-fn read(record: &[u8]) -> Result<ClusterCa, Failure> {
-    let damaged = |e: &dyn ToString| {
-        let message = format!("the cluster's issuer is damaged: {}", e.to_string());
-        Failure::new(Status::Corruption, message)
+fn read(record: &[u8]) -> Result<ClusterCa, AdminError> {
+    let damaged = |e: &dyn ToString| AdminError::Damaged {
+        record: "the cluster's issuer",
+        why: e.to_string(),
     };
     let record: Record = rmp_serde::from_slice(record).map_err(|e| damaged(&e))?;
     ClusterCa::load_delegate(&record.cert_pem, &record.key_pem).map_err(|e| damaged(&e))
 }
 
-impl From<TlsError> for Failure {
-    fn from(error: TlsError) -> Self {
-        Self::local(error.to_string())
+/// Returns a new certificate and key for a node whose `present` ones are due, or else `None`.
+/// Without an issuer, the operator takes care of certificates.
+pub async fn renew(
+    client: &Client,
+    node: NodeId,
+    present: &Credentials,
+) -> Result<Option<CertifiedKey>, AdminError> {
+    let Some(issuer) = find(client).await? else {
+        return Ok(None);
+    };
+    let now = client.cluster_time().ok_or(AdminError::NoTime)?;
+    if !issuer.should_renew(&present.cert_pem, now)? {
+        return Ok(None);
     }
+    let key_pem = draw_key()?;
+    let hosts = hosts_of(&present.cert_pem)?;
+    let made = CertifiedKey {
+        cert_pem: issuer.certify_node(node, &hosts, &public_key(&key_pem)?)?,
+        key_pem,
+    };
+    // The node may not trust the new authority yet.
+    NodeTls::new(node, &present.ca_pem, &made)?;
+    Ok(Some(made))
 }

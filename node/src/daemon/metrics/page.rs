@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use dunlin_node::Durations;
 use dunlin_protocol::NodeId;
 use dunlin_storage::Histogram;
 use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::exemplar::Exemplar;
+
+use crate::Durations;
 
 /// Metrics by their names. The format wants the values of all nodes for a metric in one place.
 #[derive(Default)]

@@ -5,19 +5,53 @@ use std::sync::Arc;
 
 use dunlin_client::{Client, NodeId};
 use dunlin_protocol::message::Joining;
-use dunlin_protocol::{Change, Member, Status, Topology};
+use dunlin_protocol::{Change, Member, Topology};
 
-use super::{PATIENCE, decide};
-use crate::cli::failure::Failure;
-use crate::cli::issuer;
+use super::invitations::{Purpose, claim};
+use super::members::{CHANGE_TIMEOUT, decide};
+use super::statuses::is_alive;
+use super::{AdminError, issuer};
+
+/// Enrols an invited machine, or finds that it is a member. Returns its id and its certificate.
+pub async fn enrol(client: &Client, joining: &Joining) -> Result<(NodeId, String), AdminError> {
+    // What is wrong with the machine's names or its key must be known before it is a member. Nobody
+    // gets this certificate.
+    certify(client, NodeId(1), joining).await?;
+    let now = client.cluster_time().ok_or(AdminError::NoTime)?;
+    let purpose = claim(client, joining, now).await?;
+    let joined = |topology: &Topology| find(topology, joining);
+    let topology = client.refresh_topology().await?;
+    let node = match (joined(&topology), purpose) {
+        (_, Purpose::Renew(node)) => {
+            let member = topology.member(node).map(|m| m.id);
+            member.ok_or(AdminError::InviteeLeft)?
+        }
+        (Some(known), _) => known?,
+        (None, Purpose::Join(site)) => {
+            let change = Change::Join(site.member(&joining.address, joining.data(), None));
+            decide(client, change, CHANGE_TIMEOUT, joined).await?.0?
+        }
+        (None, Purpose::Replace { gone, site, force }) => {
+            // It may have come back since somebody wanted to replace it.
+            if !force && is_alive(&client.status().await?, gone) {
+                return Err(AdminError::StillAlive(gone));
+            }
+            let like = topology.member(gone);
+            let by = site.member(&joining.address, joining.data(), like);
+            let change = Change::Replace { gone, by };
+            decide(client, change, CHANGE_TIMEOUT, joined).await?.0?
+        }
+    };
+    Ok((node, certify(client, node, joining).await?))
+}
 
 /// Enrols a node that runs on the same machine as the member `first`, or finds that it is a member.
 /// Returns its id, its certificate, and a topology in which it is a member.
-pub(super) async fn enrol_beside(
+pub async fn enrol_beside(
     client: &Client,
     first: &Member,
     joining: &Joining,
-) -> Result<(NodeId, String, Arc<Topology>), Failure> {
+) -> Result<(NodeId, String, Arc<Topology>), AdminError> {
     let joined = |topology: &Topology| find(topology, joining);
     let topology = client.refresh_topology().await?;
     let (node, topology) = match joined(&topology) {
@@ -29,7 +63,8 @@ pub(super) async fn enrol_beside(
                 data: joining.data(),
                 ..first.clone()
             };
-            let (joined, topology) = decide(client, Change::Join(member), PATIENCE, joined).await?;
+            let (joined, topology) =
+                decide(client, Change::Join(member), CHANGE_TIMEOUT, joined).await?;
             (joined?, topology)
         }
     };
@@ -38,46 +73,34 @@ pub(super) async fn enrol_beside(
 
 /// Returns the member that the node is already. Fails if that has another address than the node
 /// names now.
-pub(crate) fn find(topology: &Topology, joining: &Joining) -> Option<Result<NodeId, Failure>> {
+fn find(topology: &Topology, joining: &Joining) -> Option<Result<NodeId, AdminError>> {
     let data = joining.data();
     let member = topology.members.iter().find(|m| m.data == data)?;
     if member.address == joining.address {
         return Some(Ok(member.id));
     }
-    let (node, address) = (member.id, &member.address);
-    let message = format!(
-        "this machine has joined as node {node} with the address {address}: name that one, or let it leave with `dunlin node leave {node}` first"
-    );
-    Some(Err(Failure::usage(message)))
+    let (node, address) = (member.id, member.address.clone());
+    Some(Err(AdminError::JoinedAlready { node, address }))
 }
 
 /// Checks that a node can join with its address. The nodes of a lost machine keep theirs until they
 /// have left.
-pub(super) fn check_address(topology: &Topology, joining: &Joining) -> Result<(), Failure> {
+pub fn check_address(topology: &Topology, joining: &Joining) -> Result<(), AdminError> {
     if let Some(known) = find(topology, joining) {
         return known.map(drop);
     }
     let address = &joining.address;
     let other = topology.members.iter().find(|m| m.address == *address);
-    other.map_or(Ok(()), |Member { id, .. }| {
-        let message = format!(
-            "node {id} has the address {address} already: if it is lost, let it leave with `dunlin node leave {id}` first"
-        );
-        Err(Failure::usage(message))
+    other.map_or(Ok(()), |other| {
+        let (node, address) = (other.id, address.clone());
+        Err(AdminError::AddressTaken { node, address })
     })
 }
 
 /// Issues the certificate of a new node. The operator may replace the issuer at any time, so this
 /// asks for the present one.
-pub(crate) async fn certify(
-    client: &Client,
-    node: NodeId,
-    joining: &Joining,
-) -> Result<String, Failure> {
-    let issuer = issuer::find(client).await?.ok_or_else(|| {
-        let message = "the cluster cannot issue certificates: run `dunlin certificate delegate`";
-        Failure::new(Status::InvalidConfig, message)
-    })?;
+async fn certify(client: &Client, node: NodeId, joining: &Joining) -> Result<String, AdminError> {
+    let issuer = issuer::find(client).await?.ok_or(AdminError::NoIssuer)?;
     Ok(issuer.certify_node(node, &joining.hosts, &joining.key)?)
 }
 
@@ -113,17 +136,23 @@ mod tests {
             partitioning: Partitioning::new(6).expect("valid"),
         };
         let topology = founders.draft(1).expect("valid");
-        assert_eq!(find(&topology, &joining), Some(Ok(NodeId(4))));
-        assert_eq!(check_address(&topology, &joining), Ok(()));
+        assert!(matches!(find(&topology, &joining), Some(Ok(NodeId(4)))));
+        check_address(&topology, &joining).expect("nobody else has it");
         joining.address = "db2:7400".to_owned();
         let refused = find(&topology, &joining).expect("it is known");
         let refused = refused.expect_err("it has another address");
-        assert!(refused.message.contains("dunlin node leave 4"), "{refused}");
+        assert!(
+            refused.to_string().contains("dunlin node leave 4"),
+            "{refused}"
+        );
         joining.key = Bytes::from_static(b"other");
-        assert_eq!(find(&topology, &joining), None);
-        assert_eq!(check_address(&topology, &joining), Ok(()));
+        assert!(find(&topology, &joining).is_none());
+        check_address(&topology, &joining).expect("nobody else has it");
         joining.address = "db1:7400".to_owned();
         let refused = check_address(&topology, &joining).expect_err("node 4 has it");
-        assert!(refused.message.contains("dunlin node leave 4"), "{refused}");
+        assert!(
+            refused.to_string().contains("dunlin node leave 4"),
+            "{refused}"
+        );
     }
 }

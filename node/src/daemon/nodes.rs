@@ -6,24 +6,24 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use dunlin_node::config::Config;
-use dunlin_node::{Liveness, Meter};
 use dunlin_protocol::{ClusterId, NodeId};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
 use super::node::{self, Orders};
-use crate::cli::failure::Failure;
+use super::{DaemonError, Reloader};
+use crate::config::Config;
+use crate::{Liveness, Meter};
 
 /// A node is stuck if its thread has not run for this long. Its peers have given it up by then.
-const THREAD_PATIENCE: Duration = Duration::from_secs(5);
+const THREAD_STALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// It is also stuck if one write to its disk takes this long.
-const DISK_PATIENCE: Duration = Duration::from_secs(30);
+const DISK_STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The nodes of this process. If one stops for a reason of its own, the others go on.
 pub(super) struct Nodes {
     running: Running,
-    threads: JoinSet<(NodeId, Result<(), Failure>)>,
+    threads: JoinSet<(NodeId, Result<(), DaemonError>)>,
     /// Hears of each node that has opened its data directory.
     opened: mpsc::UnboundedReceiver<()>,
     stop: watch::Sender<bool>,
@@ -47,7 +47,7 @@ pub(super) struct Running(Arc<Mutex<BTreeMap<NodeId, Arc<Node>>>>);
 
 impl Nodes {
     /// Starts a node for each configuration. All come from `file`.
-    pub(super) fn start(configs: Vec<Config>, file: &Path) -> Self {
+    pub(super) fn start(configs: Vec<Config>, file: &Path, reloader: &Reloader) -> Self {
         let (opened, hear_opened) = mpsc::unbounded_channel();
         let (stop, stopping) = watch::channel(false);
         let (running, mut threads) = (Running::default(), JoinSet::new());
@@ -57,6 +57,7 @@ impl Nodes {
                 running: running.clone(),
                 opened: opened.clone(),
                 stopping: stopping.clone(),
+                reloader: reloader.clone(),
             };
             threads.spawn_blocking(move || (config.id, node::run(config, orders)));
         }
@@ -85,7 +86,7 @@ impl Nodes {
     }
 
     /// Waits until no node is left. Returns how the last one ended.
-    pub(super) async fn ended(&mut self) -> Result<(), Failure> {
+    pub(super) async fn ended(&mut self) -> Result<(), DaemonError> {
         while let Some(joined) = self.threads.join_next().await {
             // A bug of one node could have harmed the others.
             let (node, ended) =
@@ -93,9 +94,9 @@ impl Nodes {
             if self.threads.is_empty() {
                 return ended;
             }
-            if let Err(failure) = ended {
-                let code = failure.status.code();
-                tracing::error!(%node, error = failure.message, code, "a node has stopped; the others of this process go on");
+            if let Err(error) = ended {
+                let code = error.status().code();
+                tracing::error!(%node, error = error.to_string(), code, "a node has stopped; the others of this process go on");
             }
         }
         Ok(())
@@ -111,7 +112,9 @@ impl Running {
     /// Fails if any node is stuck, because only a restart of the whole process helps it.
     pub(super) fn check_liveness(&self) -> Result<(), String> {
         self.all().iter().try_for_each(|node| {
-            let checked = node.liveness.check(THREAD_PATIENCE, DISK_PATIENCE);
+            let checked = node
+                .liveness
+                .check(THREAD_STALL_TIMEOUT, DISK_STALL_TIMEOUT);
             checked.map_err(|stuck| format!("node {} is stuck: {stuck}", node.config.id))
         })
     }

@@ -4,16 +4,13 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use dunlin_node::config::Config;
-use dunlin_node::{Environment, Server, follow_certificates};
-use tokio::signal::unix::SignalKind;
 use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
 
 use super::nodes::{Node, Running};
-use super::{admission, listen, renewal};
-use crate::cli::failure::Failure;
-use crate::cli::runtime;
+use super::{DaemonError, Reloader, joining, renewal};
+use crate::config::Config;
+use crate::{Environment, Server, follow_certificates};
 
 /// How often the node checks its certificate files for changes.
 const CERTIFICATE_PERIOD: Duration = Duration::from_secs(10);
@@ -30,33 +27,37 @@ pub(super) struct Orders {
     pub(super) opened: mpsc::UnboundedSender<()>,
     /// Becomes `true` when the node has to stop.
     pub(super) stopping: watch::Receiver<bool>,
+    /// Says when to look at the certificates at once.
+    pub(super) reloader: Reloader,
 }
 
 /// Runs a node until it is told to stop, or stops for a reason of its own.
-pub(super) fn run(config: Config, orders: Orders) -> Result<(), Failure> {
+pub(super) fn run(config: Config, orders: Orders) -> Result<(), DaemonError> {
     // The threads of all nodes write to the same log.
     let _span = tracing::error_span!("node", id = %config.id).entered();
-    let runtime = runtime()?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .map_err(|e| DaemonError::Local(format!("cannot start: {e}")))?;
     let served = tokio::task::LocalSet::new().block_on(&runtime, serve(config, orders));
     runtime.shutdown_background();
     served
 }
 
-async fn serve(config: Config, orders: Orders) -> Result<(), Failure> {
+async fn serve(config: Config, orders: Orders) -> Result<(), DaemonError> {
     let Orders {
         file,
         running,
         opened,
         mut stopping,
+        reloader,
     } = orders;
-    let (mut hangup, mut renewing) = (listen(SignalKind::hangup())?, listen(SignalKind::hangup())?);
+    let (mut reading, mut renewing) = (reloader.0.subscribe(), reloader.0.subscribe());
     // The socket needs the runtime, so the server is opened inside it.
     let environment = Environment::of_machine(&config)?;
     let expiry = environment.tls.expiry();
     let server = Server::open(&config, environment)?;
-    let address = server
-        .local_addr()
-        .map_err(|e| Failure::local(e.to_string()))?;
+    let address = server.local_addr().map_err(DaemonError::local)?;
     let (cluster, transport) = (server.cluster(), server.transport());
     tracing::info!(node = %config.id, %cluster, %address, "serving");
     let _listed = running.add(Node {
@@ -72,17 +73,16 @@ async fn serve(config: Config, orders: Orders) -> Result<(), Failure> {
     // Nobody listens any more if the process is about to end.
     let _ = opened.send(());
     drop(opened);
-    let admissions = server.admissions();
-    // SIGHUP makes the node read its files at once, like other daemons.
+    let requests = server.admissions();
     let wake = async || {
         tokio::select! {
-            _ = hangup.recv() => {}
+            Ok(()) = reading.changed() => {}
             () = sleep(CERTIFICATE_PERIOD) => {}
         }
     };
     let due = async || {
         tokio::select! {
-            _ = renewing.recv() => {}
+            Ok(()) = renewing.changed() => {}
             () = sleep(RENEWAL_PERIOD) => {}
         }
     };
@@ -95,7 +95,7 @@ async fn serve(config: Config, orders: Orders) -> Result<(), Failure> {
         served = server.run(stop) => served?,
         never = follow_certificates(&config, &transport, expiry, wake) => match never {},
         never = renewal::renew(&config, cluster, address, due) => match never {},
-        never = admission::admit(admissions, &config, &file, cluster, address) => match never {},
+        never = joining::answer(requests, &config, &file, cluster, address) => match never {},
     }
     tracing::info!(node = %config.id, "stopped");
     Ok(())

@@ -1,0 +1,62 @@
+//! Prepares a node for maintenance.
+
+use std::time::Duration;
+
+use dunlin_client::{Client, Health, NodeId};
+use dunlin_membership::Losses;
+use dunlin_protocol::Topology;
+use tokio::time::{Instant, sleep};
+
+use super::members::POLL_INTERVAL;
+use super::{AdminError, Statuses, counted};
+
+/// Sends a node's clients to other nodes, and waits until it has answered all their requests.
+pub async fn drain(client: &Client, node: NodeId, timeout: Duration) -> Result<(), AdminError> {
+    let until = Instant::now() + timeout;
+    loop {
+        match client.drain(node, true, timeout).await? {
+            0 => return Ok(()),
+            left if Instant::now() >= until => {
+                let left = counted(left, "request");
+                let message = format!("node {node} still works on {left}: wait, and try again");
+                return Err(AdminError::Unfinished(message));
+            }
+            _ => sleep(POLL_INTERVAL).await,
+        }
+    }
+}
+
+/// Checks that everything has a quorum without the node. Nodes that are drained may stop, too.
+pub fn check(topology: &Topology, statuses: &Statuses, node: NodeId) -> Result<(), AdminError> {
+    let is_drained = |node: &NodeId| {
+        let answer = statuses
+            .answers
+            .get(node)
+            .and_then(|answer| answer.as_ref().ok());
+        answer.is_some_and(|status| status.health == Health::Drained)
+    };
+    let is_there = |node: NodeId| statuses.is_alive(node) && !is_drained(&node);
+    let losses = Losses::with_only(topology, |other| other != node && is_there(other));
+    if losses.are_none() {
+        return Ok(());
+    }
+    let others = topology.members.iter().map(|member| member.id);
+    let away = others.filter(|other| *other != node && !is_there(*other));
+    let away: Vec<String> = away.map(|node| node.to_string()).collect();
+    let advice = match &away[..] {
+        [] => "there are too few replicas".to_owned(),
+        away => format!(
+            "first start these nodes, or end their drain: {}",
+            away.join(", ")
+        ),
+    };
+    let lost = match counted(losses.partitions as u64, "partition") {
+        partitions if losses.partitions > 0 => {
+            format!("{partitions} would have no quorum, and requests would fail")
+        }
+        _ if losses.keepers => "members could not change".to_owned(),
+        _ => "a node that restarts could take no writes, because only half are left".to_owned(),
+    };
+    let message = format!("without node {node}, {lost}: {advice}, or add --force");
+    Err(AdminError::QuorumAtRisk(message))
+}

@@ -1,0 +1,29 @@
+//! What an operator does to a cluster, as operations over a [`Client`](dunlin_client::Client).
+//!
+//! The command line and the daemon both call them. An operation never prints, asks, or opens a
+//! file, and it fails with an [`AdminError`]. A change that needs consent has two functions: one
+//! checks it against a [`Plan`], and the other makes it.
+
+pub mod drain;
+pub mod enrolment;
+mod error;
+pub mod invitations;
+pub mod issuer;
+mod join_token;
+pub mod members;
+mod moves;
+mod obstacles;
+mod plan;
+mod record;
+pub mod recovery;
+mod statuses;
+pub mod tokens;
+mod wording;
+
+pub use error::AdminError;
+pub use join_token::JoinToken;
+pub use moves::Moves;
+pub use obstacles::Obstacles;
+pub use plan::{Load, Plan, Site};
+pub use statuses::Statuses;
+pub use wording::counted;

@@ -1,0 +1,172 @@
+//! [`Plan`]: what a change of the members would move.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use dunlin_client::NodeId;
+use dunlin_membership::{next_topology, plan};
+use dunlin_protocol::{Change, DataId, Keyspace, Member, Replicas, Topology};
+use serde::{Deserialize, Serialize};
+
+use super::{AdminError, Obstacles, Statuses};
+use crate::config::{LISTED_KEY_BYTES, host_of};
+
+/// The share of a member that names none. It is the default of founders, too.
+const WEIGHT: u16 = 256;
+
+/// Where a new node is, and its share of the data. Invitations store it.
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Site {
+    /// Its region.
+    pub region: Option<String>,
+    /// Its zone.
+    pub zone: Option<String>,
+    /// Its machine. The default is the host in its address.
+    pub host: Option<String>,
+    /// Its share of the data, relative to the other nodes.
+    pub weight: Option<u16>,
+}
+
+impl Site {
+    /// Returns the new member, for which the cluster chooses the id. What was not named is as in
+    /// `like`.
+    pub fn member(self, address: &str, data: DataId, like: Option<&Member>) -> Member {
+        let region = self.region.or_else(|| like.map(|m| m.region.clone()));
+        let zone = self.zone.or_else(|| like.map(|m| m.zone.clone()));
+        Member {
+            id: NodeId(0),
+            address: address.to_owned(),
+            region: region.unwrap_or_default(),
+            zone: zone.unwrap_or_default(),
+            host: self.host.unwrap_or_else(|| host_of(address).to_owned()),
+            weight: self.weight.or(like.map(|m| m.weight)).unwrap_or(WEIGHT),
+            data,
+            is_leaving: false,
+        }
+    }
+}
+
+/// What a change of the members would move.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Plan {
+    /// The topology that follows.
+    pub next: Topology,
+    /// The members before and after the change, in the order of their ids.
+    pub nodes: Vec<Load>,
+    /// The number of replicas that are copied.
+    pub replicas: u64,
+    /// About how many bytes they have.
+    pub bytes: u64,
+    /// How long the node that gets most needs at least.
+    pub time: Duration,
+}
+
+/// The number of replicas that a node holds before and after the change.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Load {
+    /// The node.
+    pub member: Member,
+    /// Its replicas before the change.
+    pub before: u64,
+    /// Its replicas after it.
+    pub after: u64,
+}
+
+impl Plan {
+    /// Plans a change without making it. `statuses` tell how much data there is.
+    pub fn new(
+        topology: &Topology,
+        change: &Change,
+        statuses: &Statuses,
+    ) -> Result<Self, AdminError> {
+        let refused = |e: &dyn ToString| AdminError::InvalidChange(e.to_string());
+        let next = next_topology(topology, change).map_err(|e| refused(&e))?;
+        let next = next.unwrap_or_else(|| topology.clone());
+        // A new node gets its share once it runs.
+        let new = next.newcomers.keys().copied();
+        let new = new.filter(|node| !topology.newcomers.contains_key(node));
+        let settling = next_topology(&next, &Change::Settle(new.collect()));
+        let next = settling.map_err(|e| refused(&e))?.unwrap_or(next);
+        let (mut got, mut before, mut after) = Default::default();
+        for (old, new) in topology.assignments.iter().zip(&next.assignments) {
+            let (old, new) = (targets(&old.partitions), targets(&new.partitions));
+            count(old.iter().flatten(), &mut before);
+            count(new.iter().flatten(), &mut after);
+            let moves = plan(&old, &new);
+            count(moves.iter().filter_map(|m| m.to.as_ref()), &mut got);
+        }
+        let answering = statuses.answering();
+        // A new node probably has the settings of the others.
+        let rate = answering.clone().map(|own| own.copy_rate).min();
+        let (mut bytes, mut keys, mut held) = (0, 0, 0);
+        for own in answering {
+            bytes += own.disk_bytes;
+            keys += own.keys;
+            held += of(&before, own.node);
+        }
+        let size = |replicas: u64| bytes.saturating_mul(replicas) / held.max(1);
+        let most = got.values().copied().max().unwrap_or_default();
+        // A majority of the old replicas lists its keys to the new one.
+        let factors = topology.assignments.iter().map(|of| u64::from(of.factor));
+        let majority = factors.max().unwrap_or_default() / 2 + 1;
+        let listed = keys.saturating_mul(most) / held.max(1) * majority;
+        let work = size(most).saturating_add(listed.saturating_mul(LISTED_KEY_BYTES));
+        let seconds = work.div_ceil(rate.unwrap_or_default().max(1));
+        let known = topology.members.iter();
+        let known = known.filter(|m| next.member(m.id).is_none());
+        let mut nodes: Vec<_> = known.chain(&next.members).collect();
+        nodes.sort_unstable_by_key(|m| m.id);
+        let nodes = nodes.into_iter().map(|member| Load {
+            before: of(&before, member.id),
+            after: of(&after, member.id),
+            member: member.clone(),
+        });
+        let (nodes, replicas) = (nodes.collect(), got.values().sum());
+        Ok(Self {
+            nodes,
+            replicas,
+            bytes: size(replicas),
+            time: Duration::from_secs(seconds),
+            next,
+        })
+    }
+
+    /// What would keep the change from ending if only these nodes, and the new ones, were alive.
+    pub fn obstacles(&self, is_alive: impl Fn(NodeId) -> bool) -> Obstacles {
+        let is_new = |node| {
+            self.nodes
+                .iter()
+                .any(|it| it.member.id == node && it.before == 0)
+        };
+        Obstacles::of(&self.next, |node| is_alive(node) || is_new(node)).lasting()
+    }
+
+    /// The keyspaces that have this number of replicas in the end.
+    pub fn keyspaces_with(&self, replicas: usize) -> Vec<String> {
+        let has = |keyspace: &&Keyspace| {
+            let partitions = &self.next.assignments[usize::from(keyspace.assignment)].partitions;
+            partitions.iter().any(|it| it.target().len() == replicas)
+        };
+        let keyspaces = self.next.live_keyspaces().filter(has);
+        keyspaces.map(|keyspace| keyspace.name.clone()).collect()
+    }
+}
+
+/// The nodes that hold each partition in the end.
+fn targets(partitions: &[Replicas]) -> Vec<Vec<NodeId>> {
+    let nodes = |r: &Replicas| r.target().iter().map(|holder| holder.node).collect();
+    partitions.iter().map(nodes).collect()
+}
+
+fn count<'a>(nodes: impl Iterator<Item = &'a NodeId>, counts: &mut BTreeMap<NodeId, u64>) {
+    for node in nodes {
+        *counts.entry(*node).or_default() += 1;
+    }
+}
+
+fn of(counts: &BTreeMap<NodeId, u64>, node: NodeId) -> u64 {
+    counts.get(&node).copied().unwrap_or_default()
+}

@@ -1,0 +1,131 @@
+//! Lets a cluster go on after a majority of replicas was lost for good, or is damaged.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use dunlin_client::{Client, NodeId};
+use dunlin_protocol::{Change, Epoch, Status, Topology};
+use tokio::time::{Instant, sleep};
+
+use super::members::{CHANGE_TIMEOUT, POLL_INTERVAL};
+use super::{AdminError, Statuses};
+
+/// What is wrong with a cluster.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Damage {
+    /// The newest topology.
+    pub topology: Arc<Topology>,
+    /// A node that has it.
+    by: NodeId,
+    /// The members that are down.
+    pub gone: BTreeSet<NodeId>,
+    /// The members with damaged replicas, and what they say of them.
+    pub damaged: BTreeMap<NodeId, String>,
+}
+
+/// Finds the members that are down or damaged. Fails if that is not certain at the moment.
+pub async fn assess(client: &Client, statuses: &Statuses) -> Result<Damage, AdminError> {
+    let newest = statuses.answering().max_by_key(|status| status.epoch);
+    let Some((by, epoch)) = newest.map(|status| (status.node, status.epoch)) else {
+        return Err(AdminError::NoAnswer);
+    };
+    let mut topology = client.topology();
+    if topology.epoch < epoch {
+        topology = client.refresh_topology().await?;
+    }
+    if topology.epoch != epoch {
+        return Err(AdminError::TopologyChanging);
+    }
+    let is_silent = |node: &NodeId| !statuses.answers.get(node).is_some_and(Result::is_ok);
+    let members = topology.members.iter().map(|member| member.id);
+    // One that never ran had nothing.
+    let silent = members.filter(|node| is_silent(node) && !topology.newcomers.contains_key(node));
+    let gone: BTreeSet<NodeId> = silent.collect();
+    let seen = statuses.answering().flat_map(|status| &status.members);
+    let mut seen = seen.filter(|member| member.alive && gone.contains(&member.node));
+    if let Some(member) = seen.next() {
+        return Err(AdminError::StillReached(member.node));
+    }
+    let damaged = statuses
+        .answering()
+        .filter(|status| status.suspect_partitions > 0);
+    let damaged = damaged.map(|status| (status.node, status.reason.clone()));
+    Ok(Damage {
+        damaged: damaged.collect(),
+        topology,
+        by,
+        gone,
+    })
+}
+
+/// Gives up the members that are down and the replicas that cannot heal, with all that only they
+/// had.
+pub async fn accept_loss(client: &Client, damage: &Damage) -> Result<(), AdminError> {
+    let epoch = match damage.gone.is_empty() {
+        true => damage.topology.epoch,
+        false => give_up_nodes(client, damage).await?.epoch,
+    };
+    for node in damage.damaged.keys() {
+        give_up_damage(client, *node, epoch).await?;
+    }
+    Ok(())
+}
+
+/// Gives up the members that are down. Returns a topology that says so.
+async fn give_up_nodes(client: &Client, damage: &Damage) -> Result<Arc<Topology>, AdminError> {
+    let (gone, epoch) = (&damage.gone, damage.topology.epoch);
+    let change = Change::Recover {
+        gone: gone.iter().copied().collect(),
+        epoch,
+    };
+    if let Err(error) = client
+        .change_members_by(damage.by, change, CHANGE_TIMEOUT)
+        .await
+    {
+        // The answer may have been lost, and the change made all the same.
+        let topology = client.refresh_topology().await?;
+        let is_there = |node: &NodeId| topology.member(*node).is_some_and(|m| !m.is_leaving);
+        if topology.epoch <= epoch || gone.iter().any(is_there) {
+            return Err(error.into());
+        }
+    }
+    await_epoch(client, epoch).await?;
+    Ok(client.topology())
+}
+
+/// Lets a node give up its replicas that cannot heal, once it has the epoch `least`.
+async fn give_up_damage(client: &Client, node: NodeId, least: Epoch) -> Result<(), AdminError> {
+    let until = Instant::now() + CHANGE_TIMEOUT;
+    loop {
+        let epoch = client
+            .status_of(node, CHANGE_TIMEOUT)
+            .await?
+            .epoch
+            .max(least);
+        let gone = Vec::new();
+        let change = Change::Recover { gone, epoch };
+        match client.change_members_by(node, change, CHANGE_TIMEOUT).await {
+            // Epochs follow each other quickly while partitions move.
+            Err(error)
+                if error.status() == Status::PreconditionFailed && Instant::now() < until =>
+            {
+                sleep(POLL_INTERVAL).await
+            }
+            ended => return Ok(ended?),
+        }
+    }
+}
+
+/// Waits until a topology after this epoch is known.
+async fn await_epoch(client: &Client, epoch: Epoch) -> Result<(), AdminError> {
+    let until = Instant::now() + CHANGE_TIMEOUT;
+    while client.refresh_topology().await?.epoch <= epoch {
+        if Instant::now() >= until {
+            let message = "the change is decided, but no node that answers knows of it yet";
+            return Err(AdminError::Unfinished(message.to_owned()));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}

@@ -1,0 +1,59 @@
+//! [`Statuses`]: what each member says of itself.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use dunlin_client::{Client, ClusterStatus, Error, NodeId};
+use tokio::task::JoinSet;
+
+use super::AdminError;
+
+/// How long each member has to answer.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The state of the cluster as one node sees it, and as each member does.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Statuses {
+    /// The view of the node that was asked first. It decides who counts as alive.
+    pub seen: ClusterStatus,
+    /// The answer of each member.
+    pub answers: BTreeMap<NodeId, Result<ClusterStatus, Error>>,
+}
+
+impl Statuses {
+    /// Asks all members that `seen` names at once. Each has a second to answer, or `timeout` if
+    /// that is shorter.
+    pub async fn ask(
+        client: &Client,
+        seen: ClusterStatus,
+        timeout: Duration,
+    ) -> Result<Self, AdminError> {
+        let timeout = ANSWER_TIMEOUT.min(timeout);
+        let mut asked = JoinSet::new();
+        for member in &seen.members {
+            let (client, node) = (client.clone(), member.node);
+            asked.spawn(async move { (node, client.status_of(node, timeout).await) });
+        }
+        let mut answers = BTreeMap::new();
+        while let Some(joined) = asked.join_next().await {
+            let (node, answer) = joined.map_err(AdminError::local)?;
+            answers.insert(node, answer);
+        }
+        Ok(Self { seen, answers })
+    }
+
+    /// Returns whether the node that was asked first reaches `node`.
+    pub fn is_alive(&self, node: NodeId) -> bool {
+        is_alive(&self.seen, node)
+    }
+
+    /// Returns the states of the members that have answered.
+    pub fn answering(&self) -> impl Iterator<Item = &ClusterStatus> + Clone {
+        self.answers.values().flatten()
+    }
+}
+
+pub(super) fn is_alive(seen: &ClusterStatus, node: NodeId) -> bool {
+    seen.members.iter().any(|m| m.node == node && m.alive)
+}

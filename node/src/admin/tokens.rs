@@ -1,0 +1,69 @@
+//! The tokens with which clients of the HTTP interface prove who they are.
+
+use dunlin_client::Client;
+use dunlin_protocol::{Millis, Rights, Tokens};
+use rand::TryRng;
+use rand::rngs::SysRng;
+
+use super::{AdminError, record};
+
+/// Returns the cluster's time, by which tokens begin and end.
+pub async fn now(client: &Client) -> Result<Millis, AdminError> {
+    record::confirmed_time(client, Tokens::KEY).await
+}
+
+/// Creates a token and returns its text, of which the cluster stores only a hash. With
+/// [`Millis::NONE`] as `ends_at`, it never ends.
+pub async fn create(
+    client: &Client,
+    name: &str,
+    rights: &Rights,
+    (now, ends_at): (Millis, Millis),
+) -> Result<String, AdminError> {
+    let mut secret = [0; 32];
+    SysRng
+        .try_fill_bytes(&mut secret)
+        .map_err(|e| AdminError::Local(format!("the system has no random numbers: {e}")))?;
+    change(client, |tokens| {
+        Ok(tokens.create(name, secret, rights.clone(), now, ends_at)?)
+    })
+    .await
+}
+
+/// Returns all stored tokens. Some of them may have ended.
+pub async fn all(client: &Client) -> Result<Tokens, AdminError> {
+    Ok(match client.in_keyspace("system").get(Tokens::KEY).await? {
+        Some(found) => Tokens::from_bytes(&found.value)?,
+        None => Tokens::default(),
+    })
+}
+
+/// Returns the tokens that have not ended by `now`.
+pub async fn list(client: &Client, now: Millis) -> Result<Tokens, AdminError> {
+    let mut tokens = all(client).await?;
+    tokens.0.retain(|_, token| !token.has_ended(now));
+    Ok(tokens)
+}
+
+/// Revokes a token.
+pub async fn revoke(client: &Client, name: &str) -> Result<(), AdminError> {
+    change(client, |tokens| {
+        let missing = || AdminError::NoToken(name.to_owned());
+        tokens.0.remove(name).map(drop).ok_or_else(missing)
+    })
+    .await
+}
+
+/// Changes the record of the tokens. If another client changes it meanwhile, `edit` runs again.
+async fn change<T: Send>(
+    client: &Client,
+    mut edit: impl FnMut(&mut Tokens) -> Result<T, AdminError> + Send,
+) -> Result<T, AdminError> {
+    record::change(client, Tokens::KEY, |record| {
+        let tokens = record.map(Tokens::from_bytes).transpose()?;
+        let mut tokens = tokens.unwrap_or_default();
+        let made = edit(&mut tokens)?;
+        Ok((made, tokens.to_bytes()?))
+    })
+    .await
+}

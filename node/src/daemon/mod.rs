@@ -1,0 +1,153 @@
+//! The server process: its nodes, each on a thread of its own, and what they share.
+//!
+//! Beside each node, it renews the node's certificate and lets invited machines join. For all of
+//! them, it runs the HTTP interface with `/metrics`. It never parses arguments, sets up the log or
+//! handles signals: the program around it does.
+
+mod descriptors;
+mod error;
+mod http;
+mod joining;
+mod metrics;
+mod node;
+mod nodes;
+mod own;
+mod renewal;
+mod stat;
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use tokio::sync::watch;
+
+use crate::config::{Config, check_public_address};
+use nodes::Nodes;
+
+pub use error::{DaemonError, with_causes};
+pub use stat::ProcessStat;
+
+/// A server process that has not started yet.
+pub struct Daemon {
+    configs: Vec<Config>,
+    file: PathBuf,
+    reloader: Reloader,
+    dropped_log_lines: Option<fn() -> u64>,
+}
+
+/// Makes the nodes of a [`Daemon`] look at their certificates at once.
+#[derive(Clone)]
+pub struct Reloader(watch::Sender<()>);
+
+/// A server process in which at least one node has started.
+pub struct Serving {
+    http: Option<dunlin_http::Server>,
+    nodes: Nodes,
+    /// How long HTTP requests may take to end when the process stops.
+    drain_timeout: Duration,
+}
+
+impl Daemon {
+    /// Prepares a process for the nodes that [`Config::load`] found in `file`. Machines that join
+    /// take over the settings of that file.
+    pub fn new(configs: Vec<Config>, file: PathBuf) -> Self {
+        Self {
+            configs,
+            file,
+            reloader: Reloader(watch::Sender::new(())),
+            dropped_log_lines: None,
+        }
+    }
+
+    /// Shows at `/metrics` how many lines the log has lost, which `count` returns.
+    #[must_use]
+    pub fn with_dropped_log_lines(mut self, count: fn() -> u64) -> Self {
+        self.dropped_log_lines = Some(count);
+        self
+    }
+
+    /// Returns the handle that a program calls at SIGHUP.
+    pub fn reloader(&self) -> Reloader {
+        self.reloader.clone()
+    }
+
+    /// Raises the process's limit on open files, and starts all nodes. Returns once the first one
+    /// and the HTTP interface run, or `None` if all nodes have ended before that without an error.
+    pub async fn start(self) -> Result<Option<Serving>, DaemonError> {
+        let mut configs = self.configs;
+        let Some(first) = configs.first() else {
+            return Ok(None);
+        };
+        let (http, drain_timeout) = (first.http.clone(), first.shutdown);
+        warn_of_addresses(&configs);
+        descriptors::share(configs.iter_mut().map(|config| &mut config.storage));
+        let all: Vec<_> = configs
+            .iter()
+            .map(|config| (config.id, config.listen))
+            .collect();
+        let mut nodes = Nodes::start(configs, &self.file, &self.reloader);
+        let Some(running) = nodes.first().await else {
+            return nodes.ended().await.map(|()| None);
+        };
+        let metrics = metrics::Reader::new(running.clone(), self.dropped_log_lines);
+        let http = http.map(|section| http::start(&section, &running, &all, metrics));
+        let http = http.transpose()?;
+        if let Some(http) = &http {
+            tracing::info!(address = %http.local_addr(), "serving HTTP");
+        }
+        Ok(Some(Serving {
+            http,
+            nodes,
+            drain_timeout,
+        }))
+    }
+}
+
+impl Reloader {
+    /// Each node reads its certificate files again, and renews its certificate if that is due.
+    pub fn reload(&self) {
+        self.0.send_replace(());
+    }
+}
+
+impl Serving {
+    /// Serves until `stop` is ready or all nodes have ended. Returns how the last one ended.
+    pub async fn run(mut self, stop: impl Future<Output = ()>) -> Result<(), DaemonError> {
+        tokio::select! {
+            biased;
+            ended = self.nodes.ended() => return ended,
+            () = stop => {}
+        }
+        // HTTP requests need the nodes, so they end first.
+        if let Some(http) = self.http {
+            http.drain(self.drain_timeout).await;
+        }
+        self.nodes.stop();
+        self.nodes.ended().await
+    }
+}
+
+/// Warns of addresses at which other hosts will find nobody.
+fn warn_of_addresses(configs: &[Config]) {
+    for config in configs {
+        if let Some(address) = config.unreachable_address() {
+            tracing::warn!(
+                "other hosts cannot reach node {} at {address}, because it listens on {} only: change `listen`",
+                config.id,
+                config.listen
+            );
+        }
+    }
+    for founder in &configs[0].founders.members {
+        if let Err(why) = check_public_address(&founder.address) {
+            tracing::warn!("nobody can dial founder {}: {why}", founder.id);
+        }
+    }
+}
+
+/// Runs what waits for the disk, because a node's own thread must not.
+async fn on_disk<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, DaemonError> {
+    let done = tokio::task::spawn_blocking(work).await;
+    done.map_err(DaemonError::local)
+}
