@@ -241,9 +241,9 @@ impl Coordinator {
             Requester::Client(caller) => reply::send(caller, outcome, cx),
             Requester::Peer(to) => reply::send_peer(to, outcome, cx),
             Requester::Scan { number, row } => self.scan_row(number, row, outcome, cx),
-            Requester::Fetch { number, .. } => self.fetched(number, outcome, cx),
-            Requester::Copy { number, row } => self.copy_settled(number, row, &outcome, cx),
-            Requester::Steward => self.take_topology(outcome, cx),
+            Requester::Fetch { .. } | Requester::Copy { .. } | Requester::Steward => {
+                self.outcomes.push_back((requester, outcome));
+            }
         }
     }
 

@@ -49,6 +49,7 @@ impl Coordinator {
                 others: others.collect(),
             };
             self.fetch_from_next(fetch, cx);
+            self.drain_inbox(cx);
         }
     }
 

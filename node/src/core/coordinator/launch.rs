@@ -35,7 +35,6 @@ impl Coordinator {
             Ok((operation, timeout)) => {
                 let deadline = cx.now.tick + timeout;
                 self.launch(requester, operation, deadline, cx);
-                self.drain_inbox(cx);
             }
             Err(refused) => self.deliver(requester, refused, cx),
         }

@@ -142,6 +142,8 @@ pub(crate) struct Coordinator {
     timers: BTreeSet<(Tick, u64)>,
     /// Answers that no machine has seen yet.
     inbox: VecDeque<(u64, Reply)>,
+    /// Outcomes that the background work has not seen yet.
+    outcomes: VecDeque<(Requester, Outcome)>,
 }
 
 /// Another node's reply to a request of the coordinator.
@@ -191,6 +193,7 @@ impl Coordinator {
             decided: None,
             timers: BTreeSet::new(),
             inbox: VecDeque::new(),
+            outcomes: VecDeque::new(),
         }
     }
 
@@ -311,7 +314,8 @@ impl Coordinator {
 
     /// Gives waiting answers to their machines, one after another, so that machines never call each
     /// other recursively.
-    fn drain_inbox(&mut self, cx: &mut Context<'_>) {
+    pub(crate) fn drain_inbox(&mut self, cx: &mut Context<'_>) {
+        self.drain_outcomes(cx);
         while let Some((request_id, reply)) = self.inbox.pop_front() {
             let id = RequestId(request_id);
             if self.requests(self.serial.owner(id.number())).is_some() {
@@ -320,6 +324,18 @@ impl Coordinator {
                 self.copy_reply(request_id, reply, cx);
             } else {
                 self.scan_reply(id, reply, cx);
+            }
+            self.drain_outcomes(cx);
+        }
+    }
+
+    /// Gives the background work the outcomes of its operations.
+    fn drain_outcomes(&mut self, cx: &mut Context<'_>) {
+        while let Some((requester, outcome)) = self.outcomes.pop_front() {
+            match requester {
+                Requester::Fetch { number, .. } => self.fetched(number, outcome, cx),
+                Requester::Copy { number, row } => self.copy_settled(number, row, &outcome, cx),
+                _ => self.take_topology(outcome, cx),
             }
         }
     }

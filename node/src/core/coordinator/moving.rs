@@ -40,6 +40,7 @@ impl Coordinator {
         for number in scans {
             self.restart_scan(number, cx);
         }
+        self.drain_outcomes(cx);
         self.plan_copies(cx);
         self.handle_epoch(cx);
         self.drain_inbox(cx);

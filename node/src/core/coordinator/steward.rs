@@ -194,8 +194,8 @@ impl Coordinator {
         self.report_copies(cx);
         if let Step::Doubting(_) = &self.steward.step {
             self.ask_what_became(cx);
-            self.drain_inbox(cx);
         }
+        self.drain_inbox(cx);
         let mut partitions = self.finished(cx);
         if self.steward_now(cx) == Some(self.me) && matches!(self.steward.step, Step::Idle) {
             self.steward.waits += 1;
@@ -212,10 +212,10 @@ impl Coordinator {
                 let change = Change::Copied { node, partitions };
                 self.steward.wanted.push_front(change.into());
                 self.next_change(cx);
-                self.drain_inbox(cx);
             }
             self.rely_on_sound_replicas(cx);
         }
+        self.drain_inbox(cx);
         self.ask_for_epochs(cx);
         self.advance_drops(cx);
         self.drain_inbox(cx);
@@ -235,7 +235,6 @@ impl Coordinator {
             let change = Change::Renew { node, partitions };
             self.steward.wanted.push_back(change.into());
             self.next_change(cx);
-            self.drain_inbox(cx);
         }
         if let Some(chore) = self.soundness().do_without(topology, now) {
             self.want_chore(chore, cx);

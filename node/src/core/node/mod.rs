@@ -406,5 +406,6 @@ impl Node {
             out,
         };
         act(&mut self.coordinator, &mut cx);
+        self.coordinator.drain_inbox(&mut cx);
     }
 }

@@ -177,7 +177,7 @@ impl Coordinator {
         self.copies.settling.insert((number, row), key.clone());
         let op_id = match self.draw_read_id(Stamp::ZERO, cx) {
             Ok(op_id) => op_id,
-            Err(refused) => return self.copy_settled(number, row, &refused, cx),
+            Err(refused) => return self.deliver(Requester::Copy { number, row }, refused, cx),
         };
         let action = Action::Read { value: false };
         let operation = own_operation(keyspace, key, Level::Serial, op_id, action, PATIENCE, cx);
