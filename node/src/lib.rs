@@ -17,9 +17,9 @@ pub mod fuzzing;
 mod shell;
 
 pub use self::core::{
-    ColdRead, CollectorConfig, CoordinatorConfig, Counters, Durations, Input, Lives, Node,
-    NodeConfig, NodeMetrics, Outbox, PeerMetrics, ReadDone, ReplicaConfig, ReplyTo, RequestCounts,
-    RequestKind, Standing,
+    ColdRead, CollectorConfig, CoordinatorConfig, Counters, Durations, Input, JobStatus, Lives,
+    Node, NodeConfig, NodeMetrics, Outbox, PeerMetrics, ReadDone, ReplicaConfig, ReplyTo,
+    RequestCounts, RequestKind, Standing,
 };
 pub use self::shell::{
     Admissions, Environment, Liveness, Meter, Metrics, Probe, Reminder, ServeError, Server, Stuck,

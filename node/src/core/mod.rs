@@ -4,25 +4,33 @@
 //! socket and no clock, and never waits. The only thing it shares with the shell is the storage
 //! engine, from which it takes what is in memory.
 
+mod context;
 mod coordinator;
 mod counters;
+mod dispatch;
 mod gossip;
 mod holdings;
 mod input;
+mod job;
 mod lives;
 mod node;
 mod outbox;
 mod peers;
+mod repair;
 mod replica;
 mod reply_to;
+mod throttle;
 mod timekeeper;
+mod topology;
 
-pub use coordinator::{CoordinatorConfig, LISTED_KEY_BYTES};
+pub use coordinator::CoordinatorConfig;
 pub use counters::{Counters, Durations, RequestCounts, RequestKind};
 pub use holdings::Standing;
 pub use input::Input;
+pub use job::JobStatus;
 pub use lives::Lives;
 pub use node::{Node, NodeConfig, NodeMetrics, PeerMetrics};
 pub use outbox::Outbox;
+pub use repair::LISTED_KEY_BYTES;
 pub use replica::{ColdRead, CollectorConfig, ReadDone, ReplicaConfig};
 pub use reply_to::ReplyTo;

@@ -47,7 +47,15 @@ const FLOORS: &[(&str, &[&str])] = &[
     ),
     (
         "node/src/core",
-        &["node", "coordinator gossip", "input outbox", "replica"],
+        &[
+            "node",
+            "repair topology",
+            "job",
+            "coordinator gossip",
+            "context",
+            "dispatch input outbox throttle",
+            "replica",
+        ],
     ),
     (
         "sim/src",

@@ -10,6 +10,7 @@ use dunlin_quorum::{ReadEnding, WriteEnding};
 
 use super::flight::{Flight, Requester};
 use super::machine::{Ending, Machine, Step};
+use super::requests::replica_of;
 use super::serial::is_answer;
 use super::{Context, Coordinator, Reply, RequestId, reply};
 
@@ -49,7 +50,7 @@ impl Coordinator {
         deadline: Millis,
         cx: &mut Context<'_>,
     ) {
-        let name = self.name_requests(number, round);
+        let name = self.name_requests(number, round, cx);
         let Some(requests) = self.requests_mut(number) else {
             return;
         };
@@ -57,13 +58,13 @@ impl Coordinator {
             return;
         };
         let call = requests.call(request, deadline);
-        Self::send(&mut self.inbox, self.me, to, id, &call, cx);
+        cx.send(to, id, &call);
     }
 
     /// Handles the reply to a request of an operation or a proposer. Only a reply to the latest
     /// request counts.
-    pub(super) fn replica_reply(&mut self, id: RequestId, reply: Reply, cx: &mut Context<'_>) {
-        let (number, replica) = (self.serial.owner(id.number()), id.replica());
+    pub(crate) fn replica_reply(&mut self, id: RequestId, reply: Reply, cx: &mut Context<'_>) {
+        let (number, replica) = (self.serial.owner(id.number()), replica_of(id));
         let bytes = match &reply {
             Reply::Answer(answer) => value_bytes(answer),
             Reply::Page(_) | Reply::Outcome(_) | Reply::Empty(_) => 0,
@@ -123,13 +124,13 @@ impl Coordinator {
     }
 
     /// Handles an operation's timer.
-    pub(super) fn flight_timeout(&mut self, number: u64, cx: &mut Context<'_>) {
+    pub(crate) fn flight_timeout(&mut self, number: u64, cx: &mut Context<'_>) {
         let Some(flight) = self.flights.get_mut(&number) else {
             return;
         };
         flight.timer = None;
         if flight.answered && flight.deadline <= cx.now.tick {
-            return self.remove_flight(number);
+            return self.remove_flight(number, cx);
         }
         let timeout = reply::timeout(flight.operation.action.is_write());
         match &mut flight.machine {
@@ -155,7 +156,7 @@ impl Coordinator {
         {
             let outcome = Outcome::because(timeout, "the operation was not decided in time");
             self.answer(number, outcome, cx);
-            self.remove_flight(number);
+            self.remove_flight(number, cx);
         }
     }
 
@@ -235,15 +236,13 @@ impl Coordinator {
         self.deliver(requester, outcome, cx);
     }
 
-    /// Gives an outcome to the client or the scan that asked for it.
+    /// Gives an outcome to the client, the scan or the job that asked for it.
     pub(super) fn deliver(&mut self, requester: Requester, outcome: Outcome, cx: &mut Context<'_>) {
         match requester {
             Requester::Client(caller) => reply::send(caller, outcome, cx),
             Requester::Peer(to) => reply::send_peer(to, outcome, cx),
             Requester::Scan { number, row } => self.scan_row(number, row, outcome, cx),
-            Requester::Fetch { .. } | Requester::Copy { .. } | Requester::Steward => {
-                self.outcomes.push_back((requester, outcome));
-            }
+            Requester::Job(id, _) => cx.dispatch.push_outcome(id, outcome),
         }
     }
 
@@ -254,7 +253,7 @@ impl Coordinator {
         };
         let over = flight.answered && (flight.machine.is_done() || flight.deadline <= cx.now.tick);
         if over {
-            return self.remove_flight(number);
+            return self.remove_flight(number, cx);
         }
         let wanted = flight
             .machine
@@ -264,16 +263,16 @@ impl Coordinator {
         let wanted = wanted.max(cx.now.tick + SOONEST);
         if flight.timer != Some(wanted) {
             if let Some(old) = flight.timer.replace(wanted) {
-                self.timers.remove(&(old, number));
+                cx.dispatch.cancel_timer(old, number);
             }
-            self.timers.insert((wanted, number));
+            cx.dispatch.set_timer(wanted, number);
         }
     }
 
-    pub(super) fn remove_flight(&mut self, number: u64) {
+    pub(super) fn remove_flight(&mut self, number: u64, cx: &mut Context<'_>) {
         if let Some(flight) = self.flights.remove(&number) {
             if let Some(timer) = flight.timer {
-                self.timers.remove(&(timer, number));
+                cx.dispatch.cancel_timer(timer, number);
             }
             self.finished -= usize::from(flight.answered);
             self.in_flight_bytes -= flight.byte_len();

@@ -1,10 +1,12 @@
 //! [`Flight`]: one operation under way, with its machine and the requests that were sent for it.
 
-use dunlin_protocol::{Ballot, Level, NodeId, Operation, Outcome, Receipt, ReplicaSet, Tick};
+use dunlin_protocol::{Ballot, Level, Operation, Outcome, Receipt, ReplicaSet, Tick};
 
 use super::Caller;
 use super::machine::Machine;
+use super::own::Route;
 use super::requests::Requests;
+use crate::core::dispatch::RequestId;
 use crate::core::reply_to::ReplyTo;
 
 /// The recipient of an operation's outcome.
@@ -16,12 +18,8 @@ pub(crate) enum Requester {
     Peer(ReplyTo),
     /// A scan of this coordinator, which reads the key of this row.
     Scan { number: u64, row: usize },
-    /// This coordinator, which fetches a chunk from a single replica.
-    Fetch { number: u64, from: NodeId },
-    /// This coordinator, which copies a partition and has this key settled.
-    Copy { number: u64, row: u64 },
-    /// This coordinator, which changes the topology.
-    Steward,
+    /// A job of this node, which gets the outcome under this id.
+    Job(RequestId, Route),
 }
 
 /// One operation under way.
@@ -80,7 +78,7 @@ impl Flight {
 
     /// Whether the operation must be decided here, although its record may be decided already.
     pub(super) fn settles(&self) -> bool {
-        matches!(self.requester, Requester::Copy { .. })
+        matches!(self.requester, Requester::Job(_, Route::Settle))
     }
 
     /// Size of the operation and of the replicas' last answers.

@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use dunlin_protocol::{
-    Action, Key, KeyspaceId, Level, Mark, OpId, Operation, Outcome, PartitionId, PreferenceList,
-    ReplicaSet, Stamp, Status, Tick,
+    KeyspaceId, Mark, Operation, Outcome, PartitionId, PreferenceList, ReplicaSet, Stamp, Status,
+    Tick,
 };
 use dunlin_storage::{Found, KeyRef, ReadError};
 
@@ -15,10 +15,10 @@ use super::admission::no_keyspace;
 use super::flight::{Flight, Requester};
 use super::machine::{Machine, is_serial, plain_machine};
 use super::requests::Requests;
-use super::{Context, Coordinator};
+use super::{Context, Coordinator, Owner, Route};
 
 /// How long a plain write waits for this node's disk before it is sent anyway.
-const CHECK_PATIENCE: Duration = Duration::from_millis(20);
+const CHECK_TIMEOUT: Duration = Duration::from_millis(20);
 
 /// A version that was stored within this time may be concurrent with a write that arrives now.
 const CONCURRENT: Duration = Duration::from_millis(10);
@@ -56,15 +56,15 @@ impl Coordinator {
             let outcome = no_keyspace(operation.keyspace, cx.placement.topology());
             return self.deliver(requester, outcome, cx);
         };
-        let number = self.draw_number();
-        let must_propose = matches!(requester, Requester::Copy { .. });
+        let number = cx.dispatch.draw(Owner::Operation);
+        let must_propose = matches!(requester, Requester::Job(_, Route::Settle));
         let machine = match self.superseded_before(&operation, partition, &list, None, cx) {
             Ok(Some(newer)) => return self.deliver(requester, superseded(newer), cx),
             Ok(None) if must_propose => None,
             Ok(None) => plain_machine(&operation, &list, deadline, operation.tried, cx),
             Err(Cold) => match cx.replica.defer(check_of(number, partition, &operation)) {
                 Ok(()) => Some(Machine::Checking {
-                    until: cx.now.tick + CHECK_PATIENCE,
+                    until: cx.now.tick + CHECK_TIMEOUT,
                 }),
                 // This node's disk hangs. The other replicas may still take the write.
                 Err(_) => plain_machine(&operation, &list, deadline, operation.tried, cx),
@@ -150,7 +150,6 @@ impl Coordinator {
             }
         }
         self.drive(number, cx);
-        self.drain_inbox(cx);
     }
 
     /// Creates the machine of a write that no longer waits for the disk.
@@ -203,32 +202,6 @@ impl Coordinator {
     }
 }
 
-/// Creates an operation that this coordinator needs itself.
-pub(super) fn own_operation(
-    keyspace: KeyspaceId,
-    key: Key,
-    level: Level,
-    op_id: OpId,
-    action: Action,
-    timeout: Duration,
-    cx: &Context<'_>,
-) -> Operation {
-    Operation {
-        keyspace,
-        key,
-        level: Some(level),
-        op_id,
-        tried: false,
-        timeout_millis: u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX),
-        seen: Stamp::ZERO,
-        epoch: cx.placement.epoch(),
-        action,
-        is_foreign: false,
-        wants_current: false,
-        wants_receipt: false,
-    }
-}
-
 /// Returns the replicas that an operation goes to. A chunk is fetched from one of them.
 pub(super) fn list_for(
     requester: Requester,
@@ -238,7 +211,7 @@ pub(super) fn list_for(
 ) -> Option<PreferenceList> {
     let list = cx.placement.preference_list(keyspace, partition)?;
     Some(match requester {
-        Requester::Fetch { from, .. } => list.only(from),
+        Requester::Job(_, Route::Only(from)) => list.only(from),
         _ => list.clone(),
     })
 }

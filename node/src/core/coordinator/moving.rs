@@ -7,7 +7,7 @@ use super::flight::Requester;
 use super::launch::list_for;
 use super::machine::{Machine, plain_machine};
 use super::requests::Requests;
-use super::{Context, Coordinator, reply};
+use super::{Context, Coordinator, Route, reply};
 
 impl Coordinator {
     /// Begins all operations and scans again whose replicas are others in the present topology.
@@ -29,7 +29,7 @@ impl Coordinator {
             if let Some(mut key) = self.serial.remove(number) {
                 self.in_flight_bytes -= key.requests.forget_answers();
                 if let Some(timer) = key.timer {
-                    self.timers.remove(&(timer, number));
+                    cx.dispatch.cancel_timer(timer, number);
                 }
             }
         }
@@ -40,10 +40,6 @@ impl Coordinator {
         for number in scans {
             self.restart_scan(number, cx);
         }
-        self.drain_outcomes(cx);
-        self.plan_copies(cx);
-        self.handle_epoch(cx);
-        self.drain_inbox(cx);
     }
 
     /// Whether an operation may have been tried by now.
@@ -68,12 +64,12 @@ impl Coordinator {
             return;
         };
         if flight.answered {
-            return self.remove_flight(number);
+            return self.remove_flight(number, cx);
         }
         let old = &flight.requests;
         let (keyspace, partition) = (old.keyspace, old.partition);
         let list = list_for(flight.requester, keyspace, partition, cx);
-        let is_fetch = matches!(flight.requester, Requester::Fetch { .. });
+        let is_fetch = matches!(flight.requester, Requester::Job(_, Route::Only(_)));
         let Some(list) = list.filter(|_| !is_fetch) else {
             let is_dropped = cx.placement.topology().keyspace(keyspace).is_none();
             let outcome = match tried {
@@ -86,7 +82,7 @@ impl Coordinator {
                 false => Outcome::of(Status::StaleEpoch),
             };
             self.answer(number, outcome, cx);
-            return self.remove_flight(number);
+            return self.remove_flight(number, cx);
         };
         Mark::ReplicasChanged.meet();
         self.in_flight_bytes -= flight.byte_len();

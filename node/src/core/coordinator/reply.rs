@@ -30,7 +30,7 @@ pub(super) fn send(caller: Caller, outcome: Outcome, cx: &mut Context<'_>) {
 }
 
 /// Sends an outcome to a client, without counting it.
-pub(super) fn tell(to: ReplyTo, outcome: Outcome, cx: &mut Context<'_>) {
+pub(crate) fn tell(to: ReplyTo, outcome: Outcome, cx: &mut Context<'_>) {
     let reply = ClientReply {
         now: cx.now.wall,
         held_micros: 0,

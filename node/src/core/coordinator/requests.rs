@@ -30,7 +30,7 @@ pub(super) struct Requests {
 /// A request that waits for its answer.
 #[derive(Clone, Copy)]
 pub(super) struct Sent {
-    id: u64,
+    id: RequestId,
     /// The machine's round, which it gets back with the answer.
     pub(super) round: u32,
     pub(super) at: Tick,
@@ -39,6 +39,18 @@ pub(super) struct Sent {
 /// After this many requests, a proposer gives its requests another number. The ids have room for
 /// twice as many.
 const MOST_NAMED: u16 = 1024;
+
+/// The id of a request to a replica. Its slot has the number of the replica (5 bits), and a
+/// sequence number (11 bits) that tells the requests to one replica apart.
+pub(super) fn request_id(number: u64, replica: usize, sequence: u16) -> RequestId {
+    debug_assert!(replica < 32, "the number of a replica has 5 bits");
+    RequestId::new(number, (replica as u16) << 11 | sequence & 0x7ff)
+}
+
+/// The number of the replica that was asked with this request.
+pub(super) fn replica_of(id: RequestId) -> usize {
+    usize::from(id.slot() >> 11)
+}
 
 impl Requests {
     pub(super) fn new(
@@ -89,7 +101,7 @@ impl Requests {
         replica: usize,
         round: u32,
         at: Tick,
-    ) -> Option<(NodeId, u64)> {
+    ) -> Option<(NodeId, RequestId)> {
         let to = self.asked(replica)?;
         if self.asked.contains(replica) || self.sent.iter().all(Option::is_none) {
             self.end_round_trip();
@@ -97,7 +109,7 @@ impl Requests {
         self.round_trips += u32::from(self.asked.is_empty());
         self.asked.insert(replica);
         self.sequence = self.sequence.wrapping_add(1);
-        let id = RequestId::new(number, replica, self.sequence).0;
+        let id = request_id(number, replica, self.sequence);
         self.sent[replica] = Some(Sent { id, round, at });
         Some((to, id))
     }
@@ -120,8 +132,8 @@ impl Requests {
 
     /// Returns the request that an answer belongs to, unless it is a late one.
     pub(super) fn take(&mut self, id: RequestId) -> Option<Sent> {
-        let sent = self.sent.get_mut(id.replica())?;
-        sent.take_if(|latest| latest.id == id.0)
+        let sent = self.sent.get_mut(replica_of(id))?;
+        sent.take_if(|latest| latest.id == id)
     }
 
     /// Returns the node that holds the replica with this number.
@@ -129,13 +141,9 @@ impl Requests {
         self.list.nodes.get(replica).copied()
     }
 
-    /// The ids of the requests that wait for an answer from this node.
-    pub(super) fn outstanding_at(&self, node: NodeId) -> impl Iterator<Item = u64> {
-        let replica = self.list.number_of(node);
-        replica
-            .and_then(|r| self.sent[r])
-            .map(|sent| sent.id)
-            .into_iter()
+    /// The request that waits for an answer from this node.
+    pub(super) fn outstanding_at(&self, node: NodeId) -> Option<RequestId> {
+        self.sent[self.list.number_of(node)?].map(|sent| sent.id)
     }
 
     /// Size of the last answer of a replica.

@@ -6,6 +6,7 @@ use dunlin_protocol::message::Health;
 use dunlin_protocol::{ClusterId, Epoch, KeyspaceId, NodeId, Now};
 
 use crate::core::counters::Counters;
+use crate::core::job::JobStatus;
 
 use super::Node;
 
@@ -36,6 +37,8 @@ pub struct NodeMetrics {
     pub keyspaces: Vec<(KeyspaceId, String)>,
     /// The other nodes as it sees them.
     pub peers: Vec<PeerMetrics>,
+    /// What its background jobs are doing.
+    pub jobs: Vec<JobStatus>,
 }
 
 /// What a node knows of another one.
@@ -52,6 +55,13 @@ pub struct PeerMetrics {
 }
 
 impl Node {
+    /// Lists what the background jobs are doing.
+    pub fn jobs(&self) -> Vec<JobStatus> {
+        let mut jobs = self.machines.jobs.statuses();
+        jobs.push(self.healing.status());
+        jobs
+    }
+
     /// Returns what is worth watching.
     pub fn metrics(&self, now: Now) -> NodeMetrics {
         let topology = self.gossip.placement().topology();
@@ -72,8 +82,8 @@ impl Node {
             epoch: topology.epoch,
             health: self.health(now).0,
             counters: self.counters.clone(),
-            requests: self.coordinator.in_flight(),
-            request_bytes: self.coordinator.in_flight_bytes(),
+            requests: self.machines.coordinator.in_flight(),
+            request_bytes: self.machines.coordinator.in_flight_bytes(),
             waiting_replies: self.replica.waiting(),
             suspect_partitions: self.suspect_partitions(),
             disk_bytes: self.disk_bytes(),
@@ -81,6 +91,7 @@ impl Node {
                 .map(|keyspace| (keyspace.id, keyspace.name.clone()))
                 .collect(),
             peers: peers.collect(),
+            jobs: self.jobs(),
         }
     }
 }

@@ -1,6 +1,6 @@
 //! [`Node`]: a node without its disk, its network and its clocks.
 
-mod healing;
+mod machines;
 mod metrics;
 mod requests;
 mod status;
@@ -17,17 +17,21 @@ use dunlin_protocol::{
 };
 use dunlin_storage::Engine;
 
-use crate::core::coordinator::{Context, Coordinator, CoordinatorConfig};
+use crate::core::context::Context;
+use crate::core::coordinator::{Coordinator, CoordinatorConfig};
 use crate::core::counters::Counters;
+use crate::core::dispatch::{Dispatch, Owner, RequestId};
 use crate::core::gossip::Gossip;
 use crate::core::holdings::Standing;
 use crate::core::input::Input;
+use crate::core::job::JobContext;
 use crate::core::lives::Lives;
 use crate::core::outbox::Outbox;
 use crate::core::peers::Peers;
+use crate::core::repair::Healing;
 use crate::core::replica::{Parked, Replica, ReplicaConfig, Store};
 
-use healing::Healing;
+use machines::{Jobs, Machines};
 pub use metrics::{NodeMetrics, PeerMetrics};
 use status::Backlog;
 
@@ -58,7 +62,8 @@ pub struct NodeConfig {
     pub seed: u64,
 }
 
-/// A node as a state machine: a coordinator, the replica beneath it, and gossip beside them.
+/// A node as a state machine: a coordinator and background jobs, the replica beneath them, and
+/// gossip beside them.
 ///
 /// The driver calls [`handle`](Self::handle) with each event and the present time, and with
 /// [`Input::Timeout`] when [`next_timeout`](Self::next_timeout) has come. Everything that the node
@@ -69,12 +74,14 @@ pub struct Node {
     /// The version that a program needs to open the data directory.
     format: Version,
     life: Life,
+    times: Times,
     clock: HybridClock,
     /// The end of the clock's reserve that the outbox was last asked to store.
     reserve_asked: Millis,
     peers: Peers,
     gossip: Gossip,
-    coordinator: Coordinator,
+    dispatch: Dispatch,
+    machines: Machines,
     replica: Replica,
     /// Whether the node was ready at the last input.
     was_ready: bool,
@@ -115,11 +122,13 @@ impl Node {
             id: node,
             format,
             life,
+            times,
             clock: HybridClock::new(node, reserve, &times),
             reserve_asked: Millis::NONE,
             peers: Peers::new(node),
             gossip: Gossip::new(node, data, life, lives, standing, &times, seed),
-            coordinator: Coordinator::new(node, coordinator, times, seed),
+            dispatch: Dispatch::default(),
+            machines: Machines::new(node, coordinator, times, seed),
             replica: Replica::new(node, replica, store, times),
             was_ready: false,
             counters: Counters::default(),
@@ -128,7 +137,7 @@ impl Node {
             is_stopping: false,
             is_drained: false,
             backlog: Backlog::default(),
-            healing: Healing::default(),
+            healing: Healing::new(node),
         }
     }
 
@@ -166,7 +175,7 @@ impl Node {
 
     /// Number of operations that are not answered yet, and of replies that wait for the disk.
     pub fn in_flight(&self) -> usize {
-        self.coordinator.in_flight() + self.replica.waiting()
+        self.machines.coordinator.in_flight() + self.replica.waiting()
     }
 
     /// What the node has counted.
@@ -186,7 +195,7 @@ impl Node {
             .next_timeout()
             .min(self.replica.next_collection())
             .min(self.next_round());
-        self.coordinator
+        self.dispatch
             .next_timeout()
             .map_or(own, |tick| tick.min(own))
     }
@@ -194,19 +203,21 @@ impl Node {
     /// When the members next report what they have copied.
     fn next_round(&self) -> Tick {
         match self.gossip.is_founded() {
-            true => self.coordinator.next_round(),
+            true => self.machines.jobs.topology.next_round(),
             false => Tick::NEVER,
         }
     }
 
     /// Handles one event. Everything that follows from it goes to the outbox before this returns.
     pub fn handle(&mut self, now: Now, input: Input, out: &mut dyn Outbox) {
-        self.dispatch(now, input, out);
+        self.route(now, input, out);
         if self.replica.lacks_chunks() {
             let wall = self.time(now);
-            self.with_coordinator(Now { wall, ..now }, out, Coordinator::fetch_missing);
+            while self.with_jobs(Now { wall, ..now }, out, |jobs, cx| {
+                jobs.chunks.fetch_next(cx)
+            }) {}
         }
-        if let Some(topology) = self.coordinator.take_decided() {
+        if let Some(topology) = self.machines.jobs.topology.take_decided() {
             self.gossip.learn_decided(topology);
         }
         if let Some(until) = self.next_reserve(self.time(now)) {
@@ -223,6 +234,13 @@ impl Node {
             out.read(read);
         }
         self.gossip.connect(out);
+        debug_assert!(
+            self.dispatch.is_drained(),
+            "no reply waits for the next input"
+        );
+        if cfg!(debug_assertions) {
+            self.machines.check();
+        }
     }
 
     /// Returns the new end of the hybrid clock's reserve if it has to be stored now.
@@ -243,7 +261,7 @@ impl Node {
     }
 
     /// Hands an event to the part that it concerns.
-    fn dispatch(&mut self, now: Now, input: Input, out: &mut dyn Outbox) {
+    fn route(&mut self, now: Now, input: Input, out: &mut dyn Outbox) {
         if self.gossip.check_jump(now) {
             tracing::warn!(wall = %now.wall, "the physical clock jumped; waiting for a majority to confirm it");
         }
@@ -274,13 +292,14 @@ impl Node {
                 reply,
             } => {
                 let epoch = reply.epoch;
-                if Gossip::is_ours(request_id) {
+                let id = RequestId(request_id);
+                if id.owner() == Owner::Gossip {
                     self.gossip
                         .handle_reply(from, request_id, &reply, now, &mut self.peers, out);
                     self.confirm_clock(now);
                 } else {
-                    self.with_coordinator(judging, out, |coordinator, cx| {
-                        coordinator.handle_reply(from, request_id, reply, cx);
+                    self.with_machines(judging, out, |machines, cx| {
+                        machines.take_reply(from, id, reply.body, cx);
                     });
                 }
                 // If the reply has brought the topology, there is no need to ask for it.
@@ -299,9 +318,7 @@ impl Node {
             Input::PeerLost { node } => {
                 self.peers.disconnect(node);
                 self.gossip.handle_lost(node);
-                self.with_coordinator(judging, out, |coordinator, cx| {
-                    coordinator.handle_lost(node, cx)
-                });
+                self.with_machines(judging, out, |machines, cx| machines.handle_lost(node, cx));
             }
             Input::ClientRequest {
                 reply_to,
@@ -343,9 +360,9 @@ impl Node {
                 if self.gossip.next_timeout() <= now.tick {
                     self.gossip.handle_timeout(now, &mut self.peers, out);
                 }
-                self.with_coordinator(judging, out, Coordinator::handle_timeout);
+                self.with_machines(judging, out, Machines::handle_timeout);
                 if self.next_round() <= now.tick {
-                    self.with_coordinator(judging, out, Coordinator::handle_round);
+                    self.with_machines(judging, out, Machines::handle_round);
                     self.heal(judging, out);
                 }
                 // Nothing is removed by a time that no majority has confirmed.
@@ -363,7 +380,7 @@ impl Node {
     /// Notes that a peer has an epoch. The drop of a keyspace may wait for that.
     fn hear_epoch(&mut self, now: Now, peer: NodeId, epoch: Epoch, out: &mut dyn Outbox) {
         if self.peers.hear_epoch(peer, epoch) {
-            self.with_coordinator(now, out, Coordinator::handle_peer_epoch);
+            self.with_jobs(now, out, |jobs, cx| jobs.topology.advance_drops(cx));
         }
     }
 
@@ -375,7 +392,7 @@ impl Node {
             return out.stop(Status::LeftCluster, "the node has left the cluster");
         }
         self.heal(judging, out);
-        self.with_coordinator(judging, out, Coordinator::handle_placement);
+        self.with_machines(judging, out, Machines::handle_placement);
         for Parked { from, to, request } in self.replica.unpark() {
             self.serve_peer(now, judging, from, to, request, out);
         }
@@ -388,24 +405,55 @@ impl Node {
         self.clock.confirm(confirmed);
     }
 
-    /// Calls the coordinator with all that it needs.
-    fn with_coordinator(
+    /// Takes the next step with damaged and forgotten partitions.
+    fn heal(&mut self, now: Now, out: &mut dyn Outbox) {
+        let damaged = self.healing.step(&mut self.gossip, &mut self.replica);
+        if !damaged.is_empty() {
+            self.with_jobs(now, out, |jobs, cx| {
+                jobs.topology.report_damage(damaged, cx)
+            });
+        }
+    }
+
+    fn with_coordinator<T>(
         &mut self,
         now: Now,
         out: &mut dyn Outbox,
-        act: impl FnOnce(&mut Coordinator, &mut Context<'_>),
-    ) {
-        let placement = self.gossip.placement().clone();
+        act: impl FnOnce(&mut Coordinator, &mut Context<'_>) -> T,
+    ) -> T {
+        self.with_machines(now, out, |machines, cx| act(&mut machines.coordinator, cx))
+    }
+
+    fn with_jobs<T>(
+        &mut self,
+        now: Now,
+        out: &mut dyn Outbox,
+        act: impl FnOnce(&mut Jobs, &mut JobContext<'_, '_>) -> T,
+    ) -> T {
+        self.with_machines(now, out, |machines, cx| machines.with_jobs(cx, act))
+    }
+
+    /// Calls the machines with all that they need, and then hands out the replies that follow.
+    fn with_machines<T>(
+        &mut self,
+        now: Now,
+        out: &mut dyn Outbox,
+        act: impl FnOnce(&mut Machines, &mut Context<'_>) -> T,
+    ) -> T {
         let mut cx = Context {
+            me: self.id,
             now,
-            placement: &placement,
+            times: &self.times,
+            placement: self.gossip.placement(),
             clock: &mut self.clock,
             replica: &mut self.replica,
             peers: &mut self.peers,
             counters: &mut self.counters,
+            dispatch: &mut self.dispatch,
             out,
         };
-        act(&mut self.coordinator, &mut cx);
-        self.coordinator.drain_inbox(&mut cx);
+        let result = act(&mut self.machines, &mut cx);
+        self.machines.drain(&mut cx);
+        result
     }
 }

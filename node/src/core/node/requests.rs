@@ -11,11 +11,13 @@ use dunlin_protocol::{
     Change, Epoch, KeyspaceId, NodeId, Now, Operation, Outcome, Rights, Status, Version,
 };
 
-use crate::core::coordinator::{Caller, Requester, Waiter};
+use crate::core::coordinator::{Caller, Requester};
 use crate::core::counters::RequestKind;
+use crate::core::dispatch::RequestId;
 use crate::core::outbox::Outbox;
 use crate::core::replica::{Answered, Asker, Done, ReadDone, refuse};
 use crate::core::reply_to::ReplyTo;
+use crate::core::topology::Waiter;
 
 use super::Node;
 
@@ -64,14 +66,14 @@ impl Node {
                 let message = "this node does not know of a founded cluster yet";
                 Some((asker, refuse(Status::NotReady, message)))
             }
-            PeerRequest::Register(call) => {
-                let is_repair = matches!(call.request, RegisterRequest::Install { .. });
-                self.counters.repairs += u64::from(is_repair);
+            PeerRequest::Register(_) | PeerRequest::Scan(_) | PeerRequest::FindEmpty(_) => {
+                if let PeerRequest::Register(call) = &request {
+                    let is_repair = matches!(call.request, RegisterRequest::Install { .. });
+                    self.counters.repairs += u64::from(is_repair);
+                }
                 self.replica
-                    .call(judging.wall, &placement, &mut self.clock, asker, &call)
+                    .serve(judging.wall, &placement, &mut self.clock, asker, &request)
             }
-            PeerRequest::Scan(scan) => self.replica.scan(judging.wall, &placement, asker, &scan),
-            PeerRequest::FindEmpty(asked) => self.replica.find_empty(&placement, asker, &asked),
             PeerRequest::Topology {
                 epoch,
                 topology,
@@ -79,17 +81,16 @@ impl Node {
             } => {
                 tracing::trace!(%from, %epoch, "push-pull");
                 let theirs = (epoch, &topology);
-                let mut sizes = Vec::new();
-                self.with_coordinator(judging, out, |coordinator, cx| {
-                    sizes = coordinator.limited_sizes(cx);
-                });
+                let sizes = self.with_coordinator(judging, out, |c, cx| c.limited_sizes(cx));
                 let answer = self.gossip.answer(from, theirs, mark, sizes, now, out);
                 self.hear_epoch(judging, from, epoch, out);
                 Some((asker, answer))
             }
             PeerRequest::Ping => Some((asker, PeerReplyBody::Pong)),
             PeerRequest::Change(change) => {
-                self.with_coordinator(judging, out, |c, cx| c.want_change(change, None, cx));
+                self.with_jobs(judging, out, |jobs, cx| {
+                    jobs.topology.want_change(change, None, cx)
+                });
                 Some((asker, PeerReplyBody::Pong))
             }
             PeerRequest::Found { data, pledge } => {
@@ -182,12 +183,14 @@ impl Node {
                     epoch,
                     raise: None,
                 });
-                self.with_coordinator(now, out, |c, cx| c.want_change(change, client, cx));
+                self.with_jobs(now, out, |jobs, cx| {
+                    jobs.topology.want_change(change, client, cx)
+                });
             }
             ClientRequest::Upgrade(step) => self.upgrade(now, to, step, out),
             ClientRequest::Drain(is_drained) => {
                 self.is_drained = is_drained;
-                let left = self.coordinator.serving();
+                let left = self.machines.coordinator.serving();
                 tracing::info!(is_drained, left, "an operator prepares the node for a stop");
                 let outcome = Outcome {
                     number: i64::try_from(left).ok(),
@@ -229,7 +232,7 @@ impl Node {
             ) if !self.gossip.placement().topology().may_get(*id) => {
                 return None;
             }
-            // The newest topology may have the keyspace, and the steward goes by that one.
+            // The newest topology may have the keyspace, and a change goes by that one.
             (None, ClientRequest::Change { .. }) => "*",
             // The coordinator refuses requests for a keyspace that does not exist.
             (None, _) => return None,
@@ -285,9 +288,9 @@ impl Node {
                 });
             }
             done @ (Done::Swept(_) | Done::Removed) => self.replica.collected(now, done),
-            Done::Discarded(is_done) => self.discarded(is_done),
+            Done::Discarded(is_done) => self.healing.discarded(is_done),
             Done::Synced(is_synced) => {
-                self.with_coordinator(now, out, |c, cx| c.handle_synced(is_synced, cx));
+                self.with_machines(now, out, |it, cx| it.handle_synced(is_synced, cx));
             }
             done => {
                 let placement = self.gossip.placement().clone();
@@ -301,14 +304,13 @@ impl Node {
         }
     }
 
-    /// Gives a reply of the replica to the peer or the coordinator that asked.
+    /// Gives a reply of the replica to whoever asked.
     fn deliver(&mut self, now: Now, (asker, body): Answered, out: &mut dyn Outbox) {
         match asker {
             Asker::Peer(to) => self.reply_peer(now, to, body, out),
-            Asker::Coordinator(id) => {
-                self.with_coordinator(now, out, |coordinator, cx| {
-                    coordinator.handle_local(id, body, cx)
-                });
+            Asker::Own(id) => {
+                let (id, reply) = (RequestId(id), body.into());
+                self.with_machines(now, out, |_, cx| cx.dispatch.push_reply(id, reply));
             }
         }
     }

@@ -8,7 +8,9 @@ use dunlin_protocol::message::{Health, NodeSummary, ReplyBody};
 use dunlin_protocol::{KeyspaceId, NodeList, Now, Tick};
 
 use super::Node;
-use crate::core::coordinator::{Prospect, own_sizes};
+use crate::core::coordinator::own_sizes;
+use crate::core::repair::Healing;
+use crate::core::topology::Prospect;
 
 /// A node is lagging if its log has made no progress for this long while replies wait for it.
 const LAGGING_AFTER: Duration = Duration::from_secs(2);
@@ -66,7 +68,7 @@ impl Node {
             keyspaces: own_sizes.into_iter().collect(),
             disk_bytes: self.disk_bytes(),
             suspect_partitions: self.suspect_partitions(),
-            copy_rate: self.coordinator.copy_rate(),
+            copy_rate: self.machines.throttle.rate(),
             health,
             reason,
         }
@@ -93,7 +95,7 @@ impl Node {
     }
 
     pub(super) fn suspect_partitions(&self) -> u32 {
-        self.damaged_partitions().len() as u32
+        Healing::damaged_partitions(&self.gossip, &self.replica).len() as u32
     }
 
     /// Explains what becomes of the damaged replicas, keyspace by keyspace.
@@ -101,10 +103,12 @@ impl Node {
         let topology = self.gossip.placement().topology();
         let (mut stuck, mut waiting, mut down) =
             (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
-        for (keyspace, moving) in self.damaged_replicas() {
+        for (keyspace, moving) in self.healing.damaged_replicas(&self.gossip, &self.replica) {
             // The record of the topology is the cluster's own, like all in `system`.
             let name = topology.keyspace(keyspace).map_or("system", |k| &k.name);
-            let (soundness, is_alive) = (self.coordinator.soundness(), |n| self.peers.is_alive(n));
+            let (soundness, is_alive) = (self.machines.jobs.topology.soundness(), |n| {
+                self.peers.is_alive(n)
+            });
             match soundness.prospect(self.id, moving, topology, is_alive) {
                 Prospect::Heals => {}
                 Prospect::Waits(nodes) => {

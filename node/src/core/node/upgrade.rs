@@ -4,9 +4,9 @@ use dunlin_protocol::message::{ClientRequest, ReplyBody, Upgrade, Versions};
 use dunlin_protocol::{Change, Now, Outcome, Status, Version};
 
 use super::Node;
-use crate::core::coordinator::Waiter;
 use crate::core::outbox::Outbox;
 use crate::core::reply_to::ReplyTo;
+use crate::core::topology::Waiter;
 
 impl Node {
     /// How far the node is with an upgrade.
@@ -50,8 +50,8 @@ impl Node {
                 };
                 // Nothing else changes.
                 let change = Change::Settle(Vec::new());
-                return self.with_coordinator(now, out, |coordinator, cx| {
-                    coordinator.want_change(change, Some(client), cx);
+                return self.with_jobs(now, out, |jobs, cx| {
+                    jobs.topology.want_change(change, Some(client), cx);
                 });
             }
         };

@@ -8,12 +8,12 @@
 mod carry_out;
 mod cold_read;
 mod collector;
+mod empty;
 mod manifests;
 mod parked;
 mod reading;
 mod store;
 mod uploads;
-mod vacancies;
 
 pub use cold_read::{ColdRead, ReadDone};
 pub(crate) use cold_read::{Done, Work};
@@ -23,7 +23,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use dunlin_membership::Placement;
-use dunlin_protocol::message::{PeerReplyBody, RegisterCall, ReplicaScan};
+use dunlin_protocol::message::{PeerReplyBody, PeerRequest, RegisterCall, ReplicaScan};
 use dunlin_protocol::register::RegisterReply;
 use dunlin_protocol::{
     ChunkKey, HybridClock, KeyspaceId, Mark, Millis, NodeId, PartitionId, Stamp, Status, Times,
@@ -41,8 +41,8 @@ pub(crate) use store::Store;
 /// The recipient of a reply.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Asker {
-    /// This node's own coordinator, with the id of its request.
-    Coordinator(u64),
+    /// This node's own coordinator or one of its jobs, with the id of the request.
+    Own(u64),
     /// A peer.
     Peer(ReplyTo),
 }
@@ -68,7 +68,7 @@ pub(crate) struct Replica {
     reading_bytes: usize,
     collector: Collector,
     parked: ParkedCalls,
-    /// Chunks that the replica should have and lacks. The coordinator fetches them.
+    /// Chunks that the replica should have and lacks. A job fetches them.
     missing: BTreeSet<(KeyspaceId, ChunkKey)>,
     /// Damaged partitions that begin anew as soon as the engine has given up what they had.
     renewed: BTreeSet<PartitionId>,
@@ -164,11 +164,32 @@ impl Replica {
         self.deferred.pop_front()
     }
 
-    /// Carries out a call about one key.
+    /// Carries out a request that is for a replica. Ignores others.
     ///
     /// Returns the reply if all that it needs is in memory and durable. Otherwise the reply comes
     /// from [`release`](Self::release), or from [`resume`](Self::resume) after a deferred read.
-    pub(crate) fn call(
+    pub(crate) fn serve(
+        &mut self,
+        wall: Millis,
+        placement: &Placement,
+        clock: &mut HybridClock,
+        asker: Asker,
+        request: &PeerRequest,
+    ) -> Option<Answered> {
+        match request {
+            PeerRequest::Register(call) => self.call(wall, placement, clock, asker, call),
+            PeerRequest::Scan(scan) => self.scan(wall, placement, asker, scan),
+            PeerRequest::FindEmpty(asked) => self.find_empty(placement, asker, asked),
+            PeerRequest::Topology { .. }
+            | PeerRequest::Found { .. }
+            | PeerRequest::Ping
+            | PeerRequest::Change(_)
+            | PeerRequest::Operate(_) => None,
+        }
+    }
+
+    /// Carries out a call about one key.
+    fn call(
         &mut self,
         wall: Millis,
         placement: &Placement,
@@ -180,8 +201,8 @@ impl Replica {
         self.answer(asker, carried_out)
     }
 
-    /// Carries out a scan, like [`call`](Self::call).
-    pub(crate) fn scan(
+    /// Carries out a scan.
+    fn scan(
         &mut self,
         wall: Millis,
         placement: &Placement,
@@ -278,6 +299,10 @@ impl Replica {
     pub(crate) fn take_in(&mut self, done: ReadDone) -> Done {
         self.reading -= 1;
         self.reading_bytes -= done.bytes();
+        debug_assert!(
+            self.reading > 0 || self.reading_bytes == 0,
+            "deferred reads are counted"
+        );
         done.into_done()
     }
 
@@ -304,6 +329,10 @@ impl Replica {
         }
         let (_, mut answered) = self.waiting.pop_front()?;
         self.waiting_bytes -= value_bytes(&answered.1);
+        debug_assert!(
+            !self.waiting.is_empty() || self.waiting_bytes == 0,
+            "waiting replies are counted"
+        );
         if is_poisoned {
             // What the reply shows will never become durable, so nobody may learn of it.
             answered.1 = log_failed();
@@ -337,6 +366,12 @@ impl Replica {
             _ => self.waiting.len(),
         };
         self.waiting.insert(at, (position, Box::new((asker, body))));
+        debug_assert!(
+            self.waiting
+                .get(at + 1)
+                .is_none_or(|(next, _)| position < *next),
+            "no reply leaves before what it shows is durable"
+        );
         None
     }
 

@@ -7,6 +7,7 @@ use dunlin_protocol::{
 use dunlin_quorum::Scan;
 
 use crate::core::coordinator::Caller;
+use crate::core::dispatch::RequestId;
 
 /// Size in bytes at which a page is full. A page must fit a frame.
 pub(super) const PAGE_BYTES: usize = 1 << 20;
@@ -65,7 +66,7 @@ pub(super) struct Run {
     pub(super) number: Epoch,
     pub(super) list: PreferenceList,
     pub(super) machine: Scan,
-    pub(super) sent: Vec<Option<(u64, Tick)>>,
+    pub(super) sent: Vec<Option<(RequestId, Tick)>>,
 }
 
 /// A key of the page.
@@ -101,15 +102,15 @@ impl Row {
 }
 
 impl ScanFlight {
-    /// The ids of the requests that wait for an answer from this node.
-    pub(in super::super) fn outstanding_at(&self, node: NodeId) -> impl Iterator<Item = u64> {
-        let run = self.run.as_ref();
-        let sent = run.and_then(|run| {
-            run.list
-                .number_of(node)
-                .and_then(|replica| run.sent[replica])
-        });
-        sent.map(|(id, _)| id).into_iter()
+    /// The request that waits for an answer from this node.
+    pub(in super::super) fn outstanding_at(&self, node: NodeId) -> Option<RequestId> {
+        let run = self.run.as_ref()?;
+        run.sent[run.list.number_of(node)?].map(|(id, _)| id)
+    }
+
+    /// Size of the pages and rows that it holds.
+    pub(in super::super) fn byte_len(&self) -> usize {
+        self.bytes
     }
 
     /// Returns the node that holds the replica with this number, of the partitions being scanned.

@@ -16,7 +16,8 @@ use dunlin_protocol::{Answer, Content, Outcome, PartitionId, Status};
 use dunlin_quorum::ScanEffect;
 
 use super::admission::{LONGEST_TIMEOUT, no_keyspace, replicas_of};
-use super::{Caller, Context, Coordinator, Reply, RequestId, reply};
+use super::requests::replica_of;
+use super::{Caller, Context, Coordinator, Owner, Reply, RequestId, reply};
 use flight::RowState;
 
 /// Maximum number of entries in a page.
@@ -70,7 +71,7 @@ impl Coordinator {
         }
         request.limit = request.limit.clamp(1, PAGE_ENTRIES);
         let timeout = Duration::from_millis(u64::from(request.timeout_millis)).min(LONGEST_TIMEOUT);
-        let number = self.draw_number();
+        let number = cx.dispatch.draw(Owner::Scan);
         let flight = ScanFlight {
             caller,
             op_id,
@@ -98,11 +99,10 @@ impl Coordinator {
         };
         self.scans.insert(number, flight);
         self.advance(number, cx);
-        self.drain_inbox(cx);
     }
 
     /// Handles a replica's page. Only an answer to the latest request counts.
-    pub(super) fn scan_reply(&mut self, id: RequestId, reply: Reply, cx: &mut Context<'_>) {
+    pub(crate) fn scan_reply(&mut self, id: RequestId, reply: Reply, cx: &mut Context<'_>) {
         let bytes = match &reply {
             Reply::Page(page) => page.byte_len(),
             Reply::Answer(_) | Reply::Outcome(_) | Reply::Empty(_) => 0,
@@ -112,11 +112,11 @@ impl Coordinator {
             return;
         };
         let Some(run) = &mut scan.run else { return };
-        let replica = id.replica();
+        let replica = replica_of(id);
         if run
             .sent
             .get_mut(replica)
-            .and_then(|sent| sent.take_if(|(latest, _)| *latest == id.0))
+            .and_then(|sent| sent.take_if(|(latest, _)| *latest == id))
             .is_none()
         {
             return;
@@ -172,7 +172,7 @@ impl Coordinator {
     }
 
     /// Handles a scan's timer.
-    pub(super) fn scan_timeout(&mut self, number: u64, cx: &mut Context<'_>) {
+    pub(crate) fn scan_timeout(&mut self, number: u64, cx: &mut Context<'_>) {
         let Some(scan) = self.scans.get_mut(&number) else {
             return;
         };
@@ -244,9 +244,9 @@ impl Coordinator {
         let wanted = wanted.max(cx.now.tick + super::drive::SOONEST);
         if scan.timer != Some(wanted) {
             if let Some(old) = scan.timer.replace(wanted) {
-                self.timers.remove(&(old, number));
+                cx.dispatch.cancel_timer(old, number);
             }
-            self.timers.insert((wanted, number));
+            cx.dispatch.set_timer(wanted, number);
         }
     }
 
@@ -308,7 +308,7 @@ impl Coordinator {
     }
 
     fn close_with_page(&mut self, number: u64, cx: &mut Context<'_>) {
-        let Some(scan) = self.remove_scan(number) else {
+        let Some(scan) = self.remove_scan(number, cx) else {
             return;
         };
         let caller = scan.caller;
@@ -316,17 +316,17 @@ impl Coordinator {
     }
 
     fn close_scan(&mut self, number: u64, outcome: Outcome, cx: &mut Context<'_>) {
-        let Some(scan) = self.remove_scan(number) else {
+        let Some(scan) = self.remove_scan(number, cx) else {
             return;
         };
         reply::send(scan.caller, outcome, cx);
     }
 
-    fn remove_scan(&mut self, number: u64) -> Option<ScanFlight> {
+    fn remove_scan(&mut self, number: u64, cx: &mut Context<'_>) -> Option<ScanFlight> {
         let scan = self.scans.remove(&number)?;
         self.in_flight_bytes -= scan.bytes;
         if let Some(timer) = scan.timer {
-            self.timers.remove(&(timer, number));
+            cx.dispatch.cancel_timer(timer, number);
         }
         Some(scan)
     }

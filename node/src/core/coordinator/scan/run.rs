@@ -9,8 +9,9 @@ use dunlin_quorum::{PageRequest, Scan, ScanEnding, ScanItem, ScanPlan, Target};
 
 use super::PAGE_ENTRIES;
 use super::flight::{PAGE_BYTES, Row, RowState, Run};
-use crate::core::coordinator::launch::own_operation;
-use crate::core::coordinator::{Context, Coordinator, RequestId, Requester, reply};
+use crate::core::coordinator::own::own_operation;
+use crate::core::coordinator::requests::request_id;
+use crate::core::coordinator::{Context, Coordinator, Requester, reply};
 
 /// Minimum number of keys that a machine asks for, once the scan has passed over keys without a
 /// value.
@@ -98,7 +99,7 @@ impl Coordinator {
             return;
         };
         scan.sequence = scan.sequence.wrapping_add(1);
-        let id = RequestId::new(number, replica, scan.sequence).0;
+        let id = request_id(number, replica, scan.sequence);
         run.sent[replica] = Some((id, cx.now.tick));
         let (first, after) = match page.after {
             Some((partition, key)) => (partition, Some(key)),
@@ -127,14 +128,7 @@ impl Coordinator {
             limit_bytes: limit_bytes as u32,
             want: page.want,
         };
-        Self::send(
-            &mut self.inbox,
-            self.me,
-            to,
-            id,
-            &PeerRequest::Scan(call),
-            cx,
-        );
+        cx.send(to, id, &PeerRequest::Scan(call));
     }
 
     /// Takes the keys that a machine found into the page.

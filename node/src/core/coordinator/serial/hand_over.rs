@@ -8,7 +8,7 @@ use dunlin_protocol::{Answer, Mark, Operation, Outcome, Status, Tick};
 use crate::core::coordinator::admission::no_keyspace;
 use crate::core::coordinator::flight::Requester;
 use crate::core::coordinator::machine::Machine;
-use crate::core::coordinator::{Context, Coordinator, Reply, reply};
+use crate::core::coordinator::{Context, Coordinator, Owner, Reply, reply};
 use crate::core::reply_to::ReplyTo;
 
 /// An operation in the hands of another node.
@@ -67,14 +67,7 @@ impl Coordinator {
             timeout_millis: u32::try_from((left - travel).as_millis()).unwrap_or(u32::MAX),
             ..flight.operation.clone()
         };
-        Self::send(
-            &mut self.inbox,
-            self.me,
-            to,
-            id,
-            &PeerRequest::Operate(operation),
-            cx,
-        );
+        cx.send(to, id, &PeerRequest::Operate(operation));
         self.set_timer(number, cx);
     }
 
@@ -93,11 +86,10 @@ impl Coordinator {
             let outcome = no_keyspace(operation.keyspace, cx.placement.topology());
             return self.deliver(requester, outcome, cx);
         };
-        let (number, tried) = (self.draw_number(), operation.tried);
+        let (number, tried) = (cx.dispatch.draw(Owner::Operation), operation.tried);
         let deadline = cx.now.tick + timeout;
         self.take_off(number, requester, operation, list, deadline, cx);
         self.go_serial(number, tried, cx);
-        self.drain_inbox(cx);
     }
 
     /// Handles what became of an operation that was handed to the node of `replica`.
@@ -187,7 +179,7 @@ impl Coordinator {
         } else {
             // Nobody waits for the answer. It only shows that the node lives. If this cannot be
             // sent, the node stays silent.
-            let _ = cx.out.request(node, 0, &PeerRequest::Ping);
+            cx.tell(node, &PeerRequest::Ping);
         }
     }
 

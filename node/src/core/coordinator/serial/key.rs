@@ -75,6 +75,11 @@ impl SerialKeys {
         self.keys.iter().map(|(number, key)| (*number, &**key))
     }
 
+    /// The number of proposers.
+    pub(in crate::core::coordinator) fn len(&self) -> usize {
+        self.keys.len()
+    }
+
     /// Returns the proposer whose requests have this number. Other numbers are returned unchanged.
     pub(in crate::core::coordinator) fn owner(&self, name: u64) -> u64 {
         self.named.get(&name).copied().unwrap_or(name)

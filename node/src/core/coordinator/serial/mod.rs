@@ -27,9 +27,8 @@ impl Coordinator {
         };
         let list = &flight.requests.list;
         let alive = cx.peers.alive(list);
-        // Another node may not know yet which members keep the topology that the steward has read.
-        let is_own =
-            matches!(flight.requester, Requester::Peer(_) | Requester::Steward) || flight.settles();
+        // Another node may not know yet which members keep the topology that a job has read.
+        let is_own = matches!(flight.requester, Requester::Peer(_) | Requester::Job(..));
         if (!tried || is_own) && !list.quorums.is_quorum(alive) {
             // Without a quorum a promise would achieve nothing, but turn the key serial. If another
             // node has handed the operation over, it knows whether that was tried, and goes on.

@@ -9,12 +9,12 @@ use crate::core::coordinator::drive::SOONEST;
 use crate::core::coordinator::flight::Requester;
 use crate::core::coordinator::machine::Machine;
 use crate::core::coordinator::requests::Requests;
-use crate::core::coordinator::{Context, Coordinator, reply};
+use crate::core::coordinator::{Context, Coordinator, Owner, reply};
 
 impl Coordinator {
     /// Gives an operation to this node's proposer of its key. Refuses it if too many wait there.
     pub(super) fn propose(&mut self, number: u64, tried: bool, cx: &mut Context<'_>) {
-        let key = self.serial_key_of(number);
+        let key = self.serial_key_of(number, cx);
         let Some(flight) = self.flights.get_mut(&number) else {
             return;
         };
@@ -56,7 +56,7 @@ impl Coordinator {
     }
 
     /// Returns the number of the proposer for an operation. Creates the proposer if there is none.
-    fn serial_key_of(&mut self, number: u64) -> u64 {
+    fn serial_key_of(&mut self, number: u64, cx: &mut Context<'_>) -> u64 {
         let Some(flight) = self.flights.get(&number) else {
             return 0;
         };
@@ -75,7 +75,7 @@ impl Coordinator {
         };
         let seed = self.draw_seed();
         let proposer = Proposer::new(config, requests.list.quorums, seed);
-        let key = self.draw_number();
+        let key = cx.dispatch.draw(Owner::Proposer);
         self.serial.insert(key, SerialKey::new(proposer, requests));
         key
     }
@@ -83,14 +83,19 @@ impl Coordinator {
     /// Returns the number for the id of the next request. A busy proposer gets a new one before its
     /// sequence numbers repeat. A late refusal could otherwise pass for the answer to the present
     /// proposal.
-    pub(in crate::core::coordinator) fn name_requests(&mut self, number: u64, round: u32) -> u64 {
+    pub(in crate::core::coordinator) fn name_requests(
+        &mut self,
+        number: u64,
+        round: u32,
+        cx: &mut Context<'_>,
+    ) -> u64 {
         let Some(serial) = self.serial.get(number) else {
             return number;
         };
         if !serial.requests.need_name(round) {
             return serial.name(number);
         }
-        let name = self.draw_number();
+        let name = cx.dispatch.draw(Owner::Proposer);
         self.serial.rename(number, name);
         name
     }
@@ -110,7 +115,7 @@ impl Coordinator {
     }
 
     /// Handles a proposer's timer.
-    pub(in crate::core::coordinator) fn serial_timeout(&mut self, key: u64, cx: &mut Context<'_>) {
+    pub(crate) fn serial_timeout(&mut self, key: u64, cx: &mut Context<'_>) {
         if let Some(serial) = self.serial.get_mut(key) {
             serial.timer = None;
         }
@@ -210,7 +215,7 @@ impl Coordinator {
     }
 
     /// Sets a proposer's timer, or lets it rest.
-    fn set_serial_timer(&mut self, key: u64, cx: &Context<'_>) {
+    fn set_serial_timer(&mut self, key: u64, cx: &mut Context<'_>) {
         let Some(serial) = self.serial.get_mut(key) else {
             return;
         };
@@ -218,9 +223,11 @@ impl Coordinator {
         let wanted = wanted.map(|tick| tick.max(cx.now.tick + SOONEST));
         if serial.timer != wanted {
             if let Some(old) = std::mem::replace(&mut serial.timer, wanted) {
-                self.timers.remove(&(old, key));
+                cx.dispatch.cancel_timer(old, key);
             }
-            self.timers.extend(wanted.map(|tick| (tick, key)));
+            if let Some(at) = wanted {
+                cx.dispatch.set_timer(at, key);
+            }
         }
         if serial.proposer.is_idle() && serial.operations == 0 {
             self.in_flight_bytes -= serial.requests.forget_answers();

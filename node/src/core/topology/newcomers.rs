@@ -4,37 +4,40 @@ use std::time::Duration;
 
 use dunlin_protocol::{Change, NodeId};
 
-use crate::core::coordinator::{Context, Coordinator};
+use super::{Reconfigurer, Step};
+use crate::core::job::JobContext;
 
 /// How long new members that run wait for those that do not. All that start together then get their
 /// share in one step, and nothing is copied twice.
-const PATIENCE: Duration = Duration::from_secs(5);
+const GATHERING: Duration = Duration::from_secs(5);
 
-impl Coordinator {
+impl Reconfigurer {
     /// Lets the new members settle that run, unless others may follow in a moment. The first living
     /// keeper of the topology does this. If it does not get it done, the next one tries it later.
-    pub(super) fn settle_newcomers(&mut self, cx: &mut Context<'_>) {
+    pub(super) fn settle_newcomers(&mut self, cx: &mut JobContext<'_, '_>) {
+        if !matches!(self.step, Step::Idle) {
+            return;
+        }
         let topology = cx.placement.topology();
         let keepers = topology.keepers.nodes();
         let mut living = keepers.filter(|node| cx.peers.is_alive(*node));
-        let Some(rank) = living.position(|node| node == self.me) else {
+        let Some(rank) = living.position(|node| node == cx.me) else {
             return;
         };
         let newcomers = &topology.newcomers;
         let running = newcomers.keys().filter(|node| cx.peers.is_alive(**node));
         let running: Vec<NodeId> = running.copied().collect();
         if running.is_empty() {
-            self.steward.newcomer_since = None;
+            self.newcomer_since = None;
             return;
         }
         let now = cx.now.tick;
-        let since = *self.steward.newcomer_since.get_or_insert(now);
+        let since = *self.newcomer_since.get_or_insert(now);
         let is_complete = rank == 0 && running.len() == newcomers.len();
-        if is_complete || now.since(since) >= PATIENCE * (rank as u32 + 1) {
+        if is_complete || now.since(since) >= GATHERING * (rank as u32 + 1) {
             let change = Change::Settle(running);
-            self.steward.wanted.push_back(change.into());
+            self.wanted.push_back(change.into());
             self.next_change(cx);
-            self.drain_inbox(cx);
         }
     }
 }

@@ -1,25 +1,33 @@
-//! Fetching: brings the chunks that this node's replica lacks from the other replicas
+//! [`ChunkFetcher`]: brings the chunks that this node's replica lacks from the other replicas
 //! (docs/protocol.md 2.9).
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use dunlin_protocol::message::{PeerRequest, RegisterCall};
 use dunlin_protocol::register::RegisterRequest;
 use dunlin_protocol::{
-    Action, ChunkKey, Content, KeyspaceId, Level, Millis, NodeId, Outcome, Record, Stamp,
+    Action, ChunkKey, Content, KeyspaceId, Millis, NodeId, Outcome, Record, Stamp,
 };
 
-use super::launch::own_operation;
-use super::{Context, Coordinator, Requester};
+use crate::core::coordinator::{OwnOperation, Route};
+use crate::core::dispatch::{JobKind, Owner, RequestId};
+use crate::core::job::{Job, JobContext, JobStatus};
 
 /// Maximum number of chunks that are fetched at the same time. Each may take 1 MiB of memory.
 const MAX_FETCHES: usize = 4;
 /// How long one replica has to send a chunk.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The chunks on their way to this node's replica.
+#[derive(Default)]
+pub(crate) struct ChunkFetcher {
+    fetches: BTreeMap<RequestId, Fetch>,
+}
+
 /// A chunk that is being fetched.
 #[derive(Debug)]
-pub(super) struct Fetch {
+struct Fetch {
     /// The keyspace of the value.
     keyspace: KeyspaceId,
     chunk: ChunkKey,
@@ -27,10 +35,11 @@ pub(super) struct Fetch {
     others: Vec<NodeId>,
 }
 
-impl Coordinator {
-    /// Fetches chunks that this node's replica lacks, a few at a time. A chunk that no replica
-    /// sends is forgotten: whoever sends its manifest again has it fetched again.
-    pub(crate) fn fetch_missing(&mut self, cx: &mut Context<'_>) {
+impl ChunkFetcher {
+    /// Begins to fetch the next chunk that this node's replica lacks. Returns `false` if there is
+    /// none, or no room. A chunk that no replica sends is forgotten: whoever sends its manifest
+    /// again has it fetched again.
+    pub(crate) fn fetch_next(&mut self, cx: &mut JobContext<'_, '_>) -> bool {
         while self.fetches.len() < MAX_FETCHES
             && let Some((keyspace, chunk)) = cx.replica.next_missing()
         {
@@ -42,35 +51,50 @@ impl Coordinator {
             let nodes = cx.peers.order(list).into_iter().rev();
             let others = nodes
                 .map(|replica| list.nodes[replica])
-                .filter(|node| *node != self.me && cx.peers.is_alive(*node));
+                .filter(|node| *node != cx.me && cx.peers.is_alive(*node));
             let fetch = Fetch {
                 keyspace,
                 chunk,
                 others: others.collect(),
             };
             self.fetch_from_next(fetch, cx);
-            self.drain_inbox(cx);
+            return true;
         }
+        false
     }
 
     /// Asks the next replica for a chunk, or gives up after the last one.
-    fn fetch_from_next(&mut self, mut fetch: Fetch, cx: &mut Context<'_>) {
+    fn fetch_from_next(&mut self, mut fetch: Fetch, cx: &mut JobContext<'_, '_>) {
         let Some(from) = fetch.others.pop() else {
             tracing::debug!(chunk = ?fetch.chunk, "no replica has this chunk");
             return;
         };
-        let (keyspace, key) = (fetch.keyspace.chunks(), fetch.chunk.to_key());
-        let action = Action::Read { value: true };
-        let id = Stamp::ZERO;
-        let operation = own_operation(keyspace, key, Level::One, id, action, TIMEOUT, cx);
-        let number = self.draw_number();
-        self.fetches.insert(number, fetch);
-        self.operate(Requester::Fetch { number, from }, operation, cx);
+        let operation = OwnOperation {
+            keyspace: fetch.keyspace.chunks(),
+            key: fetch.chunk.to_key(),
+            action: Action::Read { value: true },
+            op_id: Stamp::ZERO,
+            timeout: TIMEOUT,
+            route: Route::Only(from),
+        };
+        let id = RequestId::new(cx.dispatch.draw(Owner::Job(JobKind::Chunks)), 0);
+        self.fetches.insert(id, fetch);
+        cx.start(id, operation);
+    }
+}
+
+impl Job for ChunkFetcher {
+    fn status(&self) -> JobStatus {
+        JobStatus {
+            name: "chunks",
+            running: self.fetches.len(),
+            waiting: 0,
+        }
     }
 
     /// Stores a chunk that another replica has sent. Its record is the same on all replicas.
-    pub(super) fn fetched(&mut self, number: u64, outcome: Outcome, cx: &mut Context<'_>) {
-        let Some(fetch) = self.fetches.remove(&number) else {
+    fn handle_outcome(&mut self, id: RequestId, outcome: Outcome, cx: &mut JobContext<'_, '_>) {
+        let Some(fetch) = self.fetches.remove(&id) else {
             return;
         };
         let Some(content @ Content::Value(..)) = outcome.content else {
@@ -88,7 +112,7 @@ impl Coordinator {
             partition: fetch.chunk.partition,
             key: fetch.chunk.to_key(),
             number: placed,
-            deadline: cx.now.wall + self.times.op_lifetime,
+            deadline: cx.now.wall + cx.times.op_lifetime,
             request: RegisterRequest::Write {
                 record: Record::plain(outcome.version, content, Millis::NONE),
             },
@@ -96,13 +120,7 @@ impl Coordinator {
         // Nobody waits for the answer. The replica checks the hash, and if it refuses the chunk, it
         // still lacks it.
         let request = PeerRequest::Register(call);
-        Self::send(
-            &mut self.inbox,
-            self.me,
-            self.me,
-            number << 16,
-            &request,
-            cx,
-        );
+        let me = cx.me;
+        cx.send(me, RequestId::UNHEEDED, &request);
     }
 }

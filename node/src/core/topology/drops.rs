@@ -6,8 +6,10 @@ use dunlin_membership::Chore;
 use dunlin_protocol::message::PeerRequest;
 use dunlin_protocol::{Change, DropWait, Epoch, Keyspace, KeyspaceId, Outcome, Status};
 
-use super::{MAX_WANTED, PATIENCE, Task, Waiter, answer};
-use crate::core::coordinator::{Context, Coordinator};
+use super::Reconfigurer;
+use super::{CAS_TIMEOUT, MAX_WANTED, Task, Waiter, answer};
+use crate::core::context::Context;
+use crate::core::job::JobContext;
 
 /// A client that waits for the end of a drop.
 pub(super) struct DropWaiter {
@@ -23,16 +25,21 @@ fn wait_of(keyspace: &Keyspace, cx: &Context<'_>) -> Option<DropWait> {
     topology.drop_waits_for(keyspace, |node, epoch| cx.peers.has_epoch(node, epoch))
 }
 
-impl Coordinator {
+impl Reconfigurer {
     /// Lets a client wait for the end of a drop that is decided.
-    pub(super) fn await_drop(&mut self, keyspace: KeyspaceId, to: Waiter, cx: &mut Context<'_>) {
-        if self.steward.drops.len() >= MAX_WANTED {
+    pub(super) fn await_drop(
+        &mut self,
+        keyspace: KeyspaceId,
+        to: Waiter,
+        cx: &mut JobContext<'_, '_>,
+    ) {
+        if self.drops.len() >= MAX_WANTED {
             let message = "the keyspace is being dropped, and too many clients wait for drops";
             return answer(Some(to), Outcome::because(Status::Timeout, message), cx);
         }
         let decided = self.decided.as_ref().map(|next| next.topology.epoch);
         let epoch = decided.unwrap_or(cx.placement.epoch());
-        self.steward.drops.push(DropWaiter {
+        self.drops.push(DropWaiter {
             keyspace,
             epoch,
             to,
@@ -40,14 +47,8 @@ impl Coordinator {
         self.answer_drops(cx);
     }
 
-    /// Goes on with the drops after a member has named a later epoch.
-    pub(crate) fn handle_peer_epoch(&mut self, cx: &mut Context<'_>) {
-        self.advance_drops(cx);
-        self.drain_inbox(cx);
-    }
-
     /// Ends the drops that can end, if a client waits here or it is this node's turn.
-    pub(super) fn advance_drops(&mut self, cx: &mut Context<'_>) {
+    pub(crate) fn advance_drops(&mut self, cx: &mut JobContext<'_, '_>) {
         self.answer_drops(cx);
         let dropping = cx.placement.topology().dropping_keyspaces();
         if dropping.clone().next().is_none() || !self.sees_to_drops(cx) {
@@ -61,27 +62,27 @@ impl Coordinator {
     }
 
     /// Asks the members that a drop waits for. Every reply names an epoch.
-    pub(super) fn ask_for_epochs(&self, cx: &mut Context<'_>) {
+    pub(super) fn ask_for_epochs(&self, cx: &mut JobContext<'_, '_>) {
         let dropping = cx.placement.topology().dropping_keyspaces();
         let waits = dropping.filter_map(|keyspace| wait_of(keyspace, cx));
         let nodes: BTreeSet<_> = waits.flat_map(|wait| wait.nodes).collect();
         if !nodes.is_empty() && self.sees_to_drops(cx) {
             for node in nodes {
-                let _ = cx.out.request(node, 0, &PeerRequest::Ping);
+                cx.tell(node, &PeerRequest::Ping);
             }
         }
     }
 
     fn sees_to_drops(&self, cx: &Context<'_>) -> bool {
-        !self.steward.drops.is_empty() || self.steward_now(cx) == Some(self.me)
+        !self.drops.is_empty() || self.keeper_in_turn(cx) == Some(cx.me)
     }
 
     /// Answers the clients whose drops have ended, or cannot end soon.
-    fn answer_drops(&mut self, cx: &mut Context<'_>) {
-        for waiter in std::mem::take(&mut self.steward.drops) {
+    fn answer_drops(&mut self, cx: &mut JobContext<'_, '_>) {
+        for waiter in std::mem::take(&mut self.drops) {
             match outcome_for(&waiter, cx) {
                 Some(outcome) => answer(Some(waiter.to), outcome, cx),
-                None => self.steward.drops.push(waiter),
+                None => self.drops.push(waiter),
             }
         }
     }
@@ -90,7 +91,7 @@ impl Coordinator {
 /// Returns the answer for a client, or `None` if it is worth waiting longer.
 fn outcome_for(waiter: &DropWaiter, cx: &Context<'_>) -> Option<Outcome> {
     let topology = cx.placement.topology();
-    let is_late = cx.now.tick.since(waiter.to.since) >= PATIENCE;
+    let is_late = cx.now.tick.since(waiter.to.since) >= CAS_TIMEOUT;
     let keyspace = topology.keyspaces.iter().find(|k| k.id == waiter.keyspace);
     let wait = match keyspace {
         _ if topology.epoch < waiter.epoch => None,

@@ -3,7 +3,9 @@
 use dunlin_membership::{Losses, give_up_damaged, impose};
 use dunlin_protocol::{Epoch, NodeId, Outcome, Status, Topology};
 
-use crate::core::coordinator::{Context, Coordinator};
+use super::Reconfigurer;
+use crate::core::context::Context;
+use crate::core::job::JobContext;
 
 /// Returns why these members cannot be given up now. The request names the epoch in which somebody
 /// has looked at what is lost with them.
@@ -23,7 +25,7 @@ pub(super) fn refuse_recovery(
     Some(Outcome::because(Status::PreconditionFailed, message))
 }
 
-impl Coordinator {
+impl Reconfigurer {
     /// Gives members up, or without any, the damaged replicas that cannot heal. Returns `None` if
     /// the keepers of the topology can decide that like every other change. If they cannot, this
     /// node imposes the next topology.
@@ -31,7 +33,7 @@ impl Coordinator {
         &mut self,
         gone: &[NodeId],
         epoch: Epoch,
-        cx: &mut Context<'_>,
+        cx: &mut JobContext<'_, '_>,
     ) -> Option<Outcome> {
         let refuse = |message| Some(Outcome::because(Status::PreconditionFailed, message));
         let topology = cx.placement.topology();
@@ -39,7 +41,7 @@ impl Coordinator {
             return Some(refusal);
         }
         let losses = Losses::with_only(topology, |node| cx.peers.is_alive(node));
-        let damaged = self.soundness().stuck(self.me, topology);
+        let damaged = self.soundness().stuck(cx.me, topology);
         let lacks_keepers = losses.keepers || self.soundness().lacks_keepers(topology, cx.peers);
         if !lacks_keepers && (cx.clock.is_confirmed() || !losses.clocks) {
             return None;
@@ -48,7 +50,7 @@ impl Coordinator {
             Ok(extension) => extension,
             Err(refusal) => return Some(refusal),
         };
-        if self.steward.imposed == Some(epoch) {
+        if self.imposed == Some(epoch) {
             return refuse("this node stores the next topology just now: try again".to_owned());
         }
         // A member that is away may know of a later topology, and of what was done under it.
@@ -62,7 +64,7 @@ impl Coordinator {
                 "node {node} does not answer this one: start it, or wait some seconds, and look again at what is lost"
             ));
         }
-        Some(match impose(topology, gone, self.draw_seed()) {
+        Some(match impose(topology, gone, cx.coordinator.draw_seed()) {
             Ok(mut next) => {
                 if gone.is_empty() {
                     give_up_damaged(&mut next, &damaged);
@@ -70,7 +72,7 @@ impl Coordinator {
                 let epoch = next.epoch;
                 tracing::warn!(?gone, %epoch, "members are given up, and what only they had");
                 let message = format!("the topology of epoch {} holds", next.epoch);
-                self.steward.imposed = Some(topology.epoch);
+                self.imposed = Some(topology.epoch);
                 self.decided = Some(extension.extend(next));
                 Outcome::because(Status::Ok, message)
             }

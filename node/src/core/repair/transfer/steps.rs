@@ -4,13 +4,14 @@ use std::time::Duration;
 
 use dunlin_protocol::message::{PeerRequest, RegisterCall, ReplicaScan};
 use dunlin_protocol::register::{RegisterReply, RegisterRequest, Want};
-use dunlin_protocol::{Action, Answer, Key, Level, Mark, NodeId, Outcome, Stamp, Status};
+use dunlin_protocol::{Action, Answer, Key, Mark, NodeId, Outcome, Stamp, Status};
 use dunlin_quorum::{CopyEffect, CopyState, PAGES_IN_DIGEST};
 
-use super::{Asked, GATE, LISTED_KEY_BYTES, PATIENCE, Safety, resume};
-use crate::core::coordinator::flight::Requester;
-use crate::core::coordinator::launch::own_operation;
-use crate::core::coordinator::{Context, Coordinator, Reply};
+use super::{Asked, LISTED_KEY_BYTES, OWNER, REPLY_TIMEOUT, Safety, Transfers, resume};
+use crate::core::context::Context;
+use crate::core::coordinator::{OwnOperation, Route};
+use crate::core::dispatch::{Reply, RequestId};
+use crate::core::job::JobContext;
 
 /// Approximate size of a page in bytes.
 const PAGE_BYTES: u32 = 64 << 10;
@@ -22,18 +23,18 @@ const HASHED_KEY_BYTES: usize = LISTED_KEY_BYTES as usize / 2;
 /// Pause before something that was refused is tried again.
 const PAUSE: Duration = Duration::from_secs(1);
 
-impl Coordinator {
+impl Transfers {
     /// Carries out what a copy wants done.
-    pub(super) fn drive_copy(&mut self, number: u64, cx: &mut Context<'_>) {
-        let next = |coordinator: &mut Self| {
-            let flight = coordinator.copies.running.get_mut(&number)?;
+    pub(super) fn drive_copy(&mut self, number: u64, cx: &mut JobContext<'_, '_>) {
+        let next = |transfers: &mut Self| {
+            let flight = transfers.running.get_mut(&number)?;
             flight.copy.poll()
         };
         while let Some(effect) = next(self) {
             self.carry_out(number, effect, cx);
         }
-        self.open_gate(cx);
-        let Some(flight) = self.copies.running.get_mut(&number) else {
+        self.send_queued(cx);
+        let Some(flight) = self.running.get_mut(&number) else {
             return;
         };
         match flight.copy.state() {
@@ -41,17 +42,17 @@ impl Coordinator {
             CopyState::Done if flight.keyspaces.len() <= 1 => {
                 Mark::PartitionCopied.meet();
                 let moving = flight.moving;
-                self.remove_copy(number);
-                self.copies.done.insert(moving, Safety::Written);
+                self.remove_copy(number, cx);
+                self.done.insert(moving, Safety::Written);
                 self.begin_copies(cx);
             }
             CopyState::Done => {
-                if let Some(mut flight) = self.copies.running.remove(&number) {
+                if let Some(mut flight) = self.running.remove(&number) {
                     flight.keyspaces.pop();
                     flight.asked.clear();
-                    self.copies.gate.forget(number);
+                    self.queue.forget(number, cx.throttle);
                     self.begin_keyspace(&mut flight, cx);
-                    self.copies.running.insert(number, flight);
+                    self.running.insert(number, flight);
                 }
                 self.drive_copy(number, cx);
             }
@@ -59,27 +60,27 @@ impl Coordinator {
                 // It goes on after a pause. Pages from before would then leave keys out.
                 flight.asked.clear();
                 flight.paused.clear();
-                self.copies.gate.forget(number);
-                self.copies.settling.retain(|(copy, _), _| *copy != number);
-                self.copies.failed.insert(number);
-                self.set_copy_timer(number, cx.now.tick + PAUSE);
+                self.queue.forget(number, cx.throttle);
+                self.settling.retain(|_, (copy, _)| *copy != number);
+                self.failed.insert(number);
+                self.set_copy_timer(number, cx.now.tick + PAUSE, cx);
             }
         }
     }
 
-    fn carry_out(&mut self, number: u64, effect: CopyEffect, cx: &mut Context<'_>) {
+    fn carry_out(&mut self, number: u64, effect: CopyEffect, cx: &mut JobContext<'_, '_>) {
         let CopyEffect::Install { key, request } = &effect else {
-            return self.copies.gate.push(number, effect);
+            return self.queue.push(number, effect);
         };
         let (key, request) = (key.clone(), request.clone());
-        self.ask_copy_key(number, self.me, key, request, effect, cx);
+        self.ask_copy_key(number, cx.me, key, request, effect, cx);
     }
 
     /// Sends the requests for which there is time and room.
-    fn open_gate(&mut self, cx: &mut Context<'_>) {
-        let most = self.config.max_copy_bytes;
-        while let Some((number, effect)) = self.copies.gate.pop(cx.now.tick, most) {
-            let Some(flight) = self.copies.running.get(&number) else {
+    pub(super) fn send_queued(&mut self, cx: &mut JobContext<'_, '_>) {
+        let now = cx.now.tick;
+        while let Some((number, effect)) = self.queue.pop(now, cx.throttle) {
+            let Some(flight) = self.running.get(&number) else {
                 continue;
             };
             match &effect {
@@ -96,8 +97,8 @@ impl Coordinator {
                 CopyEffect::Install { .. } => {}
             }
         }
-        if let Some(at) = self.copies.gate.wakes_at(cx.now.tick) {
-            self.timers.insert((at, GATE));
+        if let Some(at) = cx.throttle.opens_at(now).filter(|_| !self.queue.is_empty()) {
+            cx.dispatch.set_timer(at, OWNER.number(0));
         }
     }
 
@@ -106,7 +107,7 @@ impl Coordinator {
         number: u64,
         node: NodeId,
         effect: CopyEffect,
-        cx: &mut Context<'_>,
+        cx: &mut JobContext<'_, '_>,
     ) {
         let (
             CopyEffect::Page {
@@ -116,7 +117,7 @@ impl Coordinator {
                 ..
             },
             Some(flight),
-        ) = (&effect, self.copies.running.get_mut(&number))
+        ) = (&effect, self.running.get_mut(&number))
         else {
             return;
         };
@@ -124,7 +125,7 @@ impl Coordinator {
             keyspace: flight.keyspace(),
             epoch: cx.placement.epoch(),
             number: flight.moving.number,
-            deadline: cx.now.wall + self.times.op_lifetime,
+            deadline: cx.now.wall + cx.times.op_lifetime,
             first: flight.moving.partition,
             last: flight.moving.partition,
             after: after.clone(),
@@ -138,7 +139,7 @@ impl Coordinator {
         };
         let id = flight.ask(number, node, cx.now.tick, effect);
         let request = PeerRequest::Scan(scan);
-        Self::send(&mut self.inbox, self.me, node, id, &request, cx);
+        cx.send(node, id, &request);
         self.await_more(number, cx);
     }
 
@@ -149,9 +150,9 @@ impl Coordinator {
         key: Key,
         request: RegisterRequest,
         effect: CopyEffect,
-        cx: &mut Context<'_>,
+        cx: &mut JobContext<'_, '_>,
     ) {
-        let Some(flight) = self.copies.running.get_mut(&number) else {
+        let Some(flight) = self.running.get_mut(&number) else {
             return;
         };
         let id = flight.ask(number, node, cx.now.tick, effect);
@@ -160,41 +161,42 @@ impl Coordinator {
             partition: flight.moving.partition,
             key,
             number: flight.moving.number,
-            deadline: cx.now.wall + self.times.op_lifetime,
+            deadline: cx.now.wall + cx.times.op_lifetime,
             request,
         };
         let request = PeerRequest::Register(call);
-        Self::send(&mut self.inbox, self.me, node, id, &request, cx);
+        cx.send(node, id, &request);
     }
 
     /// Lets a proposer decide what a key holds, with the quorums of old and new replicas.
-    fn settle_key(&mut self, number: u64, key: Key, cx: &mut Context<'_>) {
-        let Some(flight) = self.copies.running.get(&number) else {
+    fn settle_key(&mut self, number: u64, key: Key, cx: &mut JobContext<'_, '_>) {
+        let Some(flight) = self.running.get(&number) else {
             return;
         };
-        let keyspace = flight.keyspace();
-        let row = self.draw_number();
-        self.copies.settling.insert((number, row), key.clone());
-        let op_id = match self.draw_read_id(Stamp::ZERO, cx) {
-            Ok(op_id) => op_id,
-            Err(refused) => return self.deliver(Requester::Copy { number, row }, refused, cx),
+        let operation = OwnOperation {
+            keyspace: flight.keyspace(),
+            key: key.clone(),
+            action: Action::Read { value: false },
+            op_id: Stamp::ZERO,
+            timeout: REPLY_TIMEOUT,
+            route: Route::Settle,
         };
-        let action = Action::Read { value: false };
-        let operation = own_operation(keyspace, key, Level::Serial, op_id, action, PATIENCE, cx);
-        let deadline = cx.now.tick + PATIENCE;
-        self.launch(Requester::Copy { number, row }, operation, deadline, cx);
+        let id = RequestId::new(cx.dispatch.draw(OWNER), 0);
+        self.settling.insert(id, (number, key));
+        cx.start(id, operation);
     }
 
     /// Takes the end of a proposer's read for a copy.
-    pub(in crate::core::coordinator) fn copy_settled(
+    pub(super) fn copy_settled(
         &mut self,
-        number: u64,
-        row: u64,
+        id: RequestId,
         outcome: &Outcome,
-        cx: &mut Context<'_>,
+        cx: &mut JobContext<'_, '_>,
     ) {
-        let key = self.copies.settling.remove(&(number, row));
-        let (Some(key), Some(flight)) = (key, self.copies.running.get_mut(&number)) else {
+        let Some((number, key)) = self.settling.remove(&id) else {
+            return;
+        };
+        let Some(flight) = self.running.get_mut(&number) else {
             return;
         };
         if !matches!(outcome.status, Status::Ok | Status::NotFound) {
@@ -208,27 +210,22 @@ impl Coordinator {
         }
         Mark::SettledForCopy.meet();
         flight.copy.take_settled(&key);
-        self.copies.gate.release(number, &key);
+        self.queue.release(number, &key, cx.throttle);
         self.await_more(number, cx);
         self.drive_copy(number, cx);
     }
 
     /// Handles the answer to a request of a copy.
-    pub(in crate::core::coordinator) fn copy_reply(
-        &mut self,
-        id: u64,
-        reply: Reply,
-        cx: &mut Context<'_>,
-    ) {
-        let number = id >> 16;
-        let Some(flight) = self.copies.running.get_mut(&number) else {
-            return self.take_empty(id, reply, cx);
+    pub(super) fn copy_reply(&mut self, id: RequestId, reply: Reply, cx: &mut JobContext<'_, '_>) {
+        let number = id.number();
+        let Some(flight) = self.running.get_mut(&number) else {
+            return;
         };
-        let Some(Asked { node, at, effect }) = flight.asked.remove(&(id as u16)) else {
+        let Some(Asked { node, at, effect }) = flight.asked.remove(&id.slot()) else {
             return;
         };
         let bytes = match &reply {
-            _ if node == self.me => 0,
+            _ if node == cx.me => 0,
             Reply::Page(page) => match page.digest {
                 Some(digest) => digest.keys as usize * HASHED_KEY_BYTES,
                 None => page.byte_len() + page.entries.len() * LISTED_KEY_BYTES as usize,
@@ -238,13 +235,13 @@ impl Coordinator {
         };
         if let Reply::Answer(Answer::Refused { status, .. }) = &reply
             && matches!(status, Status::Overloaded | Status::StaleEpoch)
-            && *flight.busy_since.get_or_insert(cx.now.tick) + PATIENCE > cx.now.tick
+            && *flight.busy_since.get_or_insert(cx.now.tick) + REPLY_TIMEOUT > cx.now.tick
         {
             return self.pause_copy(number, effect, cx);
         }
         match (effect, reply) {
             (CopyEffect::Page { replica, .. }, Reply::Page(page)) => {
-                self.copies.silent.remove(&node);
+                self.silent.remove(&node);
                 flight.busy_since = None;
                 flight.copy.take_page(replica, Some(page));
             }
@@ -256,7 +253,7 @@ impl Coordinator {
                 };
                 flight.busy_since = flight.busy_since.filter(|_| view.is_none());
                 flight.copy.take_view(&key, replica, view);
-                self.release_key(number, &key);
+                self.release_key(number, &key, cx);
             }
             (CopyEffect::Install { key, request }, Reply::Answer(Answer::Reply(reply))) => {
                 if let RegisterRequest::Install { record, .. } = &request {
@@ -274,12 +271,12 @@ impl Coordinator {
                 );
                 Mark::KeyCopied.meet();
                 flight.copy.take_stored(&key, is_stored);
-                self.release_key(number, &key);
+                self.release_key(number, &key, cx);
             }
             // Nobody may have the chunks any more. A proposer finds what the key holds now.
             (CopyEffect::Install { key, .. }, Reply::Answer(Answer::Refused { status, .. }))
                 if status == Status::MissingChunks
-                    && *flight.lacking_since.get_or_insert(cx.now.tick) + PATIENCE
+                    && *flight.lacking_since.get_or_insert(cx.now.tick) + REPLY_TIMEOUT
                         <= cx.now.tick =>
             {
                 tracing::warn!(
@@ -296,62 +293,58 @@ impl Coordinator {
             (CopyEffect::Settle { .. }, _) => {}
         }
         if bytes > 0 {
-            let pause = Duration::from_secs_f64(bytes as f64 / self.config.copy_rate.max(1) as f64);
             let took = cx.now.tick.since(at);
             let late = took.saturating_sub(cx.peers.round_trip(node));
-            self.copies.gate.rest(cx.now.tick, pause, late);
+            cx.throttle.observe(cx.context.now.tick, bytes, late);
         }
         self.await_more(number, cx);
         self.drive_copy(number, cx);
     }
 
     /// Gives back the room of a key that is done.
-    fn release_key(&mut self, number: u64, key: &Key) {
-        let flight = self.copies.running.get(&number);
+    fn release_key(&mut self, number: u64, key: &Key, cx: &mut JobContext<'_, '_>) {
+        let flight = self.running.get(&number);
         if flight.is_none_or(|flight| !flight.copy.is_open(key)) {
-            self.copies.gate.release(number, key);
+            self.queue.release(number, key, cx.throttle);
         }
     }
 
     /// Tries something again later.
-    fn pause_copy(&mut self, number: u64, effect: CopyEffect, cx: &Context<'_>) {
-        if let Some(flight) = self.copies.running.get_mut(&number) {
+    fn pause_copy(&mut self, number: u64, effect: CopyEffect, cx: &mut Context<'_>) {
+        if let Some(flight) = self.running.get_mut(&number) {
             flight.paused.push(effect);
             if flight.paused.len() == 1 {
-                self.set_copy_timer(number, cx.now.tick + PAUSE);
+                self.set_copy_timer(number, cx.now.tick + PAUSE, cx);
             }
         }
     }
 
     /// Gives the replicas time for the next answer, unless something waits for the timer.
-    fn await_more(&mut self, number: u64, cx: &Context<'_>) {
-        let flight = self.copies.running.get(&number);
+    fn await_more(&mut self, number: u64, cx: &mut Context<'_>) {
+        let flight = self.running.get(&number);
         if flight.is_some_and(|flight| flight.paused.is_empty()) {
-            self.set_copy_timer(number, cx.now.tick + PATIENCE);
+            self.set_copy_timer(number, cx.now.tick + REPLY_TIMEOUT, cx);
         }
     }
 
     /// Handles the timer of a copy: goes on with what is paused, or does without the replicas that
     /// do not answer.
-    pub(in crate::core::coordinator) fn copy_timeout(&mut self, number: u64, cx: &mut Context<'_>) {
-        if number == GATE {
-            return self.open_gate(cx);
+    pub(super) fn copy_timeout(&mut self, number: u64, cx: &mut JobContext<'_, '_>) {
+        if self.failed.contains(&number) && !self.has_room() {
+            return self.set_copy_timer(number, cx.now.tick + PAUSE, cx);
         }
-        if self.copies.failed.contains(&number) && !self.copies.has_room() {
-            return self.set_copy_timer(number, cx.now.tick + PAUSE);
-        }
-        let Some(flight) = self.copies.running.get_mut(&number) else {
-            return self.end_search(cx);
+        let Some(flight) = self.running.get_mut(&number) else {
+            return;
         };
         let mut paused = std::mem::take(&mut flight.paused);
-        if self.copies.failed.remove(&number) {
-            resume(flight, &self.copies.silent, cx);
+        if self.failed.remove(&number) {
+            resume(flight, &self.silent, cx);
         } else if paused.is_empty() {
             let mut fetched = Vec::new();
             for Asked { node, effect, .. } in std::mem::take(&mut flight.asked).into_values() {
                 match effect {
                     CopyEffect::Page { replica, .. } => {
-                        self.copies.silent.insert(node);
+                        self.silent.insert(node);
                         flight.copy.take_page(replica, None);
                     }
                     CopyEffect::Fetch { key, replica, .. } => {
@@ -363,10 +356,10 @@ impl Coordinator {
                 }
             }
             for key in fetched {
-                self.release_key(number, &key);
+                self.release_key(number, &key, cx);
             }
         }
-        self.set_copy_timer(number, cx.now.tick + PATIENCE);
+        self.set_copy_timer(number, cx.now.tick + REPLY_TIMEOUT, cx);
         for effect in paused {
             self.carry_out(number, effect, cx);
         }

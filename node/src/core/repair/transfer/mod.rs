@@ -1,27 +1,30 @@
-//! Copies the partitions that this node shall hold from their old replicas (docs/protocol.md 1.9).
+//! [`Transfers`]: copies the partitions that this node shall hold from their old replicas
+//! (docs/protocol.md 1.9).
 //!
-//! First it asks which ones are empty ([`vacancies`]). The rest is copied key by key ([`steps`]),
-//! at a bounded rate and in bounded memory ([`gate`]).
+//! First it asks which ones are empty ([`empty`]). The rest is copied key by key ([`steps`]),
+//! at a bounded rate and in bounded memory ([`queue`]).
 //!
 //! The topology says what is left to copy. So after a restart, a node simply begins again.
 
-mod gate;
+mod empty;
+mod queue;
 mod steps;
-mod vacancies;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use dunlin_protocol::{
-    Change, Key, KeyspaceId, Mark, Moving, NodeId, PreferenceList, Quorums, ReplicaSet, Tick,
-    Topology,
+    Change, Key, KeyspaceId, Mark, Moving, NodeId, Outcome, PreferenceList, Quorums, ReplicaSet,
+    Tick, Topology,
 };
 use dunlin_quorum::{CopyEffect, PartitionCopy};
 
-use super::{Context, Coordinator};
+use crate::core::context::Context;
+use crate::core::dispatch::{JobKind, Owner, Reply, RequestId};
+use crate::core::job::{Job, JobContext, JobStatus};
 use crate::core::replica::Work;
-use gate::Gate;
-use vacancies::Search;
+use empty::Search;
+use queue::Queue;
 
 /// What each key in a list of an old replica counts for the rate, beside its bytes. It is mostly
 /// the time of the processors.
@@ -30,30 +33,29 @@ pub const LISTED_KEY_BYTES: u64 = 2_000;
 /// memory.
 const MAX_COPIES: usize = 16;
 /// How long a replica has to answer.
-const PATIENCE: Duration = Duration::from_secs(10);
-/// Stands for the gate among the timers. No operation has this number.
-const GATE: u64 = 0;
+const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
+const OWNER: Owner = Owner::Job(JobKind::Transfer);
 
 /// The partitions that this node copies.
 #[derive(Default)]
-pub(super) struct Copies {
+pub(crate) struct Transfers {
     /// Those that may be empty.
     unknown: BTreeSet<Moving>,
     search: Option<Search>,
     /// Those that are not, and the keyspaces in which they hold something.
     waiting: BTreeMap<Moving, Vec<KeyspaceId>>,
-    running: BTreeMap<u64, CopyFlight>,
+    running: BTreeMap<u64, Transfer>,
     /// The running ones that too few replicas answer for. They leave their places to others.
     failed: BTreeSet<u64>,
     /// Those that are complete, until the topology says so.
     done: BTreeMap<Moving, Safety>,
     /// Whether the log is being synced for some of them.
     is_syncing: bool,
-    /// The keys that a proposer settles, by the numbers of the copy and of the read.
-    settling: BTreeMap<(u64, u64), Key>,
+    /// The keys that a proposer settles, and the numbers of their copies.
+    settling: BTreeMap<RequestId, (u64, Key)>,
     /// The nodes that did not answer in time, and are asked last.
     silent: BTreeSet<NodeId>,
-    gate: Gate,
+    queue: Queue,
 }
 
 /// Whether a complete copy would survive a loss of power.
@@ -65,7 +67,7 @@ enum Safety {
 }
 
 /// One partition that is being copied.
-struct CopyFlight {
+struct Transfer {
     moving: Moving,
     list: PreferenceList,
     /// The quorums of the old replicas.
@@ -73,7 +75,7 @@ struct CopyFlight {
     /// The keyspaces that are not copied yet. The last one is being copied.
     keyspaces: Vec<KeyspaceId>,
     copy: PartitionCopy,
-    /// What was asked, by the end of the request's id.
+    /// What was asked, by the slot of the request.
     asked: BTreeMap<u16, Asked>,
     newest: u16,
     /// What was refused, and is tried again at the timer.
@@ -93,20 +95,74 @@ struct Asked {
     effect: CopyEffect,
 }
 
-impl CopyFlight {
+impl Transfer {
     /// The keyspace that is being copied.
     fn keyspace(&self) -> KeyspaceId {
         self.keyspaces.last().copied().unwrap_or_default()
     }
 
-    fn ask(&mut self, number: u64, node: NodeId, at: Tick, effect: CopyEffect) -> u64 {
+    fn ask(&mut self, number: u64, node: NodeId, at: Tick, effect: CopyEffect) -> RequestId {
         self.newest = self.newest.wrapping_add(1);
         self.asked.insert(self.newest, Asked { node, at, effect });
-        number << 16 | u64::from(self.newest)
+        RequestId::new(number, self.newest)
     }
 }
 
-impl Copies {
+impl Job for Transfers {
+    fn asked(&self, id: RequestId) -> Option<NodeId> {
+        match self.running.get(&id.number()) {
+            Some(flight) => flight.asked.get(&id.slot()).map(|asked| asked.node),
+            None => self.search.as_ref()?.asked(id),
+        }
+    }
+
+    fn outstanding_at(&self, node: NodeId) -> Vec<RequestId> {
+        let mut ids = Vec::new();
+        for (number, flight) in &self.running {
+            let asked = flight.asked.iter().filter(|(_, asked)| asked.node == node);
+            ids.extend(asked.map(|(slot, _)| RequestId::new(*number, *slot)));
+        }
+        ids.extend(self.search.iter().flat_map(|it| it.outstanding_at(node)));
+        ids
+    }
+
+    fn handle_reply(&mut self, id: RequestId, reply: Reply, cx: &mut JobContext<'_, '_>) {
+        match self.running.contains_key(&id.number()) {
+            true => self.copy_reply(id, reply, cx),
+            false => self.take_empty(id, reply, cx),
+        }
+    }
+
+    fn handle_timeout(&mut self, number: u64, cx: &mut JobContext<'_, '_>) {
+        if number == OWNER.number(0) {
+            self.send_queued(cx);
+        } else if self.search.as_ref().is_some_and(|it| it.number == number) {
+            self.end_search(cx);
+        } else {
+            self.copy_timeout(number, cx);
+        }
+    }
+
+    fn handle_outcome(&mut self, id: RequestId, outcome: Outcome, cx: &mut JobContext<'_, '_>) {
+        self.copy_settled(id, &outcome, cx);
+    }
+
+    fn status(&self) -> JobStatus {
+        let searched = self.search.as_ref().map_or(0, Search::len);
+        JobStatus {
+            name: "transfer",
+            running: self.running.len() - self.failed.len(),
+            waiting: self.unknown.len() + searched + self.waiting.len() + self.failed.len(),
+        }
+    }
+}
+
+impl Transfers {
+    /// The room that the transfers have taken from the throttle.
+    pub(crate) fn held_bytes(&self) -> u64 {
+        self.queue.held_bytes()
+    }
+
     /// Whether one more copy may be at work.
     fn has_room(&self) -> bool {
         self.running.len() - self.failed.len() < MAX_COPIES
@@ -118,44 +174,14 @@ impl Copies {
         copies.for_each(|safety| *safety = to);
     }
 
-    /// Whether a request or a timer with this number belongs to a copy.
-    pub(super) fn has(&self, number: u64) -> bool {
-        let search = self.search.as_ref();
-        number == GATE
-            || self.running.contains_key(&number)
-            || search.is_some_and(|search| search.number == number)
-    }
-
-    /// The node that was asked with this request.
-    pub(super) fn asked(&self, id: u64) -> Option<NodeId> {
-        match self.running.get(&(id >> 16)) {
-            Some(flight) => flight.asked.get(&(id as u16)).map(|asked| asked.node),
-            None => self.search.as_ref()?.asked(id),
-        }
-    }
-
-    /// The ids of the requests that wait for an answer from this node.
-    pub(super) fn outstanding_at(&self, node: NodeId) -> impl Iterator<Item = u64> {
-        let of = move |(number, flight): (&u64, &CopyFlight)| {
-            let asked = flight.asked.iter().filter(|(_, asked)| asked.node == node);
-            let ids = asked.map(|(id, _)| *number << 16 | u64::from(*id));
-            ids.collect::<Vec<_>>()
-        };
-        let search = self.search.iter();
-        let searched = search.flat_map(move |search| search.outstanding_at(node));
-        self.running.iter().flat_map(of).chain(searched)
-    }
-}
-
-impl Coordinator {
     /// Plans what to copy under a new topology, and drops what is out of date.
-    pub(super) fn plan_copies(&mut self, cx: &mut Context<'_>) {
+    pub(crate) fn plan(&mut self, cx: &mut JobContext<'_, '_>) {
         let topology = cx.placement.topology();
         let mut wanted = BTreeSet::new();
         for (assignment, of) in topology.assignments.iter().enumerate() {
             for (partition, replicas) in topology.partitioning.all().zip(&of.partitions) {
                 let mut new = replicas.new.iter().flatten();
-                if new.any(|holder| holder.node == self.me) {
+                if new.any(|holder| holder.node == cx.me) {
                     wanted.insert(Moving {
                         assignment: assignment as u16,
                         partition,
@@ -164,8 +190,7 @@ impl Coordinator {
                 }
             }
         }
-        let copies = &mut self.copies;
-        let running = copies.running.iter();
+        let running = self.running.iter();
         // Nobody answers under this number for a keyspace that was dropped, or that got another
         // assignment, so its copy would never end. The partition begins anew without it.
         let over = running.filter(|(_, flight)| {
@@ -174,66 +199,66 @@ impl Coordinator {
                 || keyspaces.any(|keyspace| !belongs(*keyspace, flight.moving, topology))
         });
         let over: Vec<u64> = over.map(|(number, _)| *number).collect();
-        copies.done.retain(|moving, _| wanted.contains(moving));
-        copies.waiting.retain(|moving, _| wanted.contains(moving));
-        for (number, flight) in &copies.running {
+        self.done.retain(|moving, _| wanted.contains(moving));
+        self.waiting.retain(|moving, _| wanted.contains(moving));
+        for (number, flight) in &self.running {
             if !over.contains(number) {
                 wanted.remove(&flight.moving);
             }
         }
-        let search = copies.search.as_ref();
+        let search = self.search.as_ref();
         wanted.retain(|moving| {
-            !copies.done.contains_key(moving)
-                && !copies.waiting.contains_key(moving)
+            !self.done.contains_key(moving)
+                && !self.waiting.contains_key(moving)
                 && !search.is_some_and(|search| search.has(moving))
         });
-        copies.unknown = wanted;
+        self.unknown = wanted;
         for number in over {
-            self.remove_copy(number);
+            self.remove_copy(number, cx);
         }
         self.search_next(cx);
         self.begin_copies(cx);
     }
 
-    /// Reports the partitions that this node has copied, and that still change.
+    /// Returns the report of the partitions that this node has copied, and that still change.
     ///
     /// It syncs the log first, even if the node otherwise does that late or never. The old replicas
     /// forget their data after the report, so a loss of power would cost more than recent writes.
-    pub(super) fn report_copies(&mut self, cx: &mut Context<'_>) {
-        let copies = &mut self.copies;
-        let is_written = copies.done.values().any(|s| *s == Safety::Written);
-        if is_written && !copies.is_syncing && cx.replica.defer(Work::Sync).is_ok() {
-            copies.is_syncing = true;
-            return copies.advance(Safety::Written, Safety::Syncing);
+    pub(crate) fn sync_or_report(&mut self, cx: &mut Context<'_>) -> Option<Change> {
+        let is_written = self.done.values().any(|s| *s == Safety::Written);
+        if is_written && !self.is_syncing && cx.replica.defer(Work::Sync).is_ok() {
+            self.is_syncing = true;
+            self.advance(Safety::Written, Safety::Syncing);
+            return None;
         }
-        self.report_synced(cx);
+        self.report_synced(cx.me)
     }
 
-    /// Goes on after the log was synced, or could not be.
-    pub(crate) fn handle_synced(&mut self, is_synced: bool, cx: &mut Context<'_>) {
+    /// Goes on after the log was synced, or could not be. Returns the report.
+    pub(crate) fn handle_synced(&mut self, is_synced: bool, cx: &Context<'_>) -> Option<Change> {
         let safety = match is_synced {
             true => Safety::Synced,
             false => Safety::Written,
         };
-        self.copies.is_syncing = false;
-        self.copies.advance(Safety::Syncing, safety);
-        self.report_synced(cx);
+        self.is_syncing = false;
+        self.advance(Safety::Syncing, safety);
+        self.report_synced(cx.me)
     }
 
-    fn report_synced(&mut self, cx: &mut Context<'_>) {
-        let done = self.copies.done.iter();
+    fn report_synced(&self, node: NodeId) -> Option<Change> {
+        let done = self.done.iter();
         let synced = done.filter(|(_, safety)| **safety == Safety::Synced);
-        let (node, partitions) = (self.me, Vec::from_iter(synced.map(|(moving, _)| *moving)));
-        if !partitions.is_empty() {
+        let partitions = Vec::from_iter(synced.map(|(moving, _)| *moving));
+        (!partitions.is_empty()).then(|| {
             Mark::CopiesReported.meet();
-            self.tell_steward(Change::Copied { node, partitions }, cx);
-        }
+            Change::Copied { node, partitions }
+        })
     }
 
     /// Begins the next copies, if there is room.
-    fn begin_copies(&mut self, cx: &mut Context<'_>) {
-        while self.copies.has_room()
-            && let Some((moving, mut keyspaces)) = self.copies.waiting.pop_first()
+    fn begin_copies(&mut self, cx: &mut JobContext<'_, '_>) {
+        while self.has_room()
+            && let Some((moving, mut keyspaces)) = self.waiting.pop_first()
         {
             // Some may have been dropped since, or have another assignment.
             keyspaces.retain(|keyspace| belongs(*keyspace, moving, cx.placement.topology()));
@@ -245,14 +270,14 @@ impl Coordinator {
                 topology.replicas(*keyspace, moving.partition)
             });
             let (Some(list), Some(replicas)) = (list.cloned(), replicas) else {
-                self.copies.done.insert(moving, Safety::Written);
+                self.done.insert(moving, Safety::Written);
                 continue;
             };
             let voters = replicas.voters().filter_map(|h| list.number_of(h.node));
             let voters: ReplicaSet = voters.collect();
             let old = Quorums::joint(voters, replicas.old.len(), voters);
-            let number = self.draw_number();
-            let mut flight = CopyFlight {
+            let number = cx.dispatch.draw(OWNER);
+            let mut flight = Transfer {
                 copy: PartitionCopy::new(old, None),
                 moving,
                 list,
@@ -261,44 +286,44 @@ impl Coordinator {
                 asked: BTreeMap::new(),
                 newest: 0,
                 paused: Vec::new(),
-                timer: cx.now.tick + PATIENCE,
+                timer: cx.now.tick + REPLY_TIMEOUT,
                 busy_since: None,
                 lacking_since: None,
             };
             self.begin_keyspace(&mut flight, cx);
-            self.timers.insert((flight.timer, number));
-            self.copies.running.insert(number, flight);
+            cx.dispatch.set_timer(flight.timer, number);
+            self.running.insert(number, flight);
             self.drive_copy(number, cx);
         }
     }
 
     /// Lets a flight copy its last keyspace.
-    fn begin_keyspace(&self, flight: &mut CopyFlight, cx: &Context<'_>) {
+    fn begin_keyspace(&self, flight: &mut Transfer, cx: &Context<'_>) {
         let (keyspace, partition) = (flight.keyspace(), flight.moving.partition);
         let has_any = || cx.replica.has_any(keyspace, partition);
-        let own = flight.list.number_of(self.me);
+        let own = flight.list.number_of(cx.me);
         let own = own.filter(|own| flight.old.all().contains(*own) || has_any());
         let copy = PartitionCopy::new(flight.old, own);
         flight.copy = match keyspace.is_chunks() {
             true => copy.of_chunks(),
             false => copy,
         };
-        resume(flight, &self.copies.silent, cx);
+        resume(flight, &self.silent, cx);
     }
 
-    fn set_copy_timer(&mut self, number: u64, at: Tick) {
-        if let Some(flight) = self.copies.running.get_mut(&number) {
-            self.timers.remove(&(flight.timer, number));
+    fn set_copy_timer(&mut self, number: u64, at: Tick, cx: &mut Context<'_>) {
+        if let Some(flight) = self.running.get_mut(&number) {
+            cx.dispatch.cancel_timer(flight.timer, number);
             flight.timer = at;
-            self.timers.insert((at, number));
+            cx.dispatch.set_timer(at, number);
         }
     }
 
-    fn remove_copy(&mut self, number: u64) {
-        if let Some(flight) = self.copies.running.remove(&number) {
-            self.timers.remove(&(flight.timer, number));
-            self.copies.gate.forget(number);
-            self.copies.failed.remove(&number);
+    fn remove_copy(&mut self, number: u64, cx: &mut JobContext<'_, '_>) {
+        if let Some(flight) = self.running.remove(&number) {
+            cx.dispatch.cancel_timer(flight.timer, number);
+            self.queue.forget(number, cx.throttle);
+            self.failed.remove(&number);
         }
     }
 }
@@ -311,7 +336,7 @@ fn belongs(keyspace: KeyspaceId, moving: Moving, topology: &Topology) -> bool {
 
 /// Lets a copy begin, or go on after a failure, with the old replicas that live. Those that did not
 /// answer in time come last.
-fn resume(flight: &mut CopyFlight, silent: &BTreeSet<NodeId>, cx: &Context<'_>) {
+fn resume(flight: &mut Transfer, silent: &BTreeSet<NodeId>, cx: &Context<'_>) {
     let (nodes, old) = (&flight.list.nodes, flight.old.all());
     let order = cx.peers.order(&flight.list).into_iter();
     let order = order.filter(|r| old.contains(*r) && cx.peers.is_alive(nodes[*r]));

@@ -1,18 +1,18 @@
-//! Gives back the space of partitions that the node has forgotten, and lets damaged ones begin anew
-//! (docs/protocol.md 1.9 and 2.5).
+//! [`Healing`]: gives back the space of partitions that the node has forgotten, and lets damaged
+//! ones begin anew (docs/protocol.md 1.9 and 2.5).
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dunlin_protocol::{Epoch, KeyspaceId, Mark, Moving, Now, PartitionId};
+use dunlin_protocol::{Epoch, KeyspaceId, Mark, Moving, NodeId, PartitionId};
 
-use crate::core::outbox::Outbox;
-use crate::core::replica::Work;
+use crate::core::gossip::Gossip;
+use crate::core::job::JobStatus;
+use crate::core::replica::{Replica, Work};
 
-use super::Node;
-
-/// What is under way.
-#[derive(Default)]
-pub(super) struct Healing {
+/// The damaged partitions of this node, and the data that its engine is giving up. It sends no
+/// request itself: the topology's job passes its reports on.
+pub(crate) struct Healing {
+    me: NodeId,
     /// The damaged partitions, and the epoch in which the node noticed that. What it holds since a
     /// later one is sound.
     damaged: BTreeMap<PartitionId, Epoch>,
@@ -28,13 +28,30 @@ struct Discarding {
     whole: Vec<PartitionId>,
 }
 
-impl Node {
-    /// Takes the next step, if one is due.
-    pub(super) fn heal(&mut self, now: Now, out: &mut dyn Outbox) {
-        let suspects = self.replica.engine().suspect_partitions();
-        let topology = self.gossip.placement().topology().clone();
-        self.healing
-            .damaged
+impl Healing {
+    pub(crate) fn new(me: NodeId) -> Self {
+        Self {
+            me,
+            damaged: BTreeMap::new(),
+            discarding: None,
+            given_up: BTreeSet::new(),
+        }
+    }
+
+    pub(crate) fn status(&self) -> JobStatus {
+        JobStatus {
+            name: "healing",
+            running: self.given_up.len(),
+            waiting: self.damaged.len(),
+        }
+    }
+
+    /// Notes new damage, and lets the engine discard what the node has forgotten. Returns the
+    /// damaged replicas, which all members have to hear of.
+    pub(crate) fn step(&mut self, gossip: &mut Gossip, replica: &mut Replica) -> Vec<Moving> {
+        let suspects = replica.engine().suspect_partitions();
+        let topology = gossip.placement().topology().clone();
+        self.damaged
             .retain(|partition, _| suspects.contains(*partition));
         if !suspects.is_empty() {
             for partition in topology
@@ -42,34 +59,30 @@ impl Node {
                 .all()
                 .filter(|p| suspects.contains(*p))
             {
-                self.healing
-                    .damaged
-                    .entry(partition)
-                    .or_insert(topology.epoch);
+                self.damaged.entry(partition).or_insert(topology.epoch);
             }
         }
-        let mut reports: Vec<Moving> = self.damaged_replicas().map(|(_, it)| it).collect();
+        let mut reports: Vec<Moving> = self
+            .damaged_replicas(gossip, replica)
+            .map(|(_, it)| it)
+            .collect();
         reports.sort_unstable();
         reports.dedup();
-        if !reports.is_empty() {
-            self.with_coordinator(now, out, |c, cx| c.report_damage(reports, cx));
-        }
-        let whole = self.end_suspicions();
-        self.forget_given_up();
-        let stale = self.gossip.holdings().stale().iter().copied();
-        let pairs: Vec<_> = stale
-            .filter(|pair| !self.healing.given_up.contains(pair))
-            .collect();
+        let whole = self.end_suspicions(gossip, replica);
+        self.forget_given_up(gossip, replica);
+        let stale = gossip.holdings().stale().iter().copied();
+        let pairs: Vec<_> = stale.filter(|pair| !self.given_up.contains(pair)).collect();
         let has_work = !pairs.is_empty() || !whole.is_empty();
-        if has_work && self.healing.discarding.is_none() {
+        if has_work && self.discarding.is_none() {
             let discarding = Discarding {
                 pairs: pairs.iter().copied().collect(),
                 whole: whole.clone(),
             };
-            if self.replica.defer(Work::Discard { pairs, whole }).is_ok() {
-                self.healing.discarding = Some(discarding);
+            if replica.defer(Work::Discard { pairs, whole }).is_ok() {
+                self.discarding = Some(discarding);
             }
         }
+        reports
     }
 
     /// The keyspaces of which this node has a replica in a partition, each with its assignment and
@@ -77,24 +90,25 @@ impl Node {
     fn replicas_in(
         &self,
         partition: PartitionId,
+        gossip: &Gossip,
     ) -> impl Iterator<Item = (KeyspaceId, u16, Epoch)> {
-        let topology = self.gossip.placement().topology();
+        let topology = gossip.placement().topology();
         let keepers = (KeyspaceId::TOPOLOGY, Moving::KEEPERS);
         let keepers = (partition == topology.own_partition()).then_some(keepers);
         let keyspaces = topology.live_keyspaces().map(|k| (k.id, k.assignment));
         keyspaces
             .chain(keepers)
             .filter_map(move |(id, assignment)| {
-                let since = topology.replicas(id, partition)?.since(self.id)?;
+                let since = topology.replicas(id, partition)?.since(self.me)?;
                 Some((id, assignment, since))
             })
     }
 
     /// The partitions of which some replica here may have lost something.
-    pub(super) fn damaged_partitions(&self) -> BTreeSet<PartitionId> {
-        let topology = self.gossip.placement().topology();
-        let mut damaged = self.gossip.holdings().damaged(topology);
-        let suspects = self.replica.engine().suspect_partitions();
+    pub(crate) fn damaged_partitions(gossip: &Gossip, replica: &Replica) -> BTreeSet<PartitionId> {
+        let topology = gossip.placement().topology();
+        let mut damaged = gossip.holdings().damaged(topology);
+        let suspects = replica.engine().suspect_partitions();
         if !suspects.is_empty() {
             let all = topology.partitioning.all();
             damaged.extend(all.filter(|partition| suspects.contains(*partition)));
@@ -103,14 +117,18 @@ impl Node {
     }
 
     /// This node's replicas that may have lost something, each with its keyspace.
-    pub(super) fn damaged_replicas(&self) -> impl Iterator<Item = (KeyspaceId, Moving)> {
-        self.damaged_partitions()
+    pub(crate) fn damaged_replicas(
+        &self,
+        gossip: &Gossip,
+        replica: &Replica,
+    ) -> impl Iterator<Item = (KeyspaceId, Moving)> {
+        Self::damaged_partitions(gossip, replica)
             .into_iter()
             .flat_map(move |partition| {
-                let noticed = self.healing.damaged.get(&partition).copied();
-                self.replicas_in(partition)
-                    .filter_map(move |(keyspace, assignment, since)| {
-                        let is_marked = self.gossip.holdings().is_damaged(keyspace, partition);
+                let noticed = self.damaged.get(&partition).copied();
+                self.replicas_in(partition, gossip).filter_map(
+                    move |(keyspace, assignment, since)| {
+                        let is_marked = gossip.holdings().is_damaged(keyspace, partition);
                         let noticed = noticed.filter(|noticed| since <= *noticed);
                         let moving = Moving {
                             assignment,
@@ -118,7 +136,8 @@ impl Node {
                             number: noticed.or(is_marked.then_some(since))?,
                         };
                         Some((keyspace, moving))
-                    })
+                    },
+                )
             })
     }
 
@@ -126,12 +145,12 @@ impl Node {
     ///
     /// The engine suspects a partition in all keyspaces. If only some of them have begun anew, the
     /// others are first marked as damaged in the holdings. So each keyspace heals by itself.
-    fn end_suspicions(&mut self) -> Vec<PartitionId> {
-        let holdings = self.gossip.holdings().clone();
+    fn end_suspicions(&mut self, gossip: &mut Gossip, replica: &mut Replica) -> Vec<PartitionId> {
+        let holdings = gossip.holdings().clone();
         let (mut whole, mut mixed) = (Vec::new(), Vec::new());
-        for (partition, noticed) in &self.healing.damaged {
+        for (partition, noticed) in &self.damaged {
             let (mut has_new, mut has_unmarked) = (false, false);
-            for (keyspace, _, since) in self.replicas_in(*partition) {
+            for (keyspace, _, since) in self.replicas_in(*partition, gossip) {
                 has_new |= since > *noticed;
                 has_unmarked |= since <= *noticed && !holdings.is_damaged(keyspace, *partition);
             }
@@ -142,39 +161,39 @@ impl Node {
             }
         }
         if !mixed.is_empty() {
-            let marked = holdings.with_damaged(&mixed, self.gossip.placement().topology());
+            let marked = holdings.with_damaged(&mixed, gossip.placement().topology());
             if marked != *holdings {
-                self.gossip.hold(marked);
+                gossip.hold(marked);
             }
         }
         let renewed = mixed.iter().map(|(partition, _)| partition).chain(&whole);
-        self.replica.renew(renewed.copied().collect());
+        replica.renew(renewed.copied().collect());
         whole
     }
 
     /// Forgets the names of what no file of the engine has any more.
-    fn forget_given_up(&mut self) {
-        if self.healing.given_up.is_empty() {
+    fn forget_given_up(&mut self, gossip: &mut Gossip, replica: &mut Replica) {
+        if self.given_up.is_empty() {
             return;
         }
-        let pending: BTreeSet<_> = self.replica.engine().discarded().into_iter().collect();
-        let given_up = &mut self.healing.given_up;
+        let pending: BTreeSet<_> = replica.engine().discarded().into_iter().collect();
+        let given_up = &mut self.given_up;
         let gone: BTreeSet<_> = given_up.difference(&pending).copied().collect();
         if !gone.is_empty() {
             given_up.retain(|pair| pending.contains(pair));
-            self.gossip.forget_stale(&gone);
-            self.replica.hold(self.gossip.holdings().clone());
+            gossip.forget_stale(&gone);
+            replica.hold(gossip.holdings().clone());
         }
     }
 
     /// Notes that the engine gives up what it was told to, or has failed.
-    pub(super) fn discarded(&mut self, is_done: bool) {
-        let discarding = self.healing.discarding.take();
+    pub(crate) fn discarded(&mut self, is_done: bool) {
+        let discarding = self.discarding.take();
         if let Some(discarding) = discarding.filter(|_| is_done) {
             Mark::Discards.meet();
-            self.healing.given_up.extend(discarding.pairs);
+            self.given_up.extend(discarding.pairs);
             for partition in discarding.whole {
-                self.healing.damaged.remove(&partition);
+                self.damaged.remove(&partition);
             }
         }
     }

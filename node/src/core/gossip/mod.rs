@@ -21,14 +21,13 @@ use dunlin_protocol::{
 };
 
 use self::encoded::Encoded;
+use crate::core::dispatch::{Owner, RequestId};
 use crate::core::holdings::{Holdings, Standing};
 use crate::core::lives::Lives;
 use crate::core::outbox::Outbox;
 use crate::core::peers::Peers;
 use crate::core::timekeeper::Timekeeper;
 
-/// Set in the ids of gossip's requests, to tell their replies from the coordinator's.
-const OURS: u64 = 1 << 63;
 /// Time between two requests for a peer's time and topology.
 const ROUND: Duration = Duration::from_secs(1);
 /// The same while the clock is not confirmed or the cluster not founded.
@@ -85,7 +84,7 @@ pub(crate) struct Gossip {
     turn: usize,
     /// Requests that wait for a reply, by id.
     asked: BTreeMap<u64, (NodeId, Tick)>,
-    /// The id of the newest request.
+    /// The serial of the newest request.
     newest: u64,
 }
 
@@ -141,7 +140,7 @@ impl Gossip {
             // So that members with the same news do not all tell the same others.
             turn: (seed >> 32 ^ seed) as u16 as usize,
             asked: BTreeMap::new(),
-            newest: OURS,
+            newest: 0,
         };
         gossip.advance_roll();
         gossip
@@ -356,11 +355,6 @@ impl Gossip {
         self.timekeeper.check_jump(now)
     }
 
-    /// Returns whether a reply with this request id is for gossip, not for the coordinator.
-    pub(crate) fn is_ours(request_id: u64) -> bool {
-        request_id & OURS != 0
-    }
-
     /// When [`handle_timeout`](Self::handle_timeout) is next due.
     pub(crate) fn next_timeout(&self) -> Tick {
         self.swim
@@ -525,8 +519,9 @@ impl Gossip {
                 mark: self.marks.0,
             },
         };
-        if out.request(node, self.newest, &request) {
-            self.asked.insert(self.newest, (node, now.tick));
+        let id = RequestId::new(Owner::Gossip.number(self.newest), 0).0;
+        if out.request(node, id, &request) {
+            self.asked.insert(id, (node, now.tick));
         }
     }
 

@@ -15,7 +15,7 @@ impl Replica {
     }
 
     /// Tells in which partitions this replica holds nothing, and answers for that.
-    pub(crate) fn find_empty(
+    pub(super) fn find_empty(
         &mut self,
         placement: &Placement,
         asker: Asker,

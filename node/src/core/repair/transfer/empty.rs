@@ -7,13 +7,14 @@ use std::time::Duration;
 use dunlin_protocol::message::{Partitions, PeerRequest};
 use dunlin_protocol::{KeyspaceId, Mark, Moving, NodeId, PartitionId, Topology};
 
-use super::Safety;
-use crate::core::coordinator::{Context, Coordinator, Reply};
+use super::{OWNER, Safety, Transfers};
+use crate::core::dispatch::{Reply, RequestId};
+use crate::core::job::JobContext;
 
 /// Maximum number of partitions that are looked at at the same time.
 const MOST: usize = 1024;
 /// How long the other nodes have to answer. What is not known by then is copied.
-const PATIENCE: Duration = Duration::from_secs(3);
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Partitions of one assignment that may be empty.
 pub(super) struct Search {
@@ -22,7 +23,7 @@ pub(super) struct Search {
     keyspaces: Vec<KeyspaceId>,
     /// The nodes that hold nothing there.
     empty: BTreeMap<(PartitionId, KeyspaceId), BTreeSet<NodeId>>,
-    /// What was asked, by the end of the request's id.
+    /// What was asked, by the slot of the request.
     asked: BTreeMap<u16, (NodeId, KeyspaceId)>,
 }
 
@@ -31,17 +32,22 @@ impl Search {
         self.partitions.get(&moving.partition) == Some(moving)
     }
 
+    /// The number of its partitions.
+    pub(super) fn len(&self) -> usize {
+        self.partitions.len()
+    }
+
     /// The node that was asked with this request.
-    pub(super) fn asked(&self, id: u64) -> Option<NodeId> {
-        let asked = self.asked.get(&(id as u16));
+    pub(super) fn asked(&self, id: RequestId) -> Option<NodeId> {
+        let asked = self.asked.get(&id.slot());
         asked
-            .filter(|_| id >> 16 == self.number)
+            .filter(|_| id.number() == self.number)
             .map(|(node, _)| *node)
     }
 
-    pub(super) fn outstanding_at(&self, node: NodeId) -> impl Iterator<Item = u64> {
+    pub(super) fn outstanding_at(&self, node: NodeId) -> impl Iterator<Item = RequestId> {
         let asked = self.asked.iter().filter(move |(_, (n, _))| *n == node);
-        asked.map(|(id, _)| self.number << 16 | u64::from(*id))
+        asked.map(|(slot, _)| RequestId::new(self.number, *slot))
     }
 }
 
@@ -54,26 +60,26 @@ fn keyspaces_of(topology: &Topology, assignment: u16) -> Vec<KeyspaceId> {
     ids.iter().copied().chain(chunks).collect()
 }
 
-impl Coordinator {
+impl Transfers {
     /// Begins to look at the next partitions, if the last ones are done.
-    pub(super) fn search_next(&mut self, cx: &mut Context<'_>) {
-        let Some(first) = self.copies.unknown.first().copied() else {
+    pub(super) fn search_next(&mut self, cx: &mut JobContext<'_, '_>) {
+        let Some(first) = self.unknown.first().copied() else {
             return;
         };
-        if self.copies.search.is_some() {
+        if self.search.is_some() {
             return;
         }
         let mut partitions = BTreeMap::new();
         while partitions.len() < MOST
-            && let Some(moving) = self.copies.unknown.first().copied()
+            && let Some(moving) = self.unknown.first().copied()
             && moving.assignment == first.assignment
         {
-            self.copies.unknown.remove(&moving);
+            self.unknown.remove(&moving);
             partitions.insert(moving.partition, moving);
         }
         let topology = cx.placement.topology().clone();
         let mut search = Search {
-            number: self.draw_number(),
+            number: cx.dispatch.draw(OWNER),
             partitions,
             keyspaces: keyspaces_of(&topology, first.assignment),
             empty: BTreeMap::new(),
@@ -84,7 +90,7 @@ impl Coordinator {
         for keyspace in &search.keyspaces {
             let mut calls = BTreeMap::<NodeId, Vec<_>>::new();
             for (partition, moving) in &search.partitions {
-                let silent = &self.copies.silent;
+                let silent = &self.silent;
                 let answers = |node: &NodeId| cx.peers.is_alive(*node) && !silent.contains(node);
                 let voters = replicas[usize::from(partition.0)].voters();
                 for node in voters.map(|holder| holder.node).filter(answers) {
@@ -107,11 +113,12 @@ impl Coordinator {
         }
         let number = search.number;
         let is_over = requests.is_empty();
-        self.copies.search = Some(search);
-        self.timers.insert((cx.now.tick + PATIENCE, number));
+        self.search = Some(search);
+        let until = cx.now.tick + SEARCH_TIMEOUT;
+        cx.dispatch.set_timer(until, number);
         for (node, id, request) in requests {
-            let id = number << 16 | u64::from(id);
-            Self::send(&mut self.inbox, self.me, node, id, &request, cx);
+            let id = RequestId::new(number, id);
+            cx.send(node, id, &request);
         }
         if is_over {
             self.end_search(cx);
@@ -119,12 +126,12 @@ impl Coordinator {
     }
 
     /// Takes the answer of a replica.
-    pub(super) fn take_empty(&mut self, id: u64, reply: Reply, cx: &mut Context<'_>) {
-        let search = self.copies.search.as_mut();
-        let Some(search) = search.filter(|c| c.number == id >> 16) else {
+    pub(super) fn take_empty(&mut self, id: RequestId, reply: Reply, cx: &mut JobContext<'_, '_>) {
+        let search = self.search.as_mut();
+        let Some(search) = search.filter(|c| c.number == id.number()) else {
             return;
         };
-        let Some((node, keyspace)) = search.asked.remove(&(id as u16)) else {
+        let Some((node, keyspace)) = search.asked.remove(&id.slot()) else {
             return;
         };
         if let Reply::Empty(partitions) = reply {
@@ -139,12 +146,12 @@ impl Coordinator {
     }
 
     /// Goes on to copy the partitions that hold something, or may.
-    pub(super) fn end_search(&mut self, cx: &mut Context<'_>) {
-        let Some(search) = self.copies.search.take() else {
+    pub(super) fn end_search(&mut self, cx: &mut JobContext<'_, '_>) {
+        let Some(search) = self.search.take() else {
             return;
         };
         let silent = search.asked.values().map(|(node, _)| *node);
-        self.copies.silent.extend(silent);
+        self.silent.extend(silent);
         let topology = cx.placement.topology();
         for (partition, moving) in search.partitions {
             let assignment = topology.assignments.get(usize::from(moving.assignment));
@@ -163,9 +170,9 @@ impl Coordinator {
             filled.retain(|keyspace| !is_empty(keyspace));
             if filled.is_empty() {
                 Mark::NothingToCopy.meet();
-                self.copies.done.insert(moving, Safety::Written);
+                self.done.insert(moving, Safety::Written);
             } else {
-                self.copies.waiting.insert(moving, filled);
+                self.waiting.insert(moving, filled);
             }
         }
         self.search_next(cx);

@@ -1,0 +1,85 @@
+//! [`OwnOperation`]: an operation that the node needs itself, for a job or a scan.
+
+use std::time::Duration;
+
+use dunlin_protocol::{Action, Key, KeyspaceId, Level, NodeId, OpId, Operation, Stamp};
+
+use super::flight::Requester;
+use super::{Context, Coordinator};
+use crate::core::dispatch::RequestId;
+
+/// An operation that a job starts.
+pub(crate) struct OwnOperation {
+    pub(crate) keyspace: KeyspaceId,
+    pub(crate) key: Key,
+    pub(crate) action: Action,
+    /// Zero for a read whose id the coordinator draws.
+    pub(crate) op_id: OpId,
+    pub(crate) timeout: Duration,
+    pub(crate) route: Route,
+}
+
+/// How the operation of a job is carried out.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Route {
+    /// At level `one`, by this replica alone.
+    Only(NodeId),
+    /// Serially, and never handed to another node.
+    Serial,
+    /// By a proposer of this node that takes no shortcut: it settles the key (docs/protocol.md 1.9).
+    Settle,
+}
+
+impl Coordinator {
+    /// Starts an operation of a job. Its outcome goes to the dispatch, under this id.
+    pub(crate) fn start(&mut self, id: RequestId, own: OwnOperation, cx: &mut Context<'_>) {
+        let requester = Requester::Job(id, own.route);
+        let (keyspace, key, timeout) = (own.keyspace, own.key, own.timeout);
+        let mut operation = own_operation(
+            keyspace,
+            key,
+            Level::Serial,
+            own.op_id,
+            own.action,
+            timeout,
+            cx,
+        );
+        if let Route::Only(_) = own.route {
+            operation.level = Some(Level::One);
+            return self.operate(requester, operation, cx);
+        }
+        if operation.op_id.is_zero() {
+            match self.draw_read_id(Stamp::ZERO, cx) {
+                Ok(op_id) => operation.op_id = op_id,
+                Err(refused) => return self.deliver(requester, refused, cx),
+            }
+        }
+        self.launch(requester, operation, cx.now.tick + timeout, cx);
+    }
+}
+
+/// Creates an operation that the node needs itself.
+pub(super) fn own_operation(
+    keyspace: KeyspaceId,
+    key: Key,
+    level: Level,
+    op_id: OpId,
+    action: Action,
+    timeout: Duration,
+    cx: &Context<'_>,
+) -> Operation {
+    Operation {
+        keyspace,
+        key,
+        level: Some(level),
+        op_id,
+        tried: false,
+        timeout_millis: u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX),
+        seen: Stamp::ZERO,
+        epoch: cx.placement.epoch(),
+        action,
+        is_foreign: false,
+        wants_current: false,
+        wants_receipt: false,
+    }
+}

@@ -1,0 +1,214 @@
+//! [`Dispatch`]: says who owns each request and timer of a node.
+//!
+//! Whatever sends requests or sets timers first draws a *number*, which names its [`Owner`]. So a
+//! reply or a timer finds its way back without a search, also after its task is over.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use dunlin_protocol::message::{PeerReplyBody, ReplicaPage};
+use dunlin_protocol::{Answer, Outcome, PartitionId, Stamp, Status, Tick};
+
+/// The lowest bits of a number, which hold its owner.
+const OWNER_BITS: u32 = 4;
+/// The lowest bits of a request's id, which tell the requests of one number apart.
+const SLOT_BITS: u32 = 16;
+
+/// Who gets the replies and timers of a number.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Owner {
+    /// Nobody waits for the reply.
+    Nobody,
+    Gossip,
+    /// An operation of the coordinator.
+    Operation,
+    /// The proposer of a key, in the coordinator.
+    Proposer,
+    /// A scan of the coordinator.
+    Scan,
+    Job(JobKind),
+}
+
+/// The background jobs of a node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum JobKind {
+    Topology,
+    Transfer,
+    Chunks,
+}
+
+impl Owner {
+    /// All owners, by the bits that stand for them.
+    const ALL: &[Self] = &[
+        Self::Nobody,
+        Self::Gossip,
+        Self::Operation,
+        Self::Proposer,
+        Self::Scan,
+        Self::Job(JobKind::Topology),
+        Self::Job(JobKind::Transfer),
+        Self::Job(JobKind::Chunks),
+    ];
+
+    /// The owner of a number. A peer may name one that nobody has.
+    pub(crate) fn of(number: u64) -> Self {
+        let bits = number & ((1 << OWNER_BITS) - 1);
+        let owner = Self::ALL.get(bits as usize);
+        owner.copied().unwrap_or(Self::Nobody)
+    }
+
+    /// The owner's number with this serial. [`Dispatch::draw`] never uses the serial 0, so that one
+    /// can stand for the owner as a whole.
+    pub(crate) fn number(self, serial: u64) -> u64 {
+        let bits = Self::ALL.iter().position(|owner| *owner == self);
+        serial << OWNER_BITS | bits.expect("all owners are listed") as u64
+    }
+}
+
+const _: () = assert!(Owner::ALL.len() <= 1 << OWNER_BITS);
+
+/// The id of a request: a number (48 bits), and a slot (16 bits) that its owner chooses.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct RequestId(pub(crate) u64);
+
+impl RequestId {
+    /// The id of all requests whose replies nobody waits for.
+    pub(crate) const UNHEEDED: Self = Self(0);
+
+    pub(crate) fn new(number: u64, slot: u16) -> Self {
+        Self(number << SLOT_BITS | u64::from(slot))
+    }
+
+    pub(crate) fn number(self) -> u64 {
+        self.0 >> SLOT_BITS
+    }
+
+    pub(crate) fn slot(self) -> u16 {
+        self.0 as u16
+    }
+
+    pub(crate) fn owner(self) -> Owner {
+        Owner::of(self.number())
+    }
+}
+
+/// A node's reply to a request, or the reason why there is none.
+pub(crate) enum Reply {
+    Answer(Answer),
+    Page(ReplicaPage),
+    Outcome(Box<Outcome>),
+    Empty(Vec<PartitionId>),
+}
+
+impl From<PeerReplyBody> for Reply {
+    fn from(body: PeerReplyBody) -> Self {
+        match body {
+            PeerReplyBody::Register(reply) => Self::Answer(Answer::Reply(reply)),
+            PeerReplyBody::Page(page) => Self::Page(page),
+            PeerReplyBody::Outcome(outcome) => Self::Outcome(Box::new(outcome)),
+            PeerReplyBody::Empty(partitions) => Self::Empty(partitions),
+            PeerReplyBody::Refused { status, seen, .. } => {
+                Self::Answer(Answer::Refused { status, seen })
+            }
+            PeerReplyBody::Topology { .. } | PeerReplyBody::Pong => Self::Answer(Answer::Refused {
+                status: Status::BadFrame,
+                seen: Stamp::ZERO,
+            }),
+        }
+    }
+}
+
+/// The numbers, timers and unhandled replies of a node.
+///
+/// Replies wait here until the node hands them to their owners, one after another. So state
+/// machines never call each other recursively.
+#[derive(Default)]
+pub(crate) struct Dispatch {
+    /// The serial of the newest number. None is ever used again.
+    newest: u64,
+    timers: BTreeSet<(Tick, u64)>,
+    replies: VecDeque<(RequestId, Reply)>,
+    /// The outcomes of operations that jobs have started.
+    outcomes: VecDeque<(RequestId, Box<Outcome>)>,
+}
+
+impl Dispatch {
+    /// Draws a new number.
+    pub(crate) fn draw(&mut self, owner: Owner) -> u64 {
+        self.newest += 1;
+        owner.number(self.newest)
+    }
+
+    pub(crate) fn set_timer(&mut self, at: Tick, number: u64) {
+        self.timers.insert((at, number));
+    }
+
+    pub(crate) fn cancel_timer(&mut self, at: Tick, number: u64) {
+        self.timers.remove(&(at, number));
+    }
+
+    /// When the first timer is due.
+    pub(crate) fn next_timeout(&self) -> Option<Tick> {
+        self.timers.first().map(|(at, _)| *at)
+    }
+
+    /// Takes the number of a timer that is due.
+    pub(crate) fn pop_timer(&mut self, now: Tick) -> Option<u64> {
+        self.next_timeout().filter(|at| *at <= now)?;
+        self.timers.pop_first().map(|(_, number)| number)
+    }
+
+    pub(crate) fn push_reply(&mut self, id: RequestId, reply: Reply) {
+        self.replies.push_back((id, reply));
+    }
+
+    pub(crate) fn pop_reply(&mut self) -> Option<(RequestId, Reply)> {
+        self.replies.pop_front()
+    }
+
+    pub(crate) fn push_outcome(&mut self, id: RequestId, outcome: Outcome) {
+        self.outcomes.push_back((id, Box::new(outcome)));
+    }
+
+    pub(crate) fn pop_outcome(&mut self) -> Option<(RequestId, Box<Outcome>)> {
+        self.outcomes.pop_front()
+    }
+
+    /// Whether every reply and outcome was handed to its owner.
+    pub(crate) fn is_drained(&self) -> bool {
+        self.replies.is_empty() && self.outcomes.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_id_names_its_owner_and_numbers_rise() {
+        let mut dispatch = Dispatch::default();
+        let mut last = 0;
+        for owner in Owner::ALL.iter().rev() {
+            let number = dispatch.draw(*owner);
+            let id = RequestId::new(number, u16::MAX);
+            assert_eq!((id.owner(), id.number()), (*owner, number));
+            assert_eq!(id.slot(), u16::MAX);
+            assert!(number > last && number > owner.number(0));
+            last = number;
+        }
+        assert_eq!(RequestId::UNHEEDED.owner(), Owner::Nobody);
+        assert_eq!(RequestId(u64::MAX).owner(), Owner::Nobody);
+    }
+
+    #[test]
+    fn timers_fire_in_order_unless_cancelled() {
+        let mut dispatch = Dispatch::default();
+        for (at, number) in [(30, 1), (10, 2), (20, 3)] {
+            dispatch.set_timer(Tick(at), number);
+        }
+        dispatch.cancel_timer(Tick(20), 3);
+        assert_eq!(dispatch.pop_timer(Tick(9)), None);
+        assert_eq!(dispatch.pop_timer(Tick(25)), Some(2));
+        assert_eq!(dispatch.pop_timer(Tick(25)), None);
+        assert_eq!(dispatch.next_timeout(), Some(Tick(30)));
+    }
+}

@@ -1,0 +1,170 @@
+//! The rounds of the [`Reconfigurer`]: members report what they have copied or lost, and the keeper
+//! in turn makes the next topology of it (docs/protocol.md 2.4).
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use dunlin_protocol::message::PeerRequest;
+use dunlin_protocol::{Change, Holder, Moving, NodeId, Tick};
+
+use super::soundness::REPORTED_WITHIN;
+use super::{Reconfigurer, Step};
+use crate::core::context::Context;
+use crate::core::job::JobContext;
+
+/// Time between two reports of what was copied, and between two epochs that follow from reports.
+const ROUND: Duration = Duration::from_secs(1);
+/// How long all members report to the same keeper.
+const TURN: Duration = Duration::from_secs(10);
+/// Time between two reads of the stored topology while a member is down.
+const LOOK: Duration = Duration::from_secs(5);
+/// Maximum number of rounds for which finished partitions wait for others. Each epoch costs all
+/// nodes some work.
+const MOST_WAITS: u32 = 5;
+
+impl Reconfigurer {
+    /// What follows [`begin_round`](Self::begin_round). The node hands out all replies after each
+    /// step, so a step sees what the one before has ended.
+    pub(crate) const ROUND_STEPS: [fn(&mut Self, &mut JobContext<'_, '_>); 4] = [
+        Self::ask_what_became,
+        Self::take_turn,
+        Self::see_to_drops,
+        Self::settle_newcomers,
+    ];
+
+    /// When the next round is due.
+    pub(crate) fn next_round(&self) -> Tick {
+        self.round_at
+    }
+
+    /// Begins a round: notes who is alive.
+    pub(crate) fn begin_round(&mut self, cx: &Context<'_>) {
+        let (topology, now) = (cx.placement.topology(), cx.now.tick);
+        self.round_at = now + ROUND;
+        self.soundness.refresh(topology, cx.peers, now);
+    }
+
+    /// Finishes what enough members have copied, if it is this node's turn.
+    fn take_turn(&mut self, cx: &mut JobContext<'_, '_>) {
+        let mut partitions = self.finished(cx);
+        if self.keeper_in_turn(cx) != Some(cx.me) || !matches!(self.step, Step::Idle) {
+            return;
+        }
+        self.waits += 1;
+        let before = std::mem::replace(&mut self.finished, partitions.len());
+        if partitions.len() > before && self.waits < MOST_WAITS {
+            // More may follow soon.
+            partitions.clear();
+        } else {
+            (self.finished, self.waits) = (0, 0);
+        }
+        let keepers = &cx.placement.topology().keepers;
+        if !partitions.is_empty() || keepers.new.is_some() || self.has_to_look(cx) {
+            let node = cx.me;
+            let change = Change::Copied { node, partitions };
+            self.wanted.push_front(change.into());
+            self.next_change(cx);
+        }
+        self.rely_on_sound_replicas(cx);
+    }
+
+    fn see_to_drops(&mut self, cx: &mut JobContext<'_, '_>) {
+        self.ask_for_epochs(cx);
+        self.advance_drops(cx);
+    }
+
+    /// Renews damaged replicas, and does without members that are gone, where the others are sound.
+    fn rely_on_sound_replicas(&mut self, cx: &mut JobContext<'_, '_>) {
+        // Members of version 1 may report their damage only to the keeper whose turn it is.
+        if Duration::from_millis(cx.now.wall.0 % TURN.as_millis() as u64) < REPORTED_WITHIN {
+            return;
+        }
+        let (topology, now) = (cx.placement.topology(), cx.now.tick);
+        for (node, partitions) in self.soundness().renewable(topology, now) {
+            let change = Change::Renew { node, partitions };
+            self.wanted.push_back(change.into());
+            self.next_change(cx);
+        }
+        if let Some(chore) = self.soundness().do_without(topology, now) {
+            self.want_chore(chore, cx);
+        }
+    }
+
+    /// Returns whether to read the stored topology now, although nothing is to be changed. A member
+    /// that is down may have decided a later one, and told nobody.
+    fn has_to_look(&mut self, cx: &Context<'_>) -> bool {
+        if cx.now.tick < self.look_at {
+            return false;
+        }
+        self.look_at = cx.now.tick + LOOK;
+        let (topology, is_alive) = (cx.placement.topology(), |node| cx.peers.is_alive(node));
+        let is_one_down = topology.members.iter().any(|member| !is_alive(member.id));
+        is_one_down && cx.clock.is_confirmed() && topology.keepers.has_quorum(is_alive)
+    }
+
+    /// The member to which the others report now: a living one that keeps the topology.
+    pub(super) fn keeper_in_turn(&self, cx: &Context<'_>) -> Option<NodeId> {
+        let keepers = cx.placement.topology().keepers.nodes();
+        let alive: Vec<NodeId> = keepers.filter(|node| cx.peers.is_alive(*node)).collect();
+        let turn = cx.now.wall.0 / TURN.as_millis() as u64;
+        let place = turn.checked_rem(alive.len() as u64)?;
+        alive.get(place as usize).copied()
+    }
+
+    /// Tells the keeper in turn of a change. Call this again until a topology shows that it has arrived.
+    pub(crate) fn tell_keeper(&mut self, change: Change, cx: &mut JobContext<'_, '_>) {
+        match self.keeper_in_turn(cx) {
+            Some(keeper) if keeper == cx.me => self.want_change(change, None, cx),
+            Some(keeper) => {
+                cx.tell(keeper, &PeerRequest::Change(change));
+            }
+            None => {}
+        }
+    }
+
+    /// Tells all members of this node's damage. Whoever has the next turn then knows all of it, and
+    /// other damaged replicas can say what becomes of them.
+    pub(crate) fn report_damage(&mut self, partitions: Vec<Moving>, cx: &mut JobContext<'_, '_>) {
+        let (node, soundness) = (cx.me, &mut self.soundness);
+        soundness.report(node, &partitions, cx.now.tick);
+        let request = PeerRequest::Change(Change::Renew { node, partitions });
+        let members = &cx.placement.topology().members;
+        for member in members.iter().filter(|member| member.id != node) {
+            cx.tell(member.id, &request);
+        }
+    }
+
+    /// The partitions that a majority of the new replicas has copied, and every one that lives or
+    /// holds nothing yet.
+    fn finished(&mut self, cx: &Context<'_>) -> Vec<Moving> {
+        let topology = cx.placement.topology();
+        let replicas = |moving: &Moving| {
+            let assignment = topology.assignments.get(usize::from(moving.assignment))?;
+            let replicas = assignment.partitions.get(usize::from(moving.partition.0))?;
+            (replicas.number == moving.number).then_some((replicas, replicas.new.as_ref()?))
+        };
+        self.copied.retain(|moving, _| replicas(moving).is_some());
+        let is_finished = |(moving, nodes): &(&Moving, &BTreeSet<NodeId>)| {
+            let Some((replicas, new)) = replicas(moving) else {
+                return false;
+            };
+            let old = &replicas.old;
+            let (mut copied, mut missing): (Vec<&Holder>, Vec<&Holder>) =
+                new.iter().partition(|holder| nodes.contains(&holder.node));
+            // Without a new replica that has not started yet, there would be a copy too few for
+            // ever.
+            missing.retain(|holder| cx.peers.is_alive(holder.node) || !old.contains(holder));
+            // A damaged one cannot copy, or has lost what it had copied. It begins anew.
+            let soundness = &self.soundness;
+            let is_sound = |it: &&Holder| !soundness.is_damaged(it.node, **moving, replicas);
+            copied.retain(is_sound);
+            missing.retain(is_sound);
+            // One that died since may never come back with its copy, and the old replicas forget
+            // theirs.
+            copied.retain(|holder| cx.peers.is_alive(holder.node));
+            copied.len() > new.len() / 2 && missing.is_empty()
+        };
+        let copied = self.copied.iter().filter(is_finished);
+        copied.map(|(moving, _)| *moving).collect()
+    }
+}
