@@ -53,7 +53,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $value | humanizePercentage }} of the requests fail."
-          description: The panel "Failed requests" names their codes, and docs/http.md says what these mean.
+          description: The panel "Failed requests" names their codes, and docs/reference/errors.md says what these mean.
 
       - alert: DunlinDiskFillsUp
         expr: dunlin_disk_free_bytes / dunlin_disk_size_bytes < 0.1

@@ -346,8 +346,9 @@ impl Pages {
         self.request.seen = core.seen();
         // Within this time the node sends what it has read so far.
         let timeout = time_until(deadline);
-        let patience = Core::patience(timeout, nodes.len());
-        self.request.timeout_millis = u32::try_from(patience.as_millis()).unwrap_or(u32::MAX);
+        let attempt_timeout = Core::attempt_timeout(timeout, nodes.len());
+        self.request.timeout_millis =
+            u32::try_from(attempt_timeout.as_millis()).unwrap_or(u32::MAX);
         let limit = u32::try_from(self.left).unwrap_or(u32::MAX);
         let request = ScanRequest {
             limit: self.request.limit.min(limit),

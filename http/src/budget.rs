@@ -12,7 +12,7 @@ use crate::deadline::Deadline;
 use crate::problem::Problem;
 
 /// How long a request waits for memory. The queue is short: most requests take milliseconds.
-const PATIENCE: Duration = Duration::from_secs(2);
+const MEMORY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Memory is counted in units of this many bytes.
 const UNIT: usize = 1_024;
 
@@ -119,8 +119,8 @@ impl Budget {
         &self,
         acquiring: impl Future<Output = Result<Reserved, AcquireError>>,
     ) -> Result<Reserved, Problem> {
-        let left = self.deadline.map_or(PATIENCE, Deadline::left);
-        match tokio::time::timeout(PATIENCE.min(left), acquiring).await {
+        let left = self.deadline.map_or(MEMORY_TIMEOUT, Deadline::left);
+        match tokio::time::timeout(MEMORY_TIMEOUT.min(left), acquiring).await {
             Ok(Ok(reserved)) => Ok(reserved),
             _ => Err(Problem::of(
                 Status::Overloaded,

@@ -20,7 +20,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 const PERIOD: Duration = Duration::from_secs(10);
 
 /// How long the node may take to say how it is.
-const PATIENCE: Duration = Duration::from_secs(1);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Reads the present credentials.
 type Read = Arc<dyn Fn() -> io::Result<Credentials> + Send + Sync>;
@@ -162,7 +162,7 @@ impl Link {
         let mut asked = JoinSet::new();
         for node in self.nodes.iter().copied() {
             let client = client.clone();
-            asked.spawn(async move { client.status_of(node, PATIENCE).await });
+            asked.spawn(async move { client.status_of(node, STATUS_TIMEOUT).await });
         }
         let mut other = None;
         while let Some(joined) = asked.join_next().await {

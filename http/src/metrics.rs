@@ -26,7 +26,7 @@ pub(crate) struct Metrics {
     requests: Family<Labels, Counter>,
     /// Open connections.
     pub(crate) connections: Gauge,
-    /// Connections that found no place.
+    /// Connections that found no slot.
     pub(crate) refused: Counter,
     memory: Gauge,
     node: Option<ReadNode>,

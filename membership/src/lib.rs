@@ -37,7 +37,7 @@ pub use placement::Placement;
 pub use proposal::{Move, ProposalError, plan, propose};
 pub use push_pull::{Exchange, ExchangeError, exchange, exchange_extended};
 pub use roll_call::{Pledge, RollCall, RollConflict, RollStep};
-pub use shortage::{Shortage, can_do_without, name_keyspaces};
+pub use shortage::{Shortage, abridge, can_do_without, name_keyspaces};
 pub use swim::{Swim, SwimConfig, SwimEffect, SwimError};
 pub use topology_codec::{
     MAX_TOPOLOGY_BYTES, TopologyError, decode_extended, decode_topology, encode_extended,

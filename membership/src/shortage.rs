@@ -72,15 +72,19 @@ pub fn can_do_without(
 
 /// Names keyspaces for a sentence: "the keyspace `a`", or "the keyspaces `a`, `b`".
 pub fn name_keyspaces(names: &[String]) -> String {
-    let first = names
-        .iter()
-        .take(MOST_NAMED)
-        .map(|name| format!("`{name}`"));
-    let first = first.collect::<Vec<_>>().join(", ");
+    let list = abridge(names.iter().map(|name| format!("`{name}`")));
     match names.len() {
-        1 => format!("the keyspace {first}"),
-        count if count <= MOST_NAMED => format!("the keyspaces {first}"),
-        count => format!("the keyspaces {first} and {} more", count - MOST_NAMED),
+        1 => format!("the keyspace {list}"),
+        _ => format!("the keyspaces {list}"),
+    }
+}
+
+/// Lists the first names and counts the others: "a, b and 3 more".
+pub fn abridge(mut names: impl Iterator<Item = String>) -> String {
+    let first: Vec<_> = names.by_ref().take(MOST_NAMED).collect();
+    match names.count() {
+        0 => first.join(", "),
+        more => format!("{} and {more} more", first.join(", ")),
     }
 }
 

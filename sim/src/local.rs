@@ -64,7 +64,7 @@ pub enum LocalError {
 }
 
 /// How long the nodes may take until they are ready. They usually take some 50 ms.
-const PATIENCE: Duration = Duration::from_secs(10);
+const READY_TIMEOUT: Duration = Duration::from_secs(10);
 const LOOK: Duration = Duration::from_millis(1);
 
 /// A node that is about to start.
@@ -124,7 +124,7 @@ impl Local {
             stop: Some(stop),
             thread: Some(thread),
         };
-        match is_ready.recv_timeout(PATIENCE) {
+        match is_ready.recv_timeout(READY_TIMEOUT) {
             Ok(started) => started.map(|()| local),
             Err(_) => Err(LocalError::NotReady),
         }

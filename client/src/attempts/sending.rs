@@ -40,14 +40,15 @@ impl Attempts {
         let doubled = 1 << (self.counted + self.too_short).min(10);
         let transfer = Duration::from_secs(1)
             .mul_f64(self.operation.byte_len() as f64 / f64::from(SLOWEST_LINK));
-        let mut patience = SHORTEST.max(session.clock().usual_duration(node)) * doubled + transfer;
+        let mut attempt_timeout =
+            SHORTEST.max(session.clock().usual_duration(node)) * doubled + transfer;
         match self.kind {
             Kind::Write(Drawn::ByCoordinator) => {
                 Mark::CoordinatorDraws.meet();
                 self.operation.op_id = OpId::ZERO;
                 // A lost answer cannot be asked for again, so this attempt gets all the remaining
                 // time.
-                patience = self.deadline.since(now);
+                attempt_timeout = self.deadline.since(now);
             }
             // Nothing happened under an earlier id, so it can be replaced.
             Kind::Write(Drawn::Here) if !self.is_tried() => {
@@ -58,7 +59,7 @@ impl Attempts {
         let left = self.deadline.since(now);
         // The node should give up early enough for its answer to arrive in time, because the answer
         // explains the failure.
-        let timeout = patience.min(left.saturating_sub(round_trip));
+        let timeout = attempt_timeout.min(left.saturating_sub(round_trip));
         let operation = &mut self.operation;
         operation.tried = match self.kind {
             Kind::Read => false,
@@ -72,6 +73,6 @@ impl Attempts {
             .unwrap_or(u32::MAX)
             .max(1);
         operation.seen = session.seen();
-        Some((now + patience + round_trip).min(self.deadline))
+        Some((now + attempt_timeout + round_trip).min(self.deadline))
     }
 }

@@ -58,7 +58,7 @@ pub struct Download {
 
 /// The key that a value comes from.
 #[derive(Clone)]
-pub(crate) struct Place {
+pub(crate) struct Origin {
     pub(crate) core: Arc<Core>,
     pub(crate) keyspace: KeyspaceId,
     pub(crate) key: Key,
@@ -68,12 +68,12 @@ pub(crate) struct Place {
 
 enum Body {
     Whole(Bytes),
-    Chunks(Place, Manifest),
+    Chunks(Origin, Manifest),
 }
 
 impl Download {
     /// Returns the value that an outcome shows, or `None` if the key has none.
-    pub(crate) fn of(place: Place, outcome: Outcome) -> Option<Self> {
+    pub(crate) fn of(origin: Origin, outcome: Outcome) -> Option<Self> {
         let (body, hash, len, attributes) = match outcome.content? {
             Content::Tombstone => return None,
             Content::Value(value, attributes) => {
@@ -83,7 +83,7 @@ impl Download {
             }
             Content::Chunked(manifest, attributes) => {
                 let (hash, len) = (manifest.hash(), manifest.value_len());
-                (Body::Chunks(place, manifest), hash, len, attributes)
+                (Body::Chunks(origin, manifest), hash, len, attributes)
             }
         };
         Some(Self {
@@ -168,8 +168,8 @@ impl Download {
 
     /// Puts the value together, unless it is too large for that.
     pub(crate) async fn into_found(mut self) -> Result<Found, Error> {
-        if let Body::Chunks(place, _) = &self.body {
-            let most = place.core.options().max_get_len;
+        if let Body::Chunks(origin, _) = &self.body {
+            let most = origin.core.options().max_get_len;
             if self.len > most {
                 let message = format!(
                     "the value has {} bytes, and `get` returns at most {most}: read it with \
@@ -191,7 +191,7 @@ impl Download {
 
     /// Returns the next piece of a value in chunks. Fetches the ones behind it meanwhile.
     fn poll_chunk(&mut self, context: &mut Context<'_>) -> Poll<Result<Bytes, Error>> {
-        let Body::Chunks(place, manifest) = &self.body else {
+        let Body::Chunks(origin, manifest) = &self.body else {
             unreachable!("only a value in chunks has them");
         };
         let chunk_len = u64::from(manifest.chunk_len());
@@ -199,8 +199,8 @@ impl Download {
         let end = self.rest.end.div_ceil(chunk_len);
         while self.ahead.len() < self.most_ahead && first + (self.ahead.len() as u64) < end {
             let index = (first + self.ahead.len() as u64) as u32;
-            let (place, manifest, version) = (place.clone(), manifest.clone(), self.version);
-            let fetching = async move { place.fetch(&manifest, index, version).await };
+            let (origin, manifest, version) = (origin.clone(), manifest.clone(), self.version);
+            let fetching = async move { origin.fetch(&manifest, index, version).await };
             self.ahead.push_back(Task::spawn(fetching));
         }
         let next = self.ahead.front_mut().expect("there is more to read");
@@ -266,7 +266,7 @@ impl fmt::Debug for Download {
     }
 }
 
-impl Place {
+impl Origin {
     /// Reads a chunk, or finds out why no replica has it.
     async fn fetch(&self, manifest: &Manifest, index: u32, version: Stamp) -> Result<Bytes, Error> {
         loop {

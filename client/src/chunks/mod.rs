@@ -13,7 +13,7 @@ use dunlin_protocol::{Action, Attributes, ChunkKey, KeyspaceId, Level, Mutation,
 use crate::attempts::Attempts;
 
 pub use download::Download;
-pub(crate) use download::Place;
+pub(crate) use download::Origin;
 pub(crate) use source::{Length, Source};
 pub(crate) use upload::{Cut, Upload};
 

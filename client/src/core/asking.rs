@@ -41,12 +41,15 @@ impl Core {
                 if left.is_zero() {
                     break;
                 }
-                let patience = left.min(Self::patience(timeout, nodes.len()));
+                let attempt_timeout = left.min(Self::attempt_timeout(timeout, nodes.len()));
                 let now = self.ticks.now();
-                self.session().tries(node, now, now + patience);
+                self.session().tries(node, now, now + attempt_timeout);
                 let mut is_sent = false;
-                match tokio::time::timeout(patience, self.ask_node(request, node, &mut is_sent))
-                    .await
+                match tokio::time::timeout(
+                    attempt_timeout,
+                    self.ask_node(request, node, &mut is_sent),
+                )
+                .await
                 {
                     Ok(Ok(reply)) => match retryable(&reply, is_change) {
                         Some(outcome) => refusal = Some(outcome),

@@ -30,7 +30,7 @@ use crate::session::Session;
 use crate::ticks::Ticks;
 
 /// How long a node may take for a cheap answer before the next node is asked.
-const PATIENCE: Duration = Duration::from_secs(1);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 const PAUSE: Duration = Duration::from_millis(50);
 /// Size of an operation without its value, for [`Options::max_bytes_in_flight`].
 const OPERATION_BYTES: usize = 512;
@@ -287,7 +287,7 @@ impl Core {
                 Step::Refresh => {
                     let left = deadline.since(now);
                     let fetched = self
-                        .refresh(attempts.operation().epoch, left.min(PATIENCE * 2))
+                        .refresh(attempts.operation().epoch, left.min(ANSWER_TIMEOUT * 2))
                         .await;
                     let topology = fetched.unwrap_or_else(|_| self.topology());
                     let mut route = Route::of(attempts.operation(), &topology, turn);
@@ -334,9 +334,9 @@ impl Core {
     }
 
     /// Returns how long each of several nodes may take, so that there is time left for the others.
-    pub(crate) fn patience(timeout: Duration, nodes: usize) -> Duration {
+    pub(crate) fn attempt_timeout(timeout: Duration, nodes: usize) -> Duration {
         if nodes > 1 {
-            PATIENCE.max(timeout / 4).min(timeout)
+            ANSWER_TIMEOUT.max(timeout / 4).min(timeout)
         } else {
             timeout
         }

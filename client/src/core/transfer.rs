@@ -10,7 +10,7 @@ use dunlin_protocol::{NodeId, Operation, Outcome, Status};
 use tokio::sync::SemaphorePermit;
 use tokio::time::Instant;
 
-use super::{Core, PATIENCE, PAUSE};
+use super::{ANSWER_TIMEOUT, Core, PAUSE};
 use crate::error::{ConnectError, Error};
 use crate::route::Route;
 use crate::ticks::end_of;
@@ -54,8 +54,8 @@ impl Core {
         is_patient: bool,
         mut judge: impl FnMut(NodeId, Outcome) -> Result<T, Outcome>,
     ) -> Result<T, Error> {
-        let patience = PATIENCE.max(timeout / 2).min(timeout);
-        operation.timeout_millis = u32::try_from(patience.as_millis()).unwrap_or(u32::MAX);
+        let attempt_timeout = ANSWER_TIMEOUT.max(timeout / 2).min(timeout);
+        operation.timeout_millis = u32::try_from(attempt_timeout.as_millis()).unwrap_or(u32::MAX);
         let mut deadline = end_of(timeout);
         let (mut refusal, mut failure) = (None::<Outcome>, None::<Arc<ConnectError>>);
         let (mut pause, mut refusals) = (PAUSE, 0);
@@ -64,7 +64,7 @@ impl Core {
             let first = refusals % nodes.len().max(1);
             nodes.rotate_left(first);
             for node in nodes {
-                match self.exchange(node, &operation, patience).await {
+                match self.exchange(node, &operation, attempt_timeout).await {
                     Ok(outcome) => {
                         if outcome.status != Status::NotReady {
                             // If the chunk has a later version than the node's clock can draw, the
@@ -147,17 +147,17 @@ impl Core {
         &self,
         node: NodeId,
         operation: &Operation,
-        patience: Duration,
+        attempt_timeout: Duration,
     ) -> Result<Outcome, Silence> {
         let mut silence = Silence {
             moving: Duration::ZERO,
             reason: None,
         };
         let now = self.ticks.now();
-        self.session().tries(node, now, now + patience);
+        self.session().tries(node, now, now + attempt_timeout);
         let answer = async {
             let connecting = self.connect(&self.bulk, node);
-            let connection = match tokio::time::timeout(patience, connecting).await {
+            let connection = match tokio::time::timeout(attempt_timeout, connecting).await {
                 Ok(Ok(connection)) => connection,
                 Ok(Err(reason)) => {
                     silence.reason = reason;
@@ -170,7 +170,7 @@ impl Core {
             let mut pending = connection.operate(operation, room).ok()?;
             loop {
                 let began = Instant::now();
-                let waited = tokio::time::timeout(patience, &mut pending).await;
+                let waited = tokio::time::timeout(attempt_timeout, &mut pending).await;
                 let before = std::mem::replace(&mut progress, connection.progress());
                 if progress > before {
                     silence.moving += began.elapsed();

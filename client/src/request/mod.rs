@@ -19,7 +19,7 @@ use bytes::Bytes;
 use dunlin_protocol::{Action, Content, Key, KeyspaceId, Level, OpId, Outcome, Status};
 
 use crate::attempts::Attempts;
-use crate::chunks::{Download, Place};
+use crate::chunks::{Download, Origin};
 use crate::client::Client;
 use crate::core::Ended;
 use crate::error::{Error, InDoubt};
@@ -101,7 +101,7 @@ impl Draft {
     }
 
     /// Returns the keyspace and the key, unless the request has a mistake.
-    async fn place(&mut self) -> Result<(KeyspaceId, Key), Error> {
+    async fn origin(&mut self) -> Result<(KeyspaceId, Key), Error> {
         if let Some(mistake) = self.mistake.take() {
             return Err(mistake);
         }
@@ -124,7 +124,7 @@ impl Draft {
         wants_current: bool,
     ) -> Result<Answer, Error> {
         let is_named = self.keyspace.is_none();
-        let (mut keyspace, key) = self.place().await?;
+        let (mut keyspace, key) = self.origin().await?;
         let core = &self.client.core;
         let Ended { outcome, op_id } = loop {
             let mut action = action.clone();
@@ -172,13 +172,13 @@ impl Draft {
 impl Answer {
     /// Returns the value that was found, which may be read piece by piece.
     fn download(self, client: &Client, timeout: Duration) -> Option<Download> {
-        let place = Place {
+        let origin = Origin {
             core: client.core.clone(),
             keyspace: self.keyspace,
             key: self.key,
             timeout,
         };
-        Download::of(place, self.outcome)
+        Download::of(origin, self.outcome)
     }
 
     /// Returns the value that was found. Puts it together if it is stored in chunks.

@@ -35,7 +35,7 @@ pub(super) struct Lines {
     /// Whether a last line says that the stream is complete.
     pub(super) has_summary: bool,
     /// The stream fails if a page without keys ends this long after the last key.
-    pub(super) patience: Duration,
+    pub(super) idle_timeout: Duration,
 }
 
 /// The last line of a stream that has all keys that were asked for.
@@ -92,7 +92,7 @@ impl Lines {
         since: Instant,
     ) -> Result<Option<Vec<dunlin_client::Entry>>, Problem> {
         let problem = match self.pages.advance().await {
-            Ok(Some(entries)) if entries.is_empty() && since.elapsed() >= self.patience => {
+            Ok(Some(entries)) if entries.is_empty() && since.elapsed() >= self.idle_timeout => {
                 let message = "the list has passed over deleted and expired keys, and found no \
                                other one yet: go on at `cursor`";
                 Problem::of(Status::ReadTimeout, message)

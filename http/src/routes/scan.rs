@@ -145,7 +145,7 @@ pub(super) async fn list(
             pages: scan.timeout(timeout.unwrap_or(TIMEOUT)).pages(),
             keys_only,
             has_summary,
-            patience: timeout.map_or(app.longest_timeout / 2, |timeout| timeout / 2),
+            idle_timeout: timeout.map_or(app.longest_timeout / 2, |timeout| timeout / 2),
         };
         return lines::answer(lines, &budget).await;
     }

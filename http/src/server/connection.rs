@@ -25,7 +25,7 @@ use crate::routes::Certified;
 use crate::settings::Settings;
 use crate::wire::{Tap, Wire};
 
-use super::places::Place;
+use super::connection_limits::Slot;
 use super::tls::Tls;
 
 /// Room for the headers of a request, and for what hyper buffers of bodies. The longest key takes
@@ -47,7 +47,7 @@ pub(super) async fn serve(
     tls: Option<Tls>,
     router: Router,
     settings: &Settings,
-    place: &Place,
+    slot: &Slot,
     mut stopping: watch::Receiver<bool>,
 ) {
     if let Err(error) = stream.set_nodelay(true) {
@@ -57,7 +57,7 @@ pub(super) async fn serve(
     let Some(tls) = tls else {
         let stopped = async { drop(stopping.wait_for(|is_stopping| *is_stopping).await) };
         let stream = Wire::new(stream, tap.clone());
-        return talk(stream, tap, None, router, settings, place, stopped).await;
+        return talk(stream, tap, None, router, settings, slot, stopped).await;
     };
     let mut renewed = tls.renewed();
     let accepted = tokio::select! {
@@ -65,7 +65,7 @@ pub(super) async fn serve(
         accepted = timeout(settings.stall_timeout, tls.accept(stream, tap.clone())) => accepted,
         // Nothing is under way yet.
         _ = stopping.wait_for(|is_stopping| *is_stopping) => return,
-        () = place.lost.notified() => return,
+        () = slot.lost.notified() => return,
     };
     match accepted {
         Ok(Ok((stream, certified))) => {
@@ -79,7 +79,7 @@ pub(super) async fn serve(
                     () = ended => {}
                 }
             };
-            talk(stream, tap, certified, router, settings, place, outdated).await;
+            talk(stream, tap, certified, router, settings, slot, outdated).await;
         }
         Ok(Err(error)) => tracing::debug!(%error, "a TLS handshake failed"),
         Err(_) => tracing::debug!("a TLS handshake took too long"),
@@ -119,10 +119,10 @@ async fn talk(
     certified: Option<Certified>,
     router: Router,
     settings: &Settings,
-    place: &Place,
+    slot: &Slot,
     outdated: impl Future<Output = ()>,
 ) {
-    let (pulse, router) = (&place.pulse, TowerToHyperService::new(router));
+    let (pulse, router) = (&slot.pulse, TowerToHyperService::new(router));
     let has_asked = AtomicBool::new(false);
     let service = service_fn(|mut request: Request<Incoming>| {
         has_asked.store(true, Ordering::Relaxed);
@@ -130,7 +130,7 @@ async fn talk(
         if let Some(certified) = &certified {
             request.extensions_mut().insert(certified.clone());
         }
-        request.extensions_mut().insert(place.budget.clone());
+        request.extensions_mut().insert(slot.budget.clone());
         let busy = Arc::new(pulse.begin());
         let is_short = request.headers().len() <= MAX_FIELDS;
         let answering = is_short.then(|| router.call(Upload::of(request, busy.clone())));
@@ -186,7 +186,7 @@ async fn talk(
                 is_outdated = true;
                 connection.as_mut().graceful_shutdown();
             }
-            () = place.lost.notified() => {
+            () = slot.lost.notified() => {
                 if pulse.idle_since().is_some() {
                     tracing::debug!("an idle HTTP connection makes way for a new one");
                     return;

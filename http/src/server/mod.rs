@@ -1,7 +1,7 @@
 //! `Server`: the listener, its thread and its connections.
 
 mod connection;
-mod places;
+mod connection_limits;
 mod tls;
 
 use std::io;
@@ -19,14 +19,14 @@ use crate::budget::Budget;
 use crate::link::{Cluster, Link};
 use crate::routes::{self, Access, TokenCache};
 use crate::settings::Settings;
-use places::Places;
+use connection_limits::ConnectionLimits;
 use tls::Tls;
 
 /// Pause after a failed `accept`, which usually means that the process has no descriptors left.
 const PAUSE: Duration = Duration::from_millis(50);
 /// Minimum number of connections that may wait to be accepted.
 const LEAST_BACKLOG: usize = 1_024;
-/// The answer to a connection that finds no place.
+/// The answer to a connection that finds no slot.
 const FULL: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\nRetry-After: 1\r\n\
     Content-Length: 0\r\nConnection: close\r\n\r\n";
 
@@ -150,12 +150,12 @@ async fn serve(
         metrics.clone(),
         budget.clone(),
     );
-    let places = Places::new(&settings, budget, metrics);
+    let limits = ConnectionLimits::new(&settings, budget, metrics);
     let mut connections = JoinSet::new();
     let told = stopping.clone();
     let accepting = accept(
         &listener,
-        &places,
+        &limits,
         &router,
         tls.as_ref(),
         &settings,
@@ -181,7 +181,7 @@ async fn serve(
 
 async fn accept(
     listener: &tokio::net::TcpListener,
-    places: &Places,
+    limits: &ConnectionLimits,
     router: &Router,
     tls: Option<&Tls>,
     settings: &Settings,
@@ -199,12 +199,12 @@ async fn accept(
         };
         // Ended connections would pile up otherwise.
         while connections.try_join_next().is_some() {}
-        match places.take(peer.ip()) {
-            Some(place) => {
+        match limits.take(peer.ip()) {
+            Some(slot) => {
                 let (router, tls, settings) = (router.clone(), tls.cloned(), settings.clone());
                 let stopping = stopping.clone();
                 connections.spawn(async move {
-                    connection::serve(stream, tls, router, &settings, &place, stopping).await;
+                    connection::serve(stream, tls, router, &settings, &slot, stopping).await;
                 });
             }
             None if tls.is_none() => turn_away(stream).await,

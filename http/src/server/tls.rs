@@ -133,7 +133,7 @@ mod tests {
     use crate::budget::Budget;
     use crate::metrics::Metrics;
     use crate::server::connection::serve;
-    use crate::server::places::Places;
+    use crate::server::connection_limits::ConnectionLimits;
     use crate::settings::Settings;
     use tokio_rustls::TlsConnector;
 
@@ -223,14 +223,14 @@ mod tests {
             stall_timeout: std::time::Duration::from_secs(600),
             ..Settings::new(([127, 0, 0, 1], 0).into())
         };
-        let place = Places::new(&settings, Budget::new(1 << 20), Metrics::new(None))
+        let slot = ConnectionLimits::new(&settings, Budget::new(1 << 20), Metrics::new(None))
             .take([127, 0, 0, 1].into());
-        let place = place.expect("it is the first");
+        let slot = slot.expect("it is the first");
         let (_running, stopping) = watch::channel(false);
         let ask = async || {
             let (client_end, server_end) = connection().await;
             let (tls, router) = (Some(tls.clone()), axum::Router::new());
-            let serving = serve(server_end, tls, router, &settings, &place, stopping.clone());
+            let serving = serve(server_end, tls, router, &settings, &slot, stopping.clone());
             let asking = async {
                 let name = "localhost".try_into().expect("a name");
                 let mut stream = connector.connect(name, client_end).await?;
@@ -259,9 +259,9 @@ mod tests {
         let old = credentials();
         let tls = Tls::new(&old).expect("they are usable");
         let settings = Settings::new(([127, 0, 0, 1], 0).into());
-        let place = Places::new(&settings, Budget::new(1 << 20), Metrics::new(None))
+        let slot = ConnectionLimits::new(&settings, Budget::new(1 << 20), Metrics::new(None))
             .take([127, 0, 0, 1].into());
-        let place = place.expect("it is the first");
+        let slot = slot.expect("it is the first");
         let (_running, stopping) = watch::channel(false);
         let (client_end, server_end) = connection().await;
         let router = axum::Router::new();
@@ -270,7 +270,7 @@ mod tests {
             Some(tls.clone()),
             router,
             &settings,
-            &place,
+            &slot,
             stopping,
         );
         let asking = async {

@@ -149,9 +149,9 @@ pub(crate) enum RawTask {
     Expire(super::edit::RawExpire),
     #[command(visible_alias = "ls")]
     Scan(super::scan::RawScan),
-    Cp(super::copy::RawCopy),
+    Cp(super::cp::RawCopy),
     Outcome(RawOutcome),
-    Shell(super::shell::RawShell),
+    Shell(super::prompt::RawShell),
     /// Show the state of the cluster and of each node
     ///
     /// Asks every node for its state. The exit code is 0 if all nodes are ready, and 5 otherwise.
@@ -241,7 +241,7 @@ The configuration needs `id`, `data`, [cluster] and [tls], and for other hosts
 also `listen`. Several nodes have a list as `id`, and `{id}` in the paths of
 their own files. These settings are optional:
   [storage]  segment_bytes, memtable_bytes, cache_bytes, inline_bytes,
-             stage_bytes, garbage_percent, sync_interval_millis,
+             stage_bytes, garbage_percent, open_files, sync_interval_millis,
              sync (\"always\", \"interval\" or \"never\"),
              pending_limit_bytes, disk_reserve_bytes,
              scrub_period (\"7d\" or \"off\"), scrub_least_rate,
@@ -249,7 +249,7 @@ their own files. These settings are optional:
   [network]  idle_timeout_millis, keep_alive_millis, connect_attempt_millis,
              max_mtu, max_clients, max_clients_per_address,
              client_memory_bytes, connection_memory_bytes,
-             stall_timeout_millis, shutdown_millis
+             stall_timeout_millis, shutdown_millis, copy_rate
   [values]   max_bytes, replaced_grace_seconds, unfinished_grace_seconds
   [http]     listen, tls, open_to_everybody, max_connections,
              max_connections_per_address, memory_bytes, stall_timeout_millis,

@@ -54,7 +54,7 @@ pub(crate) async fn run(common: &Common, batch: Batch, output: &mut Output) -> R
             let file = tokio::fs::File::open(path).await.map_err(cannot)?;
             (Box::new(file.into_std().await), name)
         }
-        None if common.in_shell => {
+        None if common.at_prompt => {
             return Err(Failure::usage("name a file: the shell reads stdin itself"));
         }
         None => (Box::new(io::stdin()), "stdin".to_owned()),

@@ -38,7 +38,7 @@ pub(crate) struct Common {
     pub(crate) own_timeout: bool,
     pub(crate) json: bool,
     /// Whether the command was typed into `dunlin shell`, which reads its commands from stdin.
-    pub(crate) in_shell: bool,
+    pub(crate) at_prompt: bool,
     /// A client to use instead of a new one.
     pub(crate) client: Option<Client>,
 }
@@ -64,7 +64,7 @@ pub(crate) enum Request {
     Batch(super::batch::Batch),
     Edit(Edit),
     Scan(super::scan::Scan),
-    Copy(super::copy::Copy),
+    Copy(super::cp::Copy),
     Outcome(Outcome),
     Bench(super::bench::Bench),
     Token(super::token::Token),
@@ -227,7 +227,7 @@ impl TryFrom<RawCommon> for Common {
             timeout: timeout.unwrap_or(DEFAULT_TIMEOUT),
             own_timeout: timeout.is_some(),
             json: raw.json || raw.output == Some(Format::Json),
-            in_shell: false,
+            at_prompt: false,
             client: None,
         })
     }
@@ -249,7 +249,7 @@ impl TryFrom<RawDev> for Dev {
             None => None,
             Some(text) if is_word(text, "auto") => Some(Port::Auto),
             Some(text) => match parse_integer::<u16>(text) {
-                // Each node also reserves a TCP port for Redis' protocol, 200 above its own.
+                // The further nodes, and the HTTP interface of each, need ports above this one.
                 Ok(port) if (1..=u16::MAX - 300).contains(&port) => Some(Port::From(port)),
                 _ => {
                     return Err(Failure::usage(format!(

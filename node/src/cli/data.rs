@@ -13,7 +13,7 @@ use super::failure::Failure;
 use super::output::{Output, done, json_bytes};
 use super::progress::Meter;
 use super::receipt;
-use super::transfer::{Input, for_json, hex, print, save, send};
+use super::values::{Input, for_json, hex, print, save, send};
 
 /// Default timeout of an outcome query, which may have to wait until no attempt can be under way.
 const OUTCOME_TIMEOUT: Duration = Duration::from_secs(15);

@@ -14,7 +14,7 @@ use super::data::say_version;
 use super::failure::Failure;
 use super::output::{Output, say};
 use super::terms::{RawTerms, Terms};
-use super::transfer::Input;
+use super::values::Input;
 
 /// Add to a number and print the sum
 #[derive(clap::Args, Debug)]

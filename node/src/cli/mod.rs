@@ -14,7 +14,7 @@ mod command;
 mod compatibility;
 mod completions;
 mod context;
-mod copy;
+mod cp;
 mod data;
 mod delete;
 mod destination;
@@ -22,26 +22,26 @@ mod dev;
 mod edit;
 mod failure;
 mod forms;
-mod hints;
 mod ignored;
 mod keyspace;
 mod members;
 mod output;
 mod progress;
+mod prompt;
 mod question;
 mod receipt;
 mod retry;
 mod rights;
 mod scan;
 mod serve;
-mod shell;
 mod spool;
+mod suggestions;
 mod terms;
 #[cfg(test)]
 mod tests;
 mod token;
-mod transfer;
 mod upgrade;
+mod values;
 mod verify;
 
 use std::ffi::OsString;
@@ -94,7 +94,7 @@ fn run(command: Command) -> Result<u8, Failure> {
     }
     let output = &mut Output::new(common.json);
     match task {
-        Task::Shell(options) => return shell::run(common, options),
+        Task::Shell(options) => return prompt::run(common, options),
         Task::Request(request) => {
             let runtime = runtime()?;
             let sent = runtime.block_on(Box::pin(send(&common, request, output)));
@@ -121,7 +121,7 @@ async fn send(common: &Common, request: Request, output: &mut Output) -> Result<
         Request::Edit(change) => edit::run(common, change, output).await,
         Request::Outcome(outcome) => data::outcome(common, outcome, output).await,
         Request::Scan(scan) => scan::run(common, scan, output).await,
-        Request::Copy(copy) => copy::run(common, copy, output).await,
+        Request::Copy(copy) => cp::run(common, copy, output).await,
         Request::Bench(bench) => bench::run(common, bench, output).await,
         Request::Token(token) => token::run(common, token, output).await,
         Request::Status => cluster::status(common, output).await,
@@ -188,14 +188,14 @@ fn of_clap(error: &clap::Error, typed: &[OsString]) -> Option<Failure> {
         _ => {
             let text = error.render().to_string();
             let mut text = text.strip_prefix("error: ").unwrap_or(&text).trim_end();
-            let hint = hints::of(error).map(|command| {
-                // Keep only the line that says what is wrong. The others contain another hint.
+            let suggestion = suggestions::of(error).map(|command| {
+                // Keep only the line that says what is wrong. The others contain another suggestion.
                 text = text.lines().next().unwrap_or_default();
                 format!(". Try `dunlin {command}`")
             });
             Some(Failure::usage(format!(
                 "{text}{}",
-                hint.unwrap_or_default()
+                suggestion.unwrap_or_default()
             )))
         }
     }

@@ -9,7 +9,7 @@ use dunlin_protocol::forms::printable;
 use indicatif::{HumanBytes, ProgressBar, ProgressState, ProgressStyle};
 
 use super::output::{human_bytes, say};
-use super::transfer::hex;
+use super::values::hex;
 
 /// Shows the progress of a command on many files or keys. If stderr is no terminal, it prints only
 /// notes.

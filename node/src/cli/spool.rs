@@ -18,7 +18,7 @@ use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
 /// Maximum size of the lines that wait. Beyond it, the oldest ones are dropped.
 const MAX_BYTES: usize = 1 << 20;
 /// How long a process that ends waits for a reader that takes nothing.
-const PATIENCE: Duration = Duration::from_secs(3);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// Pause before another write to a full pipe that somebody has made non-blocking.
 const PAUSE: Duration = Duration::from_millis(10);
 
@@ -67,7 +67,7 @@ pub(crate) fn start() -> io::Result<()> {
         }
         err.push(text.into_bytes());
         // The process may abort right after this.
-        err.drain(PATIENCE);
+        err.drain(DRAIN_TIMEOUT);
     }));
     Ok(())
 }
@@ -85,7 +85,7 @@ pub(crate) fn stderr() -> Option<&'static Spool> {
 /// Waits for the last lines, before the process ends.
 pub(crate) fn finish() {
     for spool in [stderr(), stdout()].into_iter().flatten() {
-        spool.drain(PATIENCE);
+        spool.drain(DRAIN_TIMEOUT);
     }
 }
 
@@ -120,8 +120,8 @@ impl Spool {
         self.0.queued.notify_one();
     }
 
-    /// Waits until all lines so far are written, or none was for `patience`.
-    fn drain(&self, patience: Duration) {
+    /// Waits until all lines so far are written, or none was for `stall_timeout`.
+    fn drain(&self, stall_timeout: Duration) {
         let mut queue = self.lock();
         let last = queue.queued;
         while queue.done < last {
@@ -129,7 +129,7 @@ impl Spool {
             let waited = self
                 .0
                 .done
-                .wait_timeout_while(queue, patience, |q| q.done == before);
+                .wait_timeout_while(queue, stall_timeout, |q| q.done == before);
             queue = waited.unwrap_or_else(PoisonError::into_inner).0;
             if queue.done == before {
                 return;

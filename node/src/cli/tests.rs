@@ -11,7 +11,7 @@ use dunlin_protocol::{Condition, Counts, Key, KeyspaceId, Level, Stamp, Status};
 use super::args::{Args, RawCommon};
 use super::asks_for_json;
 use super::command::{Command, Port, Request, Source, Task, duration};
-use super::copy::Copy;
+use super::cp::Copy;
 use super::delete::What;
 use super::edit::{Change, Edit};
 use super::failure::Failure;

@@ -27,7 +27,8 @@ pub struct StorageSection {
         deserialize_with = "field::size::<_, u64, _>"
     )]
     pub memtable_bytes: Option<u64>,
-    /// Memory for cached blocks of tables, 64 KiB to 1 TiB. The nodes of a file share it equally.
+    /// Memory for what was read recently, 64 KiB to 1 TiB. Nearly all of it caches single entries,
+    /// and the rest blocks of tables for scans. The nodes of a file share it equally.
     /// Default: 96 MiB for each node.
     #[serde(
         skip_serializing_if = "Option::is_none",

@@ -102,7 +102,8 @@ pub struct Now {
 pub struct Times {
     /// How long after its id an operation may take effect.
     pub op_lifetime: Duration,
-    /// How long after its operation id a hint may be delivered. No node sends hints yet.
+    /// Has no effect (docs/decisions/no-hints.md).
+    #[deprecated(note = "nodes keep no hints, and nothing reads this")]
     pub hint_window: Duration,
     /// The age beyond which nothing can still act on a replica. Only then may a tombstone or a
     /// promise be dropped.
@@ -114,6 +115,7 @@ pub struct Times {
 }
 
 impl Default for Times {
+    #[allow(deprecated)]
     fn default() -> Self {
         Self {
             op_lifetime: Duration::from_secs(120),

@@ -8,7 +8,7 @@ use crate::faults::Fault;
 use crate::world::World;
 
 /// How long to look for fewer faults.
-const PATIENCE: Duration = Duration::from_secs(60);
+const SHRINK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The failure with the fewest faults.
 pub(super) struct Smallest {
@@ -42,10 +42,10 @@ pub(super) fn shrink(
     {
         (faults, found) = (Vec::new(), Some((broken, world)));
     }
-    while size > 0 && !faults.is_empty() && start.elapsed() < PATIENCE {
+    while size > 0 && !faults.is_empty() && start.elapsed() < SHRINK_TIMEOUT {
         let mut from = 0;
         let before = faults.len();
-        while from < faults.len() && start.elapsed() < PATIENCE {
+        while from < faults.len() && start.elapsed() < SHRINK_TIMEOUT {
             let mut fewer = faults.clone();
             fewer.drain(from..(from + size).min(faults.len()));
             if let (Err(broken), world) = run(fewer.clone()) {

@@ -18,7 +18,7 @@ use crate::world::trouble::Origin;
 /// The last program is replaced before this time, so that faults also hit the finish.
 const REPLACED: Duration = Duration::from_secs(30);
 /// How long the operator waits for one attempt to finish the upgrade.
-const PATIENCE: Duration = Duration::from_secs(3);
+const FINISH_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time between two looks at the versions that the nodes have.
 const LOOK: Duration = Duration::from_millis(50);
 
@@ -76,11 +76,11 @@ async fn finish(net: Net) {
     let client = loop {
         match net.client_with(|options| options.observer = None).await {
             Ok(client) => break client,
-            Err(_) => net.sleep(PATIENCE).await,
+            Err(_) => net.sleep(FINISH_TIMEOUT).await,
         }
     };
-    while client.finish_upgrade(PATIENCE).await.is_err() {
-        net.sleep(PATIENCE / 3).await;
+    while client.finish_upgrade(FINISH_TIMEOUT).await.is_err() {
+        net.sleep(FINISH_TIMEOUT / 3).await;
     }
     net.world()
         .note("an operator has finished the upgrade".to_owned());

@@ -13,7 +13,7 @@ use crate::machine::Machine;
 use crate::machine::member::Role;
 
 /// How long an operator waits before asking another node for the same change.
-const PATIENCE: Duration = Duration::from_secs(3);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl World {
     /// The newest topology that a running node knows.
@@ -153,7 +153,7 @@ impl World {
                 let turn = self.draw() as usize % (last + 1);
                 machines[turn].change(change.clone());
             }
-            let until = self.now() + PATIENCE;
+            let until = self.now() + CHANGE_TIMEOUT;
             while self.now() < until {
                 if let Some(topology) = self.topology().filter(|topology| is_done(topology)) {
                     return topology;

@@ -18,7 +18,7 @@ const PERIOD: Duration = Duration::from_secs(3);
 /// Shortest time between two reads, however many unknown tokens clients send.
 const PAUSE: Duration = Duration::from_millis(100);
 /// Time limit of a read.
-const PATIENCE: Duration = Duration::from_secs(2);
+const READ_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long tokens still work while the cluster cannot tell whether they were revoked.
 const GRACE: Duration = Duration::from_secs(3_600);
 
@@ -85,7 +85,7 @@ impl TokenCache {
             .map_err(|problem| problem.detail().to_owned())?;
         let client = client.in_keyspace("system");
         let read = client.get(Tokens::KEY).level(Level::Quorum);
-        match read.timeout(PATIENCE).await {
+        match read.timeout(READ_TIMEOUT).await {
             Ok(Some(found)) => Tokens::from_bytes(&found.value).map_err(|error| error.to_string()),
             Ok(None) => Ok(Tokens::default()),
             Err(error) => Err(error.to_string()),
@@ -105,7 +105,7 @@ impl TokenCache {
         self.wanted.notify_one();
         let tried = latest.wait_for(|latest| latest.tried >= Some(asked));
         // After the time is over, the tokens are as old as before.
-        let _ = timeout(PATIENCE * 2 + PAUSE, tried).await;
+        let _ = timeout(READ_TIMEOUT * 2 + PAUSE, tried).await;
         if let Some(rights) = self.known(token) {
             return Ok(Some(rights));
         }

@@ -8,6 +8,7 @@ mod survey;
 use std::collections::BTreeMap;
 
 use dunlin_client::{Client, ClusterStatus, NodeId, NodeSummary};
+use dunlin_membership::abridge;
 use dunlin_node::admin::{Moves, Obstacles, Statuses};
 use dunlin_node::transport::tls::Expiry;
 use dunlin_protocol::{Keyspace, Status, Topology};
@@ -90,7 +91,8 @@ pub(crate) async fn status(common: &Common, output: &mut Output) -> Result<(), F
         "cluster {}, epoch {}, as node {} sees it",
         seen.cluster, seen.epoch, seen.node
     ))?;
-    output.line(name_keyspaces(&topology))?;
+    let names = topology.live_keyspaces().map(|k| k.name.clone());
+    output.line(format!("keyspaces: {}", abridge(names)))?;
     output.table(
         [
             "NODE",
@@ -159,17 +161,6 @@ fn row(
         known(own.map(|own| own.suspect_partitions.to_string())),
         known(end.map(Expiry::to_string)),
     ]
-}
-
-/// Names the first keyspaces. `dunlin keyspace list` shows all, with their settings.
-fn name_keyspaces(topology: &Topology) -> String {
-    const MOST: usize = 8;
-    let names = topology.live_keyspaces().map(|keyspace| &*keyspace.name);
-    let first = names.clone().take(MOST).collect::<Vec<_>>().join(", ");
-    match names.count().saturating_sub(MOST) {
-        0 => format!("keyspaces: {first}"),
-        more => format!("keyspaces: {first} and {more} more"),
-    }
 }
 
 fn replicas(topology: &Topology, keyspace: &Keyspace) -> u8 {

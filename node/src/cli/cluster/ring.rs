@@ -54,7 +54,7 @@ enum RawChange {
         /// Id of the node that is gone
         gone: u64,
         #[command(flatten)]
-        place: RawSite,
+        site: RawSite,
     },
 }
 
@@ -80,10 +80,10 @@ impl TryFrom<RawRing> for Ring {
             return Ok(Self::Show);
         };
         Ok(Self::Plan(match change {
-            RawChange::Join(place) => Planned::Join(place.try_into()?),
+            RawChange::Join(site) => Planned::Join(site.try_into()?),
             RawChange::Leave { id } => Planned::Leave(node_id("ID", id)?),
-            RawChange::Replace { gone, place } => {
-                Planned::Replace(node_id("GONE", gone)?, place.try_into()?)
+            RawChange::Replace { gone, site } => {
+                Planned::Replace(node_id("GONE", gone)?, site.try_into()?)
             }
         }))
     }
@@ -103,10 +103,10 @@ async fn show_plan(common: &Common, planned: Planned, output: &mut Output) -> Re
         let topology = client.refresh_topology().await?;
         let statuses = ask_all(common, client).await?;
         let change = match planned {
-            Planned::Join(place) => Change::Join(place.member(address, data, None)),
+            Planned::Join(site) => Change::Join(site.member(address, data, None)),
             Planned::Leave(node) => Change::Leave(node),
-            Planned::Replace(gone, place) => {
-                let by = place.member(address, data, topology.member(gone));
+            Planned::Replace(gone, site) => {
+                let by = site.member(address, data, topology.member(gone));
                 Change::Replace { gone, by }
             }
         };

@@ -35,7 +35,7 @@ use super::joined::joined;
 use super::ports::{self, Probe};
 use crate::cli::command::{Dev, MAX_NODES, Port};
 use crate::cli::failure::Failure;
-use crate::cli::transfer::replace;
+use crate::cli::values::replace;
 
 const NODES: u8 = 3;
 /// 256 partitions: few enough to look at.

@@ -133,7 +133,7 @@ async fn ready(layout: &Layout) -> Result<Client, Failure> {
         timeout: Duration::from_secs(2),
         own_timeout: false,
         json: false,
-        in_shell: false,
+        at_prompt: false,
         client: None,
     };
     let options = options(&common, context);

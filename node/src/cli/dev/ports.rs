@@ -11,9 +11,6 @@ use crate::cli::failure::Failure;
 pub(super) const DEFAULT: u16 = 7400;
 /// Offset of a node's HTTP port from its UDP port.
 pub(super) const HTTP_OFFSET: u16 = 80;
-/// Offsets of the TCP ports that each node reserves beside its UDP port: one for HTTP, one for
-/// Redis' protocol.
-const TCP_OFFSETS: [u16; 2] = [HTTP_OFFSET, 200];
 /// Distance between the first ports that `auto` tries. It keeps the ports of two clusters apart.
 const STEP: u16 = 300;
 
@@ -57,10 +54,8 @@ pub(super) fn probe(ip: IpAddr, base: u16, nodes: u8) -> Result<(), (u16, io::Er
     for i in 0..u16::from(nodes) {
         let port = base.saturating_add(i);
         UdpSocket::bind((ip, port)).map_err(|e| (port, e))?;
-        for offset in TCP_OFFSETS {
-            let port = port.saturating_add(offset);
-            TcpListener::bind((ip, port)).map_err(|e| (port, e))?;
-        }
+        let port = port.saturating_add(HTTP_OFFSET);
+        TcpListener::bind((ip, port)).map_err(|e| (port, e))?;
     }
     Ok(())
 }
@@ -102,6 +97,18 @@ mod tests {
         let foreign: Probe = |_, base, _| Err((base, io::ErrorKind::AddrNotAvailable.into()));
         let failure = find(foreign, IP, 3).expect_err("not ours");
         assert!(failure.message.contains("Pass an --address"), "{failure}");
+    }
+
+    #[test]
+    fn of_tcp_ports_only_that_of_http_is_needed() {
+        // Other programs may have the neighbours of one port.
+        let is_free = (0..20).any(|_| {
+            let listener = TcpListener::bind((IP, 0)).expect("any port");
+            let port = listener.local_addr().expect("bound").port();
+            assert!(probe(IP, port - HTTP_OFFSET, 1).is_err());
+            probe(IP, port - 200, 1).is_ok()
+        });
+        assert!(is_free);
     }
 
     #[test]

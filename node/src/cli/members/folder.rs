@@ -29,10 +29,10 @@ use crate::cli::certificate::write_new;
 use crate::cli::command::Common;
 use crate::cli::context::find;
 use crate::cli::failure::Failure;
-use crate::cli::transfer::replace;
+use crate::cli::values::replace;
 
-/// How the name of a [`mark`] begins.
-const MARK: &str = ".dunlin-join-";
+/// How the name of a [`key_file`] begins.
+const KEY_FILE_START: &str = ".dunlin-join-";
 /// The end of a key in a PEM text.
 const END: &str = "-----END PRIVATE KEY-----\n";
 
@@ -43,7 +43,7 @@ pub(super) struct Folder {
     /// Where the files are created.
     begun: PathBuf,
     /// Name of a file that stands for the invitation until all others are there. It has the keys.
-    mark: String,
+    key_file: String,
     out: Out,
 }
 
@@ -108,9 +108,9 @@ impl Folder {
 
     /// `node` is the id that the first new node will probably get.
     fn begin_at(out: Out, secret: &[u8], node: NodeId, count: usize) -> Result<Self, Failure> {
-        let mark = mark(secret);
+        let key_file = key_file(secret);
         let expected = out.of(node);
-        if !is_free(&expected, &mark) {
+        if !is_free(&expected, &key_file) {
             let folder = expected.display();
             let message = format!(
                 "{folder} is not empty, it has files of a node or certificates: pass another folder as --out"
@@ -120,10 +120,10 @@ impl Folder {
         let begun = match &out {
             // This may be a mount point, which nothing can replace.
             Out::Named(folder) => folder.clone(),
-            Out::Dev(_) | Out::Here => expected.with_file_name(&mark),
+            Out::Dev(_) | Out::Here => expected.with_file_name(&key_file),
         };
         fs::create_dir_all(&begun).map_err(|e| cannot("create", &begun, &e))?;
-        let file = begun.join(&mark);
+        let file = begun.join(&key_file);
         if !file.exists() {
             let keys: Result<String, _> = (0..count).map(|_| draw_key()).collect();
             write_new(&file, &keys?, 0o600)?;
@@ -142,7 +142,7 @@ impl Folder {
         Ok(Self {
             keys,
             begun,
-            mark,
+            key_file,
             out,
         })
     }
@@ -158,15 +158,15 @@ impl Folder {
         let out = self.out.of(node);
         let is_elsewhere = *folder != out;
         let again = |failure| go_on(node, failure);
-        if is_elsewhere && !is_free(&out, &self.mark) {
+        if is_elsewhere && !is_free(&out, &self.key_file) {
             let message = format!("{} is not empty: move it away", out.display());
             return Err(again(Failure::local(message)));
         }
         // A folder that exists may be a mount point, or have files of others. It has to stay.
-        let mark = out.join(&self.mark);
+        let key_file = out.join(&self.key_file);
         if is_elsewhere && out.is_dir() {
-            let copied = fs::copy(folder.join(&self.mark), &mark);
-            copied.map_err(|e| again(cannot("write", &mark, &e)))?;
+            let copied = fs::copy(folder.join(&self.key_file), &key_file);
+            copied.map_err(|e| again(cannot("write", &key_file, &e)))?;
             folder = &out;
         }
         let config = settings(&entered).map_err(again)?;
@@ -190,14 +190,14 @@ impl Folder {
             removed.map_err(|e| cannot("remove", &self.begun, &e).advice(advice))?;
         }
         // Another attempt needs the keys in this file, so it goes last.
-        fs::remove_file(&mark).map_err(|e| cannot("remove", &mark, &e).advice(advice))?;
+        fs::remove_file(&key_file).map_err(|e| cannot("remove", &key_file, &e).advice(advice))?;
         Ok(out)
     }
 }
 
 /// Returns the name of the file that has the new keys while an invitation is being used.
-pub(super) fn mark(secret: &[u8]) -> String {
-    format!("{MARK}{}", &blake3::hash(secret).to_hex()[..16])
+pub(super) fn key_file(secret: &[u8]) -> String {
+    format!("{KEY_FILE_START}{}", &blake3::hash(secret).to_hex()[..16])
 }
 
 /// Adds to a failure how to go on although `node` is a member already.
@@ -233,10 +233,10 @@ fn cannot(what: &str, file: &Path, error: &io::Error) -> Failure {
     Failure::local(format!("cannot {what} {}: {error}", file.display()))
 }
 
-/// Returns whether a folder has nothing of a node, or only the beginning of one with this mark.
+/// Returns whether a folder has nothing of a node, or only the beginning of one with this key file.
 /// Other files, such as `lost+found`, do not count and stay as they are.
-fn is_free(folder: &Path, mark: &str) -> bool {
-    if folder.join(mark).exists() {
+fn is_free(folder: &Path, key_file: &str) -> bool {
+    if folder.join(key_file).exists() {
         return !folder.join("node.toml").exists();
     }
     let has_node = |folder: &Path| {
@@ -251,7 +251,7 @@ fn is_free(folder: &Path, mark: &str) -> bool {
     let mut entries = fs::read_dir(folder).into_iter().flatten().flatten();
     let is_taken = |entry: fs::DirEntry| {
         let name = entry.file_name().to_string_lossy().into_owned();
-        name.starts_with(MARK) || name.parse::<u64>().is_ok() && has_node(&entry.path())
+        name.starts_with(KEY_FILE_START) || name.parse::<u64>().is_ok() && has_node(&entry.path())
     };
     !has_node(folder) && !entries.any(is_taken)
 }
@@ -465,7 +465,7 @@ mod tests {
         fs::remove_file(taken).expect("removed");
         let out = again.finish(entered(2..=2)).expect("finished");
         assert_eq!(out, root.path().join("n2"));
-        assert!(!out.join(mark(b"one")).exists(), "it has the keys");
+        assert!(!out.join(key_file(b"one")).exists(), "it has the keys");
     }
 
     #[test]

@@ -18,7 +18,7 @@ use dunlin_protocol::Status;
 use dunlin_protocol::forms::{read_pem, read_text};
 use dunlin_protocol::message::{Admission, Joining};
 
-use super::folder::{Entered, Folder, go_on, mark};
+use super::folder::{Entered, Folder, go_on, key_file};
 use crate::cli::certificate::write_new;
 use crate::cli::command::Common;
 use crate::cli::failure::Failure;
@@ -55,7 +55,7 @@ pub(crate) struct New {
 }
 
 pub(super) async fn join(common: &Common, join: Join, output: &mut Output) -> Result<(), Failure> {
-    if join.serve && common.in_shell {
+    if join.serve && common.at_prompt {
         return Err(Failure::usage("--serve does not work in the shell"));
     }
     let token = find_token(&join.token)?;
@@ -264,7 +264,7 @@ async fn renew(
     let mut certificates = configs.iter().map(|config| &config.tls.cert);
     let known = certificates.find(|file| file.exists());
     let known = known.unwrap_or(&configs[0].tls.cert);
-    let next = file.with_file_name(mark(&secret));
+    let next = file.with_file_name(key_file(&secret));
     if !next.exists() {
         write_new(&next, &draw_key()?, 0o600)?;
     }

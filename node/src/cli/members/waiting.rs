@@ -28,7 +28,7 @@ pub(super) async fn wait(
 ) -> Result<(), Failure> {
     let interrupted = async {
         // The shell handles Ctrl-C by itself.
-        if common.in_shell || tokio::signal::ctrl_c().await.is_err() {
+        if common.at_prompt || tokio::signal::ctrl_c().await.is_err() {
             std::future::pending::<()>().await;
         }
     };

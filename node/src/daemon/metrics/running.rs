@@ -56,7 +56,7 @@ pub(super) fn write(page: &mut Page, node: &NodeMetrics, transport: &TransportMe
     );
     page.gauge(
         "dunlin_client_memory_bytes",
-        "Memory that these clients take",
+        "Memory that the clients of Dunlin's own protocol take",
         transport.client_bytes as f64,
     );
     page.counter(
@@ -121,7 +121,7 @@ fn write_requests(page: &mut Page, node: &NodeMetrics) {
     );
     page.gauge(
         "dunlin_requests_under_way_bytes",
-        "Size of their keys and values",
+        "Size of the keys and values in requests that are not answered yet",
         node.request_bytes as f64,
     );
     page.gauge(
@@ -145,19 +145,19 @@ fn write_peers(page: &mut Page, node: &NodeMetrics) {
     };
     page.gauges(
         "dunlin_peer_up",
-        "1 if this node reaches the other one, 0 if not",
+        "1 if this node reaches the peer, 0 if not",
         peers().map(|(labels, peer)| (labels, f64::from(peer.is_alive))),
     );
     let known = peers().filter(|(_, peer)| !peer.round_trip.is_zero());
     page.gauges(
         "dunlin_peer_round_trip_seconds",
-        "Usual round trip to the other node",
+        "Usual round trip to the peer",
         known.map(|(labels, peer)| (labels, peer.round_trip.as_secs_f64())),
     );
     let offsets = peers().filter_map(|(labels, peer)| Some((labels, peer.clock_offset?)));
     page.gauges(
         "dunlin_peer_clock_offset_seconds",
-        "Clock of the other node minus that of this one",
+        "Clock of the peer minus that of this node",
         offsets.map(|(labels, millis)| (labels, millis as f64 / 1e3)),
     );
 }

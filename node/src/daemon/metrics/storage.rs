@@ -151,7 +151,11 @@ pub(super) fn write(page: &mut Page, stats: &Stats) {
             "Large records that were written ahead",
             stats.staged,
         ),
-        ("staged_bytes", "Size of these records", stats.staged_bytes),
+        (
+            "staged_bytes",
+            "Size of the large records that were written ahead",
+            stats.staged_bytes,
+        ),
         (
             "scrubbed_bytes",
             "Bytes that were read to look for damage",
@@ -159,7 +163,7 @@ pub(super) fn write(page: &mut Page, stats: &Stats) {
         ),
         (
             "scrub_findings",
-            "Damaged places that were found by that",
+            "Damaged places that the scrubber has found",
             stats.scrub_findings,
         ),
         (
@@ -225,7 +229,7 @@ fn write_caches(page: &mut Page, stats: &Stats) {
     );
     page.counters(
         "dunlin_storage_cache_misses",
-        "Lookups that did not",
+        "Lookups that did not find what they needed in a cache",
         of(stats.hot_misses, stats.block_misses),
     );
 }

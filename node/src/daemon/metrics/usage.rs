@@ -122,7 +122,7 @@ impl NodeUsage {
         );
         page.gauges(
             "dunlin_disk_size_bytes",
-            "Size of that disk, as far as the node can use it",
+            "Size of the data directory's disk, as far as the node can use it",
             disk.map(|(_, size)| (Vec::new(), size)),
         );
     }

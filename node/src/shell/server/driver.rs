@@ -11,7 +11,7 @@ use dunlin_storage::Engine;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::admissions::Waiting;
+use super::joining::Waiting;
 use super::meter::{Meter, Questions};
 use crate::core::{ColdRead, Input, Node, Outbox, ReplyTo};
 use crate::shell::log_writer::{LogWriter, Progress};
@@ -45,7 +45,7 @@ pub(super) struct Driver {
     pub(super) meter: Meter,
     pub(super) questions: RefCell<Questions>,
     /// Takes the machines that want to join, if the program lets any.
-    pub(super) admissions: RefCell<Option<mpsc::Sender<Waiting>>>,
+    pub(super) join_requests: RefCell<Option<mpsc::Sender<Waiting>>>,
     /// Why the node has to stop for good, if it does.
     pub(super) disowned: RefCell<Option<(Status, String)>>,
     /// Notified when it has to.
@@ -147,15 +147,15 @@ impl Driver {
         }
     }
 
-    /// Shuts the node down: it answers what is under way for up to `patience`, writes the log's
+    /// Shuts the node down: it answers what is under way for up to `drain_timeout`, writes the log's
     /// end, and closes its connections.
-    pub(super) async fn stop(&self, patience: Duration) {
+    pub(super) async fn stop(&self, drain_timeout: Duration) {
         tracing::info!("stopping");
         self.receive(Input::Stopping);
         self.transport.drain();
         tokio::select! {
             biased;
-            answered = timeout(patience, self.transport.idle()) => {
+            answered = timeout(drain_timeout, self.transport.idle()) => {
                 if answered.is_err() {
                     tracing::warn!("stopping before all requests are answered");
                 }
@@ -275,8 +275,8 @@ impl Outbox for &Driver {
     }
 
     fn admit(&mut self, to: ReplyTo, joining: Joining) -> bool {
-        let admissions = self.admissions.borrow();
-        let sent = admissions.as_ref().map(|a| a.try_send((to, joining)));
+        let requests = self.join_requests.borrow();
+        let sent = requests.as_ref().map(|a| a.try_send((to, joining)));
         sent.is_some_and(|sent| sent.is_ok())
     }
 

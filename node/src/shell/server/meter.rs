@@ -16,7 +16,7 @@ use crate::core::NodeMetrics;
 use crate::shell::transport::TransportMetrics;
 
 /// How long the node's thread may take to answer.
-const PATIENCE: Duration = Duration::from_secs(1);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of questions that wait for it.
 const MAX_QUESTIONS: usize = 16;
 
@@ -54,7 +54,10 @@ impl Meter {
     pub async fn read(&self) -> Metrics {
         let (question, answer) = oneshot::channel();
         let running = match self.questions.try_send(question) {
-            Ok(()) => timeout(PATIENCE, answer).await.ok().and_then(Result::ok),
+            Ok(()) => timeout(ANSWER_TIMEOUT, answer)
+                .await
+                .ok()
+                .and_then(Result::ok),
             Err(_) => None,
         };
         let mut values = BTreeMap::new();
@@ -80,7 +83,7 @@ impl Driver {
             });
             let question = asked.await;
             let node = self.node.borrow().metrics(self.now());
-            // The asker may have lost its patience.
+            // The asker may have timed out.
             let _ = question.send((node, self.transport.metrics()));
         }
     }

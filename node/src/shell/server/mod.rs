@@ -3,18 +3,18 @@
 //! It opens the data directory ([`opened`]), drives the node from its disk, clock and connections
 //! ([`driver`]), and shuts it down.
 
-mod admissions;
 mod driver;
 mod environment;
 mod error;
+mod joining;
 mod liveness;
 mod meter;
 mod opened;
 mod prepare;
 
-pub use admissions::Admissions;
 pub use environment::Environment;
 pub use error::ServeError;
+pub use joining::Admissions;
 pub use liveness::{Liveness, Stuck};
 pub use meter::{Meter, Metrics};
 pub use prepare::prepare_member;
@@ -127,7 +127,7 @@ impl Server {
             turn: Notify::new(),
             meter,
             questions: questions.into(),
-            admissions: RefCell::default(),
+            join_requests: RefCell::default(),
             disowned: RefCell::default(),
             told_to_stop: Notify::new(),
         };
@@ -165,9 +165,9 @@ impl Server {
 
     /// Returns the machines that ask this node to let them join. Without this, it lets nobody join.
     pub fn admissions(&self) -> Admissions {
-        let (waiting, admissions) = Admissions::new(Rc::downgrade(&self.driver));
-        self.driver.admissions.replace(Some(waiting));
-        admissions
+        let (waiting, requests) = Admissions::new(Rc::downgrade(&self.driver));
+        self.driver.join_requests.replace(Some(waiting));
+        requests
     }
 
     /// Returns a view of the node for while it runs.
@@ -188,7 +188,7 @@ impl Server {
     pub async fn run(self, shutdown: impl Future<Output = ()>) -> Result<(), ServeError> {
         let Self {
             driver,
-            shutdown: patience,
+            shutdown: drain_timeout,
         } = self;
         let receiver: Rc<dyn Receiver> = driver.clone();
         driver.transport.start(&receiver);
@@ -200,7 +200,7 @@ impl Server {
             () = driver.told_to_stop.notified() => {}
             () = driver.run_parts() => {}
         }
-        driver.stop(patience).await;
+        driver.stop(drain_timeout).await;
         let node = driver.node.borrow().id();
         match driver.disowned.take() {
             Some((Status::AlreadyRunning, why)) => Err(ServeError::AlreadyRunning { node, why }),

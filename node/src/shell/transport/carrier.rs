@@ -18,10 +18,10 @@ use tokio::sync::Notify;
 use tokio::task::spawn_local;
 use tokio::time::timeout;
 
+use super::connection_limits::{ConnectionLimits, Handshake, TransportMetrics};
 use super::endpoint::{self, OtherFamily};
 use super::frames::close;
 use super::peer::{Dialer, PeerLink};
-use super::places::{Handshake, Places, TransportMetrics};
 use super::socket::Socket;
 use super::table::{Change, Stream, Table};
 use super::tls::{ALPN_CLIENT, ALPN_PEER, NodeTls};
@@ -99,7 +99,7 @@ pub(super) struct Shared {
     /// The cluster's version, which every peer must have.
     pub(super) oldest_peer: Cell<Version>,
     pub(super) table: RefCell<Table>,
-    pub(super) places: Rc<Places>,
+    pub(super) limits: Rc<ConnectionLimits>,
     /// The refusals of peers that were logged, by address.
     refused: RefCell<BTreeMap<SocketAddr, Reminder>>,
     requests: Cell<usize>,
@@ -118,7 +118,7 @@ impl Transport {
     ) -> io::Result<Self> {
         let endpoint = endpoint::open(socket, tls, local.life.boot, &settings)?;
         let dial_config = endpoint::dial_config(tls, &settings)?;
-        let places = Rc::new(Places::new(&settings));
+        let limits = Rc::new(ConnectionLimits::new(&settings));
         let shared = Shared {
             endpoint,
             other_family: OtherFamily::default(),
@@ -129,7 +129,7 @@ impl Transport {
             is_draining: Cell::new(false),
             oldest_peer: Cell::new(Version::OLDEST),
             table: RefCell::default(),
-            places,
+            limits,
             refused: RefCell::default(),
             requests: Cell::new(0),
             quiet: Notify::new(),
@@ -153,7 +153,7 @@ impl Transport {
         let shared = self.shared.clone();
         spawn_local(async move {
             while let Some(incoming) = shared.endpoint.accept().await {
-                if shared.places.is_busy()
+                if shared.limits.is_busy()
                     && !incoming.remote_address_validated()
                     && incoming.may_retry()
                 {
@@ -162,7 +162,7 @@ impl Transport {
                         tracing::debug!(%error, "an address cannot be validated");
                     }
                 } else if let Some(handshake) = shared
-                    .places
+                    .limits
                     .begin_handshake(incoming.remote_address().ip())
                 {
                     spawn_local(shared.clone().accept(incoming, handshake));
@@ -235,7 +235,7 @@ impl Transport {
             settings,
             dial_config,
             is_draining,
-            places,
+            limits,
             ..
         } = &*self.shared;
         dial_config.replace(endpoint::dial_config(tls, settings)?);
@@ -243,7 +243,7 @@ impl Transport {
             endpoint.set_server_config(Some(endpoint::server_config(tls, settings)?));
         }
         self.shared.tls.replace(tls.clone());
-        for connection in places.connections() {
+        for connection in limits.connections() {
             self.shared.keeps(&connection);
         }
         Ok(())
@@ -253,7 +253,7 @@ impl Transport {
     pub fn metrics(&self) -> TransportMetrics {
         TransportMetrics {
             certificate_end: self.shared.tls.borrow().expiry().at(),
-            ..self.shared.places.metrics()
+            ..self.shared.limits.metrics()
         }
     }
 

@@ -16,9 +16,9 @@ use tokio::time::timeout;
 
 use super::budget::Held;
 use super::carrier::{HANDSHAKE_TIME, Shared};
+use super::connection_limits::Client;
 use super::ending::CertificateEnd;
 use super::frames::{FrameReader, ReadError, SendError, SendQueue, close};
-use super::places::Client;
 use super::table::Stream;
 use super::tls;
 use crate::core::{Input, ReplyTo};
@@ -31,7 +31,7 @@ const WAITING_BYTES: usize = 1 << 20;
 /// Expected size in bytes of a stream's first replies.
 const FIRST_EXPECTED_BYTES: usize = 1 << 20;
 /// How long an invited machine, whose certificate has no rights, keeps its connection after the
-/// invitation has ended. It may have been admitted at the last moment, and wait for the answer.
+/// invitation has ended. It may have joined at the last moment, and wait for the answer.
 const INVITED_GRACE: Duration = Duration::from_secs(60);
 
 /// A client's stream.
@@ -101,7 +101,7 @@ impl ClientStream {
 
     /// Takes memory for a request of `len` bytes and its reply. Waits while the client does not
     /// read its replies, or has too many requests under way.
-    async fn admit(&self, len: usize) -> Held {
+    async fn reserve(&self, len: usize) -> Held {
         self.queue.below(WAITING_BYTES).await;
         while self.in_flight.borrow().len() >= MAX_IN_FLIGHT {
             self.answered.notified().await;
@@ -132,7 +132,7 @@ pub(super) async fn serve(shared: Rc<Shared>, connection: quinn::Connection) {
     if !shared.keeps(&connection) {
         return;
     }
-    let Some(client) = shared.places.enter(&connection) else {
+    let Some(client) = shared.limits.enter(&connection) else {
         return close(
             &connection,
             Status::Overloaded,
@@ -157,7 +157,7 @@ pub(super) async fn serve(shared: Rc<Shared>, connection: quinn::Connection) {
             Ok(_) = connection.read_datagram() => close(&connection, Status::BadFrame, "clients send no datagrams"),
         }
     }
-    shared.places.leave(&client);
+    shared.limits.leave(&client);
 }
 
 /// Serves one stream of a client.
@@ -168,8 +168,8 @@ async fn serve_stream(
     end: CertificateEnd,
     (send, recv): (SendStream, RecvStream),
 ) {
-    let (connection, patience) = (client.connection.clone(), shared.settings.patience);
-    let mut frames = FrameReader::new(recv, patience);
+    let (connection, stall_timeout) = (client.connection.clone(), shared.settings.patience);
+    let mut frames = FrameReader::new(recv, stall_timeout);
     let stream = Rc::new(ClientStream {
         queue: Rc::new(SendQueue::within(&client.budget)),
         ended: Notify::new(),
@@ -198,7 +198,7 @@ async fn serve_stream(
         table.streams.insert(number, Stream::Client(stream.clone()));
         number
     };
-    let mut writer = spawn_local(stream.queue.clone().write_to(send, patience));
+    let mut writer = spawn_local(stream.queue.clone().write_to(send, stall_timeout));
     let reading = async {
         let read = read_requests(&shared, &stream, (number, version), &mut frames).await;
         if read.is_ok() {
@@ -269,9 +269,9 @@ async fn read_requests(
         let Some(len) = frames.next_len().await? else {
             return Ok(());
         };
-        shared.places.note_request(&stream.client);
+        shared.limits.note_request(&stream.client);
         let waiting = stream.client.wait();
-        let held = stream.admit(len).await;
+        let held = stream.reserve(len).await;
         drop(waiting);
         let frame = match frames.next(version).await? {
             Some(Ok(frame)) => frame,

@@ -69,16 +69,16 @@ pub(super) struct FrameReader {
     buffer: BytesMut,
     chunks: [Bytes; READ_AHEAD],
     /// How long a frame may take after its first byte.
-    patience: Duration,
+    stall_timeout: Duration,
 }
 
 impl FrameReader {
-    pub(super) fn new(stream: RecvStream, patience: Duration) -> Self {
+    pub(super) fn new(stream: RecvStream, stall_timeout: Duration) -> Self {
         Self {
             stream,
             buffer: BytesMut::new(),
             chunks: Default::default(),
-            patience,
+            stall_timeout,
         }
     }
 
@@ -131,7 +131,7 @@ impl FrameReader {
         let read = if self.buffer.is_empty() {
             reading.await?
         } else {
-            let due = *due.get_or_insert_with(|| Instant::now() + self.patience);
+            let due = *due.get_or_insert_with(|| Instant::now() + self.stall_timeout);
             timeout_at(due, reading)
                 .await
                 .map_err(|_| ReadError::Late)??
@@ -233,16 +233,16 @@ impl SendQueue {
     /// Writes everything that is pushed to the stream.
     ///
     /// Returns after [`finish`](Self::finish), once the other side has acknowledged everything.
-    /// Fails if the stream is lost, or if the other side reads nothing for as long as `patience`.
+    /// Fails if the stream is lost, or if the other side reads nothing for as long as `stall_timeout`.
     pub(super) async fn write_to(
         self: Rc<Self>,
         mut stream: SendStream,
-        patience: Duration,
+        stall_timeout: Duration,
     ) -> Result<(), SendError> {
         loop {
             let chunk = self.waiting.borrow_mut().take_first(WRITE_BYTES);
             if !chunk.is_empty() {
-                timeout(patience, stream.write_chunk(chunk))
+                timeout(stall_timeout, stream.write_chunk(chunk))
                     .await
                     .map_err(|_| SendError::Stalled)??;
                 self.gathered.set(self.len());

@@ -15,11 +15,11 @@
 mod budget;
 mod carrier;
 mod client;
+mod connection_limits;
 mod ending;
 mod endpoint;
 mod frames;
 mod peer;
-mod places;
 mod socket;
 mod table;
 pub mod tls;
@@ -27,6 +27,6 @@ mod versions;
 
 pub use crate::config::{ETHERNET_MTU, LARGEST_MTU, TransportSettings};
 pub use carrier::{Local, Membership, Receiver, Transport};
+pub use connection_limits::TransportMetrics;
 pub use ending::refusal;
-pub use places::TransportMetrics;
 pub use socket::Socket;

@@ -13,6 +13,7 @@ use dunlin_protocol::register::{
 };
 use dunlin_protocol::{Ballot, Content, Millis, Record, Stamp, Times};
 
+#[allow(deprecated)]
 const TIMES: Times = Times {
     op_lifetime: Duration::from_millis(10),
     hint_window: Duration::from_millis(20),

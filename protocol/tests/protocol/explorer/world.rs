@@ -18,6 +18,7 @@ use super::replica::Replica;
 use super::scenario::{Scenario, Step};
 
 /// Short times, in the proportions of the real ones.
+#[allow(deprecated)]
 pub(crate) const TIMES: Times = Times {
     op_lifetime: Duration::from_secs(2),
     hint_window: Duration::from_secs(2),

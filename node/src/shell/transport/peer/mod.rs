@@ -45,7 +45,7 @@ const MAX_REQUEST_BYTES: usize = 16 << 20;
 const MAX_WAITING_BYTES: usize = 64 << 20;
 
 /// Shortest time in which a peer has to acknowledge a packet.
-const SHORTEST_PATIENCE: Duration = Duration::from_millis(100);
+const MIN_ACK_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// A connection to a peer, with the queues of its two streams.
 pub(super) struct PeerLink {
@@ -88,13 +88,13 @@ impl PeerLink {
     /// a packet. Needs two answers, because the first one may have been sent before the process
     /// ended.
     pub(super) async fn answers(&self) -> bool {
-        let patience = (3 * self.connection.rtt()).max(SHORTEST_PATIENCE);
+        let ack_timeout = (3 * self.connection.rtt()).max(MIN_ACK_TIMEOUT);
         for _ in 0..2 {
             let heard = self.connection.stats().udp_rx.datagrams;
             if self.connection.send_datagram(Bytes::new()).is_err() {
                 return false;
             }
-            if timeout(patience, self.connection.closed()).await.is_ok() {
+            if timeout(ack_timeout, self.connection.closed()).await.is_ok() {
                 return false;
             }
             if self.connection.stats().udp_rx.datagrams == heard {

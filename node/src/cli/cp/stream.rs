@@ -11,11 +11,11 @@ use crate::cli::failure::Failure;
 use crate::cli::output::{Output, done, json_bytes};
 use crate::cli::progress::Meter;
 use crate::cli::retry::persevere;
-use crate::cli::transfer;
+use crate::cli::values;
 
 /// Stores what comes from stdin.
 pub(super) async fn store(common: &Common, client: &Client, key: &Key) -> Result<Tally, Failure> {
-    let input = transfer::Input::open(common, Source::Stdin).await?;
+    let input = values::Input::open(common, Source::Stdin).await?;
     let meter = input.meter();
     let stored = client.put_stream(key.to_bytes(), input).await;
     meter.finish(stored.as_ref().ok().map(|uploaded| &uploaded.hash));
@@ -33,7 +33,7 @@ pub(super) async fn print(client: &Client, key: &Key, output: &mut Output) -> Re
         return Err(Failure::new(Status::Corruption, message));
     }
     if output.is_json() {
-        let value = transfer::for_json(found).await?;
+        let value = values::for_json(found).await?;
         let mut object = done("copied 1 file");
         object.extend([json_bytes("value", &value)]);
         return output.object(object);
@@ -42,7 +42,7 @@ pub(super) async fn print(client: &Client, key: &Key, output: &mut Output) -> Re
         Meter::new(output.is_terminal(), Some(found.len)),
         found.hash,
     );
-    transfer::print(&mut found, output, &meter).await?;
+    values::print(&mut found, output, &meter).await?;
     meter.finish(Some(&hash));
     Ok(())
 }

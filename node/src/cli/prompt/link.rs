@@ -1,4 +1,4 @@
-//! [`Link`]: the connection that the commands of a shell share.
+//! [`Link`]: the connection that the commands of a prompt share.
 
 use std::cell::RefCell;
 
@@ -24,7 +24,7 @@ impl Link {
         Ok(link)
     }
 
-    /// Returns the common options of the shell.
+    /// Returns the common options of the prompt.
     pub(super) fn common(&self) -> &Common {
         &self.common
     }

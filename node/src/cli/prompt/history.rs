@@ -1,4 +1,4 @@
-//! The file in which the shell keeps what was typed.
+//! The file in which the prompt keeps what was typed.
 
 use std::fs::{self, OpenOptions, Permissions};
 use std::io;

@@ -51,7 +51,7 @@ impl Input {
                 }
                 (Box::pin(file), found.is_file().then_some(found.len()))
             }
-            Source::Stdin | Source::Pipe if common.in_shell => {
+            Source::Stdin | Source::Pipe if common.at_prompt => {
                 return Err(Failure::usage(
                     "the value is missing: the shell reads its commands from stdin, so pass VALUE or --file FILE",
                 ));
@@ -128,7 +128,7 @@ pub(crate) async fn send(
     let upload = put.upload_id();
     let interrupted = async {
         // The shell handles Ctrl-C by itself.
-        if common.in_shell || tokio::signal::ctrl_c().await.is_err() {
+        if common.at_prompt || tokio::signal::ctrl_c().await.is_err() {
             std::future::pending::<()>().await;
         }
     };

@@ -49,7 +49,7 @@ Examples:
   printf 'put a 1\\nincr a\\n' | dunlin shell --json")]
 pub(crate) struct RawShell {}
 
-struct Shell {
+struct Prompt {
     link: Rc<Link>,
     /// The options of the shell, as they were typed.
     options: RawCommon,
@@ -63,24 +63,24 @@ pub(crate) fn run(common: Common, options: RawCommon) -> Result<u8, Failure> {
     let (stop, stopped) = oneshot::channel::<()>();
     // This thread keeps the connections alive while the user types.
     let driver = std::thread::spawn(move || runtime.block_on(stopped));
-    let shell = Shell {
+    let prompt = Prompt {
         link: Rc::new(handle.block_on(Link::open(common))?),
         options,
         runtime: handle,
     };
     let ended = if io::stdin().is_terminal() {
-        shell.interact().map(|()| 0)
+        prompt.interact().map(|()| 0)
     } else {
-        shell.run_script()
+        prompt.run_script()
     };
-    shell.runtime.block_on(shell.link.close());
+    prompt.runtime.block_on(prompt.link.close());
     drop(stop);
     let joined = driver.join();
     assert!(joined.is_ok(), "the driver does not panic");
     ended
 }
 
-impl Shell {
+impl Prompt {
     /// Runs what is typed until Ctrl-D.
     fn interact(&self) -> Result<(), Failure> {
         let cannot = |e: ReadlineError| Failure::local(format!("cannot read the terminal: {e}"));
@@ -190,7 +190,7 @@ impl Shell {
                 "this command does not use the connection: run it outside of `dunlin shell`",
             ));
         };
-        common.in_shell = true;
+        common.at_prompt = true;
         // Another cluster or another time limit needs a client of its own.
         let own = self.link.common();
         let is_same =

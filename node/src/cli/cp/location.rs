@@ -43,7 +43,7 @@ pub(crate) struct RawCopy {
 
 /// The source or the destination of a copy.
 #[derive(Clone, PartialEq, Eq, Debug)]
-enum Place {
+enum Location {
     Local(PathBuf),
     /// Stdin or stdout.
     Standard,
@@ -98,22 +98,22 @@ impl TryFrom<RawCopy> for Copy {
             )),
             false => key(OsString::from_vec(prefix)),
         };
-        match (place(raw.src)?, place(raw.dst)?) {
-            (Place::Standard, Place::Remote { keyspace, prefix }) => Ok(Self::Stdin {
+        match (location(raw.src)?, location(raw.dst)?) {
+            (Location::Standard, Location::Remote { keyspace, prefix }) => Ok(Self::Stdin {
                 keyspace,
                 key: single(prefix)?,
             }),
-            (Place::Remote { keyspace, prefix }, Place::Standard) => Ok(Self::Stdout {
+            (Location::Remote { keyspace, prefix }, Location::Standard) => Ok(Self::Stdout {
                 keyspace,
                 key: single(prefix)?,
             }),
-            (Place::Local(source), Place::Remote { keyspace, prefix }) => Ok(Self::Up {
+            (Location::Local(source), Location::Remote { keyspace, prefix }) => Ok(Self::Up {
                 source,
                 keyspace,
                 prefix,
                 recursive,
             }),
-            (Place::Remote { keyspace, prefix }, Place::Local(target)) => {
+            (Location::Remote { keyspace, prefix }, Location::Local(target)) => {
                 if !recursive && (prefix.is_empty() || prefix.ends_with(b"/")) {
                     return Err(Failure::usage(
                         "SRC is a folder in the cluster: add -r to copy it",
@@ -131,35 +131,35 @@ impl TryFrom<RawCopy> for Copy {
                     recursive,
                 })
             }
-            (Place::Local(_) | Place::Standard, Place::Local(_) | Place::Standard) => {
+            (Location::Local(_) | Location::Standard, Location::Local(_) | Location::Standard) => {
                 Err(Failure::usage(
                     "both sides are local: one of them must be dunlin://KEYSPACE/PREFIX",
                 ))
             }
-            (Place::Remote { .. }, Place::Remote { .. }) => Err(Failure::usage(
+            (Location::Remote { .. }, Location::Remote { .. }) => Err(Failure::usage(
                 "both sides are in the cluster: one of them must be a local path",
             )),
         }
     }
 }
 
-fn place(text: OsString) -> Result<Place, Failure> {
+fn location(text: OsString) -> Result<Location, Failure> {
     let bytes = text.into_vec();
     let Some(rest) = bytes.strip_prefix(b"dunlin://") else {
         if bytes.is_empty() {
             return Err(Failure::usage("SRC and DST must not be empty"));
         }
         if bytes == b"-" {
-            return Ok(Place::Standard);
+            return Ok(Location::Standard);
         }
-        return Ok(Place::Local(OsString::from_vec(bytes).into()));
+        return Ok(Location::Local(OsString::from_vec(bytes).into()));
     };
     let (keyspace, prefix) = match rest.iter().position(|b| *b == b'/') {
         Some(at) => (&rest[..at], &rest[at + 1..]),
         None => (rest, &[][..]),
     };
     match std::str::from_utf8(keyspace) {
-        Ok(name) if !name.is_empty() => Ok(Place::Remote {
+        Ok(name) if !name.is_empty() => Ok(Location::Remote {
             keyspace: name.to_owned(),
             prefix: prefix.to_vec(),
         }),

@@ -1,4 +1,4 @@
-//! `Places`: how many connections there may be, in total and from one address, and their memory.
+//! `ConnectionLimits`: how many connections there may be, in total and from one address, and their memory.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
@@ -14,7 +14,7 @@ use crate::settings::Settings;
 /// The connections of each address. If there are too many, the one that has been idle longest makes
 /// way for a new one.
 #[derive(Clone, Debug)]
-pub(super) struct Places {
+pub(super) struct ConnectionLimits {
     taken: Arc<Mutex<BTreeMap<IpAddr, Taken>>>,
     budget: Budget,
     total: usize,
@@ -37,19 +37,19 @@ struct Connection {
     lost: Arc<Notify>,
 }
 
-/// The place of a connection. It becomes free when it is dropped.
+/// The slot of a connection. It becomes free when it is dropped.
 #[derive(Debug)]
-pub(super) struct Place {
-    places: Places,
+pub(super) struct Slot {
+    limits: ConnectionLimits,
     address: IpAddr,
     /// The memory that all connections of the address share.
     pub(super) budget: Budget,
     pub(super) pulse: Pulse,
-    /// Notified if another connection gets the place.
+    /// Notified if another connection gets the slot.
     pub(super) lost: Arc<Notify>,
 }
 
-impl Places {
+impl ConnectionLimits {
     pub(super) fn new(settings: &Settings, budget: Budget, metrics: Metrics) -> Self {
         let share = settings.max_connections_per_address.saturating_mul(100);
         Self {
@@ -62,8 +62,8 @@ impl Places {
         }
     }
 
-    /// Returns a place, or `None` if there are too many connections and none is idle.
-    pub(super) fn take(&self, address: IpAddr) -> Option<Place> {
+    /// Returns a slot, or `None` if there are too many connections and none is idle.
+    pub(super) fn take(&self, address: IpAddr) -> Option<Slot> {
         let address = network_of(address);
         let mut taken = self.taken.lock().unwrap_or_else(PoisonError::into_inner);
         let own = taken.get(&address).map_or(0, |own| own.connections.len());
@@ -86,8 +86,8 @@ impl Places {
             pulse: pulse.clone(),
             lost: lost.clone(),
         });
-        Some(Place {
-            places: self.clone(),
+        Some(Slot {
+            limits: self.clone(),
             address,
             budget: own.budget.clone(),
             pulse,
@@ -99,10 +99,10 @@ impl Places {
 /// Closes the connection that has been idle longest, of this address or of all. Returns `false` if
 /// none is idle.
 fn close_idle(taken: &mut BTreeMap<IpAddr, Taken>, address: Option<IpAddr>) -> bool {
-    let places = taken
+    let addresses = taken
         .iter()
         .filter(|(own, _)| address.is_none_or(|address| address == **own));
-    let connections = places.flat_map(|(address, own)| {
+    let connections = addresses.flat_map(|(address, own)| {
         let numbered = own.connections.iter().enumerate();
         numbered.filter_map(move |(at, one)| Some((one.pulse.idle_since()?, *address, at)))
     });
@@ -123,10 +123,10 @@ fn network_of(address: IpAddr) -> IpAddr {
     }
 }
 
-impl Drop for Place {
+impl Drop for Slot {
     fn drop(&mut self) {
-        self.places.metrics.connections.dec();
-        let taken = &self.places.taken;
+        self.limits.metrics.connections.dec();
+        let taken = &self.limits.taken;
         let mut taken = taken.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(own) = taken.get_mut(&self.address) {
             own.connections
@@ -142,22 +142,22 @@ impl Drop for Place {
 mod tests {
     use super::*;
 
-    fn places(settings: &Settings) -> Places {
-        Places::new(settings, Budget::new(settings.memory), Metrics::new(None))
+    fn limits(settings: &Settings) -> ConnectionLimits {
+        ConnectionLimits::new(settings, Budget::new(settings.memory), Metrics::new(None))
     }
 
     #[test]
-    fn places_are_limited_in_total_and_for_each_address() {
+    fn connections_are_limited_in_total_and_for_each_address() {
         let listen = ([127, 0, 0, 1], 0).into();
         let settings = Settings {
             max_connections: 3,
             max_connections_per_address: 2,
             ..Settings::new(listen)
         };
-        let places = places(&settings);
+        let limits = limits(&settings);
         let take = |address: &str| {
-            let place = places.take(address.parse().expect("an address"))?;
-            Some((place.pulse.begin(), place))
+            let slot = limits.take(address.parse().expect("an address"))?;
+            Some((slot.pulse.begin(), slot))
         };
         let (first, second) = (take("2001:db8::1"), take("2001:db8::2"));
         assert!(first.is_some() && second.is_some());
@@ -167,19 +167,19 @@ mod tests {
         drop((first, other));
         assert!(take("::ffff:192.0.2.2").is_some());
         drop(second);
-        assert!(places.taken.lock().expect("no panic").is_empty());
+        assert!(limits.taken.lock().expect("no panic").is_empty());
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_proxy_that_may_have_all_connections_may_have_all_memory() {
         let usual = Settings::new(([127, 0, 0, 1], 0).into());
         for (per_address, gets_all) in [(512, false), (1_024, true)] {
-            let places = places(&Settings {
+            let limits = limits(&Settings {
                 max_connections_per_address: per_address,
                 ..usual.clone()
             });
-            let place = places.take([192, 0, 2, 1].into()).expect("it is the first");
-            let half = || place.budget.reserve_for_transfer(96 << 20);
+            let slot = limits.take([192, 0, 2, 1].into()).expect("it is the first");
+            let half = || slot.budget.reserve_for_transfer(96 << 20);
             let _first = half().await.expect("it is free");
             assert_eq!(half().await.is_ok(), gets_all);
         }
@@ -187,22 +187,22 @@ mod tests {
 
     #[tokio::test]
     async fn an_idle_connection_makes_way() {
-        let places = places(&Settings {
+        let limits = limits(&Settings {
             max_connections: 3,
             max_connections_per_address: 2,
             ..Settings::new(([127, 0, 0, 1], 0).into())
         });
-        let take = |last| places.take([192, 0, 2, last].into());
+        let take = |last| limits.take([192, 0, 2, last].into());
         let busy = take(1).expect("it is the first");
         let _request = busy.pulse.begin();
-        let second = take(1).expect("there is another place");
+        let second = take(1).expect("there is another slot");
         let third = take(1).expect("the second one is idle");
         second.lost.notified().await;
         drop(second);
         let _other = take(2).expect("this address has none yet");
         let _another = take(3).expect("the third one is idle longest");
         third.lost.notified().await;
-        let all = places.taken.lock().expect("no panic");
+        let all = limits.taken.lock().expect("no panic");
         assert_eq!(all.len(), 3);
     }
 }

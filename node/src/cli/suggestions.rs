@@ -1,4 +1,4 @@
-//! Hints for people who know the commands of other stores.
+//! Suggestions for people who know the commands of other stores.
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 

@@ -13,7 +13,7 @@ use super::{Done, HASH, IN_FLIGHT, Tally, turn};
 use crate::cli::failure::Failure;
 use crate::cli::progress::{Meter, Progress};
 use crate::cli::retry::{next_page, persevere};
-use crate::cli::transfer::save;
+use crate::cli::values::save;
 
 /// Number of keys that are listed per request.
 const PAGE: u32 = 1_024;

@@ -16,7 +16,7 @@ use super::{Done, HASH, IN_FLIGHT, Tally, turn};
 use crate::cli::failure::Failure;
 use crate::cli::progress::{Meter, Progress};
 use crate::cli::retry::persevere;
-use crate::cli::transfer::{Input, blocking, hex};
+use crate::cli::values::{Input, blocking, hex};
 
 pub(super) async fn run(
     client: Client,

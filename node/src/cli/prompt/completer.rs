@@ -13,8 +13,8 @@ use super::link::Link;
 use super::words;
 use crate::cli::args::Args;
 
-/// How long the shell looks for keys. It shows those that it has found until then.
-const PATIENCE: Duration = Duration::from_millis(400);
+/// How long the prompt looks for keys. It shows those that it has found until then.
+const SEARCH_TIMEOUT: Duration = Duration::from_millis(400);
 /// Maximum number of keys to offer.
 const MAX_KEYS: u64 = 100;
 /// Commands that take keys, and how many of their first arguments are keys.
@@ -38,7 +38,7 @@ const LEVELS: [&str; 6] = ["one", "two", "three", "quorum", "all", "serial"];
 enum Wanted {
     /// One of these words.
     Word(Vec<String>),
-    /// A key of this keyspace. `None` means the keyspace of the shell.
+    /// A key of this keyspace. `None` means the keyspace of the prompt.
     Key(Option<String>),
     Keyspace,
 }
@@ -66,7 +66,7 @@ impl Completer {
         let keyspace = keyspace.unwrap_or_else(|| self.link.common().keyspace.clone());
         let client = client.in_keyspace(&keyspace);
         let scan = client.scan().prefix(prefix.to_owned()).keys_only();
-        let mut pages = scan.limit(MAX_KEYS).timeout(PATIENCE).pages();
+        let mut pages = scan.limit(MAX_KEYS).timeout(SEARCH_TIMEOUT).pages();
         let mut keys = Vec::new();
         let search = async {
             while let Ok(Some(entries)) = pages.next().await {
@@ -79,7 +79,7 @@ impl Completer {
         // If the time is over, the keys found so far are still useful.
         let _ = self
             .runtime
-            .block_on(async { tokio::time::timeout(PATIENCE, search).await });
+            .block_on(async { tokio::time::timeout(SEARCH_TIMEOUT, search).await });
         keys.sort_unstable();
         keys
     }

@@ -1,4 +1,4 @@
-//! [`Places`]: limits the clients and the handshakes of a node, so that no address can take them
+//! [`ConnectionLimits`]: limits the clients and the handshakes of a node, so that no address can take them
 //! all. An idle client makes way for a new one.
 
 use std::cell::{Cell, RefCell};
@@ -19,7 +19,7 @@ use crate::config::TransportSettings;
 const IDLE_BYTES: usize = 2 * NARROW_WINDOW as usize + READ_AHEAD_BYTES;
 
 /// The clients and handshakes of a node, and their memory. Peers do not count.
-pub(super) struct Places {
+pub(super) struct ConnectionLimits {
     max_clients: usize,
     max_per_address: usize,
     max_handshakes: usize,
@@ -28,7 +28,7 @@ pub(super) struct Places {
     addresses: RefCell<BTreeMap<IpAddr, Rc<Address>>>,
     clients: RefCell<BTreeMap<u64, Rc<Client>>>,
     handshakes: Cell<usize>,
-    /// Number of clients that found no place.
+    /// Number of clients that found no slot.
     refused: Cell<u64>,
     /// Counts requests and connections. Orders clients by their last activity.
     now: Cell<u64>,
@@ -89,7 +89,7 @@ impl Drop for Waiting<'_> {
     }
 }
 
-impl Places {
+impl ConnectionLimits {
     pub(super) fn new(settings: &TransportSettings) -> Self {
         Self {
             max_clients: settings.max_clients,
@@ -121,7 +121,7 @@ impl Places {
         self.handshakes.get() >= self.max_handshakes / 4
     }
 
-    /// Admits a handshake. Returns `None` if there are too many, or too many from this address.
+    /// Begins a handshake. Returns `None` if there are too many, or too many from this address.
     pub(super) fn begin_handshake(self: &Rc<Self>, from: IpAddr) -> Option<Handshake> {
         let address = self.address(from);
         if self.handshakes.get() >= self.max_handshakes
@@ -133,23 +133,23 @@ impl Places {
         self.handshakes.set(self.handshakes.get() + 1);
         address.handshakes.set(address.handshakes.get() + 1);
         Some(Handshake {
-            places: self.clone(),
+            limits: self.clone(),
             address,
         })
     }
 
-    /// Gives a place to a client. If none is free, closes the connection that has been idle
+    /// Gives a slot to a client. If none is free, closes the connection that has been idle
     /// longest. Returns `None` if all clients are busy.
     pub(super) fn enter(&self, connection: &Connection) -> Option<Rc<Client>> {
         let address = self.address(connection.remote_address().ip());
         let has_memory = || address.budget.fits(IDLE_BYTES);
-        let is_admitted = (address.clients.get() < self.max_per_address
+        let has_slot = (address.clients.get() < self.max_per_address
             || self.close_idle(Some(&address)))
             && (self.clients.borrow().len() < self.max_clients || self.close_idle(None))
             && (has_memory()
                 || self.close_idle(Some(&address)) && has_memory()
                 || self.close_idle(None) && has_memory());
-        if !is_admitted {
+        if !has_slot {
             self.refused.set(self.refused.get() + 1);
             self.forget_unused(&address);
             return None;
@@ -170,7 +170,7 @@ impl Places {
         Some(client)
     }
 
-    /// Takes back the place of a client whose connection is gone.
+    /// Takes back the slot of a client whose connection is gone.
     pub(super) fn leave(&self, client: &Client) {
         if self.clients.borrow_mut().remove(&client.number).is_none() {
             return;
@@ -216,7 +216,7 @@ impl Places {
         close(
             &client.connection,
             Status::Ok,
-            "the connection was idle, and another client needs its place",
+            "the connection was idle, and another client needs its slot",
         );
         self.leave(&client);
         true
@@ -271,17 +271,17 @@ impl Client {
 
 /// A handshake under way. It ends when this is dropped.
 pub(super) struct Handshake {
-    places: Rc<Places>,
+    limits: Rc<ConnectionLimits>,
     address: Rc<Address>,
 }
 
 impl Drop for Handshake {
     fn drop(&mut self) {
-        self.places.handshakes.set(self.places.handshakes.get() - 1);
+        self.limits.handshakes.set(self.limits.handshakes.get() - 1);
         self.address
             .handshakes
             .set(self.address.handshakes.get() - 1);
-        self.places.forget_unused(&self.address);
+        self.limits.forget_unused(&self.address);
     }
 }
 
@@ -309,16 +309,16 @@ mod tests {
 
     #[test]
     fn one_address_takes_half_of_the_handshakes_and_gives_them_back() {
-        let places = Rc::new(Places::new(&TransportSettings {
+        let limits = Rc::new(ConnectionLimits::new(&TransportSettings {
             max_handshakes: 8,
             ..Default::default()
         }));
         let (one, other) = (IpAddr::from([10, 0, 0, 1]), IpAddr::from([10, 0, 0, 2]));
-        let mut begun: Vec<_> = std::iter::from_fn(|| places.begin_handshake(one)).collect();
+        let mut begun: Vec<_> = std::iter::from_fn(|| limits.begin_handshake(one)).collect();
         assert_eq!(begun.len(), 4);
-        begun.extend(std::iter::from_fn(|| places.begin_handshake(other)));
-        assert!(begun.len() == 8 && places.is_busy());
+        begun.extend(std::iter::from_fn(|| limits.begin_handshake(other)));
+        assert!(begun.len() == 8 && limits.is_busy());
         drop(begun);
-        assert!(places.addresses.borrow().is_empty() && !places.is_busy());
+        assert!(limits.addresses.borrow().is_empty() && !limits.is_busy());
     }
 }

@@ -2,7 +2,7 @@
 
 mod down;
 mod local;
-mod place;
+mod location;
 mod stream;
 mod up;
 
@@ -15,7 +15,7 @@ use super::failure::Failure;
 use super::output::{Output, counted, done, human_bytes};
 use super::progress::Progress;
 
-pub(crate) use place::{Copy, RawCopy};
+pub(crate) use location::{Copy, RawCopy};
 
 /// Maximum number of files that are copied at the same time.
 const IN_FLIGHT: usize = 64;
