@@ -101,7 +101,7 @@ impl Draft {
     }
 
     /// Returns the keyspace and the key, unless the request has a mistake.
-    async fn origin(&mut self) -> Result<(KeyspaceId, Key), Error> {
+    async fn locate(&mut self) -> Result<(KeyspaceId, Key), Error> {
         if let Some(mistake) = self.mistake.take() {
             return Err(mistake);
         }
@@ -124,7 +124,7 @@ impl Draft {
         wants_current: bool,
     ) -> Result<Answer, Error> {
         let is_named = self.keyspace.is_none();
-        let (mut keyspace, key) = self.origin().await?;
+        let (mut keyspace, key) = self.locate().await?;
         let core = &self.client.core;
         let Ended { outcome, op_id } = loop {
             let mut action = action.clone();

@@ -92,7 +92,7 @@ impl Write {
         is_resumed: bool,
     ) -> Result<(u64, [u8; 32]), Error> {
         self.check()?;
-        let (keyspace, key) = self.draft.place().await?;
+        let (keyspace, key) = self.draft.locate().await?;
         let core = self.draft.client.core.clone();
         let is_large = |len| len > WHOLE_LEN as u64;
         if len.exact.is_none_or(is_large) {

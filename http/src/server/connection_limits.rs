@@ -1,4 +1,5 @@
-//! `ConnectionLimits`: how many connections there may be, in total and from one address, and their memory.
+//! `ConnectionLimits`: how many connections there may be, in total and from one address, and their
+//! memory.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};

@@ -30,6 +30,8 @@ mod progress;
 mod prompt;
 mod question;
 mod receipt;
+#[cfg(test)]
+mod reference;
 mod retry;
 mod rights;
 mod scan;
@@ -189,7 +191,8 @@ fn of_clap(error: &clap::Error, typed: &[OsString]) -> Option<Failure> {
             let text = error.render().to_string();
             let mut text = text.strip_prefix("error: ").unwrap_or(&text).trim_end();
             let suggestion = suggestions::of(error).map(|command| {
-                // Keep only the line that says what is wrong. The others contain another suggestion.
+                // Keep only the line that says what is wrong. The others contain another
+                // suggestion.
                 text = text.lines().next().unwrap_or_default();
                 format!(". Try `dunlin {command}`")
             });

@@ -15,8 +15,8 @@ use super::{
 };
 use crate::config::ids::path_of;
 
-/// The configuration file. Relative paths start at the folder of the file. A field that is left out
-/// has the default named in its description.
+/// The configuration file of `dunlin serve`. Relative paths start at the folder of the file. A
+/// setting that is left out has its default.
 ///
 /// A file may be for several nodes, which then run in one process. `{id}` stands for the id of each
 /// of them in `data`, `tls.cert` and `tls.key`. The nodes share `http` and the memory for caches,

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{ConfigProblem, in_range};
 
-/// The section `[http]` of the file. Without it, the node serves no HTTP.
+/// The HTTP interface. Without this section, the node serves no HTTP.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct HttpSection {

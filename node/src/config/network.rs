@@ -69,7 +69,7 @@ impl Default for TransportSettings {
     }
 }
 
-/// The section `[network]` of the file.
+/// The connections to peers and to clients of Dunlin's own protocol.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct NetworkSection {

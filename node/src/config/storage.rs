@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{ConfigProblem, in_range};
 
-/// The section `[storage]` of the file. Sizes are in bytes, or text such as `"64MiB"`.
+/// The storage engine and its scrubber. Sizes are in bytes, or text such as `"64MiB"`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct StorageSection {

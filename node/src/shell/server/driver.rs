@@ -147,8 +147,8 @@ impl Driver {
         }
     }
 
-    /// Shuts the node down: it answers what is under way for up to `drain_timeout`, writes the log's
-    /// end, and closes its connections.
+    /// Shuts the node down: it answers what is under way for up to `drain_timeout`, writes the
+    /// log's end, and closes its connections.
     pub(super) async fn stop(&self, drain_timeout: Duration) {
         tracing::info!("stopping");
         self.receive(Input::Stopping);

@@ -1,5 +1,5 @@
-//! [`ConnectionLimits`]: limits the clients and the handshakes of a node, so that no address can take them
-//! all. An idle client makes way for a new one.
+//! [`ConnectionLimits`]: limits the clients and the handshakes of a node, so that no address can
+//! take them all. An idle client makes way for a new one.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

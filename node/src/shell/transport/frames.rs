@@ -233,7 +233,8 @@ impl SendQueue {
     /// Writes everything that is pushed to the stream.
     ///
     /// Returns after [`finish`](Self::finish), once the other side has acknowledged everything.
-    /// Fails if the stream is lost, or if the other side reads nothing for as long as `stall_timeout`.
+    /// Fails if the stream is lost, or if the other side reads nothing for as long as
+    /// `stall_timeout`.
     pub(super) async fn write_to(
         self: Rc<Self>,
         mut stream: SendStream,

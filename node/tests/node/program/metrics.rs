@@ -9,7 +9,7 @@ use std::path::Path;
 use super::Home;
 
 /// Reads the metrics of a node of a dev cluster, given by its index.
-fn scrape(home: &Home, node: usize) -> String {
+pub(super) fn scrape(home: &Home, node: usize) -> String {
     let context = fs::read_to_string(home.path("d/context.toml")).expect("there");
     let context: toml::Table = context.parse().expect("it is TOML");
     get(

@@ -18,6 +18,7 @@ mod machines;
 mod maintenance;
 mod members;
 mod metrics;
+mod reference;
 mod releases;
 mod renewal;
 mod session;
