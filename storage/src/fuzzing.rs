@@ -258,6 +258,7 @@ pub fn engine(bytes: &[u8]) {
         store(&engine, n);
         let _ = engine.maintain(500);
     }
+    #[expect(deprecated, reason = "it has to keep working")]
     let _ = engine.verify();
     look(&engine);
     drop(engine);

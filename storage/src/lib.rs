@@ -57,6 +57,7 @@ pub use check::verifier::{Verification, VerifyProgress, verify, verify_with_prog
 pub use disk::blob::{load_blob, store_blob};
 pub use disk::{Disk, DiskFile, FileDisk, MemoryDisk, Wait, read_past_damage, write_all};
 pub use engine::Engine;
+pub use engine::expiry::expired::Expired;
 pub use engine::read::found::Found;
 pub use engine::read::listed::Listed;
 pub use engine::read::pinned::Pinned;

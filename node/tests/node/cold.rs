@@ -124,8 +124,12 @@ fn a_node_never_waits_for_its_disk() {
             // A snapshot flushes the memtable.
             let (engine, _) =
                 Engine::open(cluster.disks[0].clone(), config.storage).expect("opens");
-            assert!(engine.snapshot("flushed").expect("flushes"));
-            engine.remove_snapshot("flushed").expect("removes");
+            #[expect(deprecated, reason = "it flushes at once")]
+            let flushed = (
+                engine.snapshot("flushed"),
+                engine.remove_snapshot("flushed"),
+            );
+            assert!(matches!(flushed, (Ok(true), Ok(()))), "{flushed:?}");
             engine.close().expect("closes");
         }
 

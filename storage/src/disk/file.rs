@@ -115,6 +115,12 @@ fn private_options() -> OpenOptions {
 }
 
 impl Disk for FileDisk {
+    fn free_bytes(&self) -> Option<u64> {
+        let counted = rustix::fs::statvfs(&self.dir).ok()?;
+        // Some file systems report no size at all.
+        (counted.f_blocks > 0).then(|| counted.f_bavail.saturating_mul(counted.f_frsize))
+    }
+
     fn create(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
         let file = private_options()
             .truncate(true)

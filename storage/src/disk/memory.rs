@@ -324,6 +324,11 @@ fn dir_of(name: &str) -> String {
 }
 
 impl Disk for MemoryDisk {
+    fn free_bytes(&self) -> Option<u64> {
+        let state = self.lock();
+        Some(state.capacity?.saturating_sub(state.used()))
+    }
+
     fn create(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
         let state = &mut *self.lock();
         state.check()?;

@@ -270,6 +270,10 @@ impl Drop for Holder {
 }
 
 impl Disk for OpenFiles {
+    fn free_bytes(&self) -> Option<u64> {
+        self.0.disk.free_bytes()
+    }
+
     fn create(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
         self.0.open(name, |disk| disk.create(name))
     }

@@ -1,8 +1,9 @@
 //! `Engine`: the storage engine of a node, and everything that it does.
 //!
 //! The folders hold groups of steps: [`read`] looks up keys, [`write`](mod@write) changes them and
-//! makes that durable, [`upkeep`] flushes, merges, collects and checks. A file with a noun for a
-//! name defines a type; a file with a verb for a name adds steps to `Engine`.
+//! makes that durable, [`upkeep`] flushes, merges, collects and checks, and [`expiry`] frees what
+//! has expired. A file with a noun for a name defines a type; a file with a verb for a name adds
+//! steps to `Engine`.
 //!
 //! No lock that a read or an update takes is held across I/O.
 
@@ -14,6 +15,7 @@ mod report;
 mod suspect;
 mod suspicion;
 
+pub(crate) mod expiry;
 pub(crate) mod read;
 pub(crate) mod upkeep;
 pub(crate) mod write;
@@ -23,6 +25,7 @@ use std::sync::Arc;
 
 use crate::disk::{Disk, OpenFiles};
 use crate::engine::counters::Counters;
+use crate::engine::expiry::search::SearchPlace;
 use crate::engine::suspicion::Suspicion;
 use crate::engine::upkeep::backlog::Backlog;
 use crate::engine::upkeep::maintenance::Maintenance;
@@ -63,6 +66,8 @@ use crate::table::BlockCache;
 ///   [`write_pause`](Self::write_pause), which slows clients down while merges are behind. With
 ///   [`Sync::Interval`](crate::Sync::Interval) it also calls [`sync_written`](Self::sync_written)
 ///   in time. When the log falls idle, it calls [`sync_mark`](Self::sync_mark).
+/// - **Expiry:** find what has [`expired`](Self::expired), [`store_stub`](Self::store_stub) for it,
+///   and [`reclaim`](Self::reclaim) the room.
 /// - **Giving up data:** [`discard`](Self::discard) what nobody will read again. It is gone when
 ///   [`discarded`](Self::discarded) no longer names it.
 /// - **Upkeep:** another thread calls [`maintain`](Self::maintain) while there is something to do.
@@ -107,6 +112,8 @@ pub struct Engine {
     stage: Mutex<Option<Stage>>,
     /// Held across I/O by the scrubber's steps.
     scrub: Mutex<ScrubPlace>,
+    /// Held across I/O by the search for expired values.
+    search: Mutex<SearchPlace>,
 
     backlog: Backlog,
     suspicion: Suspicion,
@@ -134,6 +141,7 @@ impl Engine {
             next_base,
             recovery,
         } = Opened::open(&*disk, &options)?;
+        let forgotten = memtable.forgotten();
         let engine = Self {
             disk,
             open_files,
@@ -152,7 +160,8 @@ impl Engine {
             maintenance: Mutex::default(),
             stage: Mutex::default(),
             scrub: Mutex::default(),
-            backlog: Backlog::new(manifest.position, manifest.discards.counted),
+            search: Mutex::default(),
+            backlog: Backlog::new(manifest.position, manifest.discards.counted, forgotten),
             suspicion: Suspicion::new(manifest.suspects.clone()),
             counters: Counters::new(options.shards),
             manifest: Mutex::new(manifest),

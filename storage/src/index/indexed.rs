@@ -162,6 +162,17 @@ impl<'a> Indexed<'a> {
         bytes.first().is_some_and(|flags| flags & PENDING != 0)
     }
 
+    /// Like [`expiry`], for an encoded entry. It decodes only those that have one.
+    #[inline]
+    pub(crate) fn expiry(bytes: &[u8]) -> Option<Millis> {
+        let flags = *bytes.first()?;
+        let stamps = (flags & (PROMISED | BALLOT)).count_ones() as usize;
+        if flags & RECORD == 0 || bytes.get(1 + 16 * stamps)? & (EXPIRY | TOMBSTONE) != EXPIRY {
+            return None;
+        }
+        expiry(&Indexed::decode(bytes).ok()?.register)
+    }
+
     /// Returns an entry without its promise, if that was made before this time and nothing needs it
     /// any more. Damaged entries stay as they are.
     pub(crate) fn purged(bytes: &[u8], before: Millis) -> Option<Vec<u8>> {
@@ -213,6 +224,12 @@ impl<'a> Indexed<'a> {
         let decoded = body?.decode(head.tombstone, Bytes::copy_from_slice);
         Some(decoded.map(|(lineage, content)| Stored { lineage, content }))
     }
+}
+
+/// When a register's value expires. Returns `None` if it has no value, or one that never does.
+pub(crate) fn expiry(register: &Register<Place>) -> Option<Millis> {
+    let head = register.record?.head;
+    (!head.tombstone && head.expires_at.is_some()).then_some(head.expires_at)
 }
 
 fn is_chunked(held: Held<Place>) -> bool {
@@ -444,6 +461,7 @@ mod tests {
             indexed.encode(&mut bytes);
             prop_assert_eq!(Indexed::decode(&bytes), Ok(indexed));
             prop_assert_eq!(is_mark(&bytes), register == Register::default());
+            prop_assert_eq!(Indexed::expiry(&bytes), expiry(&register));
             // Mutated bytes give something or an error, never a panic.
             let _ = Indexed::decode(&bytes[..usize::from(cut) % bytes.len()]);
             let at = usize::from(flip.0) % bytes.len();

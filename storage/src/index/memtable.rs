@@ -18,6 +18,7 @@ use crate::options::Options;
 use crate::place::Position;
 use crate::sync::atomic::{AtomicU64, Ordering};
 use crate::sync::{Mutex, MutexGuard};
+use crate::table::mark::is_mark;
 
 /// Changes of a shard's digests are applied in groups of this size. Each one has to wait for
 /// reads of uncached memory. The processor overlaps the reads of changes that
@@ -174,10 +175,23 @@ impl Memtable {
 
     /// Locks the shard of a partition.
     pub(crate) fn lock(&self, partition: PartitionId) -> MutexGuard<'_, Shard> {
-        let shard = &self.shards[usize::from(partition.0) % self.shards.len()];
-        shard
+        self.lock_shard(usize::from(partition.0) % self.shards.len())
+    }
+
+    pub(crate) fn lock_shard(&self, number: usize) -> MutexGuard<'_, Shard> {
+        self.shards[number]
             .lock()
             .expect("no thread panics while it holds a shard")
+    }
+
+    /// Counts the entries that are marks of forgotten keys. It looks at all entries.
+    pub(crate) fn forgotten(&self) -> u64 {
+        let of_shard = |number| {
+            let shard = self.lock_shard(number);
+            let slots = 0..shard.slots.len() as u32;
+            slots.filter(|slot| is_mark(shard.body(*slot))).count() as u64
+        };
+        (0..self.shards.len()).map(of_shard).sum()
     }
 
     /// How many lookups found their key in the cache, and how many went on to frozen memtables and

@@ -6,6 +6,7 @@
 //! arena.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -13,9 +14,11 @@ use hashbrown::HashTable;
 
 use crate::index::digests::{DigestChange, Digests};
 use crate::index::entry_cache::EntryCache;
+use crate::index::indexed::Indexed;
 use crate::index::pin::{Pin, Saved};
 use crate::key::Prefix;
 use crate::place::Position;
+use crate::table::{Expiries, second_of};
 
 /// Memory that an entry takes besides key and body: its slot, and its place in the hash table and
 /// in the order.
@@ -24,6 +27,9 @@ const ENTRY_OVERHEAD: usize = size_of::<Slot>() + 12;
 /// New slots are sorted into their partitions in groups of this size. By then there are several for
 /// each partition.
 const ORDERED_TOGETHER: u32 = 512;
+
+/// Slots are searched for expired values in groups of this size.
+const EXPIRY_GROUP: usize = 64;
 
 /// Where an entry's key and body are in the arena.
 pub(crate) struct Slot {
@@ -64,6 +70,8 @@ pub(crate) struct Shard {
     pub(super) digests: Digests,
     /// Changes that `digests` lacks.
     pub(super) digest_changes: Vec<DigestChange>,
+    /// When each [group](Self::group) of slots has to be searched for expired values.
+    pub(crate) expiries: Expiries,
     /// Pins of this memtable.
     pub(super) pins: Vec<Arc<Pin>>,
     /// Entries of keys that are only in tables.
@@ -144,6 +152,12 @@ impl Shard {
 
     pub(crate) fn position(&self, slot: u32) -> Position {
         Position(self.slots[slot as usize].position)
+    }
+
+    /// The slots of a group.
+    pub(crate) fn group(&self, group: usize) -> Range<u32> {
+        let start = group * EXPIRY_GROUP;
+        start as u32..self.slots.len().min(start + EXPIRY_GROUP) as u32
     }
 
     /// Takes out the slots of each partition and keyspace.
@@ -242,6 +256,10 @@ impl Shard {
     ) -> usize {
         if !self.pins.is_empty() {
             self.save(slot, key);
+        }
+        if let Some(time) = Indexed::expiry(body) {
+            let number = slot.map_or(self.slots.len(), |slot| slot as usize);
+            self.expiries.note(number / EXPIRY_GROUP, second_of(time));
         }
         let before = self.arena.len();
         self.reserve(key.len() + body.len());

@@ -138,6 +138,8 @@ pub(crate) struct Segment {
     holds: AtomicU64,
     /// The position after the last frame of the log that names a place in this segment.
     named_upto: AtomicU64,
+    /// The round of reclaiming in which its first value expired, or 0.
+    expiring_since: AtomicU64,
 }
 
 /// Keeps a segment from being removed, whatever the index refers to. The segment is being appended
@@ -199,6 +201,7 @@ impl Segment {
             changed: AtomicU64::new(0),
             holds: AtomicU64::new(0),
             named_upto: AtomicU64::new(0),
+            expiring_since: AtomicU64::new(0),
         }
     }
 
@@ -240,6 +243,17 @@ impl Segment {
     /// Whether no frame of the log after `position` names a place in this segment.
     pub(crate) fn is_named_before(&self, position: u64) -> bool {
         self.named_upto.load(Ordering::Acquire) <= position
+    }
+
+    /// Notes that a value has expired in this round of reclaiming, which is 0 before the first.
+    pub(crate) fn note_expiry(&self, round: u64) {
+        if self.expiring_since().is_none() {
+            self.expiring_since.store(round, Ordering::Relaxed);
+        }
+    }
+
+    pub(crate) fn expiring_since(&self) -> Option<u64> {
+        Some(self.expiring_since.load(Ordering::Relaxed)).filter(|round| *round > 0)
     }
 
     /// Bytes of frames that the index refers to.

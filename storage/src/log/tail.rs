@@ -370,6 +370,13 @@ impl LogTail {
         self.lock().spares.push_back(spare);
     }
 
+    /// Returns the segment in which the log continues next, and up to where it is allocated.
+    pub(crate) fn first_spare(&self) -> Option<(Arc<Segment>, u64)> {
+        let state = self.lock();
+        let spare = state.spares.front()?;
+        Some((spare.segment.clone(), spare.reserved))
+    }
+
     pub(crate) fn has_spare(&self) -> bool {
         !self.lock().spares.is_empty()
     }

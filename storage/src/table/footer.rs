@@ -74,6 +74,18 @@ impl Meta {
         out.extend_from_slice(&last);
     }
 
+    /// Returns the part between index and meta, or `None` if the table has none.
+    pub(crate) fn expiries(&self) -> Option<Part> {
+        let offset = self.index.offset + u64::from(self.index.len) + 4;
+        let len = self
+            .file_len
+            .checked_sub(offset + self.encoded_len() as u64 + 4)?;
+        Some(Part {
+            offset,
+            len: len as u32,
+        })
+    }
+
     /// The length of meta and end.
     pub(crate) fn encoded_len(&self) -> usize {
         let mut bytes = Vec::new();

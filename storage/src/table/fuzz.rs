@@ -6,7 +6,7 @@ use super::block::{Block, BlockCursor};
 use super::filter::Filter;
 use super::footer::Meta;
 use super::index::SparseIndex;
-use super::{BlockCache, RunCursor, Table, TableId, TableWriter, checksum};
+use super::{BlockCache, Expiries, RunCursor, Table, TableId, TableWriter, checksum};
 use crate::disk::{MemoryDisk, Wait};
 
 const ID: TableId = TableId(3);
@@ -68,6 +68,7 @@ pub(crate) fn fuzz(bytes: &[u8]) {
         assert!(index.blocks() == 0 || index.find(head) < index.blocks());
         assert_eq!(SparseIndex::decode(&index.encode()), Some(index));
     }
+    let _ = Expiries::decode(bytes, 1000);
     let _ = Meta::decode(bytes);
     if let Some(meta) = Meta::parse(bytes) {
         let mut encoded = Vec::new();

@@ -12,11 +12,15 @@
 //! | blocks | one after another, each ended before it would exceed [`BLOCK_LEN`] bytes, unless it has only one entry |
 //! | filter | blocks of 32 bytes, see [`filter`]; its checksum (4) |
 //! | index | for each block: varint length of its separator, the separator, varint length of the block; the checksum of all (4) |
+//! | expiries | for each block in which a value expires: varint number of the blocks since the last such one, the second in which its first value expires (4); the checksum of all (4) |
 //! | meta | see below |
 //! | end | checksum of meta and of the 16 bytes after this checksum (4), length of meta (4), format version 1 (4), `DUNLTBL` and a line feed (8) |
 //!
 //! A **separator** is above the key before the block, and at or below the block's first key. It has
 //! at least the bytes of partition and keyspace.
+//!
+//! The **expiries** fill the room between index and meta. The first release writes none, and does
+//! not look there.
 //!
 //! A **block** has entries; the offsets (2 each) of those whose key is written in full, which is
 //! every [`RESTART`]th from the first; the number of these offsets (2); a checksum (4). An entry
@@ -36,6 +40,7 @@
 
 mod block;
 mod cache;
+mod expiries;
 mod filter;
 mod footer;
 #[cfg(any(test, feature = "fuzzing"))]
@@ -48,6 +53,7 @@ mod writer;
 
 pub(crate) use block::{Block, BlockCursor};
 pub(crate) use cache::BlockCache;
+pub(crate) use expiries::{Expiries, NEVER, Second, second_of};
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) use fuzz::fuzz;
 pub(crate) use reader::{Located, PassedOver, RunCursor, Table};

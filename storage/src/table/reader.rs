@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use super::block::{Block, BlockCursor};
 use super::cache::{BlockCache, LastRead};
+use super::expiries::Expiries;
 use super::filter::Filter;
 use super::footer::{BadEnd, MAX_META_LEN, Meta, Part};
 use super::index::SparseIndex;
@@ -40,6 +41,8 @@ pub(crate) struct Table {
     last_head: u128,
     /// When each block was last read.
     last_reads: Vec<LastRead>,
+    /// When each block has to be searched for expired values. Never held across I/O.
+    expiries: Mutex<Expiries>,
 }
 
 impl Table {
@@ -48,6 +51,7 @@ impl Table {
         meta: Meta,
         filter: Filter,
         index: SparseIndex,
+        expiries: Expiries,
     ) -> Self {
         let last_reads = (0..index.blocks()).map(|_| LastRead::default()).collect();
         Self {
@@ -57,13 +61,15 @@ impl Table {
             filter,
             index,
             last_reads,
+            expiries: Mutex::new(expiries),
         }
     }
 
     /// Opens a table and reads everything but its blocks.
     ///
     /// The inner error means that the table is damaged, or that the file is another table. If only
-    /// the filter is damaged, the table is slow but complete, and the damage is returned with it.
+    /// the filter or the expiries are damaged, the table is slow but complete, and the damage is
+    /// returned with it.
     pub(crate) fn open(
         disk: &dyn Disk,
         id: TableId,
@@ -146,21 +152,22 @@ impl Table {
             bytes.truncate(bytes.len() - 4);
             Ok(Ok(bytes))
         };
-        let mut filter_damage = None;
-        let filter = match part(meta.filter)? {
-            Ok(bytes) => Filter::decode(&bytes).unwrap_or_default(),
-            Err((expected, found)) => {
-                filter_damage = Some(Damage {
+        let mut harmless = None;
+        let mut optional = |at: Part| {
+            let bytes = part(at)?.inspect_err(|&(expected, found)| {
+                harmless = Some(Damage {
                     file: name.clone(),
-                    offset: meta.filter.offset,
+                    offset: at.offset,
                     kind: DamageKind::Checksum,
                     expected: expected.into(),
                     found: found.into(),
                     affected: Affected::Nothing,
                 });
-                Filter::default()
-            }
+            });
+            Ok::<_, OpenError>(bytes.ok())
         };
+        let filter = optional(meta.filter)?.and_then(|bytes| Filter::decode(&bytes));
+        let expiries = meta.expiries().map(optional).transpose()?.flatten();
         let index = match part(meta.index)? {
             Err((expected, found)) => {
                 return damage(
@@ -176,7 +183,10 @@ impl Table {
             Some(index)
                 if index.blocks() == meta.blocks as usize && index.end() == meta.filter.offset =>
             {
-                Ok(Ok((Self::new(file, meta, filter, index), filter_damage)))
+                let expiries = expiries.and_then(|bytes| Expiries::decode(&bytes, index.blocks()));
+                let expiries = expiries.unwrap_or_else(|| Expiries::unknown(index.blocks()));
+                let table = Self::new(file, meta, filter.unwrap_or_default(), index, expiries);
+                Ok(Ok((table, harmless)))
             }
             _ => damage(meta.index.offset, DamageKind::Malformed, 0, 0),
         }
@@ -195,6 +205,13 @@ impl Table {
         self.filter.len_bytes()
             + self.index.len_bytes()
             + self.last_reads.len() * size_of::<LastRead>()
+            + self.expiries().len_bytes()
+    }
+
+    pub(crate) fn expiries(&self) -> MutexGuard<'_, Expiries> {
+        self.expiries
+            .lock()
+            .expect("no thread panics while it holds the expiries")
     }
 
     pub(crate) fn blocks(&self) -> usize {

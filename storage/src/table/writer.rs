@@ -3,7 +3,10 @@
 use std::io;
 use std::sync::Arc;
 
+use dunlin_protocol::Millis;
+
 use super::block::BlockWriter;
+use super::expiries::{Expiries, second_of};
 use super::filter::{BITS_PER_KEY, BITS_PER_KEY_ABOVE, Filter};
 use super::footer::{Meta, Part};
 use super::index::SparseIndex;
@@ -40,6 +43,7 @@ pub(crate) struct TableWriter {
     bits_per_key: usize,
     smallest: Vec<u8>,
     marks: u64,
+    expiries: Expiries,
 }
 
 impl TableWriter {
@@ -63,6 +67,7 @@ impl TableWriter {
             },
             smallest: Vec::new(),
             marks: 0,
+            expiries: Expiries::default(),
         })
     }
 
@@ -81,6 +86,10 @@ impl TableWriter {
 
     /// Adds an entry. Keys must come in ascending order.
     pub(crate) fn add(&mut self, key: &[u8], body: &[u8]) -> io::Result<()> {
+        debug_assert!(
+            self.is_empty() || self.block.last_key() < key,
+            "a table has each key once, in order"
+        );
         if !self.block.is_empty() && self.block.len() + key.len() + body.len() + 16 > BLOCK_LEN {
             self.end_block()?;
         }
@@ -95,6 +104,11 @@ impl TableWriter {
         self.hashes.push(hash_key(key));
         self.marks += u64::from(is_mark(body));
         Ok(())
+    }
+
+    /// Notes when the value of the last entry expires.
+    pub(crate) fn note_expiry(&mut self, time: Millis) {
+        self.expiries.note(self.index.blocks(), second_of(time));
     }
 
     fn end_block(&mut self) -> io::Result<()> {
@@ -141,6 +155,7 @@ impl TableWriter {
         let filter = Filter::of(&self.hashes, self.bits_per_key);
         let filter_part = self.part(&filter.encode());
         let index_part = self.part(&self.index.encode());
+        self.part(&self.expiries.encode());
         let mut meta = Meta {
             id: self.id,
             file_len: 0,
@@ -157,6 +172,12 @@ impl TableWriter {
         meta.encode(&mut self.buffer);
         self.flush()?;
         self.file.sync()?;
-        Ok(Table::new(self.file, meta, filter, self.index))
+        Ok(Table::new(
+            self.file,
+            meta,
+            filter,
+            self.index,
+            self.expiries,
+        ))
     }
 }

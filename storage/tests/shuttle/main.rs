@@ -8,6 +8,7 @@
 //! fixed, so a failure is the same the next time. With `DUNLIN_SCHEDULES=10` in the environment,
 //! there are ten times as many schedules. Do this after a change to the engine's locks or threads.
 #![expect(clippy::unwrap_used, reason = "locks of tests")]
+#![allow(deprecated, reason = "deprecated functions have to keep working")]
 
 mod beside;
 mod owner;

@@ -11,6 +11,7 @@ mod damage;
 mod digests;
 mod discard;
 mod disks;
+mod expiry;
 mod fixture;
 mod garbage;
 mod pace;

@@ -287,7 +287,9 @@ impl Node {
                     coordinator.handle_found(flight, found, cx)
                 });
             }
-            done @ (Done::Swept(_) | Done::Removed) => self.replica.collected(now, done),
+            done @ (Done::Swept(_) | Done::Removed | Done::Expired(_)) => {
+                self.replica.collected(now, done)
+            }
             Done::Discarded(is_done) => self.healing.discarded(is_done),
             Done::Synced(is_synced) => {
                 self.with_machines(now, out, |it, cx| it.handle_synced(is_synced, cx));

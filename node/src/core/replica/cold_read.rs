@@ -6,6 +6,7 @@ use dunlin_protocol::{Key, KeyspaceId, Millis, PartitionId, Record};
 use dunlin_storage::{Entry, Found, KeyRef, Position, Prepared, Wait};
 
 use super::Asker;
+use super::expiry::{Limits, Step};
 use super::reading::Reading;
 use super::store::Store;
 use super::uploads::{Holding, Sweep, SweepPlace, Upload};
@@ -66,6 +67,8 @@ pub(crate) enum Work {
     },
     /// Removes uploads, unless a key names them by now.
     Remove { uploads: Vec<Upload>, wall: Millis },
+    /// Gives up some of the expired values.
+    Expire(Limits),
     /// Lets the engine give up what the node has forgotten, and the damage of whole partitions.
     Discard {
         pairs: Vec<(PartitionId, KeyspaceId)>,
@@ -101,6 +104,7 @@ pub(crate) enum Done {
     },
     Swept(Sweep),
     Removed,
+    Expired(Step),
     /// Whether the engine has given up what it was told to.
     Discarded(bool),
     /// Whether the log is synced.
@@ -203,6 +207,7 @@ impl ColdRead {
                 reading.remove(&uploads, wall);
                 Done::Removed
             }
+            Work::Expire(limits) => Done::Expired(self.store.expire(limits)),
             Work::Discard { pairs, whole } => {
                 let discarded = self.store.engine.discard(&pairs, &whole);
                 if let Err(error) = &discarded {

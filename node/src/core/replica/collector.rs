@@ -13,6 +13,9 @@ use super::uploads::{Sweep, SweepPlace, Upload, Use};
 /// Maximum number of unused uploads that the collector remembers. It notices others later.
 const MAX_UNUSED: usize = 65_536;
 
+/// Maximum number of expired uploads that one step removes.
+const MAX_REMOVED: usize = 1_024;
+
 /// How long unfinished uploads stay at most, while they have more bytes than their keyspace may.
 const CROWDED_GRACE: Duration = Duration::from_secs(20);
 
@@ -47,6 +50,11 @@ pub(super) struct Collector {
     /// The quota of bytes that the keyspace of the present step has, or 0.
     max_bytes: u64,
     unused: BTreeMap<Upload, Unused>,
+    /// The uploads of expired values, each with the time since which nobody has read it. As in
+    /// [`Unused`], `None` lets that time begin at the next look.
+    expired: BTreeMap<Upload, Option<Tick>>,
+    /// When the next step was due before expired uploads were removed out of turn.
+    resume_at: Option<Tick>,
     /// The uploads that another thread removes at this moment. No manifest may name them.
     removing: BTreeSet<Upload>,
     /// How often uploads were removed. What was found before the latest time may be gone.
@@ -71,6 +79,8 @@ impl Collector {
             next_at: Tick(0),
             max_bytes: 0,
             unused: BTreeMap::new(),
+            expired: BTreeMap::new(),
+            resume_at: None,
             removing: BTreeSet::new(),
             removals: 0,
         }
@@ -91,12 +101,51 @@ impl Collector {
     /// Notes that a key names an upload now.
     pub(super) fn keep(&mut self, upload: &Upload) {
         self.unused.remove(upload);
+        self.expired.remove(upload);
     }
 
     /// Notes that a chunk of an upload was read or stored.
     pub(super) fn touch(&mut self, upload: &Upload) {
         if let Some(unused) = self.unused.get_mut(upload) {
             unused.since = None;
+        }
+        if let Some(since) = self.expired.get_mut(upload) {
+            *since = None;
+        }
+    }
+
+    /// Notes that the value of an upload has expired.
+    pub(super) fn expire(&mut self, upload: Upload) {
+        if self.expired.len() < MAX_UNUSED {
+            self.expired.entry(upload).or_default();
+        }
+    }
+
+    /// Returns the work that removes the expired uploads which nobody has read for `grace`, unless
+    /// a step is under way.
+    pub(super) fn next_removal(&mut self, now: Now, grace: Duration) -> Option<Work> {
+        if self.next_at == Tick::NEVER {
+            return None;
+        }
+        let grace = grace.min(self.config.replaced_grace);
+        for (upload, since) in &mut self.expired {
+            if *since.get_or_insert(now.tick) + grace <= now.tick
+                && self.removing.len() < MAX_REMOVED
+            {
+                self.removing.insert(*upload);
+            }
+        }
+        if self.removing.is_empty() {
+            return None;
+        }
+        self.resume_at = Some(std::mem::replace(&mut self.next_at, Tick::NEVER));
+        Some(self.removal(now))
+    }
+
+    fn removal(&self, now: Now) -> Work {
+        Work::Remove {
+            uploads: self.removing.iter().copied().collect(),
+            wall: now.wall,
         }
     }
 
@@ -134,6 +183,7 @@ impl Collector {
     /// Tries a step again later that could not begin.
     pub(super) fn postpone(&mut self, now: Tick) {
         self.next_at = now + self.config.pause;
+        self.resume_at = None;
         self.removing.clear();
     }
 
@@ -156,6 +206,10 @@ impl Collector {
                     self.unused.remove(&upload);
                     continue;
                 }
+                Use::Expired => {
+                    self.expire(upload);
+                    continue;
+                }
                 Use::Replaced => (self.config.replaced_grace, 0),
                 Use::Unfinished(bytes) => (unfinished_grace, bytes),
             };
@@ -173,10 +227,7 @@ impl Collector {
             self.next_at = now.tick + pause;
             return None;
         }
-        Some(Work::Remove {
-            uploads: self.removing.iter().copied().collect(),
-            wall: now.wall,
-        })
+        Some(self.removal(now))
     }
 
     /// How long the unfinished uploads of the present step's keyspace stay.
@@ -194,7 +245,8 @@ impl Collector {
         self.removals += 1;
         for upload in std::mem::take(&mut self.removing) {
             self.unused.remove(&upload);
+            self.expired.remove(&upload);
         }
-        self.next_at = now + self.config.pause;
+        self.next_at = self.resume_at.take().unwrap_or(now + self.config.pause);
     }
 }

@@ -101,11 +101,12 @@ impl Replica {
 
     /// When [`collect`](Self::collect) is next due.
     pub(crate) fn next_collection(&self) -> Tick {
-        self.collector.next_at()
+        self.collector.next_at().min(self.expiry.next_at())
     }
 
-    /// Begins the next step of the collector if it is due.
+    /// Begins the next step of the collector and of expiry, if they are due.
     pub(crate) fn collect(&mut self, now: Now, placement: &Placement) {
+        self.expire(now, placement);
         if let Some(work) = self.collector.next_step(now, placement)
             && self.defer(work).is_err()
         {
@@ -113,18 +114,21 @@ impl Replica {
         }
     }
 
-    /// Puts off the next step of the collector if it is due.
+    /// Puts off the next step of the collector and of expiry, if they are due.
     pub(crate) fn postpone_collection(&mut self, now: Tick) {
+        self.expiry.postpone(now);
         if self.collector.next_at() <= now {
             self.collector.postpone(now);
         }
     }
 
-    /// Goes on with the collector after its work on another thread.
+    /// Goes on with the collector or with expiry after their work on another thread.
     pub(crate) fn collected(&mut self, now: Now, done: Done) {
         let next = match done {
             Done::Swept(sweep) => self.collector.take_sweep(now, sweep),
+            Done::Expired(step) => return self.take_expired(now.tick, step),
             _ => {
+                self.expiry.note_freed();
                 self.collector.take_removed(now.tick);
                 None
             }

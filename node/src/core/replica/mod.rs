@@ -9,6 +9,7 @@ mod carry_out;
 mod cold_read;
 mod collector;
 mod empty;
+mod expiry;
 mod manifests;
 mod parked;
 mod reading;
@@ -34,6 +35,7 @@ use crate::core::holdings::Holdings;
 use crate::core::reply_to::ReplyTo;
 use carry_out::{Stop, too_many_answers};
 use collector::Collector;
+use expiry::Expiry;
 pub(crate) use parked::Parked;
 use parked::ParkedCalls;
 pub(crate) use store::Store;
@@ -67,6 +69,7 @@ pub(crate) struct Replica {
     reading: usize,
     reading_bytes: usize,
     collector: Collector,
+    expiry: Expiry,
     parked: ParkedCalls,
     /// Chunks that the replica should have and lacks. A job fetches them.
     missing: BTreeSet<(KeyspaceId, ChunkKey)>,
@@ -117,6 +120,7 @@ impl Replica {
             reading: 0,
             reading_bytes: 0,
             collector: Collector::new(config.collector),
+            expiry: Expiry::default(),
             missing: BTreeSet::new(),
             parked: ParkedCalls::default(),
             renewed: BTreeSet::new(),
@@ -265,6 +269,7 @@ impl Replica {
             Done::Checked { .. }
             | Done::Swept(_)
             | Done::Removed
+            | Done::Expired(_)
             | Done::Discarded(_)
             | Done::Synced(_) => {
                 return None;

@@ -81,6 +81,8 @@ pub(crate) enum Use {
     Named,
     /// The replica held a manifest that named it, and does not any more.
     Replaced,
+    /// The same, and the key holds the stub of an expired value.
+    Expired,
     /// No manifest has named it here yet. Its chunks have this many bytes.
     Unfinished(u64),
 }
@@ -259,17 +261,15 @@ impl Reading<'_> {
             return Ok(Use::Unfinished(bytes));
         };
         loop {
-            match self.names(upload, &owner, wall) {
+            match self.use_by(upload, &owner, wall) {
                 Err(ReadError::Superseded) => {}
-                Ok(true) => return Ok(Use::Named),
-                Ok(false) => return Ok(Use::Replaced),
-                Err(error) => return Err(error),
+                found => return found,
             }
         }
     }
 
-    /// Whether the record or the pending of a key names an upload.
-    fn names(&self, upload: &Upload, key: &[u8], wall: Millis) -> Result<bool, ReadError> {
+    /// Looks up whether the record or the pending of a key names an upload.
+    fn use_by(&self, upload: &Upload, key: &[u8], wall: Millis) -> Result<Use, ReadError> {
         let key = KeyRef {
             partition: upload.partition,
             keyspace: upload.keyspace,
@@ -283,10 +283,13 @@ impl Reading<'_> {
             }
             let content = self.store.load(key, &held)?.content;
             if content.manifest().map(Manifest::upload) == Some(upload.id) {
-                return Ok(true);
+                return Ok(Use::Named);
             }
         }
-        Ok(false)
+        Ok(match register.head().is_stub() {
+            true => Use::Expired,
+            false => Use::Replaced,
+        })
     }
 
     /// Removes the uploads that still nobody names. The owner entry goes last, so that the

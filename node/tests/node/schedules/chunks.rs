@@ -68,7 +68,7 @@ impl Upload {
         self.on_chunk(index, write(None, put_of(value)), Level::Quorum)
     }
 
-    fn read_chunk(&self, index: u32) -> Operation {
+    pub(super) fn read_chunk(&self, index: u32) -> Operation {
         self.on_chunk(index, Action::Read { value: true }, Level::One)
     }
 

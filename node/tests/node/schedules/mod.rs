@@ -7,6 +7,7 @@ mod copying;
 mod counting;
 mod dropping;
 mod edits;
+mod expiry;
 mod explore;
 mod hand_over;
 mod hanging;

@@ -288,7 +288,9 @@ fn a_plain_write_does_not_wait_for_the_coordinators_disk() {
         Status::Ok
     );
     net.pass(100);
-    assert!(net.engines[reader].snapshot("flushed").expect("flushes"));
+    #[expect(deprecated, reason = "it flushes at once")]
+    let flushed = net.engines[reader].snapshot("flushed");
+    assert!(flushed.expect("flushes"));
     net.disks[reader].set_cold(100, 0);
     net.unreadable[reader] = true;
     let began = net.wall();

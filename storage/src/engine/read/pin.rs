@@ -21,6 +21,7 @@ impl Engine {
     ///
     /// # Errors
     /// There are too many pins, or they keep too much memory. Some have to be dropped first.
+    #[deprecated(note = "use `scan_with`, and then `changes` for what was written meanwhile")]
     pub fn pin(self: &Arc<Self>) -> Result<Pinned, PinError> {
         Ok(Pinned {
             pin: self.make_pin()?,

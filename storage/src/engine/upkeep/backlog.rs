@@ -26,10 +26,17 @@ pub(crate) struct Backlog {
     /// How often something had been discarded when the live bytes of segments were last counted
     /// anew.
     pub(crate) counted: AtomicU64,
+    /// How often the owner has asked to reclaim room, and whether upkeep has yet to do that.
+    pub(crate) reclaims: AtomicU64,
+    pub(crate) is_reclaim_due: AtomicBool,
+    /// Bytes of small values that stubs have replaced since the last freeze.
+    pub(crate) expired_inline: AtomicU64,
+    /// The number of keys that were forgotten since the last freeze.
+    pub(crate) forgotten: AtomicU64,
 }
 
 impl Backlog {
-    pub(crate) fn new(covered: u64, counted: u64) -> Self {
+    pub(crate) fn new(covered: u64, counted: u64, forgotten: u64) -> Self {
         Self {
             is_due: AtomicBool::new(false),
             has_new_stage: AtomicBool::new(false),
@@ -39,6 +46,10 @@ impl Backlog {
             flushed_when_tidy: AtomicU64::new(0),
             promises_before: AtomicU64::new(0),
             counted: AtomicU64::new(counted),
+            reclaims: AtomicU64::new(0),
+            is_reclaim_due: AtomicBool::new(false),
+            expired_inline: AtomicU64::new(0),
+            forgotten: AtomicU64::new(forgotten),
         }
     }
 

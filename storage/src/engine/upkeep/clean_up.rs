@@ -48,6 +48,10 @@ impl Engine {
     /// Removes segments that the manifest no longer lists.
     pub(super) fn remove_segments(&self, dead: &[SegmentId]) -> Result<(), WriteError> {
         for id in dead {
+            debug_assert!(
+                !self.lock_manifest().segments.contains_key(id),
+                "a segment is deleted only when the durable manifest does not list it"
+            );
             // Reads that use the segment now have it open. Others look the key up again.
             self.segments.remove(*id);
             self.disk

@@ -39,6 +39,8 @@ impl Engine {
     pub(super) fn freeze_and(&self, even_empty: bool, call: impl FnOnce()) -> bool {
         let moment = |digests| {
             call();
+            self.backlog.expired_inline.store(0, Ordering::Relaxed);
+            self.backlog.forgotten.store(0, Ordering::Relaxed);
             let (position, next) = (self.log.end().0, self.log.next());
             Moment {
                 position,
@@ -135,6 +137,10 @@ impl Engine {
             .first()
             .expect("a flush has something to flush")
             .moment;
+        debug_assert!(
+            self.lock_writer().synced >= moment.position,
+            "a table never holds what the log could lose"
+        );
         let captured = self.without_discarded(&moment.digests);
         let digests = match self.write_digests(&captured) {
             Ok(digests) => Some(digests),
@@ -153,6 +159,10 @@ impl Engine {
         changed
             .tables
             .extend(job.outputs.iter().map(|table| (table.id(), 0)));
+        debug_assert!(
+            changed.position <= moment.position,
+            "replay never begins earlier than it did"
+        );
         changed.position = moment.position;
         changed.discards.counted = moment.counted;
         job.note_discards(&mut changed);

@@ -107,6 +107,9 @@ impl Job {
                 let purged = Indexed::purged(body, self.promises_before);
                 let body = purged.as_deref().unwrap_or(body);
                 writer.add(key, body).map_err(failed(writer.id()))?;
+                if let Some(time) = Indexed::expiry(body) {
+                    writer.note_expiry(time);
+                }
                 if writer.len() >= self.table_bytes {
                     self.finish_table()?;
                 }

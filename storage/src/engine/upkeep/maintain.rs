@@ -56,6 +56,7 @@ impl Engine {
         self.is_flush_due()
             || self.backlog.is_due.load(Ordering::Relaxed)
             || self.backlog.has_new_stage.load(Ordering::Relaxed)
+            || self.backlog.is_reclaim_due.load(Ordering::Relaxed)
             || self.admission.has_too_much_garbage()
             || self.suspicion.is_unmarked()
     }
@@ -86,6 +87,7 @@ impl Engine {
                 Err(error) => return Err(error),
             }
         }
+        self.reclaim_step(&mut maintenance.collection)?;
         // On a full disk, collected segments are removed before more is copied: the flush that
         // removes them needs the same room.
         let may_flush = self.is_disk_full() && !self.is_at_work(maintenance);

@@ -25,6 +25,7 @@ impl Engine {
     /// # Errors
     /// There is no snapshot, or only a part of one, which
     /// [`remove_snapshot`](Self::remove_snapshot) removes. The engine is as it was.
+    #[deprecated(note = "use `scan_with` and `changes`, which fit every placement")]
     pub fn snapshot(&self, name: &str) -> Result<bool, WriteError> {
         let mut maintenance = self.maintenance.lock().expect("upkeep does not panic");
         self.check_poison()?;
@@ -77,6 +78,7 @@ impl Engine {
     }
 
     /// Removes a snapshot's files. Does nothing if there is no such snapshot.
+    #[deprecated(note = "use `scan_with` and `changes`, which fit every placement")]
     pub fn remove_snapshot(&self, name: &str) -> Result<(), WriteError> {
         let dir = format!("{SNAPSHOTS_DIR}/{name}");
         let remove = || {

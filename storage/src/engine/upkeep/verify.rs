@@ -10,6 +10,7 @@ impl Engine {
     ///
     /// # Errors
     /// As for [`verify`](crate::verify).
+    #[deprecated(note = "use `scrub`, or the function `verify`")]
     pub fn verify(&self) -> Result<Verification, OpenError> {
         let (found, suspects) = check_all(&*self.disk, &mut |_| {})?;
         self.note_suspects(&suspects);

@@ -64,6 +64,29 @@ impl Engine {
         }
     }
 
+    /// Gives the log's next segment all the room that writes need, so that none is refused if the
+    /// log leaves its segment early.
+    pub(crate) fn prepare_spare(&self) -> Result<(), WriteError> {
+        let writer = &mut *self.lock_writer();
+        let target = match self.log.is_at_rest() {
+            true => 0,
+            false => self.options.room_target().min(self.options.segment_bytes),
+        };
+        loop {
+            let made = match self.log.first_spare() {
+                // What is free while the reserve is lent is meant for a flush or a merge.
+                _ if self.is_disk_full() => Err(WriteError::DiskFull),
+                None => self.add_spare(writer),
+                Some((spare, reserved)) if reserved < target => self.extend(&spare, reserved),
+                Some(_) => return Ok(()),
+            };
+            made.map_err(|error| match error {
+                WriteError::DiskFull => WriteError::DiskFull,
+                error => self.poisoned_with(error),
+            })?;
+        }
+    }
+
     fn extend(&self, segment: &Arc<Segment>, reserved: u64) -> Result<(), WriteError> {
         let step = self
             .options

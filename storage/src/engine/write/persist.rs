@@ -189,6 +189,10 @@ impl Engine {
             .batch_len
             .record(batch.iter().map(|run| run.bytes.len()).sum());
         let (segment, last_end, last_len) = (last.segment.clone(), last.end(), last.bytes.len());
+        debug_assert!(
+            !writer.is_dirty || batch.iter().all(|run| !run.must_sync),
+            "a promise or an accept is durable only after a sync"
+        );
         self.log.finish_batch(batch);
         self.durability.set_upto(end);
         self.write_zeros(writer, &segment, last_end, last_len)?;

@@ -82,10 +82,17 @@ impl Engine {
             else {
                 return Ok(reply);
             };
+            debug_assert!(
+                slot.is_none_or(|slot| shard.position(slot) <= position),
+                "the changes of a key are in the order of the log"
+            );
             self.segments.account(&old, &new, || self.may_miscount());
             match (old.is_absent(), new.is_absent()) {
                 (true, false) => count(&self.keys, 1),
-                (false, true) => subtract(&self.keys, 1),
+                (false, true) => {
+                    subtract(&self.keys, 1);
+                    count(&self.backlog.forgotten, 1);
+                }
                 _ => {}
             }
             if let Some(mut change) = DigestChange::of(full.bytes(), &old, &new) {

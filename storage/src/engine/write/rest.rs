@@ -15,10 +15,10 @@ const TABLES_PER_WASTE: u64 = 64;
 impl Engine {
     /// Tells the engine that nothing was written for some seconds.
     ///
-    /// If the log wastes much room, the log continues in a new segment and the memtable is frozen.
-    /// The old segments go with the flush that [`maintain`](Self::maintain) then does. Until
-    /// something is written again, less room is kept ahead of the log, and fewer superseded entries
-    /// are tolerated.
+    /// If the log wastes much room, or keys were forgotten, the log continues in a new segment and
+    /// the memtable is frozen. The old segments go with the flush that
+    /// [`maintain`](Self::maintain) then does. Until something is written again, less room is kept
+    /// ahead of the log, and fewer superseded entries are tolerated.
     ///
     /// Returns `true` if there is upkeep to do. Call this again afterwards.
     ///
@@ -33,11 +33,13 @@ impl Engine {
             return Ok(true);
         }
         self.log.rest();
-        let limit = (view.levels.total_bytes() / TABLES_PER_WASTE).clamp(
-            LEAST_WASTE,
-            (self.options.memtable_bytes / 2).max(LEAST_WASTE),
-        );
-        if self.wasted_by_log() >= limit.min(self.options.segment_bytes / 2) {
+        if self.leave_stage() {
+            return Ok(true);
+        }
+        let forgotten = self.backlog.forgotten.load(Ordering::Relaxed);
+        if self.freed_by_flush() + self.wasted_by_spare() >= self.least_waste()
+            || self.are_worth_dropping(forgotten, &view.levels)
+        {
             return Ok(self.leave_segment()? && self.freeze_even_empty());
         }
         self.give_room_back()?;
@@ -52,9 +54,15 @@ impl Engine {
         Ok(is_due)
     }
 
-    /// Bytes of the log that a flush would free, and the room of a spare segment that is not needed
-    /// at rest.
-    fn wasted_by_log(&self) -> u64 {
+    /// Fewer bytes than these are not worth a flush.
+    pub(crate) fn least_waste(&self) -> u64 {
+        let most = (self.options.memtable_bytes / 2).max(LEAST_WASTE);
+        let limit = (self.view().levels.total_bytes() / TABLES_PER_WASTE).clamp(LEAST_WASTE, most);
+        limit.min(self.options.segment_bytes / 2)
+    }
+
+    /// Bytes of the log that a flush would free, and of expired values that merges can free then.
+    pub(crate) fn freed_by_flush(&self) -> u64 {
         let manifest = self.lock_manifest();
         let uncovered = manifest
             .segments
@@ -66,15 +74,19 @@ impl Engine {
                 let frames = segment.written().saturating_sub(SEGMENT_HEADER_LEN as u64);
                 frames.saturating_sub(segment.live())
             });
-        let spare = match self.log.has_spare() {
+        dead.sum::<u64>() + self.backlog.expired_inline.load(Ordering::Relaxed)
+    }
+
+    /// The room of a spare segment that is not needed at rest.
+    fn wasted_by_spare(&self) -> u64 {
+        match self.log.has_spare() {
             true => self
                 .log
                 .room()
                 .bytes
                 .saturating_sub(self.options.room_at_rest()),
             false => 0,
-        };
-        dead.sum::<u64>() + spare
+        }
     }
 
     /// Ends the active segment and continues the log in the next one. Returns `false` if something

@@ -2,7 +2,7 @@
 
 use dunlin_protocol::RecordHead;
 
-use crate::log::segment::Hold;
+use crate::log::segment::{Hold, Segment};
 use crate::place::Place;
 
 /// A large record that is durable, and that no key holds yet. Pass it to
@@ -29,4 +29,10 @@ pub(crate) struct Stage {
     pub(super) hold: Hold,
     /// The offset after the last frame, synced or not.
     pub(super) end: u64,
+}
+
+impl Stage {
+    pub(crate) fn segment(&self) -> &Segment {
+        self.hold.segment()
+    }
 }

@@ -12,8 +12,9 @@
 //! until it is short.
 //!
 //! A level also hands tables down if more than a fifth of all entries are superseded. At rest, a
-//! seventeenth is enough, or a hundredth if much was written since the tables were last tidy. On a
-//! full disk tables go down one by one, in pieces ([`Descent`]).
+//! seventeenth is enough, or a hundredth if much was written since the tables were last tidy. At rest
+//! the marks of forgotten keys go down, too, until nothing is left of these keys. On a full disk
+//! tables go down one by one, in pieces ([`Descent`]).
 //!
 //! All merges leave out discarded data. When no level is too long, the tables that still have some
 //! are rewritten. A table that has nothing else is removed unread.
@@ -45,6 +46,9 @@ const REWRITTEN_FOR: u64 = 8;
 /// What a level has had since the engine was opened counts as at most three times its target, so
 /// level 0 goes first when it has three times [`MERGE_AT`] tables.
 const INHERITED_FULLNESS: u64 = 3;
+/// Forgotten keys are worth rewriting all tables for if they are this fraction (1 / 256) of all
+/// entries, or if the tables are shorter than half a memtable.
+const ENTRIES_PER_FORGOTTEN: u64 = 256;
 
 impl Engine {
     /// Does the next part of a merge. Returns whether there is more to merge.
@@ -174,6 +178,13 @@ impl Engine {
             // Tables of deeper levels are rewritten where they are.
             return (level == 0).then_some(0);
         }
+        let marks = levels.tables().map(|table| table.meta().marks).sum();
+        if self.are_worth_dropping(marks, levels) && self.log.is_at_rest() {
+            let has_marks = |level: &usize| levels.level(*level).iter().any(has_marks);
+            if let Some(level) = (0..MAX_LEVELS - 1).find(has_marks) {
+                return Some(level);
+            }
+        }
         let entries: u64 = levels.tables().map(|table| table.meta().entries).sum();
         let keys = self.key_count();
         // This may rewrite all tables. So a smaller share of superseded entries counts only at
@@ -193,6 +204,14 @@ impl Engine {
         let deepest = (0..MAX_LEVELS).rfind(|level| has(*level))?;
         let first = (0..deepest).find(|level| has(*level));
         first.or((deepest == 0 && levels.level(0).len() > 1).then_some(0))
+    }
+
+    /// Whether this many forgotten keys are worth the merges that drop what is left of them.
+    pub(crate) fn are_worth_dropping(&self, forgotten: u64, levels: &Levels) -> bool {
+        let entries: u64 = levels.tables().map(|table| table.meta().entries).sum();
+        forgotten > 0
+            && (forgotten >= entries / ENTRIES_PER_FORGOTTEN
+                || levels.total_bytes() <= self.options.memtable_bytes / 2)
     }
 
     fn begin_merge(
@@ -420,6 +439,7 @@ impl Engine {
             job.outputs
                 .iter()
                 .for_each(|table| levels.add(level.into(), table.clone()));
+            debug_assert!(levels.are_runs(), "tables below level 0 do not overlap");
             view.discards = discards;
         });
         count(&self.counters.merges, 1);
@@ -434,6 +454,10 @@ impl Engine {
         }
         Ok(())
     }
+}
+
+fn has_marks(table: &Arc<Table>) -> bool {
+    table.meta().marks > 0
 }
 
 /// Returns a merge of nothing that removes the tables whose data are all discarded, if any.

@@ -120,6 +120,7 @@ impl Engine {
         let dead = written.saturating_sub(live + SEGMENT_HEADER_LEN as u64);
         live > 0
             && !segment.is_held()
+            && !self.is_spared(segment)
             && (live == PERHAPS_DEAD
                 || dead * 100 > written * u64::from(self.options.garbage_percent))
     }
