@@ -1,8 +1,8 @@
 //! `Discards`: the data that their owner gave up, while files may still have something of them.
 //!
-//! Discarded data are not erased. Flushes, merges and replay leave them out, and upkeep rewrites
-//! the tables that have some of them. So an entry of this list lasts until no file can bring the
-//! data back.
+//! Discarded data are not erased. Flushes, compactions and replay leave them out, and maintenance
+//! rewrites the tables that have some of them. So an entry of this list lasts until no file can
+//! bring the data back.
 
 use std::collections::BTreeMap;
 

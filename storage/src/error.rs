@@ -302,7 +302,7 @@ pub enum WriteError {
     /// The disk is full. Reads still work, and so do deletes while the reserve lasts.
     #[error("the disk is full")]
     DiskFull,
-    /// Too many writes wait for the disk, for flushes or for merges. Try again later.
+    /// Too many writes wait for the disk, for flushes or for compactions. Try again later.
     #[error("too many bytes wait to be written")]
     Overloaded,
     /// The record is too large.

@@ -8,12 +8,12 @@
 //! Start with [`Engine`]. It knows no cluster: the rule by which a key changes is a closure over
 //! the key's [`Register`](dunlin_protocol::register::Register), and what an update returns is a
 //! position in the log. It starts no thread: its owner calls [`Engine::write_pending`] from a
-//! writer thread and [`Engine::maintain`] (flush, merge, collection) from another one, or both as
-//! events of a simulation. All file access goes through a [`Disk`]: a [`FileDisk`], or a
+//! writer thread and [`Engine::maintain`] (flush, compaction, collection) from another one, or both
+//! as events of a simulation. All file access goes through a [`Disk`]: a [`FileDisk`], or a
 //! [`MemoryDisk`] with crashes and faults.
 //!
-//! A data directory has the files `MANIFEST` and `RESERVE`, and the folders `segments`, `tables`
-//! and `snapshots`. Its owner may keep small files beside them, with [`store_blob`].
+//! A data directory has the files `MANIFEST` and `RESERVE`, and the folders `segments` and
+//! `tables`. Its owner may keep small files beside them, with [`store_blob`].
 //!
 //! The engine deliberately does not
 //!
@@ -58,12 +58,12 @@ pub use disk::blob::{load_blob, store_blob};
 pub use disk::{Disk, DiskFile, FileDisk, MemoryDisk, Wait, read_past_damage, write_all};
 pub use engine::Engine;
 pub use engine::expiry::expired::Expired;
+pub use engine::maintenance::scrub_place::{ScrubPlace, Scrubbed};
 pub use engine::read::found::Found;
 pub use engine::read::listed::Listed;
 pub use engine::read::pinned::Pinned;
 pub use engine::read::range::ScanRange;
 pub use engine::read::visited::Visited;
-pub use engine::upkeep::scrub_place::{ScrubPlace, Scrubbed};
 pub use engine::write::prepared::Prepared;
 pub use engine::write::staged::Staged;
 pub use entry::{Entry, Stored, Updated};

@@ -46,7 +46,7 @@ pub(crate) fn table_of_file(name: &str) -> Option<u64> {
 /// Where a record is. Only the engine makes and reads these.
 ///
 /// A small record is in the index, beside its register. A larger one is in a frame of a segment.
-/// A small one is found by its key: every merge would invalidate a place inside a table.
+/// A small one is found by its key: every compaction would invalidate a place inside a table.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Place {
     pub(crate) segment: SegmentId,

@@ -32,7 +32,8 @@ pub struct Stats {
     pub table_bytes: u64,
     /// Bytes of the tables in each level, the newest level first. Deeper levels are always empty.
     pub level_bytes: [u64; 7],
-    /// Bytes that merges have to write until no level is too long. Writes slow down as this grows.
+    /// Bytes that compactions have to write until no level is too long. Writes slow down as this
+    /// grows.
     pub merge_debt_bytes: u64,
     /// Entries of all tables. Newer ones may hide older ones.
     pub table_entries: u64,
@@ -87,13 +88,13 @@ pub struct Stats {
     pub flushed_bytes: u64,
     /// Time that each flush took, in nanoseconds, with the pauses between its steps.
     pub flush_time: Histogram,
-    /// Merges of tables.
+    /// Compactions.
     pub merges: u64,
     /// The part of `merges` that merged one piece, because the disk was full.
     pub merged_pieces: u64,
-    /// Bytes of the tables that merges wrote.
+    /// Bytes of the tables that compactions wrote.
     pub merged_bytes: u64,
-    /// Time that each merge took, in nanoseconds, with the pauses between its steps.
+    /// Time that each compaction took, in nanoseconds, with the pauses between its steps.
     pub merge_time: Histogram,
     /// Segments that were collected.
     pub collected: u64,

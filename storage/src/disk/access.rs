@@ -76,7 +76,7 @@ pub fn read_past_damage(file: &dyn DiskFile, offset: u64, buffer: &mut [u8]) -> 
 /// An I/O error may be temporary, for example while a path to the disk is switched or a controller
 /// is reset. So it counts as damage only after three reads of the same bytes have failed. If a
 /// temporary error lasts longer, partitions become suspect without need, and are rebuilt from other
-/// replicas. The opposite mistake would end all merges because of one broken sector.
+/// replicas. The opposite mistake would end all compactions because of one broken sector.
 fn read_around(
     file: &dyn DiskFile,
     offset: u64,

@@ -9,7 +9,7 @@
 //! file as if it were not in memory.
 //!
 //! A file that is removed while other code holds it stays readable there. It is deleted in the next
-//! step of upkeep after the last holder has dropped it, or when the engine is opened again.
+//! step of maintenance after the last holder has dropped it, or when the engine is opened again.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;

@@ -16,7 +16,7 @@ pub(crate) const RESERVE: &str = "RESERVE";
 pub(crate) struct Reserve {
     file: Option<Arc<dyn DiskFile>>,
     len: u64,
-    /// Upkeep or the log uses the room now.
+    /// Maintenance or the log uses the room now.
     pub(crate) is_lent: bool,
 }
 
@@ -26,7 +26,8 @@ impl Reserve {
         self.len > 0 && !self.is_lent
     }
 
-    /// Gives the room back to the disk, for upkeep or the log. Returns `false` if there is none.
+    /// Gives the room back to the disk, for maintenance or the log. Returns `false` if there is
+    /// none.
     pub(crate) fn lend(&mut self) -> Result<bool, WriteError> {
         let Some(file) = self.file.as_ref().filter(|_| self.has_room()) else {
             return Ok(false);

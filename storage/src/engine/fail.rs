@@ -7,28 +7,28 @@ impl Engine {
     /// Whether a write or a sync failed. The engine then takes no more writes, and what is not
     /// durable yet never will be.
     pub fn is_poisoned(&self) -> bool {
-        self.admission.is_poisoned()
+        self.backpressure.is_poisoned()
     }
 
     /// The error that poisoned the engine, as text. Later writes only report that storage failed
     /// earlier.
     pub fn first_failure(&self) -> Option<&str> {
-        self.admission.first_failure()
+        self.backpressure.first_failure()
     }
 
     /// Refuses writes from now on, because the owner knows that they would not last.
     pub fn give_up(&self, cause: &dyn std::error::Error) {
-        self.admission.poison(cause);
+        self.backpressure.poison(cause);
     }
 
     /// Whether the disk was full when the engine last allocated room. Cheap.
     pub fn is_disk_full(&self) -> bool {
-        self.admission.is_disk_full()
+        self.backpressure.is_disk_full()
     }
 
     /// Returns [`WriteError::Poisoned`] if an earlier failure has poisoned the engine.
     pub(super) fn check_poison(&self) -> Result<(), WriteError> {
-        match self.admission.is_poisoned() {
+        match self.backpressure.is_poisoned() {
             true => Err(WriteError::Poisoned),
             false => Ok(()),
         }
@@ -36,13 +36,13 @@ impl Engine {
 
     /// Poisons the engine and returns the error.
     pub(super) fn poisoned_with(&self, error: WriteError) -> WriteError {
-        self.admission.poison(&error);
+        self.backpressure.poison(&error);
         error
     }
 
     /// Poisons the engine after a failed change of the manifest.
     pub(super) fn poisoned_by(&self, error: FileError) -> WriteError {
-        self.admission.poison(&error);
+        self.backpressure.poison(&error);
         error.into()
     }
 }

@@ -1,9 +1,9 @@
 //! `Engine`: the storage engine of a node, and everything that it does.
 //!
 //! The folders hold groups of steps: [`read`] looks up keys, [`write`](mod@write) changes them and
-//! makes that durable, [`upkeep`] flushes, merges, collects and checks, and [`expiry`] frees what
-//! has expired. A file with a noun for a name defines a type; a file with a verb for a name adds
-//! steps to `Engine`.
+//! makes that durable, [`maintenance`] flushes, compacts, collects and checks, and [`expiry`]
+//! frees what has expired. A file with a noun for a name defines a type; a file with a verb for a
+//! name adds steps to `Engine`.
 //!
 //! No lock that a read or an update takes is held across I/O.
 
@@ -16,8 +16,8 @@ mod suspect;
 mod suspicion;
 
 pub(crate) mod expiry;
+pub(crate) mod maintenance;
 pub(crate) mod read;
-pub(crate) mod upkeep;
 pub(crate) mod write;
 
 use std::io;
@@ -26,10 +26,10 @@ use std::sync::Arc;
 use crate::disk::{Disk, OpenFiles};
 use crate::engine::counters::Counters;
 use crate::engine::expiry::search::SearchPlace;
+use crate::engine::maintenance::backlog::Backlog;
+use crate::engine::maintenance::scrub_place::ScrubPlace;
+use crate::engine::maintenance::state::Maintenance;
 use crate::engine::suspicion::Suspicion;
-use crate::engine::upkeep::backlog::Backlog;
-use crate::engine::upkeep::maintenance::Maintenance;
-use crate::engine::upkeep::scrub_place::ScrubPlace;
 use crate::engine::write::durability::Durability;
 use crate::engine::write::pace::Pace;
 use crate::engine::write::staged::Stage;
@@ -38,7 +38,7 @@ use crate::error::{OpenError, WriteError};
 use crate::index::memtable::Memtable;
 use crate::index::pin::Pin;
 use crate::index::view::View;
-use crate::log::admission::Admission;
+use crate::log::backpressure::Backpressure;
 use crate::log::segments::Segments;
 use crate::log::tail::LogTail;
 use crate::manifest::Manifest;
@@ -63,14 +63,16 @@ use crate::table::BlockCache;
 ///   [`write_pending`](Self::write_pending). That writes everything that is pending in one go,
 ///   syncs once, and raises [`durable_upto`](Self::durable_upto). Replies up to that position may
 ///   then be sent. Before its next step the writer thread sleeps for
-///   [`write_pause`](Self::write_pause), which slows clients down while merges are behind. With
-///   [`Sync::Interval`](crate::Sync::Interval) it also calls [`sync_written`](Self::sync_written)
-///   in time. When the log falls idle, it calls [`sync_mark`](Self::sync_mark).
+///   [`write_pause`](Self::write_pause), which slows clients down while compactions are behind.
+///   With [`Sync::Interval`](crate::Sync::Interval) it also calls
+///   [`sync_written`](Self::sync_written) in time. When the log falls idle, it calls
+///   [`sync_mark`](Self::sync_mark).
 /// - **Expiry:** find what has [`expired`](Self::expired), [`store_stub`](Self::store_stub) for it,
 ///   and [`reclaim`](Self::reclaim) the room.
 /// - **Giving up data:** [`discard`](Self::discard) what nobody will read again. It is gone when
 ///   [`discarded`](Self::discarded) no longer names it.
-/// - **Upkeep:** another thread calls [`maintain`](Self::maintain) while there is something to do.
+/// - **Maintenance:** another thread calls [`maintain`](Self::maintain) while there is something to
+///   do.
 /// - **Trouble:** [`is_poisoned`](Self::is_poisoned),
 ///   [`suspect_partitions`](Self::suspect_partitions) and [`mark_suspect`](Self::mark_suspect).
 ///
@@ -85,11 +87,11 @@ pub struct Engine {
     options: Options,
 
     log: LogTail,
-    admission: Admission,
+    backpressure: Backpressure,
     pace: Pace,
     durability: Durability,
     segments: Segments,
-    /// Held across I/O by the writer thread, by upkeep, and when a partition becomes suspect.
+    /// Held across I/O by the writer thread, by maintenance, and when a partition becomes suspect.
     manifest: Mutex<Manifest>,
 
     memtable: Memtable,
@@ -106,7 +108,7 @@ pub struct Engine {
 
     /// Held across I/O by the writer thread's steps.
     writer: Mutex<Writer>,
-    /// Held across I/O by upkeep's steps.
+    /// Held across I/O by maintenance's steps.
     maintenance: Mutex<Maintenance>,
     /// Held across I/O while large records are staged.
     stage: Mutex<Option<Stage>>,
@@ -146,7 +148,7 @@ impl Engine {
             disk,
             open_files,
             options,
-            admission: Admission::new(&options),
+            backpressure: Backpressure::new(&options),
             pace: Pace::new(),
             durability: Durability::new(end),
             segments,

@@ -45,8 +45,9 @@ impl Engine {
             .clone()
     }
 
-    /// Replaces the view. Also tells admission, pace and upkeep what the new tables mean for them:
-    /// how many wait in level 0, how far merges are behind, and whether there is work to do.
+    /// Replaces the view. Also tells backpressure, pace and maintenance what the new tables mean
+    /// for them: how many wait in level 0, how far compactions are behind, and whether there is
+    /// work to do.
     pub(super) fn change_view(&self, change: impl FnOnce(&mut View)) {
         let mut view = self
             .view
@@ -57,15 +58,15 @@ impl Engine {
         let levels = &changed.levels;
         self.memtable
             .set_frozen_bytes(changed.frozen.iter().map(|frozen| frozen.bytes()).sum());
-        self.admission.set_level0_tables(levels.level(0).len());
+        self.backpressure.set_level0_tables(levels.level(0).len());
         for (level, shortest) in self.backlog.shortest_levels.iter().enumerate() {
             shortest.fetch_min(levels.bytes(level), Ordering::Relaxed);
         }
-        self.pace_merges(levels);
+        self.pace_compactions(levels);
         self.backlog
             .piece_bytes
             .store(self.longest_piece(levels), Ordering::Relaxed);
-        let is_due = !changed.frozen.is_empty() || self.is_merge_due(&changed);
+        let is_due = !changed.frozen.is_empty() || self.is_compaction_due(&changed);
         self.backlog.is_due.store(is_due, Ordering::Relaxed);
         *view = Arc::new(changed);
     }

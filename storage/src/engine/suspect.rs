@@ -22,7 +22,7 @@ impl Engine {
     ///
     /// # Errors
     /// The mark holds while the engine is open, but it is not durable. If the disk is full
-    /// ([`WriteError::DiskFull`]), upkeep tries again. Otherwise the engine is poisoned now.
+    /// ([`WriteError::DiskFull`]), maintenance tries again. Otherwise the engine is poisoned now.
     pub fn mark_suspect(&self, partition: PartitionId) -> Result<(), WriteError> {
         self.suspicion
             .add(|suspects| suspects.add(Affected::Partition(partition)));
@@ -51,7 +51,7 @@ impl Engine {
     }
 
     /// Notes that a read has failed. After damage its partitions are suspect, and durably so after
-    /// the next step of upkeep. A read that would have had to wait is counted. Does no I/O.
+    /// the next step of maintenance. A read that would have had to wait is counted. Does no I/O.
     pub(super) fn note_read_error(&self, error: &ReadError) {
         let damage = match error {
             ReadError::Damaged(damage) => damage,
@@ -61,7 +61,7 @@ impl Engine {
         self.note_damage(std::slice::from_ref(damage));
     }
 
-    /// Notes the suspects that damage makes. They are durable after the next step of upkeep.
+    /// Notes the suspects that damage makes. They are durable after the next step of maintenance.
     pub(super) fn note_damage(&self, damaged: &[Damage]) {
         let add = |suspects: &mut Suspects| {
             // This looks at what was discarded under the lock of the suspects. So nobody adds a
@@ -85,7 +85,8 @@ impl Engine {
         }
     }
 
-    /// Notes the suspects that a check has found. They are durable after the next step of upkeep.
+    /// Notes the suspects that a check has found. They are durable after the next step of
+    /// maintenance.
     pub(super) fn note_suspects(&self, found: &Suspects) {
         if self.suspicion.add(|suspects| suspects.add_all(found)) {
             self.suspicion.set_unmarked();
@@ -95,7 +96,8 @@ impl Engine {
     /// Adds to the manifest the suspects that it lacks.
     pub(super) fn mark_noted(&self) -> Result<(), WriteError> {
         let mut manifest = self.lock_manifest();
-        // The flag only calls for upkeep. A thread that has added suspects may not have set it yet.
+        // The flag only calls for maintenance. A thread that has added suspects may not have set it
+        // yet.
         self.suspicion.clear_unmarked();
         let suspects = self.suspect_partitions();
         if *suspects == manifest.suspects {

@@ -57,7 +57,7 @@ impl Suspicion {
         *suspects = Arc::new(changed);
     }
 
-    /// Notes that the manifest lacks some suspects. Upkeep adds them in its next step.
+    /// Notes that the manifest lacks some suspects. Maintenance adds them in its next step.
     pub(crate) fn set_unmarked(&self) {
         self.is_unmarked.store(true, Ordering::Release);
     }

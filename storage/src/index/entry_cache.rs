@@ -15,8 +15,8 @@
 //!   the memtable, and an entry leaves the memtable only by a freeze, so nothing has changed since
 //!   that view;
 //! - a key that enters the memtable is removed here under the same lock;
-//! - flushes and merges change where a key's newest body is, but not the body, as long as the key
-//!   is not in the memtable. They leave out discarded keys, which nobody reads before they are
+//! - flushes and compactions change where a key's newest body is, but not the body, as long as the
+//!   key is not in the memtable. They leave out discarded keys, which nobody reads before they are
 //!   removed here ([`Engine::discard`](crate::Engine::discard)).
 //!
 //! Entries are stored one after another in chunks. When all chunks are full, the oldest one is

@@ -1,9 +1,9 @@
 //! `Indexed`: what the index holds for a key. Tables and the memtable encode it alike, so a flush
-//! copies bytes and a merge decodes nothing.
+//! copies bytes and a compaction decodes nothing.
 //!
-//! The first byte has flags. If it is zero, nothing follows: this is the [mark](crate::table::mark)
-//! of a forgotten key. Otherwise these fields follow, in this order, as the flags say
-//! (little-endian; "varint" as in [`table`](crate::table)):
+//! The first byte has flags. If it is zero, nothing follows: this is the
+//! [marker](crate::table::marker) of a forgotten key. Otherwise these fields follow, in this order,
+//! as the flags say (little-endian; "varint" as in [`table`](crate::table)):
 //!
 //! | field | present |
 //! |---|---|
@@ -381,7 +381,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::table::mark::is_mark;
+    use crate::table::marker::is_marker;
 
     fn stamps() -> impl Strategy<Value = Stamp> {
         prop_oneof![Just(Stamp::ZERO), any::<u128>().prop_map(Stamp::from_bits)]
@@ -460,7 +460,7 @@ mod tests {
             let mut bytes = Vec::new();
             indexed.encode(&mut bytes);
             prop_assert_eq!(Indexed::decode(&bytes), Ok(indexed));
-            prop_assert_eq!(is_mark(&bytes), register == Register::default());
+            prop_assert_eq!(is_marker(&bytes), register == Register::default());
             prop_assert_eq!(Indexed::expiry(&bytes), expiry(&register));
             // Mutated bytes give something or an error, never a panic.
             let _ = Indexed::decode(&bytes[..usize::from(cut) % bytes.len()]);

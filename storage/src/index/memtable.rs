@@ -18,7 +18,7 @@ use crate::options::Options;
 use crate::place::Position;
 use crate::sync::atomic::{AtomicU64, Ordering};
 use crate::sync::{Mutex, MutexGuard};
-use crate::table::mark::is_mark;
+use crate::table::marker::is_marker;
 
 /// Changes of a shard's digests are applied in groups of this size. Each one has to wait for
 /// reads of uncached memory. The processor overlaps the reads of changes that
@@ -184,12 +184,12 @@ impl Memtable {
             .expect("no thread panics while it holds a shard")
     }
 
-    /// Counts the entries that are marks of forgotten keys. It looks at all entries.
+    /// Counts the entries that are markers of forgotten keys. It looks at all entries.
     pub(crate) fn forgotten(&self) -> u64 {
         let of_shard = |number| {
             let shard = self.lock_shard(number);
             let slots = 0..shard.slots.len() as u32;
-            slots.filter(|slot| is_mark(shard.body(*slot))).count() as u64
+            slots.filter(|slot| is_marker(shard.body(*slot))).count() as u64
         };
         (0..self.shards.len()).map(of_shard).sum()
     }

@@ -4,7 +4,7 @@
 //! how a change is encoded and where it lies. It never reads the index, and no lock in it is held
 //! across I/O.
 
-pub(crate) mod admission;
+pub(crate) mod backpressure;
 pub(crate) mod buffer;
 pub(crate) mod frame;
 pub(crate) mod listing;

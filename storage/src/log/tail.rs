@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::error::WriteError;
-use crate::log::admission::{Admission, Load};
+use crate::log::backpressure::{Backpressure, Load};
 use crate::log::buffer::{Buffer, SpareChunks};
 use crate::log::frame::{BATCH_LEN, Batch, set_place};
 use crate::log::run::Run;
@@ -32,7 +32,7 @@ pub(crate) struct SegmentTail {
 /// What a frame asks of the log.
 #[derive(Clone, Copy)]
 pub(crate) struct Demand {
-    /// It goes on while other writes are refused. See [`Admission`].
+    /// It goes on while other writes are refused. See [`Backpressure`].
     pub(crate) is_exempt: bool,
     /// It has to be synced, whatever the options say.
     pub(crate) must_sync: bool,
@@ -145,7 +145,7 @@ impl LogTail {
             .expect("no thread panics while it holds the log")
     }
 
-    /// Appends a frame, if `admission` admits it while memtables take `unflushed` bytes.
+    /// Appends a frame, if `backpressure` admits it while memtables take `unflushed` bytes.
     ///
     /// Sets `wake` if the caller has to call [`announce`](Self::announce) once it holds no lock,
     /// whether the frame was admitted or not.
@@ -153,7 +153,7 @@ impl LogTail {
         &self,
         frame: &mut [u8],
         demand: Demand,
-        admission: &Admission,
+        backpressure: &Backpressure,
         unflushed: u64,
         wake: &mut bool,
     ) -> Result<(Place, Position), WriteError> {
@@ -179,7 +179,7 @@ impl LogTail {
             room: state.room(),
             fits: fits || fits_spare(),
         };
-        if let Err(refusal) = admission.admit(frame.len(), demand.is_exempt, &load) {
+        if let Err(refusal) = backpressure.admit(frame.len(), demand.is_exempt, &load) {
             if refusal.wants_room {
                 *wake = !was_pending && !state.is_writer_busy;
                 (state.wants_room, state.is_at_rest) = (true, false);

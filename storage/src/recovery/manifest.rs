@@ -74,8 +74,8 @@ pub(super) fn load_manifest(
             tables.push(table);
         }
     }
-    // Inputs of a merge may still exist beside its outputs. Of two tables with the same keys, the
-    // one with the higher position is at least as new.
+    // Inputs of a compaction may still exist beside its outputs. Of two tables with the same keys,
+    // the one with the higher position is at least as new.
     tables.sort_by_key(|table| (table.meta().position, table.id()));
     manifest.position = tables.last().map_or(0, |table| table.meta().position);
     manifest.tables = tables.iter().map(|table| (table.id(), 0)).collect();

@@ -18,8 +18,8 @@ pub(crate) struct Meta {
     /// This table and older ones have all changes of the log up to this position.
     pub(crate) position: u64,
     pub(crate) entries: u64,
-    /// The number of entries that are marks of forgotten keys.
-    pub(crate) marks: u64,
+    /// The number of entries that are markers of forgotten keys.
+    pub(crate) markers: u64,
     pub(crate) blocks: u32,
     pub(crate) filter: Part,
     pub(crate) index: Part,
@@ -51,7 +51,7 @@ impl Meta {
             self.file_len,
             self.position,
             self.entries,
-            self.marks,
+            self.markers,
         ] {
             out.extend_from_slice(&number.to_le_bytes());
         }
@@ -121,7 +121,7 @@ impl Meta {
     pub(crate) fn parse(mut bytes: &[u8]) -> Option<Self> {
         let bytes = &mut bytes;
         let (id, file_len, position) = (TableId(long(bytes)?), long(bytes)?, long(bytes)?);
-        let (entries, marks, blocks) = (long(bytes)?, long(bytes)?, word(bytes)?);
+        let (entries, markers, blocks) = (long(bytes)?, long(bytes)?, word(bytes)?);
         let filter = Part {
             offset: long(bytes)?,
             len: word(bytes)?,
@@ -143,13 +143,13 @@ impl Meta {
         let is_sound = bytes.is_empty()
             && file_len < u64::from(u32::MAX)
             && (fits(filter) && fits(index))
-            && (id.0 < LIMIT && position < LIMIT && entries <= file_len && marks <= entries);
+            && (id.0 < LIMIT && position < LIMIT && entries <= file_len && markers <= entries);
         let meta = Self {
             id,
             file_len,
             position,
             entries,
-            marks,
+            markers,
             blocks,
             filter,
             index,

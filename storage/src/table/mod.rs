@@ -2,7 +2,7 @@
 //!
 //! A table has entries in the order of their [encoded keys](crate::key), each key once. It is
 //! written once and never changed. This folder knows nothing of an entry's body
-//! ([`indexed`](crate::index::indexed) describes it), except for the [mark] of a forgotten key.
+//! ([`indexed`](crate::index::indexed) describes it), except for the [marker] of a forgotten key.
 //!
 //! Numbers are little-endian. A "varint" is LEB128: seven bits in each byte, the low ones first.
 //! From the start of the file:
@@ -29,10 +29,10 @@
 //! the body.
 //!
 //! **Meta** has the table's id (8), the length of the file (8), the log position up to which the
-//! table covers all changes (8), the numbers of entries (8), of marks of forgotten keys among them
-//! (8), and of blocks (4), the offset of the filter (8) and its length without checksum (4), the
-//! same of the index (8 and 4), and the smallest and the largest key, each with its length before
-//! it (varint).
+//! table covers all changes (8), the numbers of entries (8), of markers of forgotten keys among
+//! them (8), and of blocks (4), the offset of the filter (8) and its length without checksum (4),
+//! the same of the index (8 and 4), and the smallest and the largest key, each with its length
+//! before it (varint).
 //!
 //! A checksum is the CRC-32 of the whole part before it, masked (exclusive or) with a number made
 //! of the table's id and the part's offset. So a part that a misdirected write or a swapped file
@@ -46,7 +46,7 @@ mod footer;
 #[cfg(any(test, feature = "fuzzing"))]
 mod fuzz;
 mod index;
-pub(crate) mod mark;
+pub(crate) mod marker;
 mod reader;
 mod varint;
 mod writer;

@@ -14,7 +14,7 @@ use super::reader::Table;
 use super::{BLOCK_LEN, TableId, checksum};
 use crate::disk::{Disk, DiskFile, write_all};
 use crate::key::hash_key;
-use crate::table::mark::is_mark;
+use crate::table::marker::is_marker;
 
 /// About this many bytes are written at once.
 const WRITE_LEN: usize = 256 << 10;
@@ -42,7 +42,7 @@ pub(crate) struct TableWriter {
     /// Bits of the filter for each key.
     bits_per_key: usize,
     smallest: Vec<u8>,
-    marks: u64,
+    markers: u64,
     expiries: Expiries,
 }
 
@@ -66,7 +66,7 @@ impl TableWriter {
                 BITS_PER_KEY_ABOVE
             },
             smallest: Vec::new(),
-            marks: 0,
+            markers: 0,
             expiries: Expiries::default(),
         })
     }
@@ -102,7 +102,7 @@ impl TableWriter {
         }
         self.block.add(key, body);
         self.hashes.push(hash_key(key));
-        self.marks += u64::from(is_mark(body));
+        self.markers += u64::from(is_marker(body));
         Ok(())
     }
 
@@ -161,7 +161,7 @@ impl TableWriter {
             file_len: 0,
             position,
             entries: self.hashes.len() as u64,
-            marks: self.marks,
+            markers: self.markers,
             blocks: self.index.blocks() as u32,
             filter: filter_part,
             index: index_part,

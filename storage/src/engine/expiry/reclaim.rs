@@ -1,10 +1,10 @@
 //! Reclaiming: giving the room of expired values back while writes go on.
 //!
-//! Upkeep by itself frees a segment only after the log has left it and a flush has covered it. With
-//! few writes that can take hours, and the engine is never at [rest](Engine::rest).
+//! Maintenance by itself frees a segment only after the log has left it and a flush has covered it.
+//! With few writes that can take hours, and the engine is never at [rest](Engine::rest).
 
 use crate::engine::Engine;
-use crate::engine::upkeep::garbage::collection::Collection;
+use crate::engine::maintenance::garbage::collection::GarbageCollection;
 use crate::engine::write::staged::Stage;
 use crate::error::WriteError;
 use crate::log::segment::Segment;
@@ -19,7 +19,7 @@ const SHORT_PART: u64 = 4;
 const SHORT_SEGMENTS: u64 = 4;
 
 impl Engine {
-    /// Has upkeep give back the room of what has expired or was forgotten, if that is worth a
+    /// Has maintenance give back the room of what has expired or was forgotten, if that is worth a
     /// flush. Cheap.
     ///
     /// Call it every few seconds while [stubs](Self::store_stub) are stored, and twice more after
@@ -50,7 +50,10 @@ impl Engine {
     }
 
     /// Does what [`reclaim`](Self::reclaim) has asked for, once nothing waits to be flushed.
-    pub(crate) fn reclaim_step(&self, collection: &mut Collection) -> Result<(), WriteError> {
+    pub(crate) fn reclaim_step(
+        &self,
+        collection: &mut GarbageCollection,
+    ) -> Result<(), WriteError> {
         let is_due = &self.backlog.is_reclaim_due;
         if !is_due.load(Ordering::Relaxed) || !self.view().frozen.is_empty() {
             return Ok(());

@@ -12,7 +12,7 @@ use crate::index::pin::Pin;
 use crate::index::view::{Glance, InTables, View};
 use crate::key::{FullKey, KeyRef};
 use crate::place::Position;
-use crate::table::mark::MARK;
+use crate::table::marker::MARKER;
 use crate::table::{Block, TableId};
 
 impl Engine {
@@ -130,7 +130,7 @@ impl Engine {
                     }
                 };
                 // An absent key is cached, too: the filters would let it pass again.
-                cache(body.as_deref().unwrap_or(&MARK), again);
+                cache(body.as_deref().unwrap_or(&MARKER), again);
                 call(body.as_deref(), Position::ZERO)
             }
         }

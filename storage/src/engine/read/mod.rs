@@ -1,7 +1,7 @@
 //! Reads: single keys, scans, changes, digests, and pinned moments.
 //!
-//! Reads change nothing but caches and counters. Damage that they meet is noted, and upkeep marks
-//! it durably.
+//! Reads change nothing but caches and counters. Damage that they meet is noted, and maintenance
+//! marks it durably.
 
 pub(crate) mod changes;
 pub(crate) mod digest;

@@ -19,16 +19,16 @@ const ZERO_STEP: u64 = 1 << 20;
 const ZEROS_PAY_BELOW: u64 = 64 << 10;
 
 impl Engine {
-    /// Allocates the room that the options ask for, ahead of the log and for upkeep's reserve, or
-    /// as much as the disk has. Tells [`Admission`](crate::log::admission::Admission) whether the
-    /// disk is full.
+    /// Allocates the room that the options ask for, ahead of the log and for maintenance's reserve,
+    /// or as much as the disk has. Tells [`Backpressure`](crate::log::backpressure::Backpressure)
+    /// whether the disk is full.
     pub(crate) fn make_room(&self, writer: &mut Writer) -> Result<(), WriteError> {
         let is_at_rest = self.log.is_at_rest();
         if !is_at_rest {
-            self.admission.set_rested_limit(u64::MAX);
+            self.backpressure.set_rested_limit(u64::MAX);
         }
         if writer.reserve.is_lent {
-            // What is free now is meant for upkeep.
+            // What is free now is meant for maintenance.
             return Ok(());
         }
         let room = match is_at_rest {
@@ -39,8 +39,9 @@ impl Engine {
         let is_full = !self.make_log_room(writer, self.options.disk_reserve_bytes)?
             || !self.keep_reserve(&mut writer.reserve)?
             || !self.make_log_room(writer, room)?;
-        // A deferred batch comes before new writes, and upkeep only looks for one on a full disk.
-        self.admission
+        // A deferred batch comes before new writes, and maintenance only looks for one on a full
+        // disk.
+        self.backpressure
             .set_disk_full(is_full || writer.deferred.is_some());
         Ok(())
     }
@@ -74,7 +75,7 @@ impl Engine {
         };
         loop {
             let made = match self.log.first_spare() {
-                // What is free while the reserve is lent is meant for a flush or a merge.
+                // What is free while the reserve is lent is meant for a flush or a compaction.
                 _ if self.is_disk_full() => Err(WriteError::DiskFull),
                 None => self.add_spare(writer),
                 Some((spare, reserved)) if reserved < target => self.extend(&spare, reserved),

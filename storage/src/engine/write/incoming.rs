@@ -56,7 +56,7 @@ impl<'a> Incoming<'a> {
 
 /// What a change asks of the log. Promises and accepts are always synced. They, everything that
 /// ends something, and the cluster's own keys are exempt (see
-/// [`Admission`](crate::log::admission::Admission)).
+/// [`Backpressure`](crate::log::backpressure::Backpressure)).
 pub(super) fn demand(key: KeyRef<'_>, change: &Change, record: Option<RecordHead>) -> Demand {
     let ends = match change {
         Change::Promise { .. } | Change::Commit { .. } | Change::Forget | Change::Purge => true,

@@ -1,4 +1,4 @@
-//! `Pace`: back-pressure on clients while merges are behind, long before writes are refused.
+//! `Pace`: back-pressure on clients while compactions are behind, long before writes are refused.
 //!
 //! After each batch the writer thread sleeps for
 //! [`Engine::write_pause`](crate::Engine::write_pause). Replies wait for the log, so clients that
@@ -7,13 +7,13 @@
 //! covers.
 //!
 //! The pause grows with the memtable, because that is what has to be flushed and merged. Large
-//! values cost merges almost nothing. The pause doubles with each half round that merges are
-//! behind, so the write rate settles where merges keep up, on any machine, and the debt stays
-//! bounded.
+//! values cost compactions almost nothing. The pause doubles with each half round that compactions
+//! are behind, so the write rate settles where compactions keep up, on any machine, and the debt
+//! stays bounded.
 //!
 //! The pause must not jump, or clients see a few long pauses instead of many short ones. So every
-//! table in level 0 counts, not only the one that makes a merge due, and the bytes that a merge has
-//! written count before it ends.
+//! table in level 0 counts, not only the one that makes a compaction due, and the bytes that a
+//! compaction has written count before it ends.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ use crate::sync::atomic::{AtomicU64, Ordering};
 
 /// Bytes of new memtable entries that cost one second of pause at the first doubling.
 const BYTES_PER_SECOND: f64 = 268_435_456.0;
-/// How often the pause doubles with each round that merges are behind.
+/// How often the pause doubles with each round that compactions are behind.
 const DOUBLINGS_PER_ROUND: f64 = 2.0;
 /// Maximum number of doublings. About one megabyte a second gets through then.
 const MOST_DOUBLINGS: f64 = 8.0;
@@ -32,12 +32,12 @@ const LONGEST_PAUSE: Duration = Duration::from_millis(100);
 
 /// How much the writer thread has to slow down.
 pub(crate) struct Pace {
-    /// Bytes that merges have to write until level 0 is empty and no other level is too long.
+    /// Bytes that compactions have to write until level 0 is empty and no other level is too long.
     work: AtomicU64,
-    /// The part of `work` that the current merge has written.
+    /// The part of `work` that the current compaction has written.
     merged: AtomicU64,
-    /// Bytes that one round of merges writes: from one merge of level 0 to the next, with all
-    /// levels full.
+    /// Bytes that one round of compactions writes: from one compaction of level 0 to the next, with
+    /// all levels full.
     round: AtomicU64,
     /// The pause that the writer thread still owes, in nanoseconds.
     pause: AtomicU64,
@@ -54,13 +54,13 @@ impl Pace {
         }
     }
 
-    /// Sets the merge debt and the size of a round, after the set of tables has changed.
+    /// Sets the compaction debt and the size of a round, after the set of tables has changed.
     pub(crate) fn set_work(&self, work: u64, round: u64) {
         self.work.store(work, Ordering::Relaxed);
         self.round.store(round.max(1), Ordering::Relaxed);
     }
 
-    /// Sets how many bytes the current merge has written.
+    /// Sets how many bytes the current compaction has written.
     pub(crate) fn set_merged(&self, merged: u64) {
         self.merged.store(merged, Ordering::Relaxed);
     }
@@ -70,9 +70,9 @@ impl Pace {
     ///
     /// Returns how many bytes memtables may take until the next step.
     pub(crate) fn add_pause(&self, grown: u64, unflushed: u64, memtable_bytes: u64) -> u64 {
-        let merges = self.rounds_behind() * DOUBLINGS_PER_ROUND;
+        let compactions = self.rounds_behind() * DOUBLINGS_PER_ROUND;
         let flushes = (unflushed as f64 / memtable_bytes as f64 - 1.0) * MOST_DOUBLINGS;
-        let doublings = merges.max(flushes).clamp(0.0, MOST_DOUBLINGS);
+        let doublings = compactions.max(flushes).clamp(0.0, MOST_DOUBLINGS);
         let seconds_per_byte = (doublings.exp2() - 1.0) / BYTES_PER_SECOND;
         let pause = grown as f64 * seconds_per_byte * 1e9;
         self.pause.fetch_add(pause as u64, Ordering::Relaxed);
@@ -94,7 +94,7 @@ impl Pace {
         self.rounds_behind() > 0.0
     }
 
-    /// How many rounds merges are behind. One round is always in progress and does not count.
+    /// How many rounds compactions are behind. One round is always in progress and does not count.
     fn rounds_behind(&self) -> f64 {
         let work = self
             .work
@@ -117,7 +117,7 @@ mod tests {
     use crate::key::KeyRef;
     use crate::options::Options;
 
-    /// Otherwise the pause would jump each time a merge ends.
+    /// Otherwise the pause would jump each time a compaction ends.
     #[test]
     fn what_a_merge_has_written_counts_before_it_ends() {
         let options = Options {
@@ -203,7 +203,7 @@ mod tests {
         };
         let step = || while engine.write_pending().expect("writes") {};
         assert!(until_refused(0).is_none(), "nothing is behind");
-        engine.set_merge_work(9, 1);
+        engine.set_compaction_work(9, 1);
         step();
         let (taken, error) = until_refused(10_000).expect("a tenth of a second's writes are there");
         assert!(
@@ -214,7 +214,7 @@ mod tests {
         step();
         assert!((50..=100).contains(&engine.write_pause().as_millis()));
         put(20_000, Content::value(vec![1; 100])).expect("there is room for more");
-        engine.set_merge_work(0, 1);
+        engine.set_compaction_work(0, 1);
         assert!(
             until_refused(30_000).is_none_or(|(taken, _)| taken > 2000),
             "nothing is behind any more"

@@ -33,7 +33,7 @@ impl Engine {
             });
             let is_pending = batch.is_some();
             if let Some((batch, first)) = batch {
-                if self.admission.has_rested_limit() {
+                if self.backpressure.has_rested_limit() {
                     // After a rest there is little room, and other threads append while this batch
                     // is written.
                     self.make_room(&mut writer)?;
@@ -50,8 +50,8 @@ impl Engine {
     }
 
     /// How long the writer thread has to sleep before it calls
-    /// [`write_pending`](Self::write_pending) again, so that merges keep up with writes. Zero while
-    /// they do. Call it once after each step.
+    /// [`write_pending`](Self::write_pending) again, so that compactions keep up with writes. Zero
+    /// while they do. Call it once after each step.
     pub fn write_pause(&self) -> Duration {
         self.pace.take_pause()
     }
@@ -154,13 +154,13 @@ impl Engine {
             }
             let mut written = run.write();
             if written.as_ref().is_err_and(is_disk_full) && writer.reserve.lend()? {
-                self.admission.set_disk_full(true);
+                self.backpressure.set_disk_full(true);
                 written = run.write();
             }
             match written {
                 Err(error) if is_disk_full(&error) => {
                     writer.deferred = Some((batch.clone(), number));
-                    self.admission.set_disk_full(true);
+                    self.backpressure.set_disk_full(true);
                     self.log.defer_batch();
                     return Ok(false);
                 }
@@ -242,6 +242,6 @@ impl Engine {
         let limit = self
             .pace
             .add_pause(grown, unflushed, self.options.memtable_bytes);
-        self.admission.set_paced_limit(limit);
+        self.backpressure.set_paced_limit(limit);
     }
 }

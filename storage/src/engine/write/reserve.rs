@@ -1,15 +1,17 @@
-//! Keeping a reserve for upkeep, and lending it, so that the engine can free room on a full disk.
+//! Keeping a reserve for maintenance, and lending it, so that the engine can free room on a full
+//! disk.
 //!
 //! The [`Reserve`] is as long as a flush of everything in memory may write, with the digests, plus
-//! one piece of a merge ([`Descent`](crate::engine::upkeep::compaction::descent::Descent)). If
-//! upkeep finds the disk full, it gets this room and tries again. When that piece of work has
-//! ended, successfully or not, the file is allocated anew. Until that succeeds, the disk counts as
-//! full for all writes that are not exempt.
+//! one piece of a compaction
+//! ([`Descent`](crate::engine::maintenance::compaction::descent::Descent)). If maintenance finds
+//! the disk full, it gets this room and tries again. When that piece of work has ended,
+//! successfully or not, the file is allocated anew. Until that succeeds, the disk counts as full
+//! for all writes that are not exempt.
 //!
 //! At rest little is in memory, and the file is short. It covers what is in memory, what may be
 //! written before the writer thread makes more room, deletes that fill half of the log's own
-//! reserve, and one piece of a merge. It does not cover the digests then: they take the room of the
-//! old ones, which a flush on a full disk removes first.
+//! reserve, and one piece of a compaction. It does not cover the digests then: they take the room
+//! of the old ones, which a flush on a full disk removes first.
 
 use crate::disk::reserve::Reserve;
 use crate::engine::Engine;
@@ -32,8 +34,8 @@ impl Engine {
         let flush = match is_at_rest {
             true => {
                 let upto = unflushed + self.options.ahead_at_rest();
-                self.admission.set_rested_limit(upto);
-                // Upkeep comes when half of the log's own reserve is used up.
+                self.backpressure.set_rested_limit(upto);
+                // Maintenance comes when half of the log's own reserve is used up.
                 upto + self.options.disk_reserve_bytes / 2
             }
             false => unflushed + self.options.pending_limit_bytes + self.memtable.digest_bytes(),
@@ -47,17 +49,18 @@ impl Engine {
         reserve.resize(&*self.disk, len, slack, step)
     }
 
-    /// Whether there is room that can be lent to upkeep.
+    /// Whether there is room that can be lent to maintenance.
     pub(crate) fn has_reserve(&self) -> bool {
         self.lock_writer().reserve.has_room()
     }
 
-    /// Whether upkeep uses the reserve now.
+    /// Whether maintenance uses the reserve now.
     pub(crate) fn has_lent_reserve(&self) -> bool {
         self.lock_writer().reserve.is_lent
     }
 
-    /// Gives upkeep the reserve, because it found the disk full. Returns whether that made room.
+    /// Gives maintenance the reserve, because it found the disk full. Returns whether that made
+    /// room.
     pub(crate) fn lend_reserve(&self) -> Result<bool, WriteError> {
         let is_lent = self
             .lock_writer()
@@ -65,13 +68,13 @@ impl Engine {
             .lend()
             .map_err(|error| self.poisoned_with(error))?;
         if is_lent {
-            self.admission.set_disk_full(true);
+            self.backpressure.set_disk_full(true);
         }
         Ok(is_lent)
     }
 
-    /// Takes the reserve back after a piece of upkeep, if it was lent. On a full disk that piece
-    /// may have made room, and so may other programs.
+    /// Takes the reserve back after a piece of maintenance, if it was lent. On a full disk that
+    /// piece may have made room, and so may other programs.
     pub(crate) fn end_lending(&self) -> Result<(), WriteError> {
         if !self.is_disk_full() || self.is_poisoned() {
             return Ok(());

@@ -20,13 +20,13 @@ impl Engine {
     /// [`maintain`](Self::maintain) then does. Until something is written again, less room is kept
     /// ahead of the log, and fewer superseded entries are tolerated.
     ///
-    /// Returns `true` if there is upkeep to do. Call this again afterwards.
+    /// Returns `true` if there is maintenance to do. Call this again afterwards.
     ///
     /// # Errors
     /// As for [`write_pending`](Self::write_pending). After [`WriteError::DiskFull`] nothing has
     /// changed.
     pub fn rest(&self) -> Result<bool, WriteError> {
-        let _maintenance = self.maintenance.lock().expect("upkeep does not panic");
+        let _maintenance = self.maintenance.lock().expect("maintenance does not panic");
         self.check_poison()?;
         let view = self.view();
         if !view.frozen.is_empty() {
@@ -43,7 +43,7 @@ impl Engine {
             return Ok(self.leave_segment()? && self.freeze_even_empty());
         }
         self.give_room_back()?;
-        let is_due = self.is_merge_due(&self.view());
+        let is_due = self.is_compaction_due(&self.view());
         self.backlog.is_due.store(is_due, Ordering::Relaxed);
         if !is_due {
             let flushed = self.counters.flushed_bytes.load(Ordering::Relaxed);
@@ -61,7 +61,8 @@ impl Engine {
         limit.min(self.options.segment_bytes / 2)
     }
 
-    /// Bytes of the log that a flush would free, and of expired values that merges can free then.
+    /// Bytes of the log that a flush would free, and of expired values that compactions can free
+    /// then.
     pub(crate) fn freed_by_flush(&self) -> u64 {
         let manifest = self.lock_manifest();
         let uncovered = manifest

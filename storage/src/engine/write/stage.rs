@@ -48,7 +48,7 @@ impl Engine {
     /// write or sync of a segment.
     pub fn stage(&self, records: &[(KeyRef<'_>, &Record)]) -> Result<Vec<Staged>, WriteError> {
         let unflushed = self.memtable.unflushed_bytes();
-        if let Err(refusal) = self.admission.admit_staging(unflushed) {
+        if let Err(refusal) = self.backpressure.admit_staging(unflushed) {
             if refusal.wants_room {
                 self.log.ask_for_room();
             }
@@ -64,7 +64,7 @@ impl Engine {
                     stage.end = stage.hold.segment().written();
                 }
             }
-            Err(error @ WriteError::Io { .. }) => self.admission.poison(error),
+            Err(error @ WriteError::Io { .. }) => self.backpressure.poison(error),
             _ => {}
         }
         staged

@@ -118,7 +118,7 @@ impl Engine {
             let (place, position) = self.log.append(
                 &mut frame.bytes,
                 demand(key, &change, head),
-                &self.admission,
+                &self.backpressure,
                 self.memtable.unflushed_bytes(),
                 &mut wake,
             )?;

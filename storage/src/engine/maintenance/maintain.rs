@@ -1,16 +1,16 @@
-//! Upkeep's step: choosing the most urgent piece of work, and doing it.
+//! Maintenance's step: choosing the most urgent piece of work, and doing it.
 
 use dunlin_protocol::Millis;
 #[cfg(doc)]
 use dunlin_protocol::register::Register;
 
 use crate::engine::Engine;
-use crate::engine::upkeep::maintenance::Maintenance;
+use crate::engine::maintenance::state::Maintenance;
 use crate::error::WriteError;
 use crate::sync::atomic::Ordering;
 
 impl Engine {
-    /// Upkeep's step: does the most urgent piece of work, of about `slice_bytes` bytes.
+    /// Maintenance's step: does the most urgent piece of work, of about `slice_bytes` bytes.
     ///
     /// Returns whether there is more to do now. The owner calls it again while there is, at a rate
     /// that leaves the disk to reads and writes, and whenever [`wants_upkeep`](Self::wants_upkeep)
@@ -20,10 +20,10 @@ impl Engine {
     /// The data are whole after any error. Unless the engine is poisoned now, the step may be tried
     /// again. [`WriteError::DiskFull`] means that there is no room for new tables.
     pub fn maintain(&self, slice_bytes: u64) -> Result<bool, WriteError> {
-        let maintenance = &mut *self.maintenance.lock().expect("upkeep does not panic");
+        let maintenance = &mut *self.maintenance.lock().expect("maintenance does not panic");
         self.check_poison()?;
-        let step = self.upkeep_step(maintenance, slice_bytes);
-        self.pace.set_merged(maintenance.merges.merged_bytes());
+        let step = self.maintenance_step(maintenance, slice_bytes);
+        self.pace.set_merged(maintenance.compactions.merged_bytes());
         // Removed files that nobody holds any more are deleted now.
         let removed = self
             .open_files
@@ -32,7 +32,7 @@ impl Engine {
         match step.and_then(|more| removed.map(|()| more)) {
             Err(WriteError::DiskFull) if self.lend_reserve()? => {
                 // A flush comes first, and what was merged so far takes room.
-                self.remove_tables(&maintenance.merges.give_up());
+                self.remove_tables(&maintenance.compactions.give_up());
                 Ok(true)
             }
             Ok(true) if self.is_at_work(maintenance) => Ok(true),
@@ -57,18 +57,18 @@ impl Engine {
             || self.backlog.is_due.load(Ordering::Relaxed)
             || self.backlog.has_new_stage.load(Ordering::Relaxed)
             || self.backlog.is_reclaim_due.load(Ordering::Relaxed)
-            || self.admission.has_too_much_garbage()
+            || self.backpressure.has_too_much_garbage()
             || self.suspicion.is_unmarked()
     }
 
     fn is_at_work(&self, maintenance: &Maintenance) -> bool {
         maintenance.flush.is_some()
-            || maintenance.merges.is_at_work()
+            || maintenance.compactions.is_at_work()
             || maintenance.collection.is_at_work()
             || !self.view().frozen.is_empty()
     }
 
-    fn upkeep_step(
+    fn maintenance_step(
         &self,
         maintenance: &mut Maintenance,
         slice_bytes: u64,
@@ -97,22 +97,22 @@ impl Engine {
         if let Some(more) = self.flush_step(maintenance, slice_bytes)? {
             return Ok(more);
         }
-        let has_merged = self.merge_step(&mut maintenance.merges, slice_bytes)?;
-        if !has_merged && self.discard_step(maintenance)? {
+        let has_compacted = self.compaction_step(&mut maintenance.compactions, slice_bytes)?;
+        if !has_compacted && self.discard_step(maintenance)? {
             return Ok(true);
         }
-        if !has_merged && self.recount_step(&mut maintenance.recounts, slice_bytes)? {
+        if !has_compacted && self.recount_step(&mut maintenance.recounts, slice_bytes)? {
             maintenance.collection.survey.forget();
             return Ok(true);
         }
         let collection = &mut maintenance.collection;
-        self.survey(collection, !has_merged);
-        let has_turn = !has_merged || collection.survey.is_behind;
+        self.survey(collection, !has_compacted);
+        let has_turn = !has_compacted || collection.survey.is_behind;
         if has_turn && !collection.survey.is_tidy && self.collect_step(collection, slice_bytes)? {
             return Ok(true);
         }
-        if has_merged || collection.survey.is_tidy {
-            return Ok(has_merged);
+        if has_compacted || collection.survey.is_tidy {
+            return Ok(has_compacted);
         }
         // The next flush removes segments without live data. If there is nothing else to do, it
         // comes at once, even if the memtable is empty: staged records that nobody used become

@@ -52,6 +52,6 @@ pub struct Scrubbed {
     /// Whether the round ended: everything was read since the last time this was `true`.
     pub ended: bool,
     /// Damage that was found. The affected partitions are suspect now, and durably after the next
-    /// step of upkeep.
+    /// step of maintenance.
     pub damaged: Vec<Damage>,
 }

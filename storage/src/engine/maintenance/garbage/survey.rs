@@ -1,19 +1,19 @@
-//! `Survey`: what upkeep found when it last looked at all segments.
+//! `Survey`: what maintenance found when it last looked at all segments.
 //!
-//! There may be thousands of segments, and upkeep makes a step for every quarter of a megabyte that
-//! it moves. So it looks at the segments again only if enough has changed, or if there is nothing
-//! else to do and anything has changed.
+//! There may be thousands of segments, and maintenance makes a step for every quarter of a megabyte
+//! that it moves. So it looks at the segments again only if enough has changed, or if there is
+//! nothing else to do and anything has changed.
 
 use std::sync::Arc;
 
 use crate::log::segment::Segment;
 
-/// What upkeep found when it last looked at all segments.
+/// What maintenance found when it last looked at all segments.
 #[derive(Default)]
 pub(crate) struct Survey {
-    /// How much had changed by then, or `None` if upkeep has to look again in any case.
+    /// How much had changed by then, or `None` if maintenance has to look again in any case.
     pub(crate) at: Option<Changes>,
-    /// Garbage exceeds half of its limit, so collecting it takes turns with merges.
+    /// Garbage exceeds half of its limit, so collecting it takes turns with compactions.
     pub(crate) is_behind: bool,
     /// There is nothing to collect, and nothing that a flush would remove.
     pub(crate) is_tidy: bool,

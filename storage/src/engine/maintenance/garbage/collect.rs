@@ -16,7 +16,7 @@ use crate::discards::Discards;
 use crate::disk::{Wait, read_past_damage, write_all};
 use crate::engine::Engine;
 use crate::engine::counters::count;
-use crate::engine::upkeep::garbage::collection::{Cold, Collection, Moved, Victim};
+use crate::engine::maintenance::garbage::collection::{Cold, GarbageCollection, Moved, Victim};
 use crate::engine::write::replace::Replacement;
 use crate::error::{Affected, Damage, DamageKind, ReadError, WriteError};
 use crate::index::indexed::Indexed;
@@ -30,7 +30,7 @@ impl Engine {
     /// Does the next part of a collection. Returns whether there is more to collect.
     pub(crate) fn collect_step(
         &self,
-        collection: &mut Collection,
+        collection: &mut GarbageCollection,
         slice_bytes: u64,
     ) -> Result<bool, WriteError> {
         if collection.victim.is_none() {
@@ -71,7 +71,7 @@ impl Engine {
 
     fn begin_collection(
         &self,
-        collection: &mut Collection,
+        collection: &mut GarbageCollection,
         segment: Arc<Segment>,
     ) -> Result<Victim, WriteError> {
         let cold = Hold::of(&self.cold_segment(collection, segment.id)?);
@@ -90,7 +90,7 @@ impl Engine {
     /// Notes what becomes of a victim whose live frames were copied.
     fn end_collection(
         &self,
-        collection: &mut Collection,
+        collection: &mut GarbageCollection,
         victim: &Victim,
         moved: &Result<(), WriteError>,
     ) {
@@ -116,7 +116,7 @@ impl Engine {
     /// Returns the cold segment that a victim's live frames move to. It is never the victim itself.
     fn cold_segment(
         &self,
-        collection: &mut Collection,
+        collection: &mut GarbageCollection,
         victim: SegmentId,
     ) -> Result<Arc<Segment>, WriteError> {
         if let Some(cold) = &collection.cold
@@ -221,7 +221,7 @@ impl Engine {
     }
 
     /// Whether the index refers to a place for a key.
-    pub(in crate::engine::upkeep) fn refers(
+    pub(in crate::engine::maintenance) fn refers(
         &self,
         key: KeyRef<'_>,
         place: &Place,
@@ -237,7 +237,11 @@ impl Engine {
     }
 
     /// Makes the copies durable, and points the index to them.
-    fn move_live(&self, collection: &mut Collection, victim: &Victim) -> Result<(), WriteError> {
+    fn move_live(
+        &self,
+        collection: &mut GarbageCollection,
+        victim: &Victim,
+    ) -> Result<(), WriteError> {
         let Some(cold) = collection
             .cold
             .as_mut()

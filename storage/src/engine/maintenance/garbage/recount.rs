@@ -41,7 +41,7 @@ struct Recount {
 
 impl Engine {
     /// Does the next part of a count, if one is needed. Returns whether there is more to do.
-    pub(in crate::engine::upkeep) fn recount_step(
+    pub(in crate::engine::maintenance) fn recount_step(
         &self,
         recounts: &mut Recounts,
         slice_bytes: u64,
@@ -95,7 +95,7 @@ impl Engine {
             return Ok(None);
         }
         self.freeze_and(true, || self.segments.begin_count());
-        // Only upkeep freezes, so this is the index of that moment.
+        // Only maintenance freezes, so this is the index of that moment.
         let view = self.view();
         let merging = view.sources(&[], None, Wait::Allowed)?;
         Ok(Some(Recount {

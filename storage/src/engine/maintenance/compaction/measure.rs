@@ -1,44 +1,45 @@
-//! Measuring how far merges are behind.
+//! Measuring how far compactions are behind.
 
 use crate::engine::Engine;
-use crate::engine::upkeep::compaction::merge::MERGE_AT;
+use crate::engine::maintenance::compaction::compact::COMPACT_AT;
 use crate::index::levels::{Levels, MAX_LEVELS};
 
 impl Engine {
-    /// Bytes that merges have to write until no level is too long.
-    pub(crate) fn merge_debt(&self, levels: &Levels) -> u64 {
+    /// Bytes that compactions have to write until no level is too long.
+    pub(crate) fn compaction_debt(&self, levels: &Levels) -> u64 {
         let mut bytes = level_bytes(levels);
         if !self.is_due(levels, 0) {
             bytes[0] = 0;
         }
-        self.merge_work(bytes)
+        self.compaction_work(bytes)
     }
 
-    /// Works out how far merges are behind, after the set of tables has changed.
-    pub(crate) fn pace_merges(&self, levels: &Levels) {
+    /// Works out how far compactions are behind, after the set of tables has changed.
+    pub(crate) fn pace_compactions(&self, levels: &Levels) {
         let bytes = level_bytes(levels);
         let deepest = bytes.iter().rposition(|bytes| *bytes > 0).unwrap_or(0);
         let full = std::array::from_fn(|level| match level {
-            0 => self.options.memtable_bytes * MERGE_AT as u64,
+            0 => self.options.memtable_bytes * COMPACT_AT as u64,
             _ if level < deepest => self.target_bytes(level),
             _ => bytes[level].min(self.target_bytes(level)),
         });
-        self.set_merge_work(self.merge_work(bytes), self.merge_work(full));
+        self.set_compaction_work(self.compaction_work(bytes), self.compaction_work(full));
     }
 
-    /// Sets the bytes that merges have to write, and those that one round of merges writes.
-    pub(crate) fn set_merge_work(&self, work: u64, round: u64) {
+    /// Sets the bytes that compactions have to write, and those that one round of compactions
+    /// writes.
+    pub(crate) fn set_compaction_work(&self, work: u64, round: u64) {
         self.pace.set_work(work, round);
         if !self.pace.is_behind() {
-            self.admission.set_paced_limit(u64::MAX);
+            self.backpressure.set_paced_limit(u64::MAX);
         }
     }
 
-    /// Bytes that merges write until level 0 is empty and no other level is too long.
+    /// Bytes that compactions write until level 0 is empty and no other level is too long.
     ///
     /// What a level hands down makes the next one longer, and is merged with the part of it that
     /// lies in the same range.
-    fn merge_work(&self, level_bytes: [u64; MAX_LEVELS]) -> u64 {
+    fn compaction_work(&self, level_bytes: [u64; MAX_LEVELS]) -> u64 {
         let (mut work, mut handed_down) = (0, 0);
         for level in 0..MAX_LEVELS - 1 {
             let bytes = level_bytes[level] + handed_down;

@@ -1,6 +1,6 @@
-//! Upkeep: flushes, merges, garbage collection, discarded data, snapshots and scrubbing.
+//! Maintenance: flushes, compactions, garbage collection, discarded data, snapshots and scrubbing.
 //!
-//! Each call does one bounded step. Upkeep never appends to the log: it writes tables and cold
+//! Each call does one bounded step. Maintenance never appends to the log: it writes tables and cold
 //! segments, and then lists them in the manifest.
 
 pub(crate) mod backlog;
@@ -11,8 +11,8 @@ pub(crate) mod flush;
 pub(crate) mod garbage;
 pub(crate) mod job;
 pub(crate) mod maintain;
-pub(crate) mod maintenance;
 pub(crate) mod scrub;
 pub(crate) mod scrub_place;
 pub(crate) mod snapshot;
+pub(crate) mod state;
 pub(crate) mod verify;

@@ -1,20 +1,20 @@
-//! `Maintenance`: the work that upkeep is in the middle of.
+//! `Maintenance`: the work that maintenance is in the middle of.
 
 use std::sync::Arc;
 
-use crate::engine::upkeep::compaction::merges::Merges;
-use crate::engine::upkeep::garbage::collection::Collection;
-use crate::engine::upkeep::garbage::recount::Recounts;
-use crate::engine::upkeep::job::Job;
+use crate::engine::maintenance::compaction::compactions::Compactions;
+use crate::engine::maintenance::garbage::collection::GarbageCollection;
+use crate::engine::maintenance::garbage::recount::Recounts;
+use crate::engine::maintenance::job::Job;
 use crate::index::frozen::Frozen;
 use crate::stopwatch::Stopwatch;
 
-/// The work that upkeep is in the middle of.
+/// The work that maintenance is in the middle of.
 #[derive(Default)]
 pub(crate) struct Maintenance {
     pub(super) flush: Option<Flush>,
-    pub(super) merges: Merges,
-    pub(super) collection: Collection,
+    pub(super) compactions: Compactions,
+    pub(super) collection: GarbageCollection,
     pub(super) recounts: Recounts,
     /// How many memtables had been frozen when something was discarded last.
     pub(super) freezes_at_discard: Option<u64>,

@@ -1,9 +1,10 @@
 //! Discarding data that nobody will read again, without a change of each key.
 //!
 //! 1. [`Engine::discard`] lists partitions and keyspaces in the manifest. From then on they are
-//!    void: replay, flushes and merges leave them out, and collection takes their records for dead.
-//! 2. The next flush takes them out of the memtable and the log. Merges take them out of the
-//!    tables (`compaction/merge.rs`).
+//!    void: replay, flushes and compactions leave them out, and collection takes their records for
+//!    dead.
+//! 2. The next flush takes them out of the memtable and the log. Compactions take them out of the
+//!    tables (`compaction/compact.rs`).
 //! 3. When no file can bring them back, the manifest forgets them, and they may be used again.
 //! 4. The live bytes of segments are counted anew (`garbage/recount.rs`). Collection then frees the
 //!    records that were in segments.
@@ -14,14 +15,14 @@ use dunlin_protocol::{KeyspaceId, PartitionId};
 
 use crate::discards::Until;
 use crate::engine::Engine;
-use crate::engine::upkeep::maintenance::Maintenance;
+use crate::engine::maintenance::state::Maintenance;
 use crate::error::WriteError;
 use crate::key::{Prefix, prefix};
 use crate::log::segment::subtract;
 
 impl Engine {
-    /// Gives up everything that the engine holds of these partitions and keyspaces, durably. Upkeep
-    /// gives their room back. A pair that was discarded before stays discarded.
+    /// Gives up everything that the engine holds of these partitions and keyspaces, durably.
+    /// Maintenance gives their room back. A pair that was discarded before stays discarded.
     ///
     /// `whole` names the partitions of which the engine then holds nothing that counts. They are no
     /// longer [suspect](Self::suspect_partitions): a crash leaves either the old data and the
@@ -29,7 +30,7 @@ impl Engine {
     /// that, too.
     ///
     /// The caller must not read or write these pairs before [`discarded`](Self::discarded) no
-    /// longer has them. This waits for the current step of upkeep, and for the disk.
+    /// longer has them. This waits for the current step of maintenance, and for the disk.
     ///
     /// # Errors
     /// Nothing has changed. Unless the disk is full ([`WriteError::DiskFull`]), the engine is
@@ -39,7 +40,7 @@ impl Engine {
         pairs: &[(PartitionId, KeyspaceId)],
         whole: &[PartitionId],
     ) -> Result<(), WriteError> {
-        let mut maintenance = self.maintenance.lock().expect("upkeep does not panic");
+        let mut maintenance = self.maintenance.lock().expect("maintenance does not panic");
         self.check_poison()?;
         let prefix = |&(partition, keyspace)| prefix(keyspace, partition);
         let pairs: Vec<Prefix> = pairs.iter().map(prefix).collect();

@@ -6,27 +6,27 @@
 //! times that of the level above.
 //!
 //! If several levels are too long, the one that exceeds its target most goes first. If level 0
-//! always went first, level 1 would grow without bound under load, and each merge into it would
-//! take longer than the one before. But a level may be too long because the memtable was larger
-//! once. Such a level does not keep a level 0 of twelve tables waiting, or writes would be refused
-//! until it is short.
+//! always went first, level 1 would grow without bound under load, and each compaction into it
+//! would take longer than the one before. But a level may be too long because the memtable was
+//! larger once. Such a level does not keep a level 0 of twelve tables waiting, or writes would be
+//! refused until it is short.
 //!
 //! A level also hands tables down if more than a fifth of all entries are superseded. At rest, a
-//! seventeenth is enough, or a hundredth if much was written since the tables were last tidy. At rest
-//! the marks of forgotten keys go down, too, until nothing is left of these keys. On a full disk
-//! tables go down one by one, in pieces ([`Descent`]).
+//! seventeenth is enough, or a hundredth if much was written since the tables were last tidy. At
+//! rest the markers of forgotten keys go down, too, until nothing is left of these keys. On a full
+//! disk tables go down one by one, in pieces ([`Descent`]).
 //!
-//! All merges leave out discarded data. When no level is too long, the tables that still have some
-//! are rewritten. A table that has nothing else is removed unread.
+//! All compactions leave out discarded data. When no level is too long, the tables that still have
+//! some are rewritten. A table that has nothing else is removed unread.
 
 use std::sync::Arc;
 
 use crate::disk::Wait;
 use crate::engine::Engine;
 use crate::engine::counters::count;
-use crate::engine::upkeep::compaction::descent::{Descent, Extent, Piece};
-use crate::engine::upkeep::compaction::merges::{Merge, Merges};
-use crate::engine::upkeep::job::{Job, JobError};
+use crate::engine::maintenance::compaction::compactions::{Compaction, Compactions};
+use crate::engine::maintenance::compaction::descent::{Descent, Extent, Piece};
+use crate::engine::maintenance::job::{Job, JobError};
 use crate::error::{ReadError, WriteError};
 use crate::index::levels::{Levels, MAX_LEVELS};
 use crate::index::merging::{Merging, Source};
@@ -36,7 +36,7 @@ use crate::sync::atomic::Ordering;
 use crate::table::{PassedOver, RunCursor, Table};
 
 /// Level 0 is merged when it has this many tables.
-pub(crate) const MERGE_AT: usize = 4;
+pub(crate) const COMPACT_AT: usize = 4;
 /// The target length of a level, as a multiple of the level above.
 const GROWTH: u64 = 10;
 /// At rest, a few superseded entries are reason enough to merge all tables, if at least this
@@ -44,67 +44,73 @@ const GROWTH: u64 = 10;
 /// most eight times as much as was written.
 const REWRITTEN_FOR: u64 = 8;
 /// What a level has had since the engine was opened counts as at most three times its target, so
-/// level 0 goes first when it has three times [`MERGE_AT`] tables.
+/// level 0 goes first when it has three times [`COMPACT_AT`] tables.
 const INHERITED_FULLNESS: u64 = 3;
 /// Forgotten keys are worth rewriting all tables for if they are this fraction (1 / 256) of all
 /// entries, or if the tables are shorter than half a memtable.
 const ENTRIES_PER_FORGOTTEN: u64 = 256;
 
 impl Engine {
-    /// Does the next part of a merge. Returns whether there is more to merge.
-    pub(crate) fn merge_step(
+    /// Does the next part of a compaction. Returns whether there is more to merge.
+    pub(crate) fn compaction_step(
         &self,
-        merges: &mut Merges,
+        compactions: &mut Compactions,
         slice_bytes: u64,
     ) -> Result<bool, WriteError> {
-        if merges.current.is_none() {
-            merges.current = self.begin_next(merges, &self.view())?;
+        if compactions.current.is_none() {
+            compactions.current = self.begin_next(compactions, &self.view())?;
         }
-        let Some(merge) = &mut merges.current else {
+        let Some(compaction) = &mut compactions.current else {
             return Ok(false);
         };
-        match merge
+        match compaction
             .job
             .run(&*self.disk, slice_bytes, || self.new_table_id())
         {
             Ok(false) => Ok(true),
             Ok(true) => {
-                let Some(merge) = merges.current.take() else {
+                let Some(compaction) = compactions.current.take() else {
                     return Ok(false);
                 };
-                let (files, piece) = (merge.job.files(), merge.piece.clone());
+                let (files, piece) = (compaction.job.files(), compaction.piece.clone());
                 let installed = self
-                    .mark_lost(&merge.lost)
-                    .and_then(|()| self.install_merge(merge));
+                    .mark_lost(&compaction.lost)
+                    .and_then(|()| self.install_compaction(compaction));
                 installed.inspect_err(|_| self.remove_unlisted(&files))?;
-                if let (Some(descent), Some(piece)) = (&mut merges.descent, piece) {
+                if let (Some(descent), Some(piece)) = (&mut compactions.descent, piece) {
                     descent.note(piece.upto);
                 }
                 Ok(true)
             }
             Err(error) => {
                 match &error {
-                    JobError::Read(ReadError::Damaged(_)) => merges.damaged.extend(&merge.inputs),
+                    JobError::Read(ReadError::Damaged(_)) => {
+                        compactions.damaged.extend(&compaction.inputs)
+                    }
                     JobError::Read(_) => {}
-                    JobError::Write(_) => merges.handed_down = Default::default(),
+                    JobError::Write(_) => compactions.handed_down = Default::default(),
                 }
-                self.remove_tables(&merges.give_up());
+                self.remove_tables(&compactions.give_up());
                 Err(self.job_failed(error))
             }
         }
     }
 
-    /// Begins the most urgent merge, if any is due.
-    fn begin_next(&self, merges: &mut Merges, view: &View) -> Result<Option<Merge>, WriteError> {
-        if let Some(merge) = remove_void(view) {
-            return Ok(Some(merge));
+    /// Begins the most urgent compaction, if any is due.
+    fn begin_next(
+        &self,
+        compactions: &mut Compactions,
+        view: &View,
+    ) -> Result<Option<Compaction>, WriteError> {
+        if let Some(compaction) = remove_void(view) {
+            return Ok(Some(compaction));
         }
-        if let Some(piece) = self.next_piece(merges, view) {
-            return self.begin_piece(merges, view, piece).map(Some);
+        if let Some(piece) = self.next_piece(compactions, view) {
+            return self.begin_piece(compactions, view, piece).map(Some);
         }
-        match self.next_merge(view) {
-            Some(level) => self.begin_merge(merges, view, level).map(Some),
-            None => self.begin_cleaning(merges, view),
+        match self.next_compaction(view) {
+            Some(level) => self.begin_compaction(compactions, view, level).map(Some),
+            None => self.begin_cleaning(compactions, view),
         }
     }
 
@@ -116,20 +122,20 @@ impl Engine {
     }
 
     /// Whether tables have to be merged, or rewritten without discarded data.
-    pub(crate) fn is_merge_due(&self, view: &View) -> bool {
-        view.discards.is_pending() || self.next_merge(view).is_some()
+    pub(crate) fn is_compaction_due(&self, view: &View) -> bool {
+        view.discards.is_pending() || self.next_compaction(view).is_some()
     }
 
     /// The target length of a level below level 0.
     pub(crate) fn target_bytes(&self, level: usize) -> u64 {
-        self.options.memtable_bytes * MERGE_AT as u64 * GROWTH.pow(level.saturating_sub(1) as u32)
+        self.options.memtable_bytes * COMPACT_AT as u64 * GROWTH.pow(level.saturating_sub(1) as u32)
     }
 
     /// A level's length as a multiple of its target. Level 0 is measured in tables, because a read
     /// has to look into each of them.
     fn fullness(&self, levels: &Levels, level: usize) -> f64 {
         if level == 0 {
-            return levels.level(0).len() as f64 / MERGE_AT as f64;
+            return levels.level(0).len() as f64 / COMPACT_AT as f64;
         }
         let inherited = self.backlog.shortest_levels[level].load(Ordering::Relaxed);
         let target = self.target_bytes(level).max(inherited / INHERITED_FULLNESS);
@@ -139,13 +145,13 @@ impl Engine {
     /// Whether a level is too long.
     pub(crate) fn is_due(&self, levels: &Levels, level: usize) -> bool {
         match level {
-            0 => levels.level(0).len() >= MERGE_AT,
+            0 => levels.level(0).len() >= COMPACT_AT,
             _ => levels.bytes(level) > self.target_bytes(level),
         }
     }
 
-    /// Roughly what a piece of a merge may write: one table of the lower level, and what one table
-    /// of the upper level has in its range.
+    /// Roughly what a piece of a compaction may write: one table of the lower level, and what one
+    /// table of the upper level has in its range.
     pub(crate) fn longest_piece(&self, levels: &Levels) -> u64 {
         let new = self.options.merged_table_bytes(levels.total_bytes());
         let lower = levels.0.iter().skip(1).flat_map(|tables| tables.iter());
@@ -157,7 +163,7 @@ impl Engine {
     }
 
     /// Returns the level whose tables have to be merged into the next one, if any.
-    fn next_merge(&self, view: &View) -> Option<usize> {
+    fn next_compaction(&self, view: &View) -> Option<usize> {
         let levels = &view.levels;
         let due = (0..MAX_LEVELS - 1)
             .rev()
@@ -178,10 +184,10 @@ impl Engine {
             // Tables of deeper levels are rewritten where they are.
             return (level == 0).then_some(0);
         }
-        let marks = levels.tables().map(|table| table.meta().marks).sum();
-        if self.are_worth_dropping(marks, levels) && self.log.is_at_rest() {
-            let has_marks = |level: &usize| levels.level(*level).iter().any(has_marks);
-            if let Some(level) = (0..MAX_LEVELS - 1).find(has_marks) {
+        let markers = levels.tables().map(|table| table.meta().markers).sum();
+        if self.are_worth_dropping(markers, levels) && self.log.is_at_rest() {
+            let has_markers = |level: &usize| levels.level(*level).iter().any(has_markers);
+            if let Some(level) = (0..MAX_LEVELS - 1).find(has_markers) {
                 return Some(level);
             }
         }
@@ -206,7 +212,7 @@ impl Engine {
         first.or((deepest == 0 && levels.level(0).len() > 1).then_some(0))
     }
 
-    /// Whether this many forgotten keys are worth the merges that drop what is left of them.
+    /// Whether this many forgotten keys are worth the compactions that drop what is left of them.
     pub(crate) fn are_worth_dropping(&self, forgotten: u64, levels: &Levels) -> bool {
         let entries: u64 = levels.tables().map(|table| table.meta().entries).sum();
         forgotten > 0
@@ -214,17 +220,17 @@ impl Engine {
                 || levels.total_bytes() <= self.options.memtable_bytes / 2)
     }
 
-    fn begin_merge(
+    fn begin_compaction(
         &self,
-        merges: &mut Merges,
+        compactions: &mut Compactions,
         view: &View,
         level: usize,
-    ) -> Result<Merge, WriteError> {
+    ) -> Result<Compaction, WriteError> {
         let (watch, levels) = (Stopwatch::start(), &view.levels);
         let upper: Vec<Arc<Table>> = match level {
             0 => levels.level(0).to_vec(),
             _ => {
-                let next = next_to_hand_down(levels.level(level), &merges.handed_down[level]);
+                let next = next_to_hand_down(levels.level(level), &compactions.handed_down[level]);
                 next.into_iter().cloned().collect()
             }
         };
@@ -238,12 +244,17 @@ impl Engine {
             .map(|table| &*table.meta().largest)
             .max()
             .unwrap_or_default();
-        merges.handed_down[level] = smallest.to_vec();
+        compactions.handed_down[level] = smallest.to_vec();
         let lower = levels.overlapping(level + 1, smallest, largest);
         let inputs: Vec<_> = upper.iter().chain(&lower).map(|table| table.id()).collect();
-        let (job, lost) =
-            self.merge_job(merges, view, level, (&upper, lower), &Extent::default())?;
-        Ok(Merge {
+        let (job, lost) = self.compaction_job(
+            compactions,
+            view,
+            level,
+            (&upper, lower),
+            &Extent::default(),
+        )?;
+        Ok(Compaction {
             job,
             replaced: inputs.clone(),
             inputs,
@@ -257,9 +268,9 @@ impl Engine {
     /// Begins to rewrite the next table that may have discarded data, if any.
     fn begin_cleaning(
         &self,
-        merges: &mut Merges,
+        compactions: &mut Compactions,
         view: &View,
-    ) -> Result<Option<Merge>, WriteError> {
+    ) -> Result<Option<Compaction>, WriteError> {
         let watch = Stopwatch::start();
         let mut deeper = view.levels.0.iter().enumerate().skip(1);
         let unclean = deeper.find_map(|(level, tables)| {
@@ -271,14 +282,14 @@ impl Engine {
             return Ok(None);
         };
         let inputs = vec![table.id()];
-        let (job, lost) = self.merge_job(
-            merges,
+        let (job, lost) = self.compaction_job(
+            compactions,
             view,
             level - 1,
             (&[], vec![table]),
             &Extent::default(),
         )?;
-        Ok(Some(Merge {
+        Ok(Some(Compaction {
             job,
             replaced: inputs.clone(),
             inputs,
@@ -291,24 +302,24 @@ impl Engine {
 
     /// Returns the next piece of a descent. A descent begins on a full disk, and is finished even
     /// if there is room again.
-    fn next_piece(&self, merges: &mut Merges, view: &View) -> Option<Piece> {
+    fn next_piece(&self, compactions: &mut Compactions, view: &View) -> Option<Piece> {
         let levels = &view.levels;
-        if let Some(piece) = merges
+        if let Some(piece) = compactions
             .descent
             .as_ref()
             .and_then(|descent| descent.next(levels))
         {
             return Some(piece);
         }
-        merges.descent = None;
-        let level = self.next_merge(view).filter(|_| self.is_disk_full())?;
+        compactions.descent = None;
+        let level = self.next_compaction(view).filter(|_| self.is_disk_full())?;
         let tables = levels.level(level);
         let table = match level {
             0 => tables.last(),
-            _ => next_to_hand_down(tables, &merges.handed_down[level]),
+            _ => next_to_hand_down(tables, &compactions.handed_down[level]),
         }?;
-        merges.handed_down[level] = table.meta().smallest.to_vec();
-        merges
+        compactions.handed_down[level] = table.meta().smallest.to_vec();
+        compactions
             .descent
             .insert(Descent::new(table.id(), level))
             .next(levels)
@@ -316,10 +327,10 @@ impl Engine {
 
     fn begin_piece(
         &self,
-        merges: &mut Merges,
+        compactions: &mut Compactions,
         view: &View,
         piece: Piece,
-    ) -> Result<Merge, WriteError> {
+    ) -> Result<Compaction, WriteError> {
         let watch = Stopwatch::start();
         let Piece {
             upper,
@@ -328,7 +339,10 @@ impl Engine {
             is_last,
         } = piece;
         let lower: Vec<_> = lower.into_iter().collect();
-        let level = merges.descent.as_ref().map_or(0, |descent| descent.level);
+        let level = compactions
+            .descent
+            .as_ref()
+            .map_or(0, |descent| descent.level);
         let inputs = lower
             .iter()
             .chain([&upper])
@@ -339,8 +353,9 @@ impl Engine {
             .chain(is_last.then_some(&upper))
             .map(|table| table.id())
             .collect();
-        let (job, lost) = self.merge_job(merges, view, level, (&[upper], lower), &extent)?;
-        Ok(Merge {
+        let (job, lost) =
+            self.compaction_job(compactions, view, level, (&[upper], lower), &extent)?;
+        Ok(Compaction {
             job,
             inputs,
             replaced,
@@ -353,9 +368,9 @@ impl Engine {
 
     /// Makes the job that merges tables of a level, the newest first, with consecutive tables of
     /// the next level.
-    fn merge_job(
+    fn compaction_job(
         &self,
-        merges: &mut Merges,
+        compactions: &mut Compactions,
         view: &View,
         level: usize,
         (upper, lower): (&[Arc<Table>], Vec<Arc<Table>>),
@@ -382,7 +397,7 @@ impl Engine {
         let run = |tables: Arc<[Arc<Table>]>| {
             let is_damaged = tables
                 .iter()
-                .any(|table| merges.damaged.contains(&table.id()));
+                .any(|table| compactions.damaged.contains(&table.id()));
             let passes_over = is_damaged.then(|| lost.clone());
             Ok(Source::Run(
                 RunCursor::seek(tables, &extent.from, passes_over, Wait::Allowed).map_err(
@@ -397,7 +412,7 @@ impl Engine {
         let sources: Result<Vec<_>, WriteError> = runs.chain([run(lower.clone().into())]).collect();
         let sources = sources.inspect_err(|error| {
             if let WriteError::Read(ReadError::Damaged(_)) = error {
-                merges.damaged.extend(all().map(|table| table.id()));
+                compactions.damaged.extend(all().map(|table| table.id()));
             }
         })?;
         let position = all().map(|table| table.meta().position).max().unwrap_or(0);
@@ -413,15 +428,15 @@ impl Engine {
         Ok((job.upto(extent.upto.clone()), lost))
     }
 
-    fn install_merge(&self, merge: Merge) -> Result<(), WriteError> {
-        let Merge {
+    fn install_compaction(&self, compaction: Compaction) -> Result<(), WriteError> {
+        let Compaction {
             job,
             replaced,
             piece,
             level,
             watch,
             ..
-        } = merge;
+        } = compaction;
         self.sync_tables()?;
         let mut manifest = self.lock_manifest();
         let mut changed = manifest.clone();
@@ -456,19 +471,19 @@ impl Engine {
     }
 }
 
-fn has_marks(table: &Arc<Table>) -> bool {
-    table.meta().marks > 0
+fn has_markers(table: &Arc<Table>) -> bool {
+    table.meta().markers > 0
 }
 
-/// Returns a merge of nothing that removes the tables whose data are all discarded, if any.
-fn remove_void(view: &View) -> Option<Merge> {
+/// Returns a compaction of nothing that removes the tables whose data are all discarded, if any.
+fn remove_void(view: &View) -> Option<Compaction> {
     let is_void = |table: &&Arc<Table>| {
         let meta = table.meta();
         view.discards.has_all(&meta.smallest, &meta.largest)
     };
     let void = view.levels.tables().filter(is_void);
     let replaced: Vec<_> = void.map(|table| table.id()).collect();
-    (!replaced.is_empty()).then(|| Merge {
+    (!replaced.is_empty()).then(|| Compaction {
         job: Job::new(Merging::new(Vec::new()), true, 0, 0),
         inputs: replaced.clone(),
         replaced,

@@ -1,8 +1,8 @@
-//! `Descent`: a merge in little room, for a full disk.
+//! `Descent`: a compaction in little room, for a full disk.
 //!
-//! A merge keeps its inputs until its outputs are listed, so it needs as much room as all of its
-//! inputs take. On a full disk one table goes down to the next level instead, in pieces. Each piece
-//! is merged with one table of that level, within that table's range, and replaces that table
+//! A compaction keeps its inputs until its outputs are listed, so it needs as much room as all of
+//! its inputs take. On a full disk one table goes down to the next level instead, in pieces. Each
+//! piece is merged with one table of that level, within that table's range, and replaces that table
 //! alone.
 //!
 //! The descending table stays until its last piece is merged. Meanwhile some of its entries exist

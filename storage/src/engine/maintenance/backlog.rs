@@ -1,20 +1,21 @@
-//! `Backlog`: what other threads need to know of upkeep's work.
+//! `Backlog`: what other threads need to know of maintenance's work.
 
 use dunlin_protocol::Millis;
 
 use crate::index::levels::MAX_LEVELS;
 use crate::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// The work that waits for upkeep, as it was when upkeep or the writer thread last looked.
+/// The work that waits for maintenance, as it was when maintenance or the writer thread last
+/// looked.
 pub(crate) struct Backlog {
     /// A memtable waits to be flushed, or tables to be merged.
     pub(crate) is_due: AtomicBool,
-    /// A segment for large records was begun. Upkeep looks for garbage then, because neither the
-    /// memtable nor the log tells how much was staged.
+    /// A segment for large records was begun. Maintenance looks for garbage then, because neither
+    /// the memtable nor the log tells how much was staged.
     pub(crate) has_new_stage: AtomicBool,
     /// The log position up to which tables cover all changes.
     pub(crate) covered: AtomicU64,
-    /// Bytes that a piece of a merge may take on a full disk.
+    /// Bytes that a piece of a compaction may take on a full disk.
     pub(crate) piece_bytes: AtomicU64,
     /// The least length that each level has had since the engine was opened.
     pub(crate) shortest_levels: [AtomicU64; MAX_LEVELS],
@@ -26,7 +27,7 @@ pub(crate) struct Backlog {
     /// How often something had been discarded when the live bytes of segments were last counted
     /// anew.
     pub(crate) counted: AtomicU64,
-    /// How often the owner has asked to reclaim room, and whether upkeep has yet to do that.
+    /// How often the owner has asked to reclaim room, and whether maintenance has yet to do that.
     pub(crate) reclaims: AtomicU64,
     pub(crate) is_reclaim_due: AtomicBool,
     /// Bytes of small values that stubs have replaced since the last freeze.

@@ -5,7 +5,7 @@ use crate::check::checker::Checker;
 use crate::disk::Wait;
 use crate::engine::Engine;
 use crate::engine::counters::count;
-use crate::engine::upkeep::scrub_place::{ScrubPlace, Scrubbed};
+use crate::engine::maintenance::scrub_place::{ScrubPlace, Scrubbed};
 use crate::error::{OpenError, ReadError};
 use crate::index::indexed::Indexed;
 use crate::key::split_key;

@@ -1,11 +1,11 @@
-//! `Admission`: decides whether a write is admitted.
+//! `Backpressure`: decides whether a write is admitted.
 //!
-//! It is the only place that decides. The writer thread and upkeep set limits here and never refuse
-//! a write themselves. A write is refused
+//! It is the only place that decides. The writer thread and maintenance set limits here and never
+//! refuse a write themselves. A write is refused
 //!
 //! - if an earlier failure has poisoned the engine,
 //! - if its frame is larger than a segment,
-//! - if memtables take more memory than flushes and merges keep up with,
+//! - if memtables take more memory than flushes and compactions keep up with,
 //! - if more bytes wait for the disk than the options allow,
 //! - if the room that is allocated ahead of the log does not hold it.
 //!
@@ -22,11 +22,11 @@ use crate::log::stall::Stall;
 use crate::options::Options;
 use crate::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
-/// With this many tables in level 0, merges cannot keep up with writes.
+/// With this many tables in level 0, compactions cannot keep up with writes.
 const MOST_LEVEL0_TABLES: usize = 24;
 
 /// Decides whether a write is admitted.
-pub(crate) struct Admission {
+pub(crate) struct Backpressure {
     memtable_bytes: u64,
     pending_limit_bytes: u64,
     disk_reserve_bytes: u64,
@@ -64,7 +64,7 @@ pub(crate) struct Refusal {
     pub(crate) wants_room: bool,
 }
 
-impl Admission {
+impl Backpressure {
     pub(crate) fn new(options: &Options) -> Self {
         let overhead = SEGMENT_HEADER_LEN + BATCH_LEN;
         Self {
@@ -144,7 +144,7 @@ impl Admission {
         }
     }
 
-    /// Refuses what would not fit into memory, or what upkeep cannot keep up with.
+    /// Refuses what would not fit into memory, or what maintenance cannot keep up with.
     #[inline]
     fn check_memory(&self, is_exempt: bool, unflushed: u64) -> Result<(), Refusal> {
         if self.is_poisoned() {
@@ -155,8 +155,8 @@ impl Admission {
         }
         let rested_limit = self.rested_limit.load(Ordering::Relaxed);
         let (is_behind, limit) = match is_exempt {
-            // After a rest, exempt writes may fill half of the log's reserve before upkeep comes.
-            // The room that is kept for a flush covers that.
+            // After a rest, exempt writes may fill half of the log's reserve before maintenance
+            // comes. The room that is kept for a flush covers that.
             true => (
                 false,
                 (4 * self.memtable_bytes)

@@ -1,27 +1,27 @@
-//! `Merges`: the merge in progress, and what later ones need to know.
+//! `Compactions`: the compaction in progress, and what later ones need to know.
 
 use std::collections::BTreeSet;
 
-use crate::engine::upkeep::compaction::descent::{Descent, Extent};
-use crate::engine::upkeep::job::Job;
+use crate::engine::maintenance::compaction::descent::{Descent, Extent};
+use crate::engine::maintenance::job::Job;
 use crate::index::levels::MAX_LEVELS;
 use crate::stopwatch::Stopwatch;
 use crate::table::{PassedOver, TableId};
 
-/// The merge in progress, and what later ones need to know.
+/// The compaction in progress, and what later ones need to know.
 #[derive(Default)]
-pub(crate) struct Merges {
-    pub(crate) current: Option<Merge>,
+pub(crate) struct Compactions {
+    pub(crate) current: Option<Compaction>,
     /// The table that goes down in pieces, on a full disk.
     pub(crate) descent: Option<Descent>,
     /// The smallest key of the table that each level has handed down last.
     pub(crate) handed_down: [Vec<u8>; MAX_LEVELS],
-    /// Tables with damage that was reported. Merges pass over it.
+    /// Tables with damage that was reported. Compactions pass over it.
     pub(crate) damaged: BTreeSet<TableId>,
 }
 
-/// A merge in progress.
-pub(crate) struct Merge {
+/// A compaction in progress.
+pub(crate) struct Compaction {
     pub(crate) job: Job,
     pub(crate) inputs: Vec<TableId>,
     /// The inputs that the outputs replace.
@@ -35,20 +35,22 @@ pub(crate) struct Merge {
     pub(crate) watch: Stopwatch,
 }
 
-impl Merges {
+impl Compactions {
     pub(crate) fn is_at_work(&self) -> bool {
         self.current.is_some()
     }
 
-    /// Bytes that the current merge has written.
+    /// Bytes that the current compaction has written.
     pub(crate) fn merged_bytes(&self) -> u64 {
-        self.current.as_ref().map_or(0, |merge| merge.job.moved)
+        self.current
+            .as_ref()
+            .map_or(0, |compaction| compaction.job.moved)
     }
 
-    /// Gives up the current merge. Returns the files that it has made.
+    /// Gives up the current compaction. Returns the files that it has made.
     pub(crate) fn give_up(&mut self) -> Vec<TableId> {
         self.current
             .take()
-            .map_or_else(Vec::new, |merge| merge.job.files())
+            .map_or_else(Vec::new, |compaction| compaction.job.files())
     }
 }

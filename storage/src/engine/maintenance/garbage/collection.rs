@@ -1,15 +1,15 @@
-//! `Collection`: the segment that is being collected, and what later steps need to know.
+//! `GarbageCollection`: the segment that is being collected, and what later steps need to know.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::engine::upkeep::garbage::survey::Survey;
+use crate::engine::maintenance::garbage::survey::Survey;
 use crate::log::segment::{Hold, Segment};
 use crate::place::{Place, SegmentId};
 
 /// The segment that is being collected, and what later steps need to know.
 #[derive(Default)]
-pub(crate) struct Collection {
+pub(crate) struct GarbageCollection {
     pub(crate) survey: Survey,
     pub(crate) victim: Option<Victim>,
     /// The segment that live frames are moved to.
@@ -50,7 +50,7 @@ pub(crate) struct Cold {
     pub(crate) is_listed: bool,
 }
 
-impl Collection {
+impl GarbageCollection {
     pub(crate) fn is_at_work(&self) -> bool {
         self.victim.is_some()
     }

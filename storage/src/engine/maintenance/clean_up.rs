@@ -7,7 +7,7 @@ use std::io;
 
 use crate::engine::Engine;
 use crate::engine::counters::count;
-use crate::engine::upkeep::job::JobError;
+use crate::engine::maintenance::job::JobError;
 use crate::error::WriteError;
 use crate::index::digest_file::DigestsId;
 use crate::log::segment::Segment;

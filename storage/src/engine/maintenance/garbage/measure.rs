@@ -4,22 +4,22 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::engine::Engine;
-use crate::engine::upkeep::garbage::collection::Collection;
-use crate::engine::upkeep::garbage::survey::{Changes, Survey};
+use crate::engine::maintenance::garbage::collection::GarbageCollection;
+use crate::engine::maintenance::garbage::survey::{Changes, Survey};
 use crate::log::segment::{PERHAPS_DEAD, SEGMENT_HEADER_LEN, Segment};
 use crate::place::SegmentId;
 use crate::sync::atomic::Ordering;
 
 /// There may be as much garbage as live data, plus this many segments.
 const GARBAGE_SEGMENTS: u64 = 16;
-/// While there is other work, upkeep looks at the segments again when this fraction of a segment (1
-/// / 8) has changed.
+/// While there is other work, maintenance looks at the segments again when this fraction of a
+/// segment (1 / 8) has changed.
 const CHANGED_PART: u64 = 8;
 
 impl Engine {
     /// Brings the survey up to date, if that is worth a look at all segments. `is_idle` says that
     /// there is nothing else to do.
-    pub(crate) fn survey(&self, collection: &mut Collection, is_idle: bool) {
+    pub(crate) fn survey(&self, collection: &mut GarbageCollection, is_idle: bool) {
         if !self.is_survey_due(&collection.survey, is_idle) {
             return;
         }
@@ -59,7 +59,7 @@ impl Engine {
 
     /// Measures the garbage. If it exceeds a limit, writes are refused. Returns whether it exceeds
     /// half of that limit.
-    fn measure_garbage(&self, collection: &Collection) -> bool {
+    fn measure_garbage(&self, collection: &GarbageCollection) -> bool {
         let manifest = self.lock_manifest();
         let (mut dead, mut live) = (0, 0);
         for (id, listing) in &manifest.segments {
@@ -77,7 +77,7 @@ impl Engine {
             live += segment.live().min(segment.written());
         }
         let limit = live + GARBAGE_SEGMENTS * self.options.segment_bytes;
-        self.admission.set_too_much_garbage(dead > limit);
+        self.backpressure.set_too_much_garbage(dead > limit);
         dead > limit / 2
     }
 

@@ -10,7 +10,7 @@ use crate::error::{ReadError, WriteError};
 use crate::index::indexed::Indexed;
 use crate::index::merging::Merging;
 use crate::manifest::Manifest;
-use crate::table::mark::is_mark;
+use crate::table::marker::is_marker;
 use crate::table::{Table, TableId, TableWriter};
 
 /// Writes tables, a slice at a time. Until the manifest lists them, nothing refers to them.
@@ -22,7 +22,7 @@ pub(crate) struct Job {
     /// A table that could not be finished.
     unfinished: Option<TableId>,
     pub(crate) outputs: Vec<Arc<Table>>,
-    /// Nothing older lies below, so marks of forgotten keys have nothing to hide and are dropped.
+    /// Nothing older lies below, so markers of forgotten keys have nothing to hide and are dropped.
     is_lowest: bool,
     /// Bytes that were moved so far.
     pub(crate) moved: u64,
@@ -94,7 +94,7 @@ impl Job {
             }
             let body = self.merging.body();
             self.moved += (key.len() + body.len()) as u64 + 8;
-            let is_void = self.is_lowest && is_mark(body) || self.discards.has_key(key);
+            let is_void = self.is_lowest && is_marker(body) || self.discards.has_key(key);
             if !is_void {
                 let writer = match &mut self.writer {
                     Some(writer) => writer,

@@ -27,7 +27,7 @@ impl Engine {
     /// [`remove_snapshot`](Self::remove_snapshot) removes. The engine is as it was.
     #[deprecated(note = "use `scan_with` and `changes`, which fit every placement")]
     pub fn snapshot(&self, name: &str) -> Result<bool, WriteError> {
-        let mut maintenance = self.maintenance.lock().expect("upkeep does not panic");
+        let mut maintenance = self.maintenance.lock().expect("maintenance does not panic");
         self.check_poison()?;
         // Everything up to here has to be flushed, not only what happens to be in a flush now.
         // After an error, the next call asks anew.
@@ -46,7 +46,7 @@ impl Engine {
                 return Ok(false);
             }
         }
-        // No file is removed while this holds the lock of upkeep.
+        // No file is removed while this holds the lock of maintenance.
         let manifest = of_snapshot(self.lock_manifest().clone());
         let dir = format!("{SNAPSHOTS_DIR}/{name}");
         self.link_all(&manifest, &dir)
