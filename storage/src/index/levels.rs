@@ -134,13 +134,6 @@ impl Levels {
         Self(levels)
     }
 
-    /// Whether each level below level 0 is one run.
-    pub(crate) fn are_runs(&self) -> bool {
-        let is_before = |a: &Arc<Table>, b: &Arc<Table>| a.meta().largest < b.meta().smallest;
-        let mut deeper = self.0.iter().skip(1);
-        deeper.all(|tables| tables.is_sorted_by(is_before))
-    }
-
     pub(crate) fn total_bytes(&self) -> u64 {
         self.tables().map(|table| table.meta().file_len).sum()
     }

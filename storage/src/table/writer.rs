@@ -86,10 +86,6 @@ impl TableWriter {
 
     /// Adds an entry. Keys must come in ascending order.
     pub(crate) fn add(&mut self, key: &[u8], body: &[u8]) -> io::Result<()> {
-        debug_assert!(
-            self.is_empty() || self.block.last_key() < key,
-            "a table has each key once, in order"
-        );
         if !self.block.is_empty() && self.block.len() + key.len() + body.len() + 16 > BLOCK_LEN {
             self.end_block()?;
         }

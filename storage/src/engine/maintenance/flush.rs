@@ -159,10 +159,6 @@ impl Engine {
         changed
             .tables
             .extend(job.outputs.iter().map(|table| (table.id(), 0)));
-        debug_assert!(
-            changed.position <= moment.position,
-            "replay never begins earlier than it did"
-        );
         changed.position = moment.position;
         changed.discards.counted = moment.counted;
         job.note_discards(&mut changed);

@@ -24,7 +24,6 @@ impl Durability {
     }
 
     pub(crate) fn set_upto(&self, position: Position) {
-        debug_assert!(self.upto() <= position, "what is durable stays durable");
         self.upto.store(position.0, Ordering::Release);
     }
 

@@ -194,6 +194,10 @@ impl Engine {
             "a promise or an accept is durable only after a sync"
         );
         self.log.finish_batch(batch);
+        debug_assert!(
+            self.options.sync != SyncOption::Always || writer.synced == end.0,
+            "under `Sync::Always`, durable means synced"
+        );
         self.durability.set_upto(end);
         self.write_zeros(writer, &segment, last_end, last_len)?;
         Ok(true)

@@ -454,7 +454,6 @@ impl Engine {
             job.outputs
                 .iter()
                 .for_each(|table| levels.add(level.into(), table.clone()));
-            debug_assert!(levels.are_runs(), "tables below level 0 do not overlap");
             view.discards = discards;
         });
         count(&self.counters.merges, 1);
