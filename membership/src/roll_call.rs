@@ -12,6 +12,10 @@ pub type Pledge = [u8; 32];
 /// What a founder sends before it has pledged itself.
 const NO_PLEDGE: Pledge = [0; 32];
 
+/// From version 2 on, a pledge begins with this and its version. Releases place partitions
+/// differently, so a founder cannot tell another's release by computing its draft.
+const VERSION_TAG: &[u8] = b"dunlin";
+
 /// What a founder must make durable next. Call [`RollCall::stored`] after a pledge.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[must_use]
@@ -169,8 +173,7 @@ impl RollCall {
             self.conflict = Some(RollConflict::Directory { founder: from });
             return Err(RollConflict::Directory { founder: from });
         } else if pledge != NO_PLEDGE && pledge != self.own_pledge {
-            let mut older = (Version::OLDEST.0..self.version.0).map(Version);
-            let conflict = match older.any(|older| pledge == pledge_of(&self.draft, older)) {
+            let conflict = match version_of(&pledge) < self.version {
                 true => RollConflict::Version { founder: from },
                 false => RollConflict::Pledge { founder: from },
             };
@@ -257,7 +260,20 @@ fn pledge_of(draft: &Topology, version: Version) -> Pledge {
         .iter_mut()
         .for_each(|member| member.address.clear());
     let encoded = encode_extended(&draft, &Extension::of(version));
-    blake3::derive_key("dunlin pledge 1", &encoded)
+    let mut pledge = blake3::derive_key("dunlin pledge 1", &encoded);
+    if version > Version::OLDEST {
+        pledge[..VERSION_TAG.len()].copy_from_slice(VERSION_TAG);
+        pledge[VERSION_TAG.len()..][..2].copy_from_slice(&version.0.to_le_bytes());
+    }
+    pledge
+}
+
+/// Returns the version at which the founder of a pledge would begin.
+fn version_of(pledge: &Pledge) -> Version {
+    match pledge.strip_prefix(VERSION_TAG) {
+        Some([low, high, ..]) => Version(u16::from_le_bytes([*low, *high])),
+        _ => Version::OLDEST,
+    }
 }
 
 #[cfg(test)]
@@ -514,7 +530,11 @@ mod tests {
         for member in &mut draft.members {
             member.data = DataId(member.id.0.into());
         }
-        let old = RollCall::at_version(NodeId(1), DataId(1), draft.clone(), Version::OLDEST);
+        // The older release places the partitions in its own way.
+        let mut older = draft.clone();
+        older.assignments[0].partitions.reverse();
+        assert_ne!(older, draft);
+        let old = RollCall::at_version(NodeId(1), DataId(1), older, Version::OLDEST);
         let mut new = RollCall::at_version(NodeId(2), DataId(2), draft, Version::NEWEST);
         let ((data, pledge), founder) = (old.call(), NodeId(1));
         let conflict = RollConflict::Version { founder };
