@@ -2,8 +2,8 @@
 //! alive.
 //!
 //! - [`Founders`] is how a cluster begins, and a [`RollCall`] is how the founders agree.
-//! - A [`Placement`] says who holds a key. [`propose`] proposes who should, and [`plan`] says what
-//!   would move.
+//! - A [`Placement`] says who holds a key. [`propose`] proposes who should, in the order of a
+//!   [`HashRing`], and [`plan`] says what would move.
 //! - [`exchange`] compares two nodes' topologies, so that the newest one spreads.
 //! - [`Swim`] says which members are alive.
 //!
@@ -11,7 +11,8 @@
 //! That is what the [`Topology`](dunlin_protocol::Topology) says.
 //!
 //! Failure detection is SWIM (Das, Gupta, Motivala 2002), from the `foca` crate. Placement uses
-//! partitions of fixed size, the third strategy of Dynamo (DeCandia et al. 2007, section 6.2).
+//! partitions of fixed size, the third strategy of Dynamo (DeCandia et al. 2007, section 6.2), and
+//! consistent hashing with bounded loads (Mirrokni, Thorup, Zadimoghaddam 2018).
 
 mod changing;
 mod first_format;
@@ -22,6 +23,8 @@ mod losses;
 mod placement;
 mod proposal;
 mod push_pull;
+mod rebuilders;
+mod ring;
 mod roll_call;
 mod shortage;
 mod swim;
@@ -36,6 +39,8 @@ pub use losses::Losses;
 pub use placement::Placement;
 pub use proposal::{Move, ProposalError, plan, propose};
 pub use push_pull::{Exchange, ExchangeError, exchange, exchange_extended};
+pub use rebuilders::rebuilders;
+pub use ring::HashRing;
 pub use roll_call::{Pledge, RollCall, RollConflict, RollStep};
 pub use shortage::{Shortage, abridge, can_do_without, name_keyspaces};
 pub use swim::{Swim, SwimConfig, SwimEffect, SwimError};

@@ -2,10 +2,10 @@
 
 #![expect(clippy::disallowed_methods, reason = "the time that a proposal takes")]
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
-use dunlin_membership::{Founders, encode_topology, plan, propose};
+use dunlin_membership::{Founders, HashRing, encode_topology, plan, propose, rebuilders};
 use dunlin_protocol::{DataId, Member, NodeId, Partitioning};
 
 type Lists = Vec<Vec<NodeId>>;
@@ -20,6 +20,15 @@ pub(crate) fn measure(sizes: &[u64]) {
     for count in sizes {
         for partitioning in partitionings {
             measure_size(*count, partitioning);
+        }
+    }
+    println!(
+        "\n| Nodes | Partitions | Longest arc | Rebuilders, fewest | Rebuilders, mean | Takers, mean |"
+    );
+    println!("|---:|---:|---:|---:|---:|---:|");
+    for count in sizes {
+        for partitioning in partitionings {
+            measure_rebuilding(*count, partitioning);
         }
     }
     println!("\n| Nodes | Partitions | Topology |\n|---:|---:|---:|");
@@ -54,6 +63,31 @@ fn members(count: u64, cluster: u64) -> Vec<Member> {
         }
     };
     (1..=count).map(member).collect()
+}
+
+/// Prints how uneven the ring alone is, from how many nodes the partitions of a lost one are
+/// copied, and to how many if it is not replaced.
+fn measure_rebuilding(count: u64, partitioning: Partitioning) {
+    let members = members(count, count);
+    let arcs = HashRing::new(&members).arcs();
+    let longest = arcs.into_values().fold(0.0, f64::max) * count as f64;
+    let first = propose(partitioning, &members, 3, &[]).expect("proposed");
+    let rebuilders = rebuilders(&first);
+    let fewest = rebuilders.values().min().expect("there are members");
+    let mean = rebuilders.values().sum::<usize>() as f64 / count as f64;
+    let takers = |lost: usize| {
+        let mut staying = members.clone();
+        staying.remove(lost);
+        let next = propose(partitioning, &staying, 3, &first).expect("proposed");
+        let takers = plan(&first, &next).into_iter().filter_map(|step| step.to);
+        takers.collect::<BTreeSet<_>>().len()
+    };
+    let takers: usize = (0..5).map(|at| takers(at * members.len() / 5)).sum();
+    println!(
+        "| {count} | {} | {longest:.2} | {fewest} | {mean:.0} | {:.0} |",
+        partitioning.count(),
+        takers as f64 / 5.0,
+    );
 }
 
 fn measure_size(count: u64, partitioning: Partitioning) {

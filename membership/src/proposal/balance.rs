@@ -1,9 +1,10 @@
 //! The steps that even out a [`Draft`]: first the replicas by quota, then the primaries by
 //! replicas.
 //!
-//! Each step moves partitions along the shortest path from a node with too much to one with too
-//! little. These are augmenting paths, as in a network flow. The rule for zones and hosts is a tree
-//! of bounds, so such paths exist until every node has its quota.
+//! The hash ring chooses the replicas that go straight from a node with too much to one with too
+//! little. The few that are left move along shortest paths through other nodes. These are
+//! augmenting paths, as in a network flow. The rule for zones and hosts is a tree of bounds, so
+//! such paths exist until every node has its quota.
 
 use std::collections::VecDeque;
 
@@ -22,6 +23,7 @@ struct Step {
 pub(super) fn balance_loads(draft: &mut Draft) {
     let nodes = draft.loads.len();
     for is_free in [true, false] {
+        follow_ring(draft, is_free);
         let mut held: Vec<Vec<usize>> = vec![Vec::new(); nodes];
         for (partition, list) in draft.lists.iter().enumerate() {
             if !is_free || draft.is_changed(partition) {
@@ -29,21 +31,66 @@ pub(super) fn balance_loads(draft: &mut Draft) {
             }
         }
         for node in 0..nodes {
-            while draft.loads[node] > draft.quotas[node] {
+            while draft.is_over(node) {
                 let Some(path) = replica_path(draft, &held, node, is_free) else {
                     break;
                 };
                 for step in path {
-                    let list = &mut draft.lists[step.partition];
-                    let place = list.iter().position(|node| *node == step.from);
-                    list[place.expect("a step starts at a replica")] = step.to;
-                    draft.loads[step.from] -= 1;
-                    draft.loads[step.to] += 1;
+                    draft.replace(step.partition, step.from, step.to);
                     hand_over(&mut held, step);
                 }
             }
         }
     }
+}
+
+/// Moves replicas straight from nodes over their quota to nodes below it. If the moves must be
+/// free, nothing has to be copied for them.
+///
+/// Each round looks twice as far into the partitions' orders. So a node first takes the partitions
+/// that prefer it most.
+fn follow_ring(draft: &mut Draft, is_free: bool) {
+    let mut open: Vec<usize> = (0..draft.lists.len())
+        .filter(|partition| !is_free || draft.is_changed(*partition))
+        .collect();
+    let mut depth = draft.spread.replicas;
+    loop {
+        open.retain(|&partition| {
+            while let Some(step) = ring_step(draft, partition, depth, is_free) {
+                draft.replace(partition, step.from, step.to);
+            }
+            draft.lists[partition].iter().any(|n| draft.is_over(*n))
+        });
+        if open.is_empty() || depth >= draft.loads.len() {
+            return;
+        }
+        depth *= 2;
+    }
+}
+
+/// Returns the move of a partition to the first node with room among the first `depth` of its
+/// order. Of the replicas that are over their quota, the last one in the order gives its place up.
+fn ring_step(draft: &Draft, partition: usize, depth: usize, is_free: bool) -> Option<Step> {
+    let over = || draft.lists[partition].iter().filter(|n| draft.is_over(**n));
+    over().next()?;
+    let takers = draft.order(partition).take(depth);
+    takers.filter(|to| draft.is_short(*to)).find_map(|to| {
+        let can_give = |from: &usize| {
+            (!is_free || draft.moves_freely(partition, *from, to))
+                && draft.can_replace(partition, *from, to)
+        };
+        let mut givers: Vec<usize> = over().copied().filter(can_give).collect();
+        let mut order = draft.order(partition);
+        while givers.len() > 1 {
+            let stays = order.next()?;
+            givers.retain(|giver| *giver != stays);
+        }
+        givers.pop().map(|from| Step {
+            partition,
+            from,
+            to,
+        })
+    })
 }
 
 /// Makes each node the primary of its part of what it holds, to within one partition. This moves no
@@ -85,7 +132,7 @@ fn replica_path(
     is_free: bool,
 ) -> Option<Vec<Step>> {
     let nodes = held.len();
-    let is_short = |node: usize| draft.loads[node] < draft.quotas[node];
+    let is_short = |node: usize| draft.is_short(node);
     let step = |from: usize, to: usize| {
         let can_move = |partition: &&usize| {
             (!is_free || draft.moves_freely(**partition, from, to))
@@ -97,17 +144,11 @@ fn replica_path(
             to,
         })
     };
-    // Nearly always, one step is enough.
-    let direct = (0..nodes)
-        .filter(|to| is_short(*to))
-        .find_map(|to| step(node, to));
-    direct.map(|step| vec![step]).or_else(|| {
-        shortest_path(nodes, &[node], is_short, |from, reached| {
-            (0..nodes)
-                .filter(|to| !reached[*to])
-                .filter_map(|to| step(from, to))
-                .collect()
-        })
+    shortest_path(nodes, &[node], is_short, |from, reached| {
+        (0..nodes)
+            .filter(|to| !reached[*to])
+            .filter_map(|to| step(from, to))
+            .collect()
     })
 }
 

@@ -1,8 +1,9 @@
 //! `Draft`: an assignment in the making.
 
-use dunlin_protocol::{Member, NodeId, SplitMix};
+use dunlin_protocol::{Member, NodeId, PartitionId};
 
 use super::spread::Spread;
+use crate::ring::HashRing;
 
 /// An assignment in the making. Nodes are numbers.
 pub(super) struct Draft {
@@ -15,6 +16,9 @@ pub(super) struct Draft {
     pub(super) lists: Vec<Vec<usize>>,
     /// The nodes that hold each partition at present, and so need no copy.
     present: Vec<Vec<usize>>,
+    ring: HashRing,
+    /// The id of each node, in ascending order.
+    ids: Vec<NodeId>,
 }
 
 impl Draft {
@@ -47,27 +51,34 @@ impl Draft {
             present: (0..partitions)
                 .map(|partition| present(partition).iter().filter_map(number).collect())
                 .collect(),
+            ring: HashRing::new(nodes.iter().copied()),
+            ids: nodes.iter().map(|member| member.id).collect(),
         };
         draft.fill(places);
         draft
     }
 
-    /// Gives each free place to a node that holds less than it should, at random, so that any two
-    /// nodes have about equally many partitions in common. If one of them fails, all others take
-    /// over a part of its work.
+    /// Returns all nodes in a partition's order on the ring.
+    pub(super) fn order(&self, partition: usize) -> impl Iterator<Item = usize> {
+        let order = self.ring.order(PartitionId(partition as u16));
+        order.map(|id| self.ids.binary_search(&id).expect("the ring has our nodes"))
+    }
+
+    /// Whether a node holds less than its quota.
+    pub(super) fn is_short(&self, node: usize) -> bool {
+        self.loads[node] < self.quotas[node]
+    }
+
+    /// Whether a node holds more than its quota.
+    pub(super) fn is_over(&self, node: usize) -> bool {
+        self.loads[node] > self.quotas[node]
+    }
+
+    /// Gives each free place to the first node on the ring that the rule allows and that holds less
+    /// than its quota.
     fn fill(&mut self, places: Vec<Vec<Option<usize>>>) {
-        let mut random = SplitMix::new(0);
-        let mut below = |bound: usize| (random.draw() % bound as u64) as usize;
-        let mut offers: Vec<usize> = (0..self.loads.len())
-            .flat_map(|node| {
-                let room = self.quotas[node].saturating_sub(self.loads[node]);
-                std::iter::repeat_n(node, room)
-            })
-            .collect();
-        for at in (1..offers.len()).rev() {
-            offers.swap(at, below(at + 1));
-        }
-        for mut places in places {
+        let mut short: Vec<usize> = (0..self.ids.len()).filter(|n| self.is_short(*n)).collect();
+        for (partition, mut places) in places.into_iter().enumerate() {
             let mut list: Vec<usize> = places.iter().flatten().copied().collect();
             for place in places.iter_mut().filter(|place| place.is_none()) {
                 let mut fits = |node: usize| {
@@ -76,24 +87,31 @@ impl Draft {
                     list.pop();
                     fits
                 };
-                let start = below(offers.len().max(1));
-                let offer = (start..offers.len())
-                    .chain(0..start)
-                    .find(|at| fits(offers[*at]));
-                let node = offer.map(|at| offers.swap_remove(at)).unwrap_or_else(|| {
-                    // All nodes with room are in the wrong zones or hold the partition already.
-                    // Another one takes it, and `balance_loads` makes up for it.
-                    (0..self.loads.len())
-                        .filter(|node| fits(*node))
-                        .min_by_key(|node| self.loads[*node].saturating_sub(self.quotas[*node]))
-                        .expect("the rule leaves a node for every replica")
-                });
+                // All nodes with room may be in the wrong zones, or hold the partition already.
+                // Then another one takes it, and `balance_loads` makes up for it.
+                let has_room = short.iter().any(|node| fits(*node));
+                let node = self
+                    .order(partition)
+                    .find(|node| (!has_room || self.is_short(*node)) && fits(*node))
+                    .expect("the rule leaves a node for every replica");
                 self.loads[node] += 1;
+                if self.loads[node] == self.quotas[node] {
+                    short.retain(|other| *other != node);
+                }
                 list.push(node);
                 *place = Some(node);
             }
             self.lists.push(places.into_iter().flatten().collect());
         }
+    }
+
+    /// Replaces the node `from` of a partition by `to`.
+    pub(super) fn replace(&mut self, partition: usize, from: usize, to: usize) {
+        let list = &mut self.lists[partition];
+        let place = list.iter().position(|node| *node == from);
+        list[place.expect("only a replica is replaced")] = to;
+        self.loads[from] -= 1;
+        self.loads[to] += 1;
     }
 
     /// Whether a partition may replace the node `from` by `to`.

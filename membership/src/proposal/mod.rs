@@ -1,8 +1,9 @@
 //! [`propose`] proposes which members hold which partitions, and [`plan`] says what would move.
 //!
 //! A proposal starts from the present assignment. A [`Draft`] keeps what the rule for zones and
-//! hosts (`spread.rs`) allows, and fills the free places. Then `balance.rs` evens out how much each
-//! node holds. A proposal changes nothing by itself: members hold what the topology says.
+//! hosts (`spread.rs`) allows, and fills the free places in the order of the hash ring. Then
+//! `balance.rs` evens out how much each node holds, again by the ring where it has a choice. A
+//! proposal changes nothing by itself: members hold what the topology says.
 
 mod balance;
 mod draft;
@@ -40,6 +41,8 @@ pub enum ProposalError {
 /// - Within these rules, each member holds its share by weight, rounded. And each is the primary,
 ///   the first in the list, of its part of what it holds.
 /// - As little moves as possible. A member that comes for one that goes gets its partitions.
+/// - Where these rules leave a choice, the partition's order on the [`HashRing`](crate::HashRing)
+///   decides: the first member with room fills a free place, and the last one gives a place up.
 ///
 /// The result depends only on `present` and on the members' ids, weights, regions, zones and hosts.
 pub fn propose(

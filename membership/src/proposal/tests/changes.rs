@@ -44,12 +44,12 @@ fn changes_move_little_and_keep_the_balance() {
             let fullest = fullest(after, &new);
             println!("{count} members, {zones} zones, {what}: {copied} of {ideal}, {fullest:.3}");
             assert!(
-                copied * 10 <= ideal * 13,
+                copied * 100 <= ideal * 105,
                 "{copied} moved, and {ideal} had to"
             );
             // In three zones, each holds a replica of everything, whatever its weight.
             assert!(
-                zones == 3 || fullest <= 1.10,
+                zones == 3 || fullest <= 1.01,
                 "the fullest has {fullest} of the mean"
             );
             new

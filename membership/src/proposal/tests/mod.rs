@@ -1,4 +1,5 @@
 mod changes;
+mod ring;
 
 use std::collections::BTreeMap;
 
@@ -109,7 +110,7 @@ fn check_primaries(members: &[Member], lists: &Lists) {
 }
 
 #[test]
-fn proposals_are_the_same_for_ever() {
+fn proposals_are_the_same_on_every_platform() {
     let fingerprint = |partition_bits, count, zones, factor| {
         let lists = first(partition_bits, &members(count, zones), factor);
         let bytes: Vec<u8> = lists
@@ -125,15 +126,15 @@ fn proposals_are_the_same_for_ever() {
         fingerprint(8, 5, 2, 3),
         fingerprint(12, 17, 4, 5),
     ];
-    // Founders of different versions must agree on it.
+    // All founders must agree on it, so it changes only with the cluster version.
     assert_eq!(fingerprints.each_ref().map(String::as_str), GOLDEN);
 }
 
 const GOLDEN: [&str; 4] = [
     "ae6a8c1f08d505f3",
-    "a2ccb500f22376d6",
-    "3008869e6d5521b4",
-    "a2e5de6626b471dc",
+    "66466a7c883f3349",
+    "4868d762e3ce5af4",
+    "f26e81265586c306",
 ];
 
 #[test]
