@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use dunlin_client::NodeId;
+use dunlin_membership::{HashRing, rebuilders};
 use dunlin_node::admin::{Moves, Plan, Site};
-use dunlin_protocol::{Change, DataId, KeyspaceId, Status, Topology};
+use dunlin_protocol::{Change, DataId, Keyspace, KeyspaceId, Status, Topology};
 use serde_json::{Map, Value, json};
 
 use super::plan::{self, RawSite, node_id};
@@ -19,11 +20,16 @@ use crate::cli::output::{Output, done};
 /// FIRST counts the partitions of which a node holds the first replica, and REPLICAS those of which
 /// it holds any. SHARE is REPLICAS as a part of all partitions. While partitions move, the nodes
 /// that copy them count, too.
+///
+/// RING is the part of the hash ring that a node owns. The ring gives each partition an order of
+/// the nodes, which decides who takes a replica and who gives one up, as far as weights, zones and
+/// hosts leave a choice. REBUILDERS counts the other nodes that hold replicas of a node's
+/// partitions. They share the work of rebuilding it if it is lost.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
   dunlin ring
-  dunlin ring --json      With the replicas of every partition
+  dunlin ring --json      With the replicas of every partition, and its order on the ring
   dunlin ring plan join --zone d
   dunlin ring plan leave 3")]
 pub(crate) struct RawRing {
@@ -130,13 +136,20 @@ async fn show(common: &Common, output: &mut Output) -> Result<(), Failure> {
         );
         return Err(Failure::new(Status::UnknownKeyspace, message));
     };
-    let shares = shares(&topology, keyspace.id);
+    let ring = HashRing::new(topology.staying());
+    let lists = holders(&topology, keyspace.id);
+    let shares = shares(&lists, &ring);
     if output.is_json() {
-        return output.object(ring_object(&topology, keyspace.id, &keyspace.name, &shares));
+        return output.object(ring_object(&topology, keyspace, &lists, &ring, &shares));
     }
     let count = topology.partitioning.count();
     let rows = topology.members.iter().map(|member| {
-        let Share { first, replicas } = shares.get(&member.id).copied().unwrap_or_default();
+        let Share {
+            first,
+            replicas,
+            arc,
+            rebuilders,
+        } = shares.get(&member.id).copied().unwrap_or_default();
         [
             member.id.to_string(),
             member.address.clone(),
@@ -146,6 +159,8 @@ async fn show(common: &Common, output: &mut Output) -> Result<(), Failure> {
             first.to_string(),
             replicas.to_string(),
             format!("{:.1}%", 100.0 * f64::from(replicas) / f64::from(count)),
+            format!("{:.1}%", 100.0 * arc),
+            rebuilders.to_string(),
         ]
     });
     let rows: Vec<_> = rows.collect();
@@ -155,41 +170,65 @@ async fn show(common: &Common, output: &mut Output) -> Result<(), Failure> {
     ))?;
     output.table(
         [
-            "NODE", "ADDRESS", "REGION", "ZONE", "WEIGHT", "FIRST", "REPLICAS", "SHARE",
+            "NODE",
+            "ADDRESS",
+            "REGION",
+            "ZONE",
+            "WEIGHT",
+            "FIRST",
+            "REPLICAS",
+            "SHARE",
+            "RING",
+            "REBUILDERS",
         ],
         &rows,
     )?;
     moves::print(&Moves::of(&topology), output)
 }
 
-/// The partitions of which a node holds the first replica, and those of which it holds any.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+/// A node's part of a keyspace.
+#[derive(Clone, Copy, Debug, Default)]
 struct Share {
+    /// Number of partitions of which it holds the first replica.
     first: u32,
+    /// Number of partitions of which it holds any replica.
     replicas: u32,
+    /// The part of the hash ring that it owns, from 0 to 1.
+    arc: f64,
+    /// Number of other nodes from which its partitions can be copied.
+    rebuilders: usize,
 }
 
-fn shares(topology: &Topology, keyspace: KeyspaceId) -> BTreeMap<NodeId, Share> {
+/// Returns the nodes that hold or copy each partition.
+fn holders(topology: &Topology, keyspace: KeyspaceId) -> Vec<Vec<NodeId>> {
+    let lists = topology.partitioning.all().map(|partition| {
+        let holders = topology.holders(keyspace, partition).into_iter().flatten();
+        holders.map(|member| member.id).collect()
+    });
+    lists.collect()
+}
+
+fn shares(lists: &[Vec<NodeId>], ring: &HashRing) -> BTreeMap<NodeId, Share> {
     let mut shares = BTreeMap::<_, Share>::new();
-    for partition in topology.partitioning.all() {
-        for (place, member) in topology
-            .holders(keyspace, partition)
-            .into_iter()
-            .flatten()
-            .enumerate()
-        {
-            let share = shares.entry(member.id).or_default();
-            share.replicas += 1;
-            share.first += u32::from(place == 0);
-        }
+    for (place, node) in lists.iter().flat_map(|list| list.iter().enumerate()) {
+        let share = shares.entry(*node).or_default();
+        share.replicas += 1;
+        share.first += u32::from(place == 0);
+    }
+    for (node, arc) in ring.arcs() {
+        shares.entry(node).or_default().arc = arc;
+    }
+    for (node, count) in rebuilders(lists) {
+        shares.entry(node).or_default().rebuilders = count;
     }
     shares
 }
 
 fn ring_object(
     topology: &Topology,
-    id: KeyspaceId,
-    name: &str,
+    keyspace: &Keyspace,
+    lists: &[Vec<NodeId>],
+    ring: &HashRing,
     shares: &BTreeMap<NodeId, Share>,
 ) -> Map<String, Value> {
     let members = topology.members.iter().map(|member| {
@@ -202,16 +241,24 @@ fn ring_object(
             "weight": member.weight,
             "first": share.first,
             "replicas": share.replicas,
+            "ring": share.arc,
+            "rebuilders": share.rebuilders,
         })
     });
-    let partitions = topology.partitioning.all().map(|partition| {
-        let replicas = topology.holders(id, partition).into_iter().flatten();
-        Value::from_iter(replicas.map(|member| member.id.0))
-    });
+    let partitions = lists
+        .iter()
+        .map(|list| Value::from_iter(list.iter().map(|node| node.0)));
+    // Whole orders would have an entry for every partition and every member.
+    let depth = 2 * usize::from(topology.assignments[usize::from(keyspace.assignment)].factor);
+    let orders = topology
+        .partitioning
+        .all()
+        .map(|partition| Value::from_iter(ring.order(partition).take(depth).map(|node| node.0)));
     let mut object = done("");
-    object.insert("keyspace".to_owned(), name.into());
+    object.insert("keyspace".to_owned(), keyspace.name.as_str().into());
     object.insert("epoch".to_owned(), topology.epoch.0.into());
     object.insert("members".to_owned(), members.collect());
     object.insert("partitions".to_owned(), partitions.collect());
+    object.insert("orders".to_owned(), orders.collect());
     object
 }

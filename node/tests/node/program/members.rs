@@ -90,6 +90,14 @@ impl Home {
 fn members_come_and_go_while_clients_write() {
     let home = Home::new();
     let dev = home.dev(3);
+    let ring = home.dunlin("ring --json").expect(0).json();
+    let members = ring["members"].as_array().expect("a list");
+    assert!(members.iter().all(|m| m["rebuilders"] == 2), "{members:?}");
+    let arcs: f64 = members.iter().filter_map(|m| m["ring"].as_f64()).sum();
+    assert!((arcs - 1.0).abs() < 1e-6, "{members:?}");
+    assert_eq!(ring["orders"][255].as_array().map(Vec::len), Some(3));
+    let table = home.dunlin("ring").expect(0);
+    assert!(table.text().contains("REBUILDERS"), "{}", table.text());
     let plan = home
         .dunlin("ring plan join --zone z4 --json")
         .expect(0)
