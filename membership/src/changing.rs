@@ -1,6 +1,7 @@
 //! [`next_topology`]: what the topology becomes when something changes (docs/protocol.md 1.9, 2.4).
 
 mod chore;
+mod invariants;
 mod recovery;
 
 use std::collections::BTreeSet;
@@ -17,6 +18,7 @@ use crate::proposal::{ProposalError, propose};
 use crate::topology_codec::{MAX_TOPOLOGY_BYTES, encode_topology};
 
 pub use self::chore::{Chore, give_up_damaged};
+use self::invariants::debug_assert_follows;
 use self::recovery::give_up;
 pub use self::recovery::{impose, is_void};
 
@@ -121,6 +123,7 @@ fn follow(
         return Ok(None);
     }
     next.validate()?;
+    debug_assert_follows(topology, &next);
     match encode_topology(&next).len() {
         len if len > MAX_TOPOLOGY_BYTES => Err(ChangeError::TooLarge(len)),
         _ => Ok(Some(next)),

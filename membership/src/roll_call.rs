@@ -199,6 +199,11 @@ impl RollCall {
                 Some(RollStep::Pledge(self.draft.clone()))
             }
             State::Pledged if self.waits_for().is_empty() => {
+                debug_assert_eq!(
+                    self.own_pledge,
+                    pledge_of(&self.draft, self.version),
+                    "a draft does not change after the pledge"
+                );
                 self.state = State::Founding;
                 Some(RollStep::Found(Topology {
                     epoch: Epoch(1),

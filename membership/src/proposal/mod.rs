@@ -64,6 +64,14 @@ pub fn propose(
     let mut draft = Draft::new(&nodes, replicas, partitions, present);
     balance_loads(&mut draft);
     balance_primaries(&mut draft);
+    debug_assert_eq!(draft.loads, draft.quotas, "every member holds its share");
+    debug_assert!(
+        draft
+            .lists
+            .iter()
+            .all(|list| list.len() == replicas && draft.spread.admits(list)),
+        "every partition has its replicas, as far apart as the rule demands"
+    );
     let lists = draft.lists.into_iter().map(|mut list| {
         draft.spread.alternate_zones(&mut list);
         list.into_iter().map(|node| nodes[node].id).collect()

@@ -328,6 +328,14 @@ impl Swim {
     /// alive. It still waits a little, so that two nodes that disagree do not call each other in a
     /// loop.
     fn after_change(&mut self, now: Tick) {
+        debug_assert!(
+            self.driver.alive.is_subset(&self.driver.members),
+            "only members are alive"
+        );
+        debug_assert!(
+            !self.driver.members.contains(&self.driver.me),
+            "a node does not watch itself"
+        );
         if std::mem::take(&mut self.driver.renewed) {
             self.announce_at = self.announce_at.min(now + RENEWED_ANNOUNCE_DELAY);
         }

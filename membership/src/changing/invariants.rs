@@ -1,0 +1,42 @@
+//! What holds between a topology and the one that follows it.
+
+use dunlin_protocol::Topology;
+
+/// Asserts, in builds with debug assertions, what every change of a valid topology must keep.
+pub(super) fn debug_assert_follows(before: &Topology, next: &Topology) {
+    debug_assert_eq!(next.epoch.0, before.epoch.0 + 1, "epochs have no gaps");
+    debug_assert_eq!(
+        (next.cluster, next.partitioning),
+        (before.cluster, before.partitioning),
+        "a cluster keeps its id and its partitions"
+    );
+    debug_assert!(
+        next.next_node >= before.next_node
+            && next
+                .members
+                .iter()
+                .all(|member| match before.member(member.id) {
+                    Some(known) => known.data == member.data,
+                    None => member.id >= before.next_node,
+                }),
+        "the id of a node stands for one data directory, ever"
+    );
+    debug_assert!(
+        next.next_keyspace >= before.next_keyspace
+            && next.keyspaces.iter().all(|keyspace| {
+                keyspace.id >= before.next_keyspace
+                    || before.keyspaces.iter().any(|known| known.id == keyspace.id)
+            }),
+        "the id of a keyspace is never used again"
+    );
+    debug_assert!(
+        before.live_keyspaces().all(|keyspace| {
+            next.partitioning.all().all(|partition| {
+                let both = before.replicas(keyspace.id, partition);
+                let both = both.zip(next.replicas(keyspace.id, partition));
+                both.is_none_or(|(before, next)| next.number >= before.number)
+            })
+        }),
+        "the number of a placement never goes back"
+    );
+}
