@@ -11,7 +11,7 @@ use std::sync::{Mutex, mpsc};
 use std::time::Instant;
 
 use clap::Parser;
-use dunlin_sim::trial::{Counts, Verdict, coverage, simulate};
+use dunlin_sim::trial::{Counts, Verdict, coverage, simulate, simulate_on_turmoil};
 use serde_json::json;
 
 /// Simulate whole clusters under faults, and check their promises
@@ -35,6 +35,10 @@ struct Arguments {
     /// Print every event to stderr. Needs --seed
     #[arg(long, requires = "seed")]
     trace: bool,
+    /// Run the machines as hosts of turmoil, on its network. A seed gives another run there, and
+    /// takes longer
+    #[arg(long)]
+    turmoil: bool,
     /// Number of seeds to run at the same time [default: the number of cores]
     #[arg(long, value_name = "N")]
     threads: Option<NonZeroUsize>,
@@ -81,7 +85,7 @@ fn main() -> ExitCode {
         (None, None) if arguments.canary => 0..CANARY_SEEDS,
         (None, None) => 0..1,
     };
-    name_seed_on_panic();
+    name_seed_on_panic(arguments.turmoil);
     let summary = run(&arguments, seeds);
     let succeeded = match (arguments.canary, summary.unexplained.first()) {
         (true, Some(seed)) => {
@@ -131,22 +135,23 @@ thread_local! {
 
 /// Prints the seed when an assertion of the code under test fails, because that ends the whole
 /// process.
-fn name_seed_on_panic() {
+fn name_seed_on_panic(turmoil: bool) {
     let default = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         default(panic);
-        eprintln!("  repeat: {}", command(SEED.get()));
+        eprintln!("  repeat: {}", command(SEED.get(), turmoil));
     }));
 }
 
 /// Returns the command that runs a seed again.
-fn command(seed: u64) -> String {
+fn command(seed: u64, turmoil: bool) -> String {
     let features = if cfg!(feature = "canary") {
         " --features canary"
     } else {
         ""
     };
-    format!("cargo run --profile quick -p dunlin-hunt{features} -- --seed {seed}")
+    let network = if turmoil { " --turmoil" } else { "" };
+    format!("cargo run --profile quick -p dunlin-hunt{features} -- --seed {seed}{network}")
 }
 
 /// Runs the seeds, one per thread, and reports them in order.
@@ -159,6 +164,10 @@ fn run(arguments: &Arguments, seeds: Range<u64>) -> Summary {
     let threads = arguments.threads.unwrap_or(cores).get() as u64;
     let time = arguments.hours.map(|hours| hours * 3600.0);
     let is_late = || time.is_some_and(|time| start.elapsed().as_secs_f64() >= time);
+    let simulate = match arguments.turmoil {
+        true => simulate_on_turmoil,
+        false => simulate,
+    };
     let next = AtomicU64::new(seeds.start);
     let stop = Mutex::new(false);
     let (sender, receiver) = mpsc::channel();
@@ -234,11 +243,11 @@ fn take(arguments: &Arguments, verdict: &Verdict, many: bool, summary: &mut Summ
     if arguments.json {
         say(&verdict_json(verdict).to_string());
     } else if !many || !verdict.passed() && !arguments.canary {
-        print(verdict, !many);
+        print(verdict, !many, arguments.turmoil);
     }
 }
 
-fn print(verdict: &Verdict, with_faults: bool) {
+fn print(verdict: &Verdict, with_faults: bool, turmoil: bool) {
     let word = if verdict.passed() { "passed" } else { "FAILED" };
     let Verdict {
         seed,
@@ -267,7 +276,7 @@ fn print(verdict: &Verdict, with_faults: bool) {
         say(&format!("  see what happened: {}", page.display()));
     }
     if !verdict.passed() {
-        say(&format!("  repeat: {}", command(*seed)));
+        say(&format!("  repeat: {}", command(*seed, turmoil)));
     }
 }
 

@@ -29,12 +29,24 @@ pub use self::verdict::{Counts, Verdict, Violation};
 use crate::cluster::{Cluster, Net, report, story};
 use crate::faults::{Drawing, Fault, Kind, Pace};
 use crate::machine::settings::Settings;
+use crate::network::socket::Medium;
 use crate::random::Random;
 use crate::timeline::Timeline;
 use crate::world::trouble::Origin;
 
 /// Runs a seed of the trial and judges the result. `verbose` prints every event to stderr.
 pub fn simulate(seed: u64, verbose: bool) -> Verdict {
+    simulate_on(Medium::Own, seed, verbose)
+}
+
+/// Like [`simulate`], with the machines as hosts of turmoil, whose network carries the packets. The
+/// seed has the same scenario and faults there, but gives another run, and takes longer.
+#[cfg(feature = "turmoil")]
+pub fn simulate_on_turmoil(seed: u64, verbose: bool) -> Verdict {
+    simulate_on(Medium::Turmoil, seed, verbose)
+}
+
+fn simulate_on(medium: Medium, seed: u64, verbose: bool) -> Verdict {
     let random = Random::new(seed);
     Mark::take_met().for_each(drop);
     let scenario = Scenario::new(&mut random.fork("scenario", 0));
@@ -44,8 +56,12 @@ pub fn simulate(seed: u64, verbose: bool) -> Verdict {
         .settings(settings(&scenario, &random))
         .time_limit(length + Duration::from_secs(60))
         .verbose(verbose);
-    let (ended, world) =
-        cluster.simulate(seed, async |net| play(seed, &scenario, &net, &random).await);
+    let script = async move |net: Net| play(seed, &scenario, &net, &random).await;
+    let (ended, world) = match medium {
+        Medium::Own => cluster.simulate(seed, script),
+        #[cfg(feature = "turmoil")]
+        Medium::Turmoil => cluster.simulate_on_turmoil(seed, script),
+    };
     let mut verdict = match ended {
         Ok(run) => Verdict::of(seed, &run),
         Err(why) => Verdict::broken(seed, why),

@@ -11,6 +11,7 @@ use dunlin_protocol::{
 use super::{World, founders_at};
 use crate::machine::Machine;
 use crate::machine::member::Role;
+use crate::network::socket::Medium;
 
 /// How long an operator waits before asking another node for the same change.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -86,7 +87,10 @@ impl World {
         let topology = self.insist(&change, is_known).await;
         let machine = self.machines[place].clone();
         machine.join(Topology::clone(&topology));
-        tokio::task::spawn_local(machine.host());
+        // On turmoil, the machine's own host starts it.
+        if self.medium == Medium::Own {
+            tokio::task::spawn_local(machine.host());
+        }
         Some(place + 1)
     }
 

@@ -59,7 +59,7 @@ pub(crate) struct Setup {
 }
 
 /// How often a waiting task looks whether the cluster is whole.
-const LOOK: Duration = Duration::from_millis(10);
+pub(crate) const LOOK: Duration = Duration::from_millis(10);
 
 pub(crate) struct World {
     pub(crate) clock: SimClock,
@@ -209,7 +209,12 @@ impl World {
 
     /// Notes that the run ends now.
     pub(crate) fn finish(&self) {
-        self.ended_at.set(self.now());
+        self.finish_at(self.now());
+    }
+
+    /// Notes when the run ended.
+    pub(crate) fn finish_at(&self, end: Tick) {
+        self.ended_at.set(end);
     }
 
     /// Returns when the test began.
