@@ -2,12 +2,14 @@
 
 #[path = "node/access.rs"]
 mod access;
+#[path = "node/certificate_checks.rs"]
+mod certificate_checks;
 #[path = "node/cold.rs"]
 mod cold;
 #[path = "node/data_files.rs"]
 mod data_files;
-#[path = "node/door.rs"]
-mod door;
+#[path = "node/diagnostics.rs"]
+mod diagnostics;
 #[path = "node/health.rs"]
 mod health;
 #[path = "node/hosts/mod.rs"]
@@ -30,9 +32,7 @@ mod schedules;
 mod server;
 #[path = "node/snapshot.rs"]
 mod snapshot;
-#[path = "node/strangers.rs"]
-mod strangers;
 #[path = "node/transport/mod.rs"]
 mod transport;
-#[path = "node/trouble.rs"]
-mod trouble;
+#[path = "node/unauthenticated.rs"]
+mod unauthenticated;
