@@ -150,6 +150,25 @@ fn source_files_that_documents_name_exist() {
     assert_none("source files that documents name exist", &violations);
 }
 
+/// With another command, CI would not test what readers run, and they would build everything twice.
+#[test]
+fn readme_has_the_test_command_of_ci() {
+    let script = read(&root().join(".ci/run"));
+    let step = |line: &'_ str| {
+        let command = line.strip_prefix("step_tests() { ")?.strip_suffix("; }");
+        command.map(str::to_owned)
+    };
+    let command = script.lines().find_map(step).expect("CI runs the tests");
+    for page in ["README.md", "CONTRIBUTING.md"] {
+        let text = read(&root().join(page));
+        let mut commands = text.lines().filter_map(|line| line.split('#').next());
+        assert!(
+            commands.any(|line| line.trim() == command),
+            "{page} lacks `{command}`"
+        );
+    }
+}
+
 #[test]
 fn wide_lines_are_found() {
     let (wide, word) = ("word ".repeat(21), "x".repeat(110));
