@@ -353,8 +353,11 @@ fn full_keyspace_refuses_what_adds_to_it() {
         let written = net.operate(0, here(put(key, "12", Level::All)));
         assert_eq!(written.status, Status::Ok, "{}", written.message);
     }
+    // Each partition is counted by one node once a second, which then tells the others.
+    let count = |net: &mut Net| (0..2).for_each(|_| net.pass(1_000));
     for quota in [Setting::MaxKeys(2), Setting::MaxBytes(7)] {
         limit(&mut net, keyspace, quota.clone());
+        count(&mut net);
         let expire = Mutation::Edit {
             edit: Edit::Keep,
             expiry: Expiry::After(60_000),
@@ -378,11 +381,9 @@ fn full_keyspace_refuses_what_adds_to_it() {
         assert_eq!(net.operate(1, retry).status, Status::Timeout);
         let deleted = net.operate(1, here(mutate("b", Mutation::Delete)));
         assert_eq!(deleted.status, Status::Ok, "{}", deleted.message);
-        // The nodes count once a second.
-        net.pass(1_000);
+        count(&mut net);
         let written = net.operate(1, here(put("b", "12", Level::All)));
         assert_eq!(written.status, Status::Ok, "{}", written.message);
-        net.pass(1_000);
         let none = match quota {
             Setting::MaxKeys(_) => Setting::MaxKeys(0),
             _ => Setting::MaxBytes(0),

@@ -219,6 +219,7 @@ impl Net {
         let node = |i: usize| Node::new(configs[i].clone(), engines[i].clone());
         let mut net = Self {
             nodes: (0..count).map(node).collect(),
+            placement: Placement::new(configs[0].standing.topology.clone().into()),
             configs,
             engines,
             skew: vec![0; count],
@@ -229,7 +230,6 @@ impl Net {
             paused: (0..count).map(|_| None).collect(),
             replies: Vec::new(),
             stopped: BTreeSet::new(),
-            placement: Placement::new(topology.clone().into()),
             millis: 0,
             queue: VecDeque::new(),
             held: Vec::new(),

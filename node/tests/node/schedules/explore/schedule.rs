@@ -6,9 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use dunlin_client::{Attempts, Event, Session, Step};
+use dunlin_node::Standing;
 use dunlin_protocol::message::{PeerReplyBody, PeerRequest};
 use dunlin_protocol::{
-    Action, Condition, Level, Mutation, NodeId, OpId, Operation, Outcome, SplitMix, Status, Tick,
+    Action, Condition, Epoch, KeyspaceId, Level, Mutation, NodeId, OpId, Operation, Outcome,
+    Replicas, SplitMix, Status, Tick,
 };
 
 use self::changing::Members;
@@ -18,6 +20,9 @@ use crate::schedules::net::{Body, Message, Net, operation, read, value};
 
 const KEY: &str = "sum";
 const NODES: usize = 5;
+/// The three replicas of the key. With a list of its own, a seed gives the same schedule however
+/// partitions are placed, so the seeds that catch broken rules stay valid.
+const REPLICAS: [u64; 3] = [4, 1, 2];
 const CLIENTS: usize = 3;
 /// Each digit takes two bits of a sum.
 const MOST_DIGITS: u32 = 30;
@@ -90,6 +95,13 @@ impl World {
             config.seed ^= seed << 8;
             config.coordinator.lineage = lineage;
             config.coordinator.round_timeout = Duration::from_millis(60);
+            if usize::from(replicas) == REPLICAS.len() {
+                let mut topology = config.standing.topology.clone();
+                let at = usize::from(topology.partition_of(KeyspaceId::DEFAULT, KEY.as_bytes()).0);
+                topology.assignments[0].partitions[at] =
+                    Replicas::founded(Epoch(1), REPLICAS.map(NodeId));
+                config.standing = Standing::new(config.node, topology);
+            }
         });
         for node in 0..NODES {
             net.skew[node] = [0, 0, 0, 40, -40][random.draw() as usize % 5];
