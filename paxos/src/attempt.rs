@@ -11,7 +11,8 @@ pub struct Attempt {
     pub op_id: OpId,
     /// Whether an earlier attempt or a plain write may have been sent.
     pub tried: bool,
-    /// How many replicas must hold the record before the answer. A quorum always must.
+    /// How many replicas must hold the record before the answer. A quorum always must accept it. If
+    /// this is more than a quorum, so many must also commit it. `usize::MAX` means all of them.
     pub need: usize,
     /// Whether a failed condition brings the record that made it fail. Otherwise, it brings only
     /// the version.

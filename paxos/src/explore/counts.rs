@@ -16,6 +16,8 @@ pub(super) struct Counts {
     pub(super) fell_back_untried: u64,
     pub(super) redrawn: u64,
     pub(super) expired: u64,
+    /// Writes that all replicas confirmed.
+    pub(super) at_all: u64,
 }
 
 impl Counts {
@@ -33,5 +35,6 @@ impl Counts {
         self.fell_back_untried += other.fell_back_untried;
         self.redrawn += other.redrawn;
         self.expired += other.expired;
+        self.at_all += other.at_all;
     }
 }

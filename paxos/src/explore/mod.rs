@@ -54,6 +54,8 @@ pub(crate) enum Rule {
     OwnStamp,
     /// 2.1: the proposer's longer lineage counts only for its own records.
     OwnMemory,
+    /// 1.5: a write that needs more than a quorum counts Commits, not Accepts.
+    CountsCommits,
 }
 
 /// Returns what a proposer without the rule sees of the views.

@@ -122,6 +122,12 @@ impl Network {
         self.by_stamp.get(&stamp).map(|&place| &self.records[place])
     }
 
+    /// Whether a read of any one replica would find this version, or what was decided after it.
+    pub(super) fn is_everywhere(&self, version: Stamp) -> bool {
+        let mut registers = self.registers.iter();
+        registers.all(|register| !register.ballot.is_zero() && register.head().stamp >= version)
+    }
+
     /// Returns a record that shows this version.
     pub(super) fn version(&self, version: Stamp) -> Option<&Record> {
         let place = self.by_version.get(&version);

@@ -38,6 +38,7 @@ fn every_schedule_is_linearizable() {
         fell_back_untried,
         redrawn,
         expired,
+        at_all,
         ..
     } = counts;
     let rare = [
@@ -56,6 +57,7 @@ fn every_schedule_is_linearizable() {
         retried,
         plain,
         fell_back,
+        at_all,
     ];
     assert!(
         rare.iter().all(|&count| count > 10) && common.iter().all(|&count| count > 200),
@@ -100,17 +102,18 @@ fn each_rule_is_needed() {
         (Rule::Never, 0),
         (Rule::Reach, 0),
         (Rule::Lineage, 0),
-        (Rule::Dropped, 400),
+        (Rule::Dropped, 1_100),
         (Rule::Mark, 0),
-        (Rule::Expiry, 8_200),
-        (Rule::Fence, 4_800),
+        (Rule::Expiry, 5_200),
+        (Rule::Fence, 9_100),
         (Rule::NextOnce, 0),
         (Rule::NextUnstable, 0),
-        (Rule::NextPromised, 400),
-        (Rule::AcceptedBallot, 1_200),
+        (Rule::NextPromised, 1_000),
+        (Rule::AcceptedBallot, 1_400),
         (Rule::BatchWaits, 0),
         (Rule::OwnStamp, 0),
         (Rule::OwnMemory, 0),
+        (Rule::CountsCommits, 0),
     ] {
         check_needed(rule, from);
     }

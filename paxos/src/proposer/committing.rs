@@ -1,12 +1,13 @@
-//! The steps after the decision: the chosen record goes to all replicas, unless the next round
-//! begins. The operations are usually answered by then.
+//! The steps after the decision: the chosen record goes to all replicas, also if the next round
+//! begins. Only operations that need more than a quorum wait for the answers.
 
 use dunlin_protocol::register::{RegisterReply, RegisterRequest};
-use dunlin_protocol::{Answer, Tick};
+use dunlin_protocol::{Answer, ReplicaSet, Tick};
 
 use crate::config::Context;
 
 use super::Proposer;
+use super::item::Item;
 use super::state::{Commit, Next, State};
 
 impl Proposer {
@@ -23,7 +24,6 @@ impl Proposer {
         let accepted = self.tally.yes();
         debug_assert!(self.quorums.is_quorum(accepted), "only a quorum chooses");
         self.finish_decided(accepted.len());
-        self.pay(accepted.len());
         self.next = (!next.is_zero()).then(|| Next {
             ballot: next,
             record: record.clone(),
@@ -33,34 +33,84 @@ impl Proposer {
         let answered = |replica: &usize| self.tally.has_answered(*replica);
         let accepting = all.iter().filter(|replica| !answered(replica)).collect();
         let commit = Commit {
+            ballot: self.ballot,
             record,
+            until: self.deadline,
             accept_round: self.round,
             accepting,
             committing: all,
-            holders: accepted,
         };
+        self.interrupted = None;
         self.begin_round(cx, State::Rest(Some(commit)));
         for replica in all.without(accepting).iter() {
-            self.send_commit(replica, !accepted.contains(replica));
+            self.send_commit(cx, replica, !accepted.contains(replica));
         }
         if !self.queue.is_empty() {
             self.begin(cx);
         }
     }
 
-    pub(super) fn handle_committing(&mut self, replica: usize, round: u32, answer: &Answer) {
+    /// Stops committing, because the next round begins. Replicas that have not answered the Accept
+    /// get their Commit now, before the next Accept replaces their pending.
+    pub(super) fn interrupt_commit(&mut self, cx: &Context<'_>) {
+        let State::Rest(Some(commit)) = &mut self.state else {
+            return;
+        };
+        for replica in std::mem::take(&mut commit.accepting).iter() {
+            self.send_commit(cx, replica, self.lacking.contains(replica));
+        }
+        if let State::Rest(commit) = std::mem::replace(&mut self.state, State::Rest(None)) {
+            self.interrupted = commit.filter(|_| !self.owed.is_empty()).map(Box::new);
+        }
+    }
+
+    /// Waits for operations. If the last rounds decided nothing, this goes on with the Commits that
+    /// they interrupted and that operations wait for.
+    pub(super) fn rest(&mut self, cx: &Context<'_>) {
+        self.state = State::Rest(None);
+        let (Some(mut commit), Some(last)) = (self.interrupted.take(), self.owed.last()) else {
+            return;
+        };
+        let missing = self.quorums.all().without(last.committed);
+        commit.committing = missing;
+        self.begin_round(cx, State::Rest(Some(*commit)));
+        for replica in missing.iter() {
+            self.send_commit(cx, replica, true);
+        }
+    }
+
+    /// Takes what an answer says about a Commit of any round. On a busy key, a slow replica answers
+    /// many rounds later.
+    pub(super) fn note_commit(&mut self, replica: usize, round: u32, answer: &Answer) {
+        match answer {
+            Answer::Reply(RegisterReply::NeedRecord) => {
+                self.lacking.insert(replica);
+            }
+            Answer::Reply(RegisterReply::Committed) => self.pay(replica, round),
+            #[cfg(test)]
+            Answer::Reply(RegisterReply::Accepted { .. })
+                if self.broken == Some(crate::explore::Rule::CountsCommits) =>
+            {
+                self.pay(replica, round + 1)
+            }
+            _ => {}
+        }
+    }
+
+    pub(super) fn handle_committing(
+        &mut self,
+        cx: &Context<'_>,
+        replica: usize,
+        round: u32,
+        answer: &Answer,
+    ) {
         let State::Rest(Some(commit)) = &mut self.state else {
             return;
         };
         if round == commit.accept_round && commit.accepting.contains(replica) {
-            commit.accepting = commit.accepting.without([replica].into_iter().collect());
+            commit.accepting = commit.accepting.without(only(replica));
             let accepted = matches!(answer, Answer::Reply(RegisterReply::Accepted { .. }));
-            if accepted {
-                commit.holders.insert(replica);
-                let holders = commit.holders.len();
-                self.pay(holders);
-            }
-            return self.send_commit(replica, !accepted);
+            return self.send_commit(cx, replica, !accepted);
         }
         if round != self.round
             || commit.accepting.contains(replica)
@@ -69,43 +119,46 @@ impl Proposer {
             return;
         }
         if matches!(answer, Answer::Reply(RegisterReply::NeedRecord)) {
-            return self.send_commit(replica, true);
+            return self.send_commit(cx, replica, true);
         }
-        commit.committing = commit.committing.without([replica].into_iter().collect());
-        if matches!(answer, Answer::Reply(RegisterReply::Committed)) {
-            commit.holders.insert(replica);
-        }
-        let (holders, is_over) = (commit.holders.len(), commit.committing.is_empty());
-        self.pay(holders);
-        if is_over {
+        commit.committing = commit.committing.without(only(replica));
+        if commit.committing.is_empty() {
             self.state = State::Rest(None);
         }
     }
 
-    /// Answers the decided operations that waited for this many replicas. A later record of this
-    /// proposer does as well as the one that they made, because it follows that one.
-    fn pay(&mut self, holders: usize) {
-        let is_paid = |item: &super::Item| item.attempt.need <= holders;
-        let (paid, left) = std::mem::take(&mut self.owed)
-            .into_iter()
-            .partition::<Vec<_>, _>(is_paid);
-        self.owed = left;
+    /// Counts a replica that has carried out the Commit of this round, and answers the operations
+    /// that waited for it. A later record of this proposer does as well as the one that they made,
+    /// because it follows that one. An Accept does not: reads below a quorum leave pendings out.
+    fn pay(&mut self, replica: usize, round: u32) {
+        let is_paid = |item: &mut Item| {
+            if item.accept_round < round {
+                item.committed.insert(replica);
+            }
+            item.committed.len() >= item.need(&self.quorums)
+        };
+        let paid: Vec<Item> = self.owed.extract_if(.., is_paid).collect();
         for mut item in paid {
-            item.confirmed = holders;
+            item.confirmed = item.committed.len();
             self.finish_judged(item);
         }
     }
 
-    fn send_commit(&mut self, replica: usize, whole: bool) {
+    fn send_commit(&mut self, cx: &Context<'_>, replica: usize, whole: bool) {
         let State::Rest(Some(commit)) = &self.state else {
             return;
         };
-        let record = whole.then(|| commit.record.clone());
+        // The request may leave with the deadline of the next round. After a long stall, the record
+        // could then come back although it was deleted and collected (docs/protocol.md 1.10).
+        if whole && cx.now.wall > commit.until {
+            return;
+        }
         let request = RegisterRequest::Commit {
-            ballot: self.ballot,
+            ballot: commit.ballot,
             stamp: commit.record.stamp,
-            record,
+            record: whole.then(|| commit.record.clone()),
         };
+        self.lacking = self.lacking.without(only(replica));
         self.send(replica, request);
     }
 
@@ -118,7 +171,7 @@ impl Proposer {
         };
         let late = std::mem::take(&mut commit.accepting);
         for replica in late.iter() {
-            self.send_commit(replica, true);
+            self.send_commit(cx, replica, true);
         }
         if !late.is_empty() {
             self.timer = cx.now.tick + self.config.round_timeout;
@@ -128,4 +181,8 @@ impl Proposer {
             self.timer = Tick::NEVER;
         }
     }
+}
+
+fn only(replica: usize) -> ReplicaSet {
+    ReplicaSet::from_iter([replica])
 }

@@ -305,8 +305,8 @@ impl Proposer {
         }
     }
 
-    /// Ends the operations of the round as they were judged. Those that need more replicas than
-    /// hold the record have to wait. `holders` is 0 if nothing had to be proposed.
+    /// Ends the operations of the round as they were judged. Those that need more than a quorum
+    /// wait for Commits. `holders` is 0 if nothing had to be proposed.
     pub(super) fn finish_decided(&mut self, holders: usize) {
         let winners = std::mem::take(&mut self.winners);
         let is_contested = holders > 0 && self.queue.iter().any(Item::is_conditional);
@@ -314,7 +314,8 @@ impl Proposer {
             item.confirmed = if holders > 0 { holders } else { self.promised };
             // The other answers say that the operation changed nothing.
             let is_stored = matches!(item.ending, Some(Ending::Applied { .. }));
-            if is_stored && item.attempt.need > holders.max(self.quorums.size()) {
+            if is_stored && item.attempt.need > self.quorums.size() {
+                item.accept_round = self.round;
                 self.owed.push(item);
                 continue;
             }

@@ -7,7 +7,7 @@ use crate::effect::{Effect, Ending};
 
 use super::Proposer;
 use super::item::Item;
-use super::state::{Commit, State};
+use super::state::State;
 
 impl Proposer {
     /// Ends an operation whose time is over. It may still be decided.
@@ -38,13 +38,9 @@ impl Proposer {
             let item = self.winners.remove(at);
             self.finish_judged(item);
         } else if let Some(at) = self.owed.iter().position(is_it) {
-            let holders = match &self.state {
-                State::Rest(Some(Commit { holders, .. })) => holders.len(),
-                _ => need,
-            };
             let mut item = self.owed.remove(at);
             item.in_doubt = true;
-            let ending = timed_out(item.attempt.need, holders, true);
+            let ending = timed_out(item.need(&self.quorums), item.committed.len(), true);
             self.finish(item, ending);
             if matches!(self.state, State::Rest(_))
                 && self.owed.is_empty()

@@ -1,6 +1,6 @@
 //! `Item`: an operation in the hands of a proposer.
 
-use dunlin_protocol::{Action, Failure, Stamp};
+use dunlin_protocol::{Action, Failure, Quorums, ReplicaSet, Stamp};
 
 use crate::attempt::Attempt;
 use crate::effect::Ending;
@@ -28,6 +28,10 @@ pub(super) struct Item {
     pub(super) numbers: Vec<(Stamp, i64)>,
     /// How it ends once the present proposal is chosen.
     pub(super) ending: Option<Ending>,
+    /// The round that decided it, if it waits for Commits.
+    pub(super) accept_round: u32,
+    /// The replicas that have committed its record, or a later one.
+    pub(super) committed: ReplicaSet,
 }
 
 impl Item {
@@ -43,6 +47,16 @@ impl Item {
             is_proposed: false,
             numbers: Vec::new(),
             ending: None,
+            accept_round: 0,
+            committed: ReplicaSet::EMPTY,
+        }
+    }
+
+    /// The number of replicas that must commit its record, if a quorum is not enough.
+    pub(super) fn need(&self, quorums: &Quorums) -> usize {
+        match self.attempt.need {
+            usize::MAX => quorums.all().len(),
+            need => need,
         }
     }
 

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use dunlin_protocol::register::{RegisterReply, RegisterRequest, Want};
 use dunlin_protocol::{
-    Ancestor, Answer, Ballot, DrawError, Mark, Millis, Quorums, Stamp, Status, Tick,
+    Ancestor, Answer, Ballot, DrawError, Mark, Millis, Quorums, ReplicaSet, Stamp, Status, Tick,
 };
 
 use crate::attempt::Attempt;
@@ -32,7 +32,7 @@ use crate::memory::Memory;
 use crate::tally::{Tally, Vote};
 
 use self::item::Item;
-use self::state::{Next, State};
+use self::state::{Commit, Next, State};
 
 /// How often the timeout of a round may double.
 const MAX_DOUBLINGS: u32 = 3;
@@ -64,8 +64,12 @@ pub struct Proposer {
     queue: VecDeque<Item>,
     /// The operations of the present round, in the order in which they are applied.
     batch: Vec<Item>,
-    /// Operations that are decided, but wait for more replicas to hold the record.
+    /// Operations that are decided, but wait for replicas to commit the record.
     owed: Vec<Item>,
+    /// The last chosen record, if `owed` waited for its Commits when the present round began.
+    interrupted: Option<Box<Commit>>,
+    /// Replicas that did not have the record that their last Commit named.
+    lacking: ReplicaSet,
     /// Operations that won against others that still wait. They are answered after these, in the
     /// next round. Otherwise the same client would be first again, and win every time.
     winners: Vec<Item>,
@@ -107,6 +111,8 @@ impl Proposer {
             queue: VecDeque::new(),
             batch: Vec::new(),
             owed: Vec::new(),
+            interrupted: None,
+            lacking: ReplicaSet::EMPTY,
             winners: Vec::new(),
             single: 0,
             promised: 0,
@@ -158,6 +164,10 @@ impl Proposer {
     }
 
     /// Takes a replica's answer to the request of this round.
+    ///
+    /// Answers to Commits count even if later requests have followed them. Hand over at least that
+    /// to the oldest open Commit of each replica, or an operation that needs more than a quorum
+    /// waits for as long as its key is busy.
     pub fn handle(&mut self, cx: &mut Context<'_>, replica: usize, round: u32, answer: Answer) {
         if !self.quorums.all().contains(replica) {
             return;
@@ -168,11 +178,12 @@ impl Proposer {
         if !skewed {
             self.seen = self.seen.max(highest);
         }
+        self.note_commit(replica, round, &answer);
         if self.is_late(&answer) {
             return;
         }
         if let State::Rest(_) = self.state {
-            return self.handle_committing(replica, round, &answer);
+            return self.handle_committing(cx, replica, round, &answer);
         }
         if round != self.round || self.tally.has_answered(replica) {
             return;
@@ -306,11 +317,9 @@ impl Proposer {
     fn begin(&mut self, cx: &mut Context<'_>) {
         if self.batch.is_empty() && self.queue.is_empty() {
             self.answer_winners();
-            if !matches!(self.state, State::Rest(_)) {
-                self.state = State::Rest(None);
-            }
-            return;
+            return self.rest(cx);
         }
+        self.interrupt_commit(cx);
         match self.next.take() {
             Some(next) if cx.now.wall < next.until => {
                 self.gather();
@@ -357,8 +366,7 @@ impl Proposer {
         self.leave_accept();
         self.gather();
         if self.batch.is_empty() {
-            self.state = State::Rest(None);
-            return;
+            return self.rest(cx);
         }
         #[cfg(test)]
         if self.broken == Some(Rule::NextOnce)

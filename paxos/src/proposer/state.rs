@@ -69,13 +69,14 @@ pub(super) struct Next {
 /// A chosen record on its way to the replicas.
 #[derive(Debug)]
 pub(super) struct Commit {
+    pub(super) ballot: Ballot,
     pub(super) record: Record,
+    /// The deadline of the round in which the record was accepted.
+    pub(super) until: Millis,
     /// The round in which the record was accepted.
     pub(super) accept_round: u32,
     /// Replicas that have not answered the Accept yet.
     pub(super) accepting: ReplicaSet,
     /// Replicas that have not answered the Commit yet.
     pub(super) committing: ReplicaSet,
-    /// Replicas that hold the record durably.
-    pub(super) holders: ReplicaSet,
 }

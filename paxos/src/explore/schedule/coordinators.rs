@@ -68,7 +68,11 @@ impl World {
             action,
             op_id: operation.op_id,
             tried,
-            need: 0,
+            need: if self.needs_all(attempt) {
+                usize::MAX
+            } else {
+                0
+            },
             wants_current: true,
         };
         let machine = match self.nodes[node].proposer {
@@ -80,6 +84,12 @@ impl World {
         self.drive(machine, |proposer, cx| {
             proposer.submit(cx, attempt as u64, asked)
         });
+    }
+
+    /// Whether an attempt is a write at level `all`.
+    fn needs_all(&self, attempt: usize) -> bool {
+        let asked = &self.operations[self.attempts[attempt].operation].asked;
+        attempt % 5 == 1 && matches!(asked, Asked::Write { .. })
     }
 
     fn create_proposer(&mut self, node: usize) -> usize {
@@ -130,6 +140,12 @@ impl World {
             }
         }
         for (attempt, ending, in_doubt) in endings {
+            if let Ending::Applied { version, .. } = ending
+                && self.needs_all(attempt)
+            {
+                self.counts.at_all += 1;
+                self.contradicts |= !self.network.is_everywhere(version);
+            }
             self.attempts[attempt].deadline = None;
             self.end(attempt, ending, in_doubt);
         }

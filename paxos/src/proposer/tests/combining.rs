@@ -195,9 +195,13 @@ fn an_operation_that_needs_all_replicas_holds_up_no_other() {
     script.accept(0);
     script.accept(1);
     assert_eq!(script.endings.len(), 1);
-    // The third replica holds the record that follows.
+    // All replicas commit the record that follows.
     let round = script.proposer.round - 1;
     script.answer_in(round, 2, script.accepted());
+    for replica in 0..3 {
+        assert_eq!(script.ending(), None);
+        script.reply(replica, RegisterReply::Committed);
+    }
     assert!(matches!(script.ending(), Some(Ending::Applied { .. })));
 }
 

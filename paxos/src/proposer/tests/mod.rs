@@ -2,6 +2,7 @@
 //! tables of what follows from a record.
 
 mod combining;
+mod committing;
 mod script;
 
 use bytes::Bytes;
