@@ -14,6 +14,7 @@ mod clock;
 mod collector;
 mod coordinator;
 mod linearizability;
+mod partition;
 mod replica;
 mod rng;
 mod scenario;

@@ -147,7 +147,7 @@ impl Replica {
     }
 }
 
-fn record_of(request: &RegisterRequest) -> Option<&Record> {
+pub(crate) fn record_of(request: &RegisterRequest) -> Option<&Record> {
     match request {
         RegisterRequest::Write { record }
         | RegisterRequest::Accept { record, .. }

@@ -1,0 +1,117 @@
+//! `History`: what clients wrote and read, and what a key may hold after that.
+
+use dunlin_protocol::{Ballot, Millis, OpId, RecordHead, Stamp};
+
+use super::super::world::TIMES;
+use super::node::Cut;
+use super::{KEYS, Violation};
+
+/// A put or a delete. All times here are true ones.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Written {
+    pub(super) key: usize,
+    pub(super) op_id: OpId,
+    pub(super) began: Millis,
+    pub(super) acknowledged: Option<Millis>,
+    pub(super) is_at_quorum: bool,
+    /// The number of the placement under which it was sent.
+    pub(super) number: usize,
+    /// From when on it leaves the key without a value, or `None` if never.
+    pub(super) ends: Option<Millis>,
+}
+
+impl Written {
+    /// The time after which no other write can come before it.
+    fn is_over_at(&self) -> Millis {
+        let deadline = self.began + TIMES.op_lifetime + TIMES.max_clock_skew;
+        let acknowledged = self.acknowledged.filter(|_| self.is_at_quorum);
+        acknowledged.unwrap_or(deadline)
+    }
+
+    fn may_have_ended(&self, now: Millis) -> bool {
+        let latest = now + TIMES.max_clock_skew;
+        self.ends.is_some_and(|ends| ends <= latest)
+    }
+}
+
+/// A read at a quorum that was answered.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Seen {
+    pub(super) key: usize,
+    pub(super) began: Millis,
+    pub(super) answered: Millis,
+    pub(super) is_serial: bool,
+    /// The write whose value it returned.
+    pub(super) value_of: Option<OpId>,
+}
+
+#[derive(Default)]
+pub(super) struct History {
+    pub(super) writes: Vec<Written>,
+    reads: Vec<Seen>,
+    /// Whether a proposer ever worked on each key.
+    pub(super) was_serial: [bool; KEYS],
+    /// When a replica last dropped each key.
+    pub(super) dropped: [Millis; KEYS],
+    /// Whether a cursor that has passed a version is a violation before any watermark shows it.
+    pub(super) checks_cursors: bool,
+    /// The first thing that went wrong.
+    pub(super) violation: Option<Violation>,
+}
+
+impl History {
+    pub(super) fn require(&mut self, holds: bool, violation: Violation) {
+        if !holds {
+            self.violation.get_or_insert(violation);
+        }
+    }
+
+    /// Whether a record is as new as every write that `counts` and was acknowledged before `at`.
+    pub(super) fn allows(
+        &self,
+        key: usize,
+        head: &RecordHead,
+        (at, now): (Millis, Millis),
+        counts: impl Fn(&Written) -> bool,
+    ) -> bool {
+        let writes = || self.writes.iter().filter(|write| write.key == key);
+        let is_done = |write: &&Written| write.acknowledged.is_some_and(|done| done < at);
+        let done = writes().filter(is_done).filter(|write| counts(write));
+        let last_began = done.map(|write| write.began).max();
+        let mut left = writes().filter(|write| Some(write.is_over_at()) >= last_began);
+        if head.op_id.is_zero() {
+            return last_began.is_none() || left.any(|write| write.may_have_ended(now));
+        }
+        left.find(|write| write.op_id == head.op_id)
+            .is_some_and(|write| !head.tombstone || write.may_have_ended(now))
+    }
+
+    /// Checks that a replica has the versions of a cut or later ones, unless they were collected.
+    pub(super) fn cover(&mut self, own: [(Ballot, Stamp); KEYS], cut: &Cut) {
+        let has = |key: usize| {
+            let version = cut.versions[key];
+            own[key] >= version || version.1.wall() < self.dropped[key]
+        };
+        let holds = !self.checks_cursors || (0..KEYS).all(has);
+        self.require(holds, Violation::Cursor);
+    }
+
+    /// Checks a read that found this record.
+    pub(super) fn read(&mut self, seen: Seen, head: &RecordHead) {
+        let times = (seen.began, seen.answered);
+        let is_new = self.allows(seen.key, head, times, |write| write.is_at_quorum);
+        let is_read = |write: &&Written| Some(write.op_id) == seen.value_of && write.is_at_quorum;
+        let came_back = self.writes.iter().find(is_read).is_some_and(|write| {
+            self.reads.iter().any(|earlier| {
+                // Other reads judge the expiry of a plain value each by its own clock.
+                let is_binding = earlier.is_serial || write.ends.is_none();
+                let is_between = earlier.answered < seen.began
+                    && write.acknowledged.is_some_and(|at| at < earlier.began);
+                let saw_other = earlier.key == seen.key && earlier.value_of != seen.value_of;
+                is_binding && is_between && saw_other
+            })
+        });
+        self.require(is_new && !came_back, Violation::Read);
+        self.reads.push(seen);
+    }
+}

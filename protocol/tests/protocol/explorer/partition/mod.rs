@@ -1,0 +1,146 @@
+//! An explorer of a whole partition: catch-up, watermarks, stubs and collection (docs/protocol.md
+//! 1.10, 2.3 and 2.6).
+//!
+//! Registers, proposers, reads, writes, copies, [`covers`](dunlin_protocol::register::covers) and
+//! [`may_collect`](dunlin_protocol::register::may_collect) are the real ones. Cuts, roots, cursors,
+//! watermarks and placements are a model.
+//!
+//! Messages are lost and delayed, nodes are away for longer than `grace`, restart with clocks that
+//! are far off, and are replaced. At every step no read and no watermark may show what was
+//! overwritten, and no value may end before its time. At the end the replicas must become equal
+//! without any read, and must forget every key that has no value.
+//!
+//! `schedule.rs` draws random schedules. `needed.rs` has, for each [`Rule`], a schedule that goes
+//! wrong without it.
+
+mod catch_up;
+mod ending;
+mod history;
+mod needed;
+mod node;
+mod operations;
+mod placement;
+mod schedule;
+mod upkeep;
+mod world;
+
+use super::variable;
+
+const NODES: usize = 5;
+const KEYS: usize = 2;
+
+/// A rule that can be taken away. The numbers are the conditions of docs/protocol.md 1.10.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Rule {
+    /// 1: all replicas agree to a collection.
+    AllAgree,
+    /// 2: nobody has a pending.
+    NoPending,
+    /// 3: the key is aged.
+    Aged,
+    /// 3: it is aged at every replica before any of them drops it.
+    AgedEverywhere,
+    /// 4: Drop tests all this again.
+    DropTests,
+    /// 5: Old equals New.
+    NoChange,
+    /// 6: an Install's deadline counts from when its record was asked for.
+    DeadlineFromAsking,
+    /// 6: a deadline before the durable mark of the clock has passed, whatever the clock says.
+    DeadlineByMark,
+    /// 7: the replica's clock is confirmed.
+    Confirmed,
+    /// 7: it has been confirmed for longer than a request lives.
+    ConfirmedForLong,
+    /// 8: an expired value with a ballot stays.
+    NoBallot,
+    /// Only a confirmed clock makes a stub.
+    StubConfirmed,
+    /// Every change after a cut has a higher `stored_at`.
+    StoredAtRises,
+    /// That also holds across a restart.
+    StoredAtRisesAfterRestart,
+    /// A cut covers only the time before its oldest pending.
+    CutCountsPendings,
+    /// A pending that another one replaces counts until its own ballot is committed.
+    ReplacedPendingsCount,
+    /// A pending from before a restart may have any age.
+    OldPendingsCount,
+    /// The times of covers count only under the present number.
+    CoversEndWithNumber,
+    /// A root undoes no change from before the cut.
+    UndoOnlyLater,
+    /// A replica that begins anew forgets its cursors.
+    CursorsEndWithReplica,
+    /// The read that settles a key proposes even if a quorum agrees.
+    SettleProposes,
+}
+
+/// What went wrong in a schedule.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Violation {
+    /// A read found what was overwritten, deleted or expired, or missed a live value.
+    Read,
+    /// A replica lacks a record of a cut that has become its cursor.
+    Cursor,
+    /// A replica lacks a write that its watermark `fresh` promises.
+    Fresh,
+    /// The same for `complete`.
+    Complete,
+    /// The replicas did not become equal, or their watermarks did not reach the present.
+    Unequal,
+    /// A tombstone, an expired value or a promise was never collected.
+    Uncollected,
+}
+
+/// How many schedules a plain `cargo test` runs.
+const SEEDS: u64 = 300;
+
+#[test]
+fn nothing_comes_back_no_watermark_lies_and_all_is_collected() {
+    let first = variable("DUNLIN_EXPLORE_SEED").unwrap_or(1);
+    let count = variable("DUNLIN_EXPLORE_SEEDS").unwrap_or(SEEDS);
+    let mut met = world::Cases::new();
+    for seed in first..first + count {
+        let world = schedule::run(seed, None, false);
+        if let Some(violation) = world.history.violation {
+            schedule::run(seed, None, true);
+            panic!(
+                "seed {seed}: {violation:?}. Repeat it with\n    DUNLIN_EXPLORE_SEED={seed} \
+                 DUNLIN_EXPLORE_SEEDS=1 cargo test -p dunlin-protocol --test protocol partition"
+            );
+        }
+        for (case, times) in world.met {
+            *met.entry(case).or_default() += times;
+        }
+    }
+    println!("{met:?}");
+    // Schedules in which these never happen would prove nothing.
+    for case in world::Case::ALL.iter().filter(|_| count >= SEEDS) {
+        assert!(met.get(case) > Some(&5), "{case:?} in {met:?}");
+    }
+}
+
+/// Shows that the random schedules reach faults, too. To save time, the search for each rule begins
+/// a little before the first seed that catches it.
+#[test]
+fn random_schedules_catch_broken_rules() {
+    for (rule, from) in [
+        (Rule::AllAgree, 1),
+        (Rule::Aged, 260),
+        (Rule::DropTests, 860),
+        (Rule::StubConfirmed, 170),
+        (Rule::StoredAtRises, 130),
+        (Rule::CutCountsPendings, 1),
+        (Rule::UndoOnlyLater, 1),
+        (Rule::CursorsEndWithReplica, 1),
+    ] {
+        let is_caught = |seed: &u64| {
+            let world = schedule::run(*seed, Some(rule), false);
+            world.history.violation.is_some()
+        };
+        let caught = (from..from + 10 * SEEDS).find(is_caught);
+        println!("{rule:?}: caught by seed {caught:?}");
+        assert!(caught.is_some(), "{rule:?} was not caught");
+    }
+}

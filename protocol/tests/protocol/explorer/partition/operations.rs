@@ -1,0 +1,319 @@
+//! The operations of clients, and the read that settles a key. They run the machines of a node.
+
+use std::time::Duration;
+
+use dunlin_paxos::{Attempt, Config, Context, Ending, Proposer};
+use dunlin_protocol::register::RegisterRequest;
+use dunlin_protocol::{
+    Action, Answer, Attributes, Content, Level, Millis, Mutation, Now, OpId, Record, RecordHead,
+    Stamp, Tick,
+};
+use dunlin_quorum::{Effect, Read, ReadEnding, Target, Write, WriteEnding};
+
+use super::super::world::TIMES;
+use super::history::{Seen, Written};
+use super::placement::REPLICAS;
+use super::world::{Case, Message, Reply, Request, Task, Work, World};
+use super::{NODES, Rule};
+
+/// How long an operation tries, by the ticks that its timeouts let pass.
+const PATIENCE: Tick = Tick(2_000_000_000);
+
+/// What an operation does.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Does {
+    Put,
+    /// Puts a value with this time to live.
+    Lease(Duration),
+    Delete,
+    Get,
+    /// Settles the key, for the task with this number or for nobody.
+    Settle(Option<usize>),
+}
+
+impl Does {
+    fn mutation(self) -> Option<Mutation> {
+        let put = |ttl: Duration| Mutation::Put {
+            value: "v".into(),
+            attributes: Attributes::default(),
+            ttl_millis: ttl.as_millis() as u64,
+        };
+        match self {
+            Self::Put => Some(put(Duration::ZERO)),
+            Self::Lease(ttl) => Some(put(ttl)),
+            Self::Delete => Some(Mutation::Delete),
+            Self::Get | Self::Settle(_) => None,
+        }
+    }
+}
+
+enum Machine {
+    Write(Write),
+    Read(Read),
+    Propose(Box<Proposer>),
+}
+
+pub(super) struct Operation {
+    key: usize,
+    does: Does,
+    level: Level,
+    op_id: OpId,
+    began: Millis,
+    tick: Tick,
+    machine: Machine,
+    /// The number of the latest request to each replica, and the machine's round then.
+    latest: [(u32, u32); NODES],
+}
+
+impl World {
+    /// Starts an operation at a node whose clock is confirmed. Returns its task.
+    pub(super) fn start(&mut self, node: usize, key: usize, does: Does, level: Level) -> usize {
+        let task = self.begin(node, format_args!("{does:?} of key {key} at {level}"));
+        let (placement, began) = (self.tasks[task].placement, self.now);
+        let target = Target {
+            quorums: placement.quorums(),
+            replicas: REPLICAS,
+            alive: placement.members(),
+            level,
+            deadline: PATIENCE,
+        };
+        // The ids of writes follow the true time, so a later write has a later stamp.
+        let time = does.mutation().map_or(self.wall(task), |_| began);
+        let op_id = Stamp::new(time, 0, 100 + task as u64);
+        let machine = match does.mutation() {
+            Some(mutation) => {
+                let stored = mutation.stored(op_id);
+                let (content, expires_at) = stored.unwrap_or((Content::Tombstone, Millis::NONE));
+                let expiry = Some(expires_at).filter(|at| at.is_some());
+                self.history.writes.push(Written {
+                    key,
+                    op_id,
+                    began,
+                    acknowledged: None,
+                    is_at_quorum: level.is_quorum(REPLICAS),
+                    number: placement.number,
+                    ends: expiry.or((does == Does::Delete).then_some(began)),
+                });
+                let mut write =
+                    Write::new(target, Record::plain(op_id, content, expires_at), false);
+                write.start();
+                Machine::Write(write)
+            }
+            None => {
+                let order: Vec<usize> = (node..NODES).chain(0..node).collect();
+                let mut read = Read::new(target, &order, true, Duration::from_millis(20));
+                read.start(Tick(0));
+                Machine::Read(read)
+            }
+        };
+        let mut it = Box::new(Operation {
+            key,
+            does,
+            level,
+            op_id,
+            began,
+            tick: Tick(0),
+            machine,
+            latest: Default::default(),
+        });
+        if level == Level::Serial && does != Does::Get {
+            self.go_serial(task, &mut it, false);
+        }
+        self.tasks[task].work = self.drive(task, it);
+        task
+    }
+
+    pub(super) fn settle(&mut self, node: usize, key: usize, for_task: Option<usize>) -> usize {
+        self.start(node, key, Does::Settle(for_task), Level::Serial)
+    }
+
+    /// Hands a reply to the machine, if it answers the latest request to its replica.
+    pub(super) fn operate(
+        &mut self,
+        task: usize,
+        mut it: Box<Operation>,
+        message: &Message,
+        reply: Reply,
+    ) -> Option<Work> {
+        let (replica, tick) = (message.replica, it.tick);
+        let (latest, round) = it.latest[replica];
+        if let (Reply::Register(_, reply), true) = (reply, latest == message.round) {
+            let answer = Answer::Reply(reply);
+            match &mut it.machine {
+                Machine::Write(write) => write.handle(tick, replica, answer),
+                Machine::Read(read) => read.handle(tick, replica, answer),
+                Machine::Propose(proposer) => {
+                    proposer.handle(&mut self.context(task, tick), replica, round, answer);
+                }
+            }
+        }
+        self.drive(task, it)
+    }
+
+    /// Fires the next timer of an operation. Other tasks have none.
+    pub(super) fn time_out(&mut self, task: usize) {
+        if !self.tasks.get(task).is_some_and(Task::is_operation) {
+            return;
+        }
+        let Some(Work::Operation(mut it)) = self.tasks[task].work.take() else {
+            return;
+        };
+        self.log(format_args!("task {task} times out"));
+        let at = match &it.machine {
+            Machine::Write(write) => write.poll_timeout(),
+            Machine::Read(read) => read.poll_timeout(),
+            Machine::Propose(proposer) => proposer.poll_timeout(),
+        };
+        let Some(tick) = at.filter(|at| *at < PATIENCE) else {
+            return;
+        };
+        it.tick = tick;
+        match &mut it.machine {
+            Machine::Write(write) => write.handle_timeout(tick),
+            Machine::Read(read) => read.handle_timeout(tick),
+            Machine::Propose(proposer) => proposer.handle_timeout(&mut self.context(task, tick)),
+        }
+        self.tasks[task].work = self.drive(task, it);
+    }
+
+    fn context(&mut self, task: usize, tick: Tick) -> Context<'_> {
+        let wall = self.wall(task);
+        Context {
+            now: Now { tick, wall },
+            clock: &mut self.nodes[self.tasks[task].node].clock,
+        }
+    }
+
+    fn go_serial(&mut self, task: usize, it: &mut Operation, tried: bool) {
+        self.history.was_serial[it.key] = true;
+        let write = |mutation| Action::Write {
+            conditions: Vec::new(),
+            mutation,
+        };
+        let read = Action::Read { value: true };
+        let proposes = matches!(it.does, Does::Settle(_)) && self.keeps(Rule::SettleProposes);
+        let attempt = Attempt {
+            action: it.does.mutation().map_or(read, write),
+            op_id: it.op_id,
+            tried,
+            need: if proposes { usize::MAX } else { 0 },
+            wants_current: false,
+        };
+        let config = Config {
+            times: TIMES,
+            ..Config::default()
+        };
+        let mut proposer = Proposer::new(config, self.tasks[task].placement.quorums(), task as u64);
+        proposer.submit(&mut self.context(task, it.tick), 0, attempt);
+        it.machine = Machine::Propose(Box::new(proposer));
+    }
+
+    /// Carries out what the machine wants done.
+    fn drive(&mut self, task: usize, mut it: Box<Operation>) -> Option<Work> {
+        use dunlin_paxos::Effect as Serial;
+        loop {
+            let (replica, round, request) = match &mut it.machine {
+                Machine::Write(write) => match write.poll_effect() {
+                    Some(Effect::Send { replica, request }) => (replica, 0, request),
+                    Some(Effect::Finish(ending)) => {
+                        self.end_write(task, &mut it, &ending);
+                        continue;
+                    }
+                    None if write.is_done() => return None,
+                    None => break,
+                },
+                Machine::Read(read) => match read.poll_effect() {
+                    Some(Effect::Send { replica, request }) => (replica, 0, request),
+                    Some(Effect::Finish(ending)) => {
+                        self.end_read(task, &mut it, &ending);
+                        continue;
+                    }
+                    None if read.is_done() => return None,
+                    None => break,
+                },
+                Machine::Propose(proposer) => match proposer.poll_effect() {
+                    Some(Serial::Send {
+                        replica,
+                        round,
+                        request,
+                    }) => (replica, round, request),
+                    Some(Serial::Finish { ending, .. }) => {
+                        self.end_serial(&it, &ending);
+                        continue;
+                    }
+                    None if proposer.is_idle() => return None,
+                    None => break,
+                },
+            };
+            let is_install = matches!(request, RegisterRequest::Install { .. });
+            let from = match is_install && !self.keeps(Rule::DeadlineFromAsking) {
+                true => self.wall(task),
+                false => it.op_id.wall(),
+            };
+            let number = it.latest[replica].0 + 1;
+            it.latest[replica] = (number, round);
+            let request = Request::Register {
+                key: it.key,
+                request,
+                deadline: from + TIMES.op_lifetime,
+            };
+            self.send(task, replica, number, request);
+        }
+        Some(Work::Operation(it))
+    }
+
+    fn end_write(&mut self, task: usize, it: &mut Operation, ending: &WriteEnding) {
+        match ending {
+            WriteEnding::Written { .. } => self.acknowledge(it),
+            WriteEnding::GoSerial { tried } => self.go_serial(task, it, *tried),
+            WriteEnding::Failed(_) => {}
+        }
+    }
+
+    fn end_read(&mut self, task: usize, it: &mut Operation, ending: &ReadEnding) {
+        match ending {
+            ReadEnding::Found { record, ballot } => {
+                let (head, at) = (&record.head, it.op_id.wall());
+                if head.is_stub() {
+                    self.meet(Case::ReadOfStub);
+                }
+                let decides_expiry = it.level == Level::Serial || !ballot.is_zero();
+                match head.is_expired(at) && decides_expiry {
+                    true => self.go_serial(task, it, false),
+                    false => self.answer(it, head, head.is_live(at)),
+                }
+            }
+            ReadEnding::GoSerial => self.go_serial(task, it, false),
+            ReadEnding::Failed(_) => {}
+        }
+    }
+
+    fn end_serial(&mut self, it: &Operation, ending: &Ending) {
+        match (ending, it.does) {
+            (Ending::Applied { .. }, _) => self.acknowledge(it),
+            (Ending::Read { .. }, Does::Settle(Some(copy))) => self.take_settled(copy, it.key),
+            (Ending::Read { record }, _) => self.answer(it, &record.head, !record.head.tombstone),
+            (Ending::Reused, _) => panic!("no operation id was reused"),
+            _ => {}
+        }
+    }
+
+    fn acknowledge(&mut self, it: &Operation) {
+        self.log(format_args!("{:?} is acknowledged", it.op_id));
+        let mut writes = self.history.writes.iter_mut();
+        let write = writes.find(|write| write.op_id == it.op_id);
+        write.expect("it was noted").acknowledged = Some(self.now);
+    }
+
+    fn answer(&mut self, it: &Operation, head: &RecordHead, is_live: bool) {
+        let seen = Seen {
+            key: it.key,
+            began: it.began,
+            answered: self.now,
+            is_serial: it.level == Level::Serial,
+            value_of: is_live.then_some(head.op_id),
+        };
+        self.log(format_args!("{seen:?} of {head:?}"));
+        self.history.read(seen, head);
+    }
+}

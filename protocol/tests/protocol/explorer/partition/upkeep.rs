@@ -1,0 +1,203 @@
+//! The sweep with its collections (docs/protocol.md 1.10), and changes of members with their copies
+//! (1.9).
+
+use dunlin_protocol::message::{PageEntry, ReplicaPage};
+use dunlin_protocol::register::{RegisterReply, Survey, may_collect};
+use dunlin_protocol::{Key, Millis, PartitionId, Quorums, ReplicaSet};
+use dunlin_quorum::{CopyEffect, CopyState, PartitionCopy};
+
+use super::super::world::TIMES;
+use super::placement::{Placement, REPLICAS};
+use super::world::{Case, Reply, Request, Work, World};
+use super::{NODES, Rule};
+
+pub(super) struct Collection {
+    key: usize,
+    at: Millis,
+    surveys: Vec<Survey>,
+    answered: ReplicaSet,
+    is_dropping: bool,
+}
+
+pub(super) struct Transfer(PartitionCopy);
+
+impl World {
+    /// Does for a key what the background jobs of a replica would. Returns the task, if it has one.
+    pub(super) fn sweep(&mut self, node: usize, key: usize) -> Option<usize> {
+        let (replica, now) = (&mut self.nodes[node], self.now);
+        if replica.stub(key, now) {
+            self.log(format_args!("{node} makes a stub of key {key}"));
+            self.meet(Case::Stub);
+            return None;
+        }
+        let (register, wall) = (replica.registers[key], replica.wall(now));
+        let (head, is_plain) = (register.head(), register.ballot.is_zero());
+        let has_expired = !is_plain && !head.tombstone && head.is_expired(wall);
+        let is_promised = is_plain && register.is_serial() && head.is_live(wall);
+        let is_unsettled = register.pending.is_some() || has_expired || is_promised;
+        match is_unsettled && replica.confirmed.is_some() {
+            true => Some(self.settle(node, key, None)),
+            false => self.collect(node, key),
+        }
+    }
+
+    /// Starts to collect a key, if this replica would drop it.
+    pub(super) fn collect(&mut self, node: usize, key: usize) -> Option<usize> {
+        let (placement, at) = (self.nodes[node].placement, self.nodes[node].wall(self.now));
+        let own = self.nodes[node].survey(key, at, self.now);
+        let must_wait = placement.is_changing() && self.keeps(Rule::NoChange);
+        if must_wait || !matches!(own, Survey::Collectable { .. }) {
+            return None;
+        }
+        let task = self.begin(node, format_args!("collection of key {key}"));
+        for replica in placement.members().iter() {
+            self.send(task, replica, 0, Request::Survey { key, at });
+        }
+        self.tasks[task].work = Some(Work::Collection(Collection {
+            key,
+            at,
+            surveys: Vec::new(),
+            answered: ReplicaSet::EMPTY,
+            is_dropping: false,
+        }));
+        Some(task)
+    }
+
+    pub(super) fn go_collecting(
+        &mut self,
+        task: usize,
+        mut it: Collection,
+        replica: usize,
+        reply: Reply,
+    ) -> Option<Work> {
+        let placement = self.tasks[task].placement;
+        match reply {
+            Reply::Survey(survey) if !it.is_dropping => it.surveys.push(survey),
+            Reply::Register(_, RegisterReply::Dropped) => self.meet(Case::Dropped),
+            _ => {}
+        }
+        it.answered.insert(replica);
+        let is_enough = it.answered == placement.members()
+            || !self.keeps(Rule::AllAgree) && placement.quorums().is_quorum(it.answered);
+        if is_enough && !std::mem::replace(&mut it.is_dropping, true) {
+            let request = Request::Register {
+                key: it.key,
+                request: may_collect(&it.surveys, it.at)?,
+                deadline: it.at + TIMES.op_lifetime,
+            };
+            if it.surveys.contains(&Survey::Absent) {
+                self.meet(Case::DroppedInPart);
+            }
+            for replica in placement.members().iter() {
+                self.send(task, replica, 0, request.clone());
+            }
+        }
+        Some(Work::Collection(it))
+    }
+
+    /// Decides the next placement. Nodes learn it later.
+    pub(super) fn place(&mut self, placement: Placement) {
+        self.log(format_args!("{placement:?}"));
+        (self.placement, self.copied) = (placement, ReplicaSet::EMPTY);
+    }
+
+    /// Lets all nodes learn the newest placement.
+    pub(super) fn spread(&mut self) {
+        for node in &mut self.nodes {
+            node.learn(self.placement);
+        }
+    }
+
+    /// Finishes the change, if a majority of New has copied.
+    pub(super) fn finish(&mut self) {
+        if self.copied.len() > REPLICAS / 2 {
+            self.meet(Case::Finished);
+            self.place(self.placement.settle_on(self.placement.new));
+        }
+    }
+
+    /// Starts the copy of a member of New whose clock is confirmed.
+    pub(super) fn copy(&mut self, node: usize) -> usize {
+        self.nodes[node].learn(self.placement);
+        let task = self.begin(node, format_args!("copy"));
+        let old = self.placement.old;
+        let mut copy = PartitionCopy::new(Quorums::joint(old, REPLICAS, old), None);
+        let order = (node..NODES).chain(0..node);
+        copy.resume(order.filter(|replica| old.contains(*replica)).collect());
+        self.tasks[task].work = self.drive_copy(task, Box::new(Transfer(copy)));
+        task
+    }
+
+    pub(super) fn go_copying(
+        &mut self,
+        task: usize,
+        mut it: Box<Transfer>,
+        replica: usize,
+        reply: Reply,
+    ) -> Option<Work> {
+        match reply {
+            Reply::List(entries) => {
+                let entries = entries.into_iter().map(|(key, view)| PageEntry {
+                    partition: PartitionId(0),
+                    key: name(key),
+                    view,
+                });
+                let page = ReplicaPage {
+                    entries: entries.collect(),
+                    done: true,
+                    digest: None,
+                };
+                it.0.take_page(replica, Some(page));
+            }
+            Reply::Register(key, reply) => {
+                it.0.take_stored(&name(key), reply != RegisterReply::Unsettled);
+            }
+            Reply::Survey(_) | Reply::Cut(..) => unreachable!("a copy asks for neither"),
+        }
+        self.drive_copy(task, it)
+    }
+
+    pub(super) fn take_settled(&mut self, task: usize, key: usize) {
+        if let Some(Work::Transfer(mut it)) = self.tasks[task].work.take() {
+            it.0.take_settled(&name(key));
+            self.tasks[task].work = self.drive_copy(task, it);
+        }
+    }
+
+    fn drive_copy(&mut self, task: usize, mut it: Box<Transfer>) -> Option<Work> {
+        let (node, number) = (self.tasks[task].node, self.tasks[task].placement.number);
+        while let Some(effect) = it.0.poll() {
+            match effect {
+                CopyEffect::Page { replica, .. } => {
+                    self.send(task, replica, 0, Request::List(None));
+                }
+                CopyEffect::Install { key, request } => {
+                    // A copy may take any time. Only its number ends it.
+                    let (key, deadline) = (index(&key), Millis::MAX);
+                    let request = Request::Register {
+                        key,
+                        request,
+                        deadline,
+                    };
+                    self.send(task, node, 0, request);
+                }
+                CopyEffect::Settle { key, .. } => {
+                    self.settle(node, index(&key), Some(task));
+                }
+                CopyEffect::Fetch { .. } => unreachable!("pages are whole"),
+            }
+        }
+        if it.0.state() == CopyState::Done && number == self.placement.number {
+            self.copied.insert(node);
+        }
+        (it.0.state() == CopyState::Working).then_some(Work::Transfer(it))
+    }
+}
+
+fn name(key: usize) -> Key {
+    Key::new(vec![b'a' + key as u8]).expect("a key")
+}
+
+fn index(key: &Key) -> usize {
+    usize::from(key.as_bytes()[0] - b'a')
+}

@@ -1,0 +1,286 @@
+//! `World`: the nodes, their tasks, and the messages under way.
+
+use std::collections::BTreeMap;
+use std::fmt::Arguments;
+use std::time::Duration;
+
+use dunlin_protocol::register::{RegisterReply, RegisterRequest, Survey, View};
+use dunlin_protocol::{Millis, ReplicaSet};
+
+use super::catch_up::Round;
+use super::history::{History, Written};
+use super::node::{Cut, Node};
+use super::operations::Operation;
+use super::placement::Placement;
+use super::upkeep::{Collection, Transfer};
+use super::{KEYS, NODES, Rule, Violation};
+
+#[derive(Clone, Debug)]
+pub(super) enum Request {
+    Register {
+        key: usize,
+        request: RegisterRequest,
+        deadline: Millis,
+    },
+    Survey {
+        key: usize,
+        at: Millis,
+    },
+    /// Asks for a cut, and for the root as of this second or of that cut.
+    Cut(Option<u64>),
+    /// Asks for the keys that changed after this `stored_at`, or for all.
+    List(Option<Millis>),
+}
+
+#[derive(Clone, Debug)]
+pub(super) enum Reply {
+    Register(usize, RegisterReply),
+    Survey(Survey),
+    Cut(Cut, u64),
+    List(Vec<(usize, View)>),
+}
+
+/// A request on its way to a replica, or the reply on its way back.
+#[derive(Clone, Debug)]
+pub(super) struct Message {
+    pub(super) task: usize,
+    pub(super) replica: usize,
+    /// The round of a proposer, or the number of the request for other machines.
+    pub(super) round: u32,
+    pub(super) request: Request,
+    pub(super) reply: Option<Reply>,
+    /// The time before which a random schedule holds it back, once that is drawn.
+    pub(super) due: Option<Millis>,
+}
+
+pub(super) enum Work {
+    Operation(Box<Operation>),
+    Round(Round),
+    Collection(Collection),
+    Transfer(Box<Transfer>),
+}
+
+/// Something that a node does, all of it under one placement.
+pub(super) struct Task {
+    pub(super) node: usize,
+    pub(super) placement: Placement,
+    /// `None` once it is over, or its node has restarted.
+    pub(super) work: Option<Work>,
+}
+
+impl Task {
+    pub(super) fn is_operation(&self) -> bool {
+        matches!(self.work, Some(Work::Operation(_)))
+    }
+}
+
+/// Something that the schedules have to reach.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Case {
+    RootsAgree,
+    Installed,
+    Unsettled,
+    CutWithPending,
+    Stub,
+    ReadOfStub,
+    Dropped,
+    DroppedInPart,
+    Finished,
+}
+
+impl Case {
+    pub(super) const ALL: [Self; 9] = [
+        Self::RootsAgree,
+        Self::Installed,
+        Self::Unsettled,
+        Self::CutWithPending,
+        Self::Stub,
+        Self::ReadOfStub,
+        Self::Dropped,
+        Self::DroppedInPart,
+        Self::Finished,
+    ];
+}
+
+pub(super) type Cases = BTreeMap<Case, u64>;
+
+pub(super) struct World {
+    broken: Option<Rule>,
+    is_traced: bool,
+    /// The true time. Every step takes at least a millisecond.
+    pub(super) now: Millis,
+    /// The newest placement.
+    pub(super) placement: Placement,
+    /// The members of New that have copied under it.
+    pub(super) copied: ReplicaSet,
+    pub(super) nodes: [Node; NODES],
+    pub(super) tasks: Vec<Task>,
+    pub(super) messages: Vec<Message>,
+    pub(super) history: History,
+    pub(super) met: Cases,
+}
+
+impl World {
+    pub(super) fn new(broken: Option<Rule>, is_traced: bool) -> Self {
+        Self {
+            broken,
+            is_traced,
+            now: Millis(1_000_000),
+            placement: Placement::first(),
+            copied: ReplicaSet::EMPTY,
+            nodes: std::array::from_fn(|node| Node::new(node, broken)),
+            tasks: Vec::new(),
+            messages: Vec::new(),
+            history: History::default(),
+            met: Cases::new(),
+        }
+    }
+
+    pub(super) fn keeps(&self, rule: Rule) -> bool {
+        self.broken != Some(rule)
+    }
+
+    pub(super) fn log(&self, line: Arguments<'_>) {
+        if self.is_traced && self.history.violation.is_none() {
+            println!("{:>8} {line}", self.now.0);
+        }
+    }
+
+    pub(super) fn meet(&mut self, case: Case) {
+        *self.met.entry(case).or_default() += 1;
+    }
+
+    pub(super) fn pass(&mut self, time: Duration) {
+        self.now = self.now + time;
+    }
+
+    /// The time of the physical clock at the node of a task.
+    pub(super) fn wall(&self, task: usize) -> Millis {
+        self.nodes[self.tasks[task].node].wall(self.now)
+    }
+
+    /// Creates a task that has no work yet.
+    pub(super) fn begin(&mut self, node: usize, what: Arguments<'_>) -> usize {
+        self.pass(Duration::from_millis(1));
+        let (task, placement) = (self.tasks.len(), self.nodes[node].placement);
+        self.log(format_args!("task {task} at {node}: {what}, {placement:?}"));
+        let work = None;
+        self.tasks.push(Task {
+            node,
+            placement,
+            work,
+        });
+        task
+    }
+
+    pub(super) fn send(&mut self, task: usize, replica: usize, round: u32, request: Request) {
+        self.messages.push(Message {
+            task,
+            replica,
+            round,
+            request,
+            reply: None,
+            due: None,
+        });
+    }
+
+    /// Delivers messages in the order of their sending, until `which` takes none.
+    pub(super) fn flow(&mut self, which: impl Fn(&Message) -> bool) {
+        while let Some(at) = self.messages.iter().position(&which) {
+            self.deliver(at);
+        }
+    }
+
+    pub(super) fn deliver(&mut self, at: usize) {
+        self.pass(Duration::from_millis(1));
+        let mut message = self.messages.remove(at);
+        let (task, replica) = (message.task, message.replica);
+        let Some(reply) = message.reply.take() else {
+            let reply = self.serve(&message);
+            let request = &message.request;
+            self.log(format_args!(
+                "task {task} -> {replica}: {request:?} => {reply:?}"
+            ));
+            if let Some(Reply::Register(key, RegisterReply::Dropped)) = reply {
+                self.history.dropped[key] = self.now;
+            }
+            if reply.is_some() {
+                let due = None;
+                self.messages.push(Message {
+                    reply,
+                    due,
+                    ..message
+                });
+            }
+            return self.check_watermarks(replica);
+        };
+        self.log(format_args!("task {task} <- {replica}"));
+        self.tasks[task].work = match self.tasks[task].work.take() {
+            Some(Work::Operation(it)) => self.operate(task, it, &message, reply),
+            Some(Work::Round(it)) => self.go_round(task, it, reply),
+            Some(Work::Collection(it)) => self.go_collecting(task, it, replica, reply),
+            Some(Work::Transfer(it)) => self.go_copying(task, it, replica, reply),
+            None => None,
+        };
+        self.check_watermarks(self.tasks[task].node);
+    }
+
+    /// Lets a replica carry out a request. A refusal is as good as a loss.
+    fn serve(&mut self, message: &Message) -> Option<Reply> {
+        let (placement, now) = (self.tasks[message.task].placement, self.now);
+        let node = &mut self.nodes[message.replica];
+        node.learn(placement);
+        if node.placement.number != placement.number {
+            return None;
+        }
+        node.reserve(now);
+        Some(match message.request {
+            Request::Register {
+                key,
+                ref request,
+                deadline,
+            } => Reply::Register(key, node.handle(key, request, deadline, now)?),
+            Request::Survey { key, at } => Reply::Survey(node.survey(key, at, now)),
+            Request::Cut(as_of) => {
+                let cut = node.cut(now);
+                Reply::Cut(cut, node.root(as_of.unwrap_or(cut.second)))
+            }
+            Request::List(after) => Reply::List(node.list(after)),
+        })
+    }
+
+    /// Restarts a node with a clock that is `offset` milliseconds ahead. Its messages stay.
+    pub(super) fn restart(&mut self, node: usize, offset: i64) {
+        self.log(format_args!("{node} restarts, {offset} ms ahead"));
+        self.nodes[node].restart(offset);
+        for task in self.tasks.iter_mut().filter(|task| task.node == node) {
+            task.work = None;
+        }
+    }
+
+    /// Sets a clock within the tolerance, and has a majority confirm it.
+    pub(super) fn confirm(&mut self, node: usize, offset: i64) {
+        self.log(format_args!("{node} is confirmed, {offset} ms ahead"));
+        self.nodes[node].offset = offset;
+        self.nodes[node].confirmed.get_or_insert(self.now);
+    }
+
+    /// No watermark lies: a replica holds the writes that its watermarks promise, or newer ones.
+    fn check_watermarks(&mut self, node: usize) {
+        let (node, history) = (&self.nodes[node], &mut self.history);
+        let (fresh, complete) = (node.fresh(), node.complete());
+        for key in 0..KEYS {
+            let head = node.registers[key].head();
+            let holds = |at: Option<Millis>, counts: &dyn Fn(&Written) -> bool| {
+                at.is_none_or(|at| history.allows(key, &head, (at, self.now), counts))
+            };
+            // A write below a quorum may lose to a serial record, or leave with its replica.
+            let is_kept =
+                |write: &Written| !history.was_serial[key] && write.number == node.placement.number;
+            let is_fresh = holds(fresh, &|write| write.is_at_quorum);
+            let is_complete = holds(complete, &|write| write.is_at_quorum || is_kept(write));
+            history.require(is_fresh, Violation::Fresh);
+            history.require(is_complete, Violation::Complete);
+        }
+    }
+}
