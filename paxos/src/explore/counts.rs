@@ -16,6 +16,7 @@ pub(super) struct Counts {
     pub(super) fell_back_untried: u64,
     pub(super) redrawn: u64,
     pub(super) expired: u64,
+    pub(super) stubs: u64,
     /// Writes that all replicas confirmed.
     pub(super) at_all: u64,
 }
@@ -35,6 +36,7 @@ impl Counts {
         self.fell_back_untried += other.fell_back_untried;
         self.redrawn += other.redrawn;
         self.expired += other.expired;
+        self.stubs += other.stubs;
         self.at_all += other.at_all;
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 
 use dunlin_protocol::register::{
-    Held, PendingView, RecordView, Register, RegisterReply, RegisterRequest, View, Want,
+    Change, Held, PendingView, RecordView, Register, RegisterReply, RegisterRequest, View, Want,
 };
 use dunlin_protocol::{Answer, Ballot, Content, Millis, Record, Stamp, Status, Times};
 
@@ -63,6 +63,8 @@ pub(super) struct Network {
     /// Whether two records had one stamp, two proposals one ballot, or one record remembered an
     /// operation both as applied and as never applied.
     pub(super) contradicts: bool,
+    /// Number of stubs that replicas made.
+    pub(super) stubs: u64,
 }
 
 impl Network {
@@ -78,6 +80,7 @@ impl Network {
             ignores_next: false,
             proposals: BTreeMap::new(),
             contradicts: false,
+            stubs: 0,
         }
     }
 
@@ -164,6 +167,10 @@ impl Network {
             });
             return;
         }
+        // One replica keeps its expired values, so that proposers meet both forms of them.
+        if replica != 1 {
+            self.stub(replica, wall);
+        }
         let reply = self.carry_out(replica, &request.request, wall);
         let answer = match random.percent(faults.lost) {
             true if random.percent(50) => Some(Answer::Lost),
@@ -182,6 +189,16 @@ impl Network {
         if random.percent(faults.doubled) {
             request.copied = true;
             self.requests.push(request);
+        }
+    }
+
+    /// Lets a replica give up a plain value that has expired by `wall`, the slowest clock.
+    fn stub(&mut self, replica: usize, wall: Millis) {
+        if let Some(stub) = self.registers[replica].decide_stub(wall) {
+            let (head, place, ballot) = (stub.head(), self.place(&stub), Ballot::ZERO);
+            let held = Some(Held { head, place });
+            self.registers[replica].apply(Change::Store { ballot }, held, wall);
+            self.stubs += 1;
         }
     }
 
@@ -241,6 +258,11 @@ impl Network {
             let applied =
                 |a: &dunlin_protocol::Ancestor| a.op_id == ancestor.op_id && !a.stamp.is_zero();
             self.contradicts |= record.lineage.iter().any(applied);
+        }
+        if record.head().is_stub() && !record.op_id.is_zero() {
+            // Its stamp names the value.
+            self.records.push(record.clone());
+            return self.records.len() - 1;
         }
         let place = *self
             .by_stamp

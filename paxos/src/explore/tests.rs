@@ -38,6 +38,7 @@ fn every_schedule_is_linearizable() {
         fell_back_untried,
         redrawn,
         expired,
+        stubs,
         at_all,
         ..
     } = counts;
@@ -47,6 +48,7 @@ fn every_schedule_is_linearizable() {
         queried_applied,
         lineage_forgot,
         expired,
+        stubs,
         fell_back_untried,
         redrawn,
     ];

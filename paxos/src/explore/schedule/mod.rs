@@ -160,6 +160,7 @@ pub(super) fn run(seed: u64, broken: Option<Rule>) -> Option<Counts> {
     let mut world = World::new(seed, broken);
     world.run();
     world.finish();
+    world.counts.stubs = world.network.stubs;
     let legal =
         !world.contradicts && !world.network.contradicts && is_linearizable(&world.events()?);
     legal.then_some(world.counts)

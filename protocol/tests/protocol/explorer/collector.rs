@@ -1,4 +1,5 @@
-//! `Collector`: collects a tombstone (docs/protocol.md 1.10).
+//! `Collector`: collects a tombstone (docs/protocol.md 1.10), beside retries and outcome
+//! queries. It judges by views. The explorer in `partition/` has the one that surveys.
 
 use std::collections::VecDeque;
 
