@@ -24,11 +24,9 @@ impl Coordinator {
             match flight.machine.poll() {
                 Some(Step::Send { replica, request }) => {
                     let deadline = match &request {
-                        // An install carries a record that was read just now, whatever the age of
-                        // its operation.
-                        RegisterRequest::Install { .. } | RegisterRequest::Read { .. } => {
-                            cx.now.wall + self.times.op_lifetime
-                        }
+                        RegisterRequest::Read { .. } => cx.now.wall + self.times.op_lifetime,
+                        // This holds for a repair, too. Its record was asked for after that id was
+                        // drawn, and may have been collected if this node has stalled since.
                         _ => flight.operation.op_id.wall() + self.times.op_lifetime,
                     };
                     self.ask_replica(number, replica, 0, request, deadline, cx);
@@ -57,12 +55,15 @@ impl Coordinator {
         let Some((to, id)) = requests.ask(name, replica, round, cx.now.tick) else {
             return;
         };
+        if matches!(request, RegisterRequest::Commit { .. }) {
+            requests.await_commit(replica);
+        }
         let call = requests.call(request, deadline);
         cx.send(to, id, &call);
     }
 
     /// Handles the reply to a request of an operation or a proposer. Only a reply to the latest
-    /// request counts.
+    /// request counts, or to an awaited Commit.
     pub(crate) fn replica_reply(&mut self, id: RequestId, reply: Reply, cx: &mut Context<'_>) {
         let (number, replica) = (self.serial.owner(id.number()), replica_of(id));
         let bytes = match &reply {

@@ -1,5 +1,7 @@
 //! [`Requests`]: the requests about one key that wait for the answers of its replicas.
 
+use std::time::Duration;
+
 use dunlin_protocol::message::{PeerRequest, RegisterCall};
 use dunlin_protocol::register::RegisterRequest;
 use dunlin_protocol::{
@@ -17,6 +19,9 @@ pub(super) struct Requests {
     /// The latest request to each replica. Only its answer counts. A new round of the machine asks
     /// again, wherever it needs an answer.
     sent: Vec<Option<Sent>>,
+    /// The oldest open Commit to each replica. Its answer counts although other requests have
+    /// followed: on a busy key, the next Accept always leaves before that answer arrives.
+    commits: Vec<Sent>,
     /// Tells the requests to one replica apart.
     sequence: u16,
     /// The replicas that were asked in the present round trip.
@@ -39,6 +44,9 @@ pub(super) struct Sent {
 /// After this many requests, a proposer gives its requests another number. The ids have room for
 /// twice as many.
 const MOST_NAMED: u16 = 1024;
+
+/// How long a Commit is awaited before a later one takes its place. It may have been lost.
+const COMMIT_PATIENCE: Duration = Duration::from_secs(2);
 
 /// The id of a request to a replica. Its slot has the number of the replica (5 bits), and a
 /// sequence number (11 bits) that tells the requests to one replica apart.
@@ -64,6 +72,7 @@ impl Requests {
             key,
             partition,
             sent: vec![None; list.nodes.len()],
+            commits: Vec::new(),
             sequence: 0,
             asked: ReplicaSet::EMPTY,
             round_trips: 0,
@@ -114,6 +123,23 @@ impl Requests {
         Some((to, id))
     }
 
+    /// Awaits the latest request to a replica, which is a Commit, unless an earlier one is awaited.
+    pub(super) fn await_commit(&mut self, replica: usize) {
+        let Some(latest) = self.sent[replica] else {
+            return;
+        };
+        let is_open = |commit: &Sent| latest.at.since(commit.at) < COMMIT_PATIENCE;
+        self.commits.retain(is_open);
+        if self.commits.iter().all(|it| replica_of(it.id) != replica) {
+            self.commits.push(latest);
+        }
+    }
+
+    /// Whether an awaited Commit has this number in its id.
+    pub(super) fn awaits_commit_of(&self, number: u64) -> bool {
+        self.commits.iter().any(|it| it.id.number() == number)
+    }
+
     /// Lets the next request begin a new round trip.
     pub(super) fn end_round_trip(&mut self) {
         self.asked = ReplicaSet::EMPTY;
@@ -133,7 +159,8 @@ impl Requests {
     /// Returns the request that an answer belongs to, unless it is a late one.
     pub(super) fn take(&mut self, id: RequestId) -> Option<Sent> {
         let sent = self.sent.get_mut(replica_of(id))?;
-        sent.take_if(|latest| latest.id == id)
+        let commit = self.commits.extract_if(.., |it| it.id == id).next();
+        sent.take_if(|latest| latest.id == id).or(commit)
     }
 
     /// Returns the node that holds the replica with this number.

@@ -3,6 +3,7 @@
 
 mod chunks;
 mod clocks;
+mod committing;
 mod copying;
 mod counting;
 mod dropping;

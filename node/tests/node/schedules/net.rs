@@ -141,7 +141,7 @@ pub(crate) struct Net {
     millis: u64,
     /// The messages under way that are not held back.
     pub(crate) queue: VecDeque<Message>,
-    held: Vec<Message>,
+    pub(crate) held: Vec<Message>,
     /// The effects of [`call`](Self::call), by node.
     left: Vec<Out>,
     hold: Hold,

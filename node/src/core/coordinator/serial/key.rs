@@ -20,8 +20,9 @@ pub(in crate::core::coordinator) struct SerialKey {
     /// Number and size of the operations in its hands.
     pub(super) operations: usize,
     pub(super) operation_bytes: usize,
-    /// The number in the ids of its requests, if that is not its own.
-    name: Option<u64>,
+    /// The numbers in the ids of its requests, other than its own. The last is the present one. The
+    /// others stay for the Commits that it awaits.
+    names: Vec<u64>,
     /// When it became idle, and its size then.
     rests: Option<(Tick, usize)>,
 }
@@ -29,7 +30,7 @@ pub(in crate::core::coordinator) struct SerialKey {
 impl SerialKey {
     /// The number in the ids of its requests.
     pub(super) fn name(&self, number: u64) -> u64 {
-        self.name.unwrap_or(number)
+        self.names.last().copied().unwrap_or(number)
     }
 
     pub(super) fn new(proposer: Proposer, requests: Requests) -> Self {
@@ -39,7 +40,7 @@ impl SerialKey {
             timer: None,
             operations: 0,
             operation_bytes: 0,
-            name: None,
+            names: Vec::new(),
             rests: None,
         }
     }
@@ -86,15 +87,17 @@ impl SerialKeys {
     }
 
     /// Gives the next requests of a proposer another number. Answers to the earlier ones are late
-    /// from now on.
+    /// from now on, except those to awaited Commits.
     pub(super) fn rename(&mut self, number: u64, name: u64) {
         let Some(key) = self.keys.get_mut(&number) else {
             return;
         };
         key.requests.rename();
-        if let Some(old) = key.name.replace(name) {
+        let is_unused = |old: &mut u64| !key.requests.awaits_commit_of(*old);
+        for old in key.names.extract_if(.., is_unused) {
             self.named.remove(&old);
         }
+        key.names.push(name);
         self.named.insert(name, number);
     }
 
@@ -141,8 +144,8 @@ impl SerialKeys {
         self.wake(number);
         let key = self.keys.remove(&number)?;
         self.numbers.remove(&key.place());
-        if let Some(name) = key.name {
-            self.named.remove(&name);
+        for name in &key.names {
+            self.named.remove(name);
         }
         Some(key)
     }

@@ -1,8 +1,8 @@
 //! The steps of this node's proposers: operations, requests, answers and timeouts.
 
 use dunlin_paxos::{Attempt, Config, Effect, Ending, Proposer};
-use dunlin_protocol::Answer;
 use dunlin_protocol::register::RegisterRequest;
+use dunlin_protocol::{Answer, Level};
 
 use super::key::SerialKey;
 use crate::core::coordinator::drive::SOONEST;
@@ -34,15 +34,17 @@ impl Coordinator {
         }
         serial.operations += 1;
         serial.operation_bytes += bytes;
-        let need = operation.level.filter(|_| operation.action.is_write());
+        let replicas = serial.requests.list.replicas;
+        let need = match operation.level.filter(|_| operation.action.is_write()) {
+            _ if flight.settles() => usize::MAX,
+            Some(Level::All) if replicas > 1 => usize::MAX,
+            level => level.map_or(0, |level| level.need(replicas)),
+        };
         let attempt = Attempt {
             action: operation.action.clone(),
             op_id: operation.op_id,
             tried,
-            need: match flight.settles() {
-                true => usize::MAX,
-                false => need.map_or(0, |level| level.need(serial.requests.list.replicas)),
-            },
+            need,
             wants_current: operation.wants_current,
         };
         let list = &serial.requests.list;
