@@ -88,9 +88,9 @@ fn every_schedule_keeps_its_promises_with_an_even_number_of_replicas() {
 #[test]
 fn broken_rules_are_caught() {
     for (broken, from) in [
-        (Break::TriedTravels, 0),
+        (Break::TriedTravels, 105),
         (Break::AgainIsTried, 350),
-        (Break::LateRefusals, 4970),
+        (Break::LateRefusals, 0),
     ] {
         let until = from + seeds(40);
         let caught = (from..until).find(|seed| run(*seed, broken).is_err());

@@ -59,6 +59,8 @@ struct World {
     late: Vec<(Tick, Message)>,
     /// For each coordinator and operation, the nodes that it was handed to, and the requests.
     handed: BTreeMap<(usize, OpId), Vec<(usize, u64)>>,
+    /// Whether a node that refuses an operation falls silent, so that it is handed over again.
+    races_refusals: bool,
     /// The members that come and go, if they do.
     members: Option<Members>,
     /// What went wrong apart from what clients were told.
@@ -67,7 +69,9 @@ struct World {
 
 /// Runs the schedule of a seed. Returns the broken promise, with what the clients were told.
 pub(super) fn run(seed: u64, broken: Break) -> Result<(), (String, Ledger)> {
-    explore(World::new(seed, broken, 3), 1_500)
+    let mut world = World::new(seed, broken, 3);
+    world.races_refusals = seed % 4 == 2;
+    explore(world, 1_500)
 }
 
 /// Like [`run`], while members come and go, and replicas lose what they hold.
@@ -75,6 +79,14 @@ pub(super) fn run_changing(seed: u64, replicas: u8) -> Result<(), (String, Ledge
     let mut world = World::new(seed, Break::Nothing, replicas);
     world.members = Some(Members::default());
     explore(world, 8_000)
+}
+
+/// Whether a node says that an operation which it was handed has failed.
+fn is_refusal(message: &Message) -> bool {
+    let Body::Reply(_, reply) = &message.body else {
+        return false;
+    };
+    matches!(&reply.body, PeerReplyBody::Outcome(outcome) if outcome.status != Status::Ok)
 }
 
 fn explore(mut world: World, steps: usize) -> Result<(), (String, Ledger)> {
@@ -129,6 +141,7 @@ impl World {
             slow: BTreeSet::new(),
             late: Vec::new(),
             handed: BTreeMap::new(),
+            races_refusals: false,
             members: None,
             failure: None,
         }
@@ -187,7 +200,22 @@ impl World {
         }
         let at = ready[self.below(ready.len())];
         let message = self.net.queue.remove(at).expect("just seen");
+        if self.races_refusals && is_refusal(&message) {
+            // It stays in the queue until the operation is handed over again.
+            let is_alone = |handed: &Vec<(usize, u64)>| matches!(message.body, Body::Reply(id, _) if handed[..] == [(message.from, id)]);
+            if self.handed.values().any(is_alone) && self.percent(90) {
+                self.slow.insert((message.from, message.to));
+                return self.net.queue.push_back(message);
+            }
+        }
         let message = self.bend(message);
+        if self.races_refusals
+            && matches!(&message.body, Body::Request(_, PeerRequest::Operate(it)) if it.tried)
+        {
+            self.slow.clear();
+            let due = self.net.now(0).tick + Duration::from_millis(300);
+            return self.late.push((due, message));
+        }
         if is_about_hand_over(&message) && self.percent(25) {
             let millis = 20 + self.below(600) as u64;
             let due = self.net.now(0).tick + Duration::from_millis(millis);
@@ -224,6 +252,7 @@ impl World {
 
     /// Changes a message as the broken rule says.
     fn bend(&mut self, mut message: Message) -> Message {
+        let is_refusal = is_refusal(&message);
         match &mut message.body {
             Body::Request(id, PeerRequest::Operate(operation)) => {
                 let handed = &self.handed[&(message.from, operation.op_id)];
@@ -234,12 +263,10 @@ impl World {
                     _ => true,
                 };
             }
-            Body::Reply(id, reply) if self.broken == Break::LateRefusals => {
-                let is_refusal = matches!(&reply.body, PeerReplyBody::Outcome(outcome) if outcome.status != Status::Ok);
+            Body::Reply(id, _) if self.broken == Break::LateRefusals && is_refusal => {
                 let is_it = |handed: &&Vec<(usize, u64)>| handed.contains(&(message.from, *id));
                 if let Some((node, latest)) =
                     self.handed.values().find(is_it).and_then(|h| h.last())
-                    && is_refusal
                 {
                     // It passes for the answer of the node that has the operation now.
                     (message.from, *id) = (*node, *latest);
@@ -452,6 +479,7 @@ impl World {
 
     /// Heals the network, lets all clients finish, and reads through two nodes.
     fn finish(&mut self) {
+        self.races_refusals = false;
         self.slow.clear();
         while self.clients.iter().any(|client| client.work.is_some()) {
             while !self.net.queue.is_empty() {
