@@ -238,8 +238,9 @@ impl Node {
         let Some(stub) = self.registers[key].decide_stub(before).filter(|_| may_stub) else {
             return false;
         };
-        let ballot = Ballot::ZERO;
+        let (ballot, stored_at) = (Ballot::ZERO, self.registers[key].stored_at);
         self.apply(key, Change::Store { ballot }, Some(stub), now);
+        self.registers[key].stored_at = stored_at;
         true
     }
 
