@@ -388,3 +388,56 @@ fn forgotten_keys_leave_nothing_at_rest() {
         assert!(lasting > 0 || stats.table_bytes == 0);
     }
 }
+
+/// A disk on which every fourth value lasts, in the index, in the log and ahead of it.
+fn mixed() -> (MemoryDisk, Engine) {
+    let disk = MemoryDisk::new();
+    let engine = open(&disk, SMALL);
+    for n in 1..=36 {
+        let at = if n % 4 == 0 { 0 } else { 5000 };
+        put(&engine, n, &expiring(n, mixed_len(n), at)).expect("stores");
+        flush(&engine);
+    }
+    (disk, engine)
+}
+
+fn mixed_len(n: u64) -> usize {
+    [50, 250, 330][n as usize % 3]
+}
+
+fn expire_and_reclaim(engine: &Engine) -> Result<(), WriteError> {
+    engine.reclaim();
+    for expired in engine.expired(Millis(6000), usize::MAX) {
+        engine.store_stub(&expired, Millis(6000))?;
+        while engine.write_pending()? {}
+    }
+    for _ in 0..2 {
+        engine.reclaim();
+        while engine.maintain(1000)? {}
+    }
+    Ok(())
+}
+
+#[test]
+fn a_crash_at_any_step_of_reclaiming_loses_nothing() {
+    let (disk, engine) = mixed();
+    let first = disk.operations();
+    expire_and_reclaim(&engine).expect("has no faults");
+    assert!(engine.stats().collected > 1, "{:?}", engine.stats());
+    for stop in first..disk.operations() {
+        let (disk, engine) = mixed();
+        disk.stop_at(stop);
+        // The error is the stop.
+        let _ = expire_and_reclaim(&engine);
+        drop(engine);
+        disk.crash(stop);
+        let engine = open(&disk, SMALL);
+        expire(&engine, 6000);
+        for n in 1..=36u64 {
+            let lasting = (n % 4 == 0).then(|| vec![7; mixed_len(n)]);
+            let found = value(&engine, key(1, &n.to_be_bytes()));
+            assert_eq!(found, lasting, "key {n} after operation {stop}");
+        }
+        assert_eq!(engine.tombstones(KEYSPACE, PartitionId(1)), 27);
+    }
+}
