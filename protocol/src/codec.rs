@@ -137,6 +137,7 @@ impl PeerRequest {
             Self::Change(_) => Opcode::PeerChange,
             Self::FindEmpty(_) => Opcode::PeerFindEmpty,
             Self::Found { .. } => Opcode::PeerFound,
+            Self::Repair(_) => Opcode::PeerRepair,
         }
     }
 
@@ -155,6 +156,7 @@ impl PeerRequest {
             Self::Change(change) => encode_body(out, change),
             Self::FindEmpty(partitions) => encode_body(out, partitions),
             Self::Found { data, pledge } => encode_body(out, &(data, pledge)),
+            Self::Repair(request) => encode_body(out, request),
         })
     }
 
@@ -175,6 +177,7 @@ impl PeerRequest {
             Opcode::PeerOperate => decode_body(opcode, &frame.body).map(Self::Operate),
             Opcode::PeerChange => decode_body(opcode, &frame.body).map(Self::Change),
             Opcode::PeerFindEmpty => decode_body(opcode, &frame.body).map(Self::FindEmpty),
+            Opcode::PeerRepair => decode_body(opcode, &frame.body).map(Self::Repair),
             Opcode::PeerFound => {
                 decode_body(opcode, &frame.body).map(|(data, pledge)| Self::Found { data, pledge })
             }
@@ -195,6 +198,7 @@ impl ClientRequest {
             Self::Join(_) => Opcode::ClientJoin,
             Self::Drain(_) => Opcode::ClientDrain,
             Self::Upgrade(_) => Opcode::ClientUpgrade,
+            Self::RepairStatus => Opcode::ClientRepair,
         }
     }
 
@@ -204,7 +208,7 @@ impl ClientRequest {
             Self::Operate(operation) => encode_body(out, operation),
             Self::Scan(scan) => encode_body(out, scan),
             Self::Topology { epoch } => encode_body(out, epoch),
-            Self::Status => (),
+            Self::Status | Self::RepairStatus => (),
             Self::Change { change, epoch } => encode_body(out, &(change, epoch)),
             Self::Join(joining) => encode_body(out, joining),
             Self::Drain(is_drained) => encode_body(out, is_drained),
@@ -230,6 +234,7 @@ impl ClientRequest {
                 max: MAX_JOIN_LEN,
             }),
             Opcode::ClientJoin => decode_body(opcode, &frame.body).map(Self::Join),
+            Opcode::ClientRepair => empty(frame).map(|()| Self::RepairStatus),
             Opcode::ClientDrain => decode_body(opcode, &frame.body).map(Self::Drain),
             Opcode::ClientUpgrade => decode_body(opcode, &frame.body).map(Self::Upgrade),
             other => Err(DecodeError::Unexpected(other)),

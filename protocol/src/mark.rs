@@ -117,6 +117,16 @@ marks! {
     CopiesReported,
     /// A node told its engine to give up what it no longer holds.
     Discards,
+    /// Catch-up found a partition whose roots differ.
+    RootsDiffer,
+    /// Catch-up installed a record of another replica.
+    KeyCaughtUp,
+    /// Catch-up compared the digests of pages.
+    PagesCompared,
+    /// A replica had a key settled whose pending was abandoned.
+    PendingSettled,
+    /// A tombstone, a stub or a promise was dropped from all replicas.
+    KeyCollected,
 }
 
 thread_local! {

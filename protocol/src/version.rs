@@ -16,6 +16,9 @@ impl Version {
     /// The newest version that this program supports.
     pub const NEWEST: Self = Self(2);
 
+    /// The version that brought catch-up and collection.
+    pub const REPAIR: Self = Self(2);
+
     /// Returns the newest version that both sides support, or `None` if there is none. Each pair
     /// has the oldest and the newest version of one side.
     pub fn negotiate(ours: (Self, Self), theirs: (Self, Self)) -> Option<Self> {

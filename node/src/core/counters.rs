@@ -23,6 +23,7 @@ impl RequestKind {
             ClientRequest::Scan(scan) => Some(Self::of_scan(scan, topology)),
             ClientRequest::Topology { .. }
             | ClientRequest::Status
+            | ClientRequest::RepairStatus
             | ClientRequest::Change { .. }
             | ClientRequest::Join(_)
             | ClientRequest::Upgrade(_)
@@ -90,6 +91,14 @@ pub struct Counters {
     pub repairs: u64,
     /// Size of the keys and values that this replica got by copying partitions.
     pub copied_bytes: u64,
+    /// Records that catch-up got from other replicas. This one may have had some of them.
+    pub listed_keys: u64,
+    /// Size of their keys and values.
+    pub listed_bytes: u64,
+    /// Keys with an abandoned pending that this node had settled.
+    pub settled_keys: u64,
+    /// Keys that this node has dropped from all their replicas.
+    pub collected_keys: u64,
 }
 
 impl Counters {

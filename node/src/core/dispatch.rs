@@ -5,8 +5,10 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use dunlin_protocol::message::{PeerReplyBody, ReplicaPage};
+use dunlin_protocol::message::{PeerReplyBody, RepairReply, ReplicaPage};
 use dunlin_protocol::{Answer, Outcome, PartitionId, Stamp, Status, Tick};
+
+use crate::core::replica::JobRead;
 
 /// The lowest bits of a number, which hold its owner.
 const OWNER_BITS: u32 = 4;
@@ -34,6 +36,9 @@ pub(crate) enum JobKind {
     Topology,
     Transfer,
     Chunks,
+    CatchUp,
+    Settling,
+    Tombstones,
 }
 
 impl Owner {
@@ -47,6 +52,9 @@ impl Owner {
         Self::Job(JobKind::Topology),
         Self::Job(JobKind::Transfer),
         Self::Job(JobKind::Chunks),
+        Self::Job(JobKind::CatchUp),
+        Self::Job(JobKind::Settling),
+        Self::Job(JobKind::Tombstones),
     ];
 
     /// The owner of a number. A peer may name one that nobody has.
@@ -97,6 +105,9 @@ pub(crate) enum Reply {
     Page(ReplicaPage),
     Outcome(Box<Outcome>),
     Empty(Vec<PartitionId>),
+    Repair(RepairReply),
+    /// What another thread has done for a job.
+    Read(JobRead),
 }
 
 impl From<PeerReplyBody> for Reply {
@@ -106,6 +117,7 @@ impl From<PeerReplyBody> for Reply {
             PeerReplyBody::Page(page) => Self::Page(page),
             PeerReplyBody::Outcome(outcome) => Self::Outcome(Box::new(outcome)),
             PeerReplyBody::Empty(partitions) => Self::Empty(partitions),
+            PeerReplyBody::Repair(reply) => Self::Repair(reply),
             PeerReplyBody::Refused { status, seen, .. } => {
                 Self::Answer(Answer::Refused { status, seen })
             }

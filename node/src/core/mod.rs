@@ -32,5 +32,6 @@ pub use lives::Lives;
 pub use node::{Node, NodeConfig, NodeMetrics, PeerMetrics};
 pub use outbox::Outbox;
 pub use repair::LISTED_KEY_BYTES;
+pub(crate) use replica::CURSORS;
 pub use replica::{ColdRead, CollectorConfig, ReadDone, ReplicaConfig};
 pub use reply_to::ReplyTo;

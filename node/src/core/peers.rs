@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use dunlin_protocol::{
-    BootNumber, Epoch, KeyspaceId, NodeId, PreferenceList, ReplicaSet, Size, Tick, Topology,
+    BootNumber, Epoch, KeyspaceId, Level, NodeId, PreferenceList, ReplicaSet, Size, Tick, Topology,
 };
 use dunlin_quorum::Latency;
 
@@ -24,6 +24,8 @@ pub(crate) struct Peers {
     suspected: BTreeSet<NodeId>,
     /// Nodes that refused an operation because they are about to stop.
     resting: BTreeSet<NodeId>,
+    /// Nodes that are catching up. This one may be among them.
+    behind: BTreeSet<NodeId>,
     /// How much keyspaces with a quota hold, in the partitions that each node counts.
     sizes: BTreeMap<NodeId, Vec<(KeyspaceId, Size)>>,
 }
@@ -40,6 +42,7 @@ impl Peers {
             epochs: BTreeMap::new(),
             suspected: BTreeSet::new(),
             resting: BTreeSet::new(),
+            behind: BTreeSet::new(),
             sizes: BTreeMap::new(),
         }
     }
@@ -179,6 +182,30 @@ impl Peers {
         });
         list.quorums.arrange(&mut order);
         order
+    }
+
+    /// The order in which a read asks the replicas. Below a quorum it may hear only those that it
+    /// asks first, so these are not catching up, if there are such.
+    pub(crate) fn order_for_read(&self, list: &PreferenceList, level: Level) -> Vec<usize> {
+        let mut order = self.order(list);
+        if !self.behind.is_empty() && !level.is_quorum(list.replicas) {
+            order.sort_by_key(|r| self.is_behind(list.nodes[*r]));
+            list.quorums.arrange(&mut order);
+        }
+        order
+    }
+
+    /// Notes whether a node is catching up. Returns `true` if that is news.
+    pub(crate) fn set_behind(&mut self, node: NodeId, is_behind: bool) -> bool {
+        match is_behind {
+            true => self.behind.insert(node),
+            false => self.behind.remove(&node),
+        }
+    }
+
+    /// Whether a node has said that it is catching up.
+    pub(crate) fn is_behind(&self, node: NodeId) -> bool {
+        self.behind.contains(&node)
     }
 
     /// How long a read waits for the nearest `need` replicas before it asks one more.

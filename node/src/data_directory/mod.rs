@@ -12,6 +12,8 @@ use std::path::{Path, PathBuf};
 
 use dunlin_storage::{Damage, Disk, FileDisk, FileError, engine_files, load_blob};
 
+use crate::core::CURSORS;
+
 pub use clock_file::ClockFile;
 pub use identity::Identity;
 
@@ -28,7 +30,14 @@ pub(crate) const SCRUB: &str = "SCRUB";
 /// # Errors
 /// Fails if the directory, or a folder of the engine, cannot be read.
 pub fn own_files(folder: &Path) -> io::Result<Vec<PathBuf>> {
-    let small = [clock_file::NAME, identity::NAME, TOPOLOGY, LIVES, SCRUB];
+    let small = [
+        clock_file::NAME,
+        identity::NAME,
+        TOPOLOGY,
+        LIVES,
+        SCRUB,
+        CURSORS,
+    ];
     let small = small
         .iter()
         .flat_map(|name| [(*name).to_owned(), format!("{name}.tmp")]);
@@ -56,7 +65,7 @@ pub fn verify(disk: &dyn Disk) -> Result<Vec<Damage>, FileError> {
         checked => checked,
     };
     note(Identity::load(disk).map(drop))?;
-    for name in [TOPOLOGY, LIVES, SCRUB] {
+    for name in [TOPOLOGY, LIVES, SCRUB, CURSORS] {
         note(load_blob(disk, name).map(drop))?;
     }
     damaged.extend(ClockFile::damaged(disk)?);

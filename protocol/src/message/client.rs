@@ -7,6 +7,7 @@ use crate::id::{BootNumber, ClusterId, Epoch, KeyspaceId, NodeId, PartitionId};
 use crate::key::Key;
 use crate::level::Level;
 use crate::message::joining::{Admission, Joining};
+use crate::message::repair::RepairStatus;
 use crate::message::upgrade::{Upgrade, Versions};
 use crate::operation::{Action, Operation, Outcome};
 use crate::record::Content;
@@ -106,6 +107,8 @@ pub enum ClientRequest {
     Drain(bool),
     /// Take a step of an upgrade.
     Upgrade(Upgrade),
+    /// Tell how far the node is with catch-up and collection.
+    RepairStatus,
 }
 
 impl ClientRequest {
@@ -125,7 +128,7 @@ impl ClientRequest {
             Self::Upgrade(Upgrade::Show) => None,
             Self::Drain(_) | Self::Upgrade(_) => Some((KeyspaceId::SYSTEM, Right::Admin)),
             Self::Change { change, .. } => Some(change.needs()),
-            Self::Topology { .. } | Self::Status | Self::Join(_) => None,
+            Self::Topology { .. } | Self::Status | Self::RepairStatus | Self::Join(_) => None,
         }
     }
 }
@@ -222,6 +225,8 @@ pub enum ReplyBody {
     Admission(Admission),
     /// The reply to [`Upgrade::Show`] and [`Upgrade::Lock`].
     Versions(Versions),
+    /// The reply to [`ClientRequest::RepairStatus`].
+    Repair(RepairStatus),
 }
 
 /// A node's reply to a client.

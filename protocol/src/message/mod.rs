@@ -13,6 +13,7 @@ mod client;
 mod hello;
 mod joining;
 mod peer;
+mod repair;
 mod upgrade;
 
 pub use client::{
@@ -24,6 +25,10 @@ pub use joining::{Admission, Joining};
 pub use peer::{
     PageDigest, PageEntry, Partitions, PeerReply, PeerReplyBody, PeerRequest, RegisterCall,
     ReplicaPage, ReplicaScan,
+};
+pub use repair::{
+    AskChanges, AskRoots, AskSurvey, Changes, Cut, KeyspaceRepair, RepairReply, RepairRequest,
+    RepairStatus, Roots, Unit,
 };
 pub use upgrade::{Upgrade, Versions};
 
@@ -44,6 +49,7 @@ pub enum Opcode {
     PeerOperate = 0x15,
     PeerChange = 0x16,
     PeerFindEmpty = 0x17,
+    PeerRepair = 0x18,
     PeerReply = 0x1f,
     ClientOperate = 0x40,
     ClientScan = 0x41,
@@ -53,11 +59,12 @@ pub enum Opcode {
     ClientJoin = 0x45,
     ClientDrain = 0x46,
     ClientUpgrade = 0x47,
+    ClientRepair = 0x48,
     ClientReply = 0x4f,
 }
 
 impl Opcode {
-    const ALL: [Self; 20] = [
+    const ALL: [Self; 22] = [
         Self::Hello,
         Self::Welcome,
         Self::PeerRegister,
@@ -68,6 +75,7 @@ impl Opcode {
         Self::PeerOperate,
         Self::PeerChange,
         Self::PeerFindEmpty,
+        Self::PeerRepair,
         Self::PeerReply,
         Self::ClientOperate,
         Self::ClientScan,
@@ -77,6 +85,7 @@ impl Opcode {
         Self::ClientJoin,
         Self::ClientDrain,
         Self::ClientUpgrade,
+        Self::ClientRepair,
         Self::ClientReply,
     ];
 
@@ -102,7 +111,7 @@ impl Opcode {
             | Self::ClientJoin
             | Self::ClientDrain
             | Self::ClientReply => Version(1),
-            Self::ClientUpgrade => Version(2),
+            Self::PeerRepair | Self::ClientUpgrade | Self::ClientRepair => Version(2),
         }
     }
 

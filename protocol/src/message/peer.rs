@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::{DataId, Epoch, KeyspaceId, PartitionId};
 use crate::key::Key;
+use crate::message::repair::{RepairReply, RepairRequest};
 use crate::operation::{Operation, Outcome};
 use crate::register::{RegisterReply, RegisterRequest, View, Want};
 use crate::status::Status;
@@ -176,6 +177,8 @@ pub enum PeerRequest {
         /// or zero if it has not yet.
         pledge: [u8; 32],
     },
+    /// Take a step of catch-up or collection.
+    Repair(RepairRequest),
 }
 
 /// A node's reply to another node.
@@ -220,4 +223,6 @@ pub enum PeerReplyBody {
         /// The highest stamp that the node has seen, if that helps the sender.
         seen: Stamp,
     },
+    /// The reply to [`PeerRequest::Repair`].
+    Repair(RepairReply),
 }

@@ -68,7 +68,7 @@ impl Coordinator {
         let (number, replica) = (self.serial.owner(id.number()), replica_of(id));
         let bytes = match &reply {
             Reply::Answer(answer) => value_bytes(answer),
-            Reply::Page(_) | Reply::Outcome(_) | Reply::Empty(_) => 0,
+            _ => 0,
         };
         let before = self.requests(number).map_or(0, |r| r.answered(replica));
         let has_room = bytes <= before || self.has_room_for(bytes - before);
@@ -98,7 +98,7 @@ impl Coordinator {
                 seen: Stamp::ZERO,
             },
             Reply::Answer(answer) => answer,
-            Reply::Page(_) | Reply::Outcome(_) | Reply::Empty(_) => return,
+            _ => return,
         };
         if !matches!(answer, Answer::Refused { .. }) {
             if let Some(requests) = self.requests_mut(number) {

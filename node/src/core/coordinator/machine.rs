@@ -113,7 +113,7 @@ pub(super) fn plain_machine(
             Some(Machine::Write(write))
         }
         Action::Read { value } => {
-            let order = cx.peers.order(list);
+            let order = cx.peers.order_for_read(list, level);
             let speculate_after = cx
                 .peers
                 .speculate_after(list, &order, level.need(target.replicas))

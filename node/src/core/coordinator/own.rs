@@ -26,7 +26,7 @@ pub(crate) enum Route {
     Only(NodeId),
     /// Serially, and never handed to another node.
     Serial,
-    /// By a proposer of this node that takes no shortcut: it settles the key (docs/protocol.md 1.9).
+    /// By a proposer of this node that takes no shortcut, and so settles the key.
     Settle,
 }
 

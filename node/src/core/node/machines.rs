@@ -1,14 +1,15 @@
 //! [`Machines`]: the coordinator and the jobs of a node, and the way of each reply and timer to its
 //! owner among them.
 
+use dunlin_membership::Placement;
 use dunlin_protocol::message::PeerReplyBody;
-use dunlin_protocol::{Answer, Change, NodeId, Times};
+use dunlin_protocol::{Answer, Change, NodeId, Times, Version};
 
 use crate::core::context::Context;
 use crate::core::coordinator::{Coordinator, CoordinatorConfig};
 use crate::core::dispatch::{JobKind, Owner, Reply, RequestId};
 use crate::core::job::{Job, JobContext, JobStatus};
-use crate::core::repair::{ChunkFetcher, Transfers};
+use crate::core::repair::{CatchUp, ChunkFetcher, Settler, TombstoneCollector, Transfers};
 use crate::core::throttle::Throttle;
 use crate::core::topology::Reconfigurer;
 
@@ -25,11 +26,21 @@ pub(super) struct Jobs {
     pub(super) topology: Reconfigurer,
     pub(super) transfers: Transfers,
     pub(super) chunks: ChunkFetcher,
+    pub(super) catch_up: CatchUp,
+    pub(super) settling: Settler,
+    pub(super) tombstones: TombstoneCollector,
 }
 
 impl Jobs {
     fn all(&self) -> impl Iterator<Item = &dyn Job> {
-        let all: [&dyn Job; _] = [&self.topology, &self.transfers, &self.chunks];
+        let all: [&dyn Job; _] = [
+            &self.topology,
+            &self.transfers,
+            &self.chunks,
+            &self.catch_up,
+            &self.settling,
+            &self.tombstones,
+        ];
         all.into_iter()
     }
 
@@ -38,6 +49,9 @@ impl Jobs {
             JobKind::Topology => &mut self.topology,
             JobKind::Transfer => &mut self.transfers,
             JobKind::Chunks => &mut self.chunks,
+            JobKind::CatchUp => &mut self.catch_up,
+            JobKind::Settling => &mut self.settling,
+            JobKind::Tombstones => &mut self.tombstones,
         }
     }
 
@@ -147,9 +161,13 @@ impl Machines {
         self.drain_outcomes(cx);
         self.with_jobs(cx, |jobs, cx| jobs.transfers.plan(cx));
         self.with_jobs(cx, |jobs, cx| jobs.topology.handle_epoch(cx));
+        cx.replica.forget_pendings(cx.placement);
+        if repairs(cx.placement) {
+            self.with_jobs(cx, |jobs, cx| jobs.catch_up.handle_placement(cx));
+        }
     }
 
-    /// Does what is due once in each round of the topology's job.
+    /// Does what the jobs do once a second.
     pub(super) fn handle_round(&mut self, cx: &mut Context<'_>) {
         cx.peers.forget_resting();
         self.with_jobs(cx, |jobs, cx| {
@@ -161,6 +179,20 @@ impl Machines {
         for step in Reconfigurer::ROUND_STEPS {
             self.with_jobs(cx, |jobs, cx| step(&mut jobs.topology, cx));
             self.drain(cx);
+        }
+        if repairs(cx.placement) {
+            self.with_jobs(cx, |jobs, cx| {
+                jobs.catch_up.handle_round(cx);
+                jobs.settling.handle_round(cx);
+                jobs.tombstones.handle_round(cx);
+            });
+        }
+    }
+
+    /// Handles a new connection to a peer.
+    pub(super) fn handle_connected(&mut self, peer: NodeId, cx: &mut Context<'_>) {
+        if repairs(cx.placement) {
+            self.with_jobs(cx, |jobs, cx| jobs.catch_up.handle_connected(peer, cx));
         }
     }
 
@@ -175,7 +207,7 @@ impl Machines {
     /// Checks the counts that the machines keep. Call it when all replies are handled.
     pub(super) fn check(&self) {
         self.coordinator.check();
-        let held = self.jobs.transfers.held_bytes();
+        let held = self.jobs.transfers.held_bytes() + self.jobs.catch_up.held_bytes();
         debug_assert_eq!(
             self.throttle.held_bytes(),
             held,
@@ -191,4 +223,11 @@ impl Jobs {
             self.topology.tell_keeper(change, cx);
         }
     }
+}
+
+/// Whether the cluster's version has catch-up and collection.
+pub(super) fn repairs(placement: &Placement) -> bool {
+    placement
+        .extension()
+        .is_some_and(|it| it.version >= Version::REPAIR)
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dunlin_protocol::message::Health;
+use dunlin_protocol::message::{Health, RepairStatus};
 use dunlin_protocol::{ClusterId, Epoch, KeyspaceId, NodeId, Now};
 
 use crate::core::counters::Counters;
@@ -39,6 +39,8 @@ pub struct NodeMetrics {
     pub peers: Vec<PeerMetrics>,
     /// What its background jobs are doing.
     pub jobs: Vec<JobStatus>,
+    /// How far it is with catch-up and collection.
+    pub repair: RepairStatus,
 }
 
 /// What a node knows of another one.
@@ -92,6 +94,7 @@ impl Node {
                 .collect(),
             peers: peers.collect(),
             jobs: self.jobs(),
+            repair: self.repair_status(now),
         }
     }
 }

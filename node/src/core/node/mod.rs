@@ -2,6 +2,7 @@
 
 mod machines;
 mod metrics;
+mod repair;
 mod requests;
 mod status;
 mod upgrade;
@@ -118,6 +119,9 @@ impl Node {
             engine,
             holdings: standing.holdings.clone(),
         };
+        let gossip = Gossip::new(node, data, life, lives, standing, &times, seed);
+        let mut replica = Replica::new(node, replica, store, times, reserve);
+        replica.recall_pendings(gossip.placement());
         Self {
             id: node,
             format,
@@ -126,10 +130,10 @@ impl Node {
             clock: HybridClock::new(node, reserve, &times),
             reserve_asked: Millis::NONE,
             peers: Peers::new(node),
-            gossip: Gossip::new(node, data, life, lives, standing, &times, seed),
+            gossip,
             dispatch: Dispatch::default(),
             machines: Machines::new(node, coordinator, times, seed),
-            replica: Replica::new(node, replica, store, times),
+            replica,
             was_ready: false,
             counters: Counters::default(),
             disk_bytes: 0,
@@ -310,6 +314,9 @@ impl Node {
                 self.peers.connect(node, life.boot);
                 self.gossip
                     .handle_connected(node, life, now, &mut self.peers, out);
+                if self.gossip.is_founded() {
+                    self.with_machines(judging, out, |it, cx| it.handle_connected(node, cx));
+                }
             }
             Input::Disowned { by, status, why } => {
                 self.gossip.handle_disowned(by, status, &why, out)
@@ -334,6 +341,9 @@ impl Node {
             Input::Durable => {
                 self.backlog.progressed();
                 self.release(judging, out);
+                if self.machines.jobs.catch_up.waits_for_log() {
+                    self.with_jobs(judging, out, |jobs, cx| jobs.catch_up.handle_durable(cx));
+                }
             }
             Input::Admitted { reply_to, body } => self.reply_client(judging, reply_to, body, out),
             Input::DiskUse { bytes } => self.disk_bytes = bytes,
@@ -349,6 +359,7 @@ impl Node {
             Input::Reserved { until } => {
                 self.clock.set_reserve(until);
                 self.gossip.reserved(until);
+                self.replica.reserved(until);
             }
             Input::TopologyStored => {
                 if self.gossip.stored() {
@@ -403,6 +414,7 @@ impl Node {
         let time = self.time(now);
         let confirmed = self.gossip.timekeeper().confirmed() && !self.clock.is_resuming(time);
         self.clock.confirm(confirmed);
+        self.replica.set_time(now.tick, confirmed);
     }
 
     /// Takes the next step with damaged and forgotten partitions.

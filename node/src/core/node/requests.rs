@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dunlin_protocol::message::{
-    ClientReply, ClientRequest, PeerReply, PeerReplyBody, PeerRequest, ReplyBody,
+    ClientReply, ClientRequest, PeerReply, PeerReplyBody, PeerRequest, RepairRequest, ReplyBody,
 };
 use dunlin_protocol::register::RegisterRequest;
 use dunlin_protocol::{
@@ -13,13 +13,14 @@ use dunlin_protocol::{
 
 use crate::core::coordinator::{Caller, Requester};
 use crate::core::counters::RequestKind;
-use crate::core::dispatch::RequestId;
+use crate::core::dispatch::{Reply, RequestId};
 use crate::core::outbox::Outbox;
 use crate::core::replica::{Answered, Asker, Done, ReadDone, refuse};
 use crate::core::reply_to::ReplyTo;
 use crate::core::topology::Waiter;
 
 use super::Node;
+use super::machines::repairs;
 
 impl Node {
     /// Answers a peer's request, or hands it to the replica.
@@ -60,13 +61,22 @@ impl Node {
             PeerRequest::Operate(operation) => {
                 return self.serve_handed(judging, to, operation, out);
             }
-            PeerRequest::Register(_) | PeerRequest::Scan(_) | PeerRequest::FindEmpty(_)
+            PeerRequest::Register(_)
+            | PeerRequest::Scan(_)
+            | PeerRequest::FindEmpty(_)
+            | PeerRequest::Repair(_)
                 if !self.gossip.is_founded() =>
             {
                 let message = "this node does not know of a founded cluster yet";
                 Some((asker, refuse(Status::NotReady, message)))
             }
-            PeerRequest::Register(_) | PeerRequest::Scan(_) | PeerRequest::FindEmpty(_) => {
+            PeerRequest::Register(_)
+            | PeerRequest::Scan(_)
+            | PeerRequest::FindEmpty(_)
+            | PeerRequest::Repair(_) => {
+                if let PeerRequest::Repair(RepairRequest::Roots(asked)) = &request {
+                    self.peers.set_behind(from, asked.is_behind);
+                }
                 if let PeerRequest::Register(call) = &request {
                     let is_repair = matches!(call.request, RegisterRequest::Install { .. });
                     self.counters.repairs += u64::from(is_repair);
@@ -202,6 +212,16 @@ impl Node {
                 let status = self.status(now);
                 self.reply_client(now, to, status, out);
             }
+            ClientRequest::RepairStatus => {
+                if repairs(self.gossip.placement()) {
+                    self.with_jobs(now, out, |jobs, cx| {
+                        jobs.catch_up.hurry();
+                        jobs.catch_up.raise_watermarks(cx);
+                    });
+                }
+                let status = ReplyBody::Repair(self.repair_status(now));
+                self.reply_client(now, to, status, out);
+            }
             ClientRequest::Join(joining) => {
                 if !out.admit(to, joining) {
                     let why = "this node lets nobody join at the moment";
@@ -290,6 +310,9 @@ impl Node {
             done @ (Done::Swept(_) | Done::Removed | Done::Expired(_)) => {
                 self.replica.collected(now, done)
             }
+            Done::ForJob { id, read } => self.with_machines(now, out, |_, cx| {
+                cx.dispatch.push_reply(RequestId(id), Reply::Read(read));
+            }),
             Done::Discarded(is_done) => self.healing.discarded(is_done),
             Done::Synced(is_synced) => {
                 self.with_machines(now, out, |it, cx| it.handle_synced(is_synced, cx));

@@ -2,15 +2,25 @@
 //!
 //! | Type | Work |
 //! |---|---|
+//! | [`CatchUp`] | gets what the other replicas have and this one lacks, and keeps the watermarks |
+//! | [`Settler`] | has keys decided whose proposer is gone |
+//! | [`TombstoneCollector`] | drops tombstones, stubs and old promises from all replicas |
 //! | [`Transfers`] | copies the partitions that this node gets when the members change |
 //! | [`ChunkFetcher`] | brings the chunks of large values that this node lacks |
 //! | [`Healing`] | reports damaged partitions, and gives back the space of forgotten ones |
 
+mod catch_up;
 mod chunks;
 mod healing;
+mod requests;
+mod settling;
+mod tombstones;
 mod transfer;
 
+pub(crate) use catch_up::CatchUp;
 pub(crate) use chunks::ChunkFetcher;
 pub(crate) use healing::Healing;
+pub(crate) use settling::Settler;
+pub(crate) use tombstones::TombstoneCollector;
 pub use transfer::LISTED_KEY_BYTES;
 pub(crate) use transfer::Transfers;

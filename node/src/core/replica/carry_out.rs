@@ -1,7 +1,7 @@
 //! The steps of one call: check it, run the register's rule, and collect what the reply shows.
 
 use dunlin_membership::Placement;
-use dunlin_protocol::message::{PeerReplyBody, RegisterCall, ReplicaScan};
+use dunlin_protocol::message::{PeerReplyBody, RegisterCall, ReplicaScan, Unit};
 use dunlin_protocol::register::{Register, RegisterReply, RegisterRequest};
 use dunlin_protocol::{
     Epoch, HybridClock, KeyspaceId, Mark, Millis, PartitionId, Record, Stamp, Status,
@@ -51,6 +51,9 @@ impl Replica {
         }
         observe_all(clock, wall, &call.request)?;
         let may_vote = self.check(wall, placement, call)?;
+        if let RegisterRequest::Drop { .. } = call.request {
+            self.check_collection(placement, unit_of(call))?;
+        }
         let answer = self.run_rule(wall, clock.is_confirmed(), asker, call, ready)?;
         match may_vote {
             true => Ok(answer),
@@ -106,19 +109,23 @@ impl Replica {
             }
             self.collector.touch(&upload);
         }
-        let updated =
-            self.store
-                .try_update(key, prepared, record, wall, |register: &Register<Place>| {
-                    if let (Some(record), Some(held)) = (record, register.record)
-                        && call.keyspace.is_chunks()
-                    {
-                        // The key has the hash of its chunk, so this is the same one.
-                        let stamp = held.head.stamp.max(record.stamp);
-                        return (RegisterReply::Written { stamp }, None);
-                    }
-                    let decision = register.decide(request, wall, &self.times);
-                    (decision.reply, decision.change)
-                });
+        let updated = self.store.try_update(
+            key,
+            prepared,
+            record,
+            self.cuts.stored_at(wall),
+            |register: &Register<Place>| {
+                if let (Some(record), Some(held)) = (record, register.record)
+                    && call.keyspace.is_chunks()
+                {
+                    // The key has the hash of its chunk, so this is the same one.
+                    let stamp = held.head.stamp.max(record.stamp);
+                    return (RegisterReply::Written { stamp }, None);
+                }
+                let decision = register.decide(request, wall, &self.times);
+                (decision.reply, decision.change)
+            },
+        );
         let updated = match (updated, request) {
             (Ok(updated), _) => updated,
             // Damage is deferred, too: it has to be recorded durably.
@@ -136,6 +143,11 @@ impl Replica {
             (Err(error), _) => return Err(refuse(error.status(), error.to_string()).into()),
         };
         let (entry, reply) = (updated.entry, updated.reply);
+        // Catch-up leaves the topology's own key alone.
+        if call.keyspace != KeyspaceId::TOPOLOGY {
+            self.pendings
+                .note(unit_of(call), &call.key, &entry.register, self.tick);
+        }
         match reply.show(|want| self.reading().view(key, &entry, want)) {
             Ok(reply) => Ok((PeerReplyBody::Register(reply), entry.position)),
             Err(Unread::Cold) => {
@@ -163,7 +175,7 @@ impl Replica {
         placement: &Placement,
         call: &RegisterCall,
     ) -> Result<bool, PeerReplyBody> {
-        check_deadline(wall, call.deadline)?;
+        check_deadline(self.cuts.latest_time(wall), call.deadline)?;
         let number = self.check_held(placement, call.keyspace, call.partition)?;
         if call.number != number {
             return Err(other_number(call.partition, call.number, number));
@@ -184,7 +196,7 @@ impl Replica {
         placement: &Placement,
         scan: &ReplicaScan,
     ) -> Result<(), PeerReplyBody> {
-        check_deadline(wall, scan.deadline)?;
+        check_deadline(self.cuts.latest_time(wall), scan.deadline)?;
         if scan.number > placement.epoch() {
             return Err(other_number(scan.first, scan.number, placement.epoch()));
         }
@@ -239,6 +251,13 @@ impl Replica {
     }
 }
 
+fn unit_of(call: &RegisterCall) -> Unit {
+    Unit {
+        keyspace: call.keyspace,
+        partition: call.partition,
+    }
+}
+
 /// Returns whether to defer a read that failed on the node's thread. `was_found` says that the key
 /// was already looked up by a deferred read. Damage is then not read again.
 fn is_cold(error: &ReadError, was_found: bool) -> bool {
@@ -260,7 +279,7 @@ fn check_deadline(wall: Millis, deadline: Millis) -> Result<(), PeerReplyBody> {
 }
 
 /// The refusal of a request with another number than the partition has.
-fn other_number(partition: PartitionId, theirs: Epoch, own: Epoch) -> PeerReplyBody {
+pub(super) fn other_number(partition: PartitionId, theirs: Epoch, own: Epoch) -> PeerReplyBody {
     if theirs < own {
         let message = format!("the replicas of partition {partition} changed in epoch {own}");
         refuse(Status::StaleEpoch, message)
@@ -296,7 +315,7 @@ fn observe_all(
         .map_err(|skew| refuse(Status::ClockSkew, skew.to_string()))
 }
 
-fn lost(partition: PartitionId) -> String {
+pub(super) fn lost(partition: PartitionId) -> String {
     format!(
         "partition {partition} may have lost data on this node, so other replicas answer for it"
     )

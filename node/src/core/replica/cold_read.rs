@@ -1,12 +1,13 @@
 //! [`ColdRead`]: work that waits for the disk, which a node leaves to other threads.
 
-use dunlin_protocol::message::{PeerReplyBody, RegisterCall, ReplicaScan};
+use dunlin_protocol::message::{PeerReplyBody, RegisterCall, RepairRequest, ReplicaScan};
 use dunlin_protocol::register::{RegisterReply, RegisterRequest, Want};
-use dunlin_protocol::{Key, KeyspaceId, Millis, PartitionId, Record};
+use dunlin_protocol::{Key, KeyspaceId, Millis, PartitionId, Record, Times};
 use dunlin_storage::{Entry, Found, KeyRef, Position, Prepared, Wait};
 
 use super::Asker;
 use super::expiry::{Limits, Step};
+use super::listing::{JobRead, JobWork};
 use super::reading::Reading;
 use super::store::Store;
 use super::uploads::{Holding, Sweep, SweepPlace, Upload};
@@ -74,6 +75,15 @@ pub(crate) enum Work {
         pairs: Vec<(PartitionId, KeyspaceId)>,
         whole: Vec<PartitionId>,
     },
+    /// Reads changes or surveys for a peer or a job.
+    List {
+        asker: Asker,
+        request: RepairRequest,
+        wall: Millis,
+        times: Times,
+    },
+    /// Does something for the job that has drawn this id of a request.
+    ForJob { id: u64, work: JobWork },
     /// Syncs what the log has written.
     Sync,
 }
@@ -101,6 +111,15 @@ pub(crate) enum Done {
     Checked {
         flight: u64,
         found: Option<Found>,
+    },
+    Listed {
+        asker: Asker,
+        request: RepairRequest,
+        reply: Result<(PeerReplyBody, Position), PeerReplyBody>,
+    },
+    ForJob {
+        id: u64,
+        read: JobRead,
     },
     Swept(Sweep),
     Removed,
@@ -215,6 +234,23 @@ impl ColdRead {
                 }
                 Done::Discarded(discarded.is_ok())
             }
+            Work::List {
+                asker,
+                request,
+                wall,
+                times,
+            } => {
+                let reply = reading.list(&request, wall, &times);
+                Done::Listed {
+                    asker,
+                    request,
+                    reply: reply.map_err(|unread| unread.into_refusal()),
+                }
+            }
+            Work::ForJob { id, work } => Done::ForJob {
+                id,
+                read: reading.for_job(work),
+            },
             Work::Sync => {
                 let synced = self.store.engine.sync_written();
                 if let Err(error) = &synced {

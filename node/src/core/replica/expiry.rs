@@ -90,7 +90,6 @@ impl Expiry {
 impl Replica {
     /// Takes the next key whose serial value has expired. A serial read of it decides a tombstone.
     /// If none does, the key comes again within a minute.
-    #[allow(dead_code, reason = "the background job for serial reads takes them")]
     pub(crate) fn next_expired(&mut self) -> Option<(KeyspaceId, Key)> {
         let next = self.expiry.serial.pop_first()?;
         self.expiry.serial_bytes -= queued_bytes(&next.1);
@@ -255,7 +254,7 @@ mod tests {
             store.engine.write_pending().expect("writes");
         }
         let config = ReplicaConfig::default();
-        let mut replica = Replica::new(NodeId(1), config, store.clone(), Times::default());
+        let mut replica = Replica::new(NodeId(1), config, store.clone(), Times::default(), Millis::NONE);
         let mut queued_at = |millis| {
             let (usual, short) = (Millis(millis), Millis(millis));
             while store.engine.may_have_expired(usual) {

@@ -8,26 +8,35 @@
 mod carry_out;
 mod cold_read;
 mod collector;
+mod cuts;
 mod empty;
 mod expiry;
+mod listing;
 mod manifests;
 mod parked;
+mod pendings;
 mod reading;
+mod repairs;
 mod store;
 mod uploads;
 
 pub use cold_read::{ColdRead, ReadDone};
 pub(crate) use cold_read::{Done, Work};
 pub use collector::CollectorConfig;
+pub(crate) use cuts::MAX_SPANS;
+pub(crate) use listing::{CURSORS, JobRead, JobWork, Nominated};
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use dunlin_membership::Placement;
-use dunlin_protocol::message::{PeerReplyBody, PeerRequest, RegisterCall, ReplicaScan};
+use dunlin_protocol::message::{
+    PeerReplyBody, PeerRequest, RegisterCall, RepairReply, ReplicaScan,
+};
 use dunlin_protocol::register::RegisterReply;
 use dunlin_protocol::{
-    ChunkKey, HybridClock, KeyspaceId, Mark, Millis, NodeId, PartitionId, Stamp, Status, Times,
+    ChunkKey, HybridClock, KeyspaceId, Mark, Millis, NodeId, PartitionId, Stamp, Status, Tick,
+    Times,
 };
 use dunlin_storage::{Engine, Position};
 
@@ -36,8 +45,10 @@ use crate::core::reply_to::ReplyTo;
 use carry_out::{Stop, too_many_answers};
 use collector::Collector;
 use expiry::Expiry;
+use cuts::Cuts;
 pub(crate) use parked::Parked;
 use parked::ParkedCalls;
+use pendings::Pendings;
 pub(crate) use store::Store;
 
 /// The recipient of a reply.
@@ -75,6 +86,12 @@ pub(crate) struct Replica {
     missing: BTreeSet<(KeyspaceId, ChunkKey)>,
     /// Damaged partitions that begin anew as soon as the engine has given up what they had.
     renewed: BTreeSet<PartitionId>,
+    cuts: Cuts,
+    pub(crate) pendings: Pendings,
+    /// The time of the present input.
+    tick: Tick,
+    /// Since when a majority has confirmed the clock, without a break.
+    confirmed_since: Option<Tick>,
 }
 
 /// Limits of a replica. Requests beyond them are refused with `OVERLOADED`. The defaults are for
@@ -107,7 +124,13 @@ impl Default for ReplicaConfig {
 }
 
 impl Replica {
-    pub(crate) fn new(me: NodeId, config: ReplicaConfig, store: Store, times: Times) -> Self {
+    pub(crate) fn new(
+        me: NodeId,
+        config: ReplicaConfig,
+        store: Store,
+        times: Times,
+        reserve: Millis,
+    ) -> Self {
         let (waiting, deferred) = (VecDeque::new(), VecDeque::new());
         Self {
             me,
@@ -124,6 +147,10 @@ impl Replica {
             missing: BTreeSet::new(),
             parked: ParkedCalls::default(),
             renewed: BTreeSet::new(),
+            cuts: Cuts::new(reserve),
+            pendings: Pendings::default(),
+            tick: Tick::default(),
+            confirmed_since: None,
         }
     }
 
@@ -137,6 +164,11 @@ impl Replica {
 
     /// Notes what the node holds from now on.
     pub(crate) fn hold(&mut self, holdings: Arc<Holdings>) {
+        let before = &self.store.holdings;
+        self.pendings.retain(|unit| {
+            let stored = |it: &Holdings| it.stored(unit.keyspace, unit.partition);
+            stored(before) == stored(&holdings)
+        });
         self.store.holdings = holdings;
     }
 
@@ -184,6 +216,7 @@ impl Replica {
             PeerRequest::Register(call) => self.call(wall, placement, clock, asker, call),
             PeerRequest::Scan(scan) => self.scan(wall, placement, asker, scan),
             PeerRequest::FindEmpty(asked) => self.find_empty(placement, asker, asked),
+            PeerRequest::Repair(request) => self.repair(wall, placement, asker, request),
             PeerRequest::Topology { .. }
             | PeerRequest::Found { .. }
             | PeerRequest::Ping
@@ -266,7 +299,16 @@ impl Replica {
                     page.and_then(|page| self.check_scan(wall, placement, &scan).map(|()| page));
                 (asker, page.map_err(Stop::Refused))
             }
+            Done::Listed {
+                asker,
+                request,
+                reply,
+            } => {
+                let checked = self.check_repair(placement, &request);
+                (asker, checked.and(reply).map_err(Stop::Refused))
+            }
             Done::Checked { .. }
+            | Done::ForJob { .. }
             | Done::Swept(_)
             | Done::Removed
             | Done::Expired(_)
@@ -400,6 +442,7 @@ fn shows_only(body: &PeerReplyBody) -> bool {
         PeerReplyBody::Register(View(_) | Promise(_))
             | PeerReplyBody::Page(_)
             | PeerReplyBody::Empty(_)
+            | PeerReplyBody::Repair(_)
     )
 }
 
@@ -410,6 +453,7 @@ fn value_bytes(body: &PeerReplyBody) -> usize {
             view.byte_len()
         }
         PeerReplyBody::Page(page) => page.byte_len(),
+        PeerReplyBody::Repair(RepairReply::Changes(page)) => page.byte_len(),
         _ => 0,
     }
 }

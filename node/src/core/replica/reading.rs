@@ -6,6 +6,7 @@ use dunlin_protocol::{Content, Key, Status};
 use dunlin_storage::{Entry, Found, KeyRef, Place, Position, Prepared, ReadError, ScanRange, Wait};
 
 use super::cold_read::{Ready, key_of, record_of};
+use super::listing::valid_key;
 use super::refuse;
 use super::store::Store;
 use super::uploads::Holding;
@@ -132,7 +133,7 @@ impl Reading<'_> {
         })
     }
 
-    fn record_view(
+    pub(super) fn record_view(
         &self,
         key: KeyRef<'_>,
         held: &Held<Place>,
@@ -199,19 +200,13 @@ impl Reading<'_> {
                     return false;
                 }
                 position = position.max(entry.position);
-                found.push((partition, Key::new(key.to_vec()), *entry));
+                found.push((partition, key.to_vec(), *entry));
                 true
             });
         let done = done.map_err(|error| self.unread(&error))?;
         let mut entries = Vec::with_capacity(found.len());
         for (partition, key, entry) in found {
-            let no_key = |error| {
-                refuse(
-                    Status::Corruption,
-                    format!("a stored key is not valid: {error}"),
-                )
-            };
-            let key = key.map_err(|error| Unread::Refused(no_key(error)))?;
+            let key = valid_key(key)?;
             let at = KeyRef {
                 partition,
                 keyspace: scan.keyspace,

@@ -79,6 +79,12 @@ impl Soundness {
         report.is_some_and(|report| since.is_some_and(|since| since <= report.moving.number))
     }
 
+    /// The members that are down, and since when.
+    pub(crate) fn down(&self) -> impl Iterator<Item = (NodeId, Tick)> {
+        let down = self.members.iter().filter(|(_, (is_alive, _))| !is_alive);
+        down.map(|(node, (_, since))| (*node, *since))
+    }
+
     /// Whether a member has been alive, or down, for this long.
     fn has_been(&self, node: NodeId, is_alive: bool, time: Duration, now: Tick) -> bool {
         let state = self.members.get(&node);

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use dunlin_membership::{RollCall, TopologyError, decode_first_format};
 use dunlin_protocol::{DataId, Epoch, Extension, NodeId, Version};
-use dunlin_storage::{Disk, Engine, FileError, OpenError, Recovery, load_blob};
+use dunlin_storage::{Disk, Engine, FileError, OpenError, Recovery, load_blob, store_blob};
 
 use super::ServeError;
 use crate::config::Config;
-use crate::core::{Lives, Standing};
+use crate::core::{CURSORS, Lives, Standing};
 use crate::data_directory::{ClockFile, Identity, LIVES, TOPOLOGY};
 
 /// Name of the clock file.
@@ -190,7 +190,14 @@ fn decode_standing(config: &Config, bytes: &[u8]) -> Result<Standing, TopologyEr
 /// tell the lives again.
 fn load_lives(disk: &dyn Disk) -> Result<Lives, ServeError> {
     let decoded = match load_blob(disk, LIVES) {
-        Ok(None) => return Ok(Lives::default()),
+        Ok(None) => {
+            // The cluster may have been restored from copies. Cuts of the peers then name places
+            // in their logs that will be written anew.
+            if !matches!(load_blob(disk, CURSORS), Ok(None)) {
+                store_blob(disk, CURSORS, &[])?;
+            }
+            return Ok(Lives::default());
+        }
         Ok(Some(bytes)) => Lives::decode(&bytes).map_err(|error| error.to_string()),
         Err(FileError::Damaged(damage)) => Err(damage.to_string()),
         Err(error) => return Err(error.into()),

@@ -122,7 +122,7 @@ fn is_dispensable(reply: &ClientReply) -> bool {
     match &reply.body {
         ReplyBody::Outcome(outcome) => outcome.content.is_some(),
         ReplyBody::Page(_) | ReplyBody::Topology(_) | ReplyBody::Status { .. } => true,
-        ReplyBody::Admission(_) | ReplyBody::Versions(_) => false,
+        ReplyBody::Admission(_) | ReplyBody::Versions(_) | ReplyBody::Repair(_) => false,
     }
 }
 

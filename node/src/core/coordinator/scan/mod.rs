@@ -105,7 +105,7 @@ impl Coordinator {
     pub(crate) fn scan_reply(&mut self, id: RequestId, reply: Reply, cx: &mut Context<'_>) {
         let bytes = match &reply {
             Reply::Page(page) => page.byte_len(),
-            Reply::Answer(_) | Reply::Outcome(_) | Reply::Empty(_) => 0,
+            _ => 0,
         };
         let has_room = bytes == 0 || self.has_room_for(bytes);
         let Some(scan) = self.scans.get_mut(&id.number()) else {
@@ -142,9 +142,7 @@ impl Coordinator {
             Reply::Answer(Answer::Refused { status, .. }) => {
                 run.machine.handle_page(replica, Err(status))
             }
-            Reply::Answer(_) | Reply::Outcome(_) | Reply::Empty(_) => {
-                run.machine.handle_page(replica, Err(Status::Unavailable))
-            }
+            _ => run.machine.handle_page(replica, Err(Status::Unavailable)),
         }
         self.advance(id.number(), cx);
     }

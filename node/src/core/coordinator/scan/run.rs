@@ -41,7 +41,10 @@ impl Coordinator {
             };
             (last, highest) = (partition, highest.max(next.number));
         }
-        let (order, alive) = (cx.peers.order(&list), cx.peers.alive(&list));
+        let (order, alive) = (
+            cx.peers.order_for_read(&list, scan.level),
+            cx.peers.alive(&list),
+        );
         let limit = scan.stride.max(scan.request.limit - scan.found as u32);
         let from = at.clone();
         let after = at.after.map(|key| (at.partition, key));

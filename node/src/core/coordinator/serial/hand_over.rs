@@ -133,7 +133,7 @@ impl Coordinator {
             Reply::Answer(Answer::NotSent | Answer::Refused { .. }) => {
                 self.go_serial(number, tried, cx)
             }
-            Reply::Answer(_) | Reply::Page(_) | Reply::Empty(_) => self.take_over(number, cx),
+            _ => self.take_over(number, cx),
         }
     }
 

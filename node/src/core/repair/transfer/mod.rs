@@ -218,6 +218,8 @@ impl Transfers {
         }
         self.search_next(cx);
         self.begin_copies(cx);
+        // Another job may have given back the room that requests wait for.
+        self.send_queued(cx);
     }
 
     /// Returns the report of the partitions that this node has copied, and that still change.

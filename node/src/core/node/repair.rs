@@ -1,0 +1,43 @@
+//! What a node tells of catch-up and collection.
+
+use dunlin_protocol::message::{RepairStatus, Unit};
+use dunlin_protocol::{NodeId, Now, Tick};
+
+use super::Node;
+use super::machines::repairs;
+
+impl Node {
+    /// How far the node is with catch-up and collection.
+    pub fn repair_status(&self, now: Now) -> RepairStatus {
+        let (jobs, placement) = (&self.machines.jobs, &**self.gossip.placement());
+        let holds_back = |unit, nodes: &[NodeId]| {
+            jobs.tombstones
+                .held_back_by(unit, nodes, |node| self.peers.is_alive(node))
+        };
+        let own = (self.id, &self.replica, placement);
+        let down = jobs.topology.soundness().down();
+        let listed = self.jobs().into_iter();
+        let mut status = RepairStatus::default();
+        status.is_on = repairs(placement);
+        status.is_catching_up = self.peers.is_behind(self.id);
+        status.keyspaces = jobs.catch_up.keyspaces(now.tick, own, holds_back);
+        status.down = down
+            .map(|(node, at)| (node, now.tick.since(at).as_millis() as u64))
+            .collect();
+        status.jobs = listed
+            .map(|it| (it.name.to_owned(), it.running as u64, it.waiting as u64))
+            .collect();
+        status
+    }
+
+    /// The watermarks `fresh` and `complete` of a unit, by the node's monotonic clock. The node
+    /// holds every write that was acknowledged before them, at a quorum and at any level, or
+    /// something newer. Each is `None` while the node knows no such time.
+    pub fn watermarks(&self, unit: Unit) -> (Option<Tick>, Option<Tick>) {
+        self.machines
+            .jobs
+            .catch_up
+            .watermarks(unit)
+            .unwrap_or_default()
+    }
+}

@@ -1,0 +1,376 @@
+//! [`List`]: goes through what a peer holds of one unit, page by page, and installs what this node
+//! lacks.
+//!
+//! With a cursor it lists the changes since. Without one, or as a check, it compares the BLAKE3
+//! digests of pages, and lists those that differ.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use dunlin_protocol::message::{
+    AskChanges, Changes, Cut, PeerRequest, RepairRequest, ReplicaPage, ReplicaScan, Unit,
+};
+use dunlin_protocol::register::Want;
+use dunlin_protocol::{Ballot, Epoch, Key, Mark, Millis, NodeId, Record, Tick};
+
+use super::cursors::Cover;
+use super::keys::OpenKey;
+use super::{CatchUp, Purpose};
+use crate::core::context::Context;
+use crate::core::dispatch::{JobKind, Owner};
+use crate::core::job::JobContext;
+
+/// Maximum number of lists under way. Each has one page in memory.
+const MAX_LISTS: usize = 16;
+/// No list asks for its next page while so many keys are being installed or asked for. They wait
+/// for the same threads as the reads of clients.
+const MAX_OPEN_KEYS: usize = 256;
+/// How many keys a page that was asked for counts as, if the last one was full.
+const EXPECTED_KEYS: usize = 128;
+/// The number of keys in a digest.
+const DIGEST_KEYS: u32 = 512;
+/// What each key counts for the rate, beside its bytes.
+const KEY_BYTES: usize = 100;
+/// A list is long if its cursor has not moved for this long.
+const LONG_AFTER: Duration = Duration::from_secs(10);
+/// How long after a long list the unit's root is still withheld. Cuts from before its end have to
+/// leave the rounds.
+const WITHHELD_AFTER: Duration = Duration::from_secs(2);
+/// The pause after a list has failed. It doubles with each further failure, up to 64 times this.
+const FIRST_PAUSE: Duration = Duration::from_millis(500);
+
+/// Why a unit is listed.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Reason {
+    /// The roots differ, and the cursor is recent.
+    Short,
+    /// The roots differ, and there may be much to get. One peer is asked at a time, and the others
+    /// then mostly agree.
+    Long,
+    /// All pages are compared, which relies on neither roots nor cursors.
+    Check,
+}
+
+/// The list of one unit at one peer.
+pub(super) struct List {
+    pub(super) unit: Unit,
+    pub(super) peer: NodeId,
+    pub(super) number: Epoch,
+    reason: Reason,
+    /// What holds at its end.
+    cover: Cover,
+    since: Option<Cut>,
+    /// The last key that is done.
+    after: Option<Key>,
+    step: Step,
+    pub(super) open: BTreeMap<Key, OpenKey>,
+    /// Whether a key was given up. The other keys are still installed.
+    pub(super) has_failed: bool,
+}
+
+enum Step {
+    /// Digests are compared next.
+    Compare,
+    /// Waits for the digests of both replicas, and has this one of them.
+    Comparing(Option<(NodeId, ReplicaPage)>),
+    /// A page is asked for next. Digests are compared again behind `until`.
+    List {
+        until: Option<Key>,
+    },
+    Listing {
+        until: Option<Key>,
+    },
+    Ended,
+}
+
+impl CatchUp {
+    /// Notes that a unit's roots differ as of a cut, which was asked for in this epoch and at this
+    /// time.
+    pub(super) fn differs(
+        &mut self,
+        unit: Unit,
+        peer: NodeId,
+        (epoch, asked_at): (Epoch, Tick),
+        cx: &mut Context<'_>,
+    ) {
+        let now = cx.now.tick;
+        let replicas = cx
+            .placement
+            .topology()
+            .replicas(unit.keyspace, unit.partition);
+        let is_moving = replicas.is_some_and(|replicas| replicas.new.is_some());
+        let Some(cursor) = self.cursors.get_mut(unit, peer, epoch) else {
+            return;
+        };
+        let is_recent = cursor.moved_at.is_some_and(|at| now.since(at) < LONG_AFTER);
+        let differs_since = *cursor.differs_since.get_or_insert(now);
+        let reason = match is_recent {
+            // A new replica gets a partition by a transfer.
+            _ if now < cursor.retry_at || is_moving && cursor.cut.is_none() => return,
+            true if now.since(differs_since) >= cx.times.grace / 3 => {
+                cursor.differs_since = None;
+                Reason::Check
+            }
+            true => Reason::Short,
+            false if cx.replica.is_withheld(unit, asked_at) => return,
+            false => Reason::Long,
+        };
+        self.want_list(unit, peer, reason, cx);
+    }
+
+    /// Lets a list wait for its turn, unless it waits or runs already.
+    pub(super) fn want_list(
+        &mut self,
+        unit: Unit,
+        peer: NodeId,
+        reason: Reason,
+        cx: &mut Context<'_>,
+    ) {
+        let is_same = |list: &List| (list.unit, list.peer, list.reason) == (unit, peer, reason);
+        if !self.lists.values().any(is_same) && self.listed.insert((reason, unit, peer)) {
+            self.waiting
+                .entry(reason)
+                .or_default()
+                .push_back((unit, peer));
+            if reason == Reason::Long {
+                cx.replica.withhold(unit, Tick::NEVER);
+            }
+        }
+    }
+
+    /// Takes the next list that may begin. Each reason has places of its own, so that neither keeps
+    /// the others waiting.
+    fn next_waiting(&mut self) -> Option<(Reason, Unit, NodeId)> {
+        let has_room = |reason: Reason| {
+            let running = self.lists.values().filter(|list| list.reason == reason);
+            running.count()
+                < if reason == Reason::Check {
+                    1
+                } else {
+                    MAX_LISTS / 2
+                }
+        };
+        let mut queues = self.waiting.iter_mut().filter(|(_, it)| !it.is_empty());
+        let (reason, queue) = queues.find(|(reason, _)| has_room(**reason))?;
+        let (unit, peer) = queue.pop_front()?;
+        self.listed.remove(&(*reason, unit, peer));
+        Some((*reason, unit, peer))
+    }
+
+    /// Begins the lists that wait, as far as there is room.
+    fn begin_lists(&mut self, cx: &mut Context<'_>) {
+        while let Some((reason, unit, peer)) = self.next_waiting() {
+            let cut = self.rounds.get(&peer).and_then(|it| it.latest_cut());
+            let cover = cut
+                .map(|cut| cut.cover(unit))
+                .filter(|_| cx.peers.is_alive(peer));
+            let state = self.cursors.units.get(&unit);
+            let found = state.and_then(|it| Some((it.number, it.cursor(peer)?.cut, cover?)));
+            let Some((number, since, cover)) = found.filter(|it| it.0 <= it.2.epoch) else {
+                if reason == Reason::Long {
+                    cx.replica.withhold(unit, cx.now.tick);
+                }
+                continue;
+            };
+            let since = since.filter(|_| reason != Reason::Check);
+            let list = List {
+                unit,
+                peer,
+                number,
+                reason,
+                cover,
+                since,
+                after: None,
+                step: since.map_or(Step::Compare, |_| Step::List { until: None }),
+                open: BTreeMap::new(),
+                has_failed: false,
+            };
+            let number = cx.dispatch.draw(Owner::Job(JobKind::CatchUp));
+            self.lists.insert(number, list);
+        }
+    }
+
+    /// Ends the lists that are done, and lets the others ask as far as the throttle allows.
+    pub(super) fn pump(&mut self, cx: &mut JobContext<'_, '_>) {
+        let is_over = |list: &List| list.open.is_empty() && matches!(list.step, Step::Ended);
+        while let Some((number, _)) = self.lists.iter().find(|(_, list)| is_over(list)) {
+            self.end_list(*number, cx);
+        }
+        self.begin_lists(cx);
+        self.send_fetches(cx);
+        let now = cx.now.tick;
+        loop {
+            let load = |list: &List| match list.step {
+                Step::Listing { .. } if list.after.is_some() => EXPECTED_KEYS,
+                _ => list.open.len(),
+            };
+            let is_ready = |list: &List| {
+                list.open.is_empty() && matches!(list.step, Step::Compare | Step::List { .. })
+            };
+            // They take turns.
+            let later = self.lists.range(self.asked_last + 1..);
+            let ready = later.chain(&self.lists).find(|(_, list)| is_ready(list));
+            let load: usize = self
+                .lists
+                .values()
+                .filter(|it| !it.is_paused())
+                .map(load)
+                .sum();
+            let Some((&number, _)) = ready.filter(|_| load < MAX_OPEN_KEYS) else {
+                return;
+            };
+            if let Some(at) = cx.throttle.opens_at(now) {
+                return self.wake_at(at, cx);
+            }
+            cx.throttle.pass(now);
+            self.asked_last = number;
+            self.ask_page(number, cx);
+        }
+    }
+
+    fn ask_page(&mut self, number: u64, cx: &mut Context<'_>) {
+        let Some(list) = self.lists.get_mut(&number) else {
+            return;
+        };
+        let deadline = cx.now.wall + cx.times.op_lifetime;
+        if let Step::List { until } = &mut list.step {
+            list.step = Step::Listing {
+                until: until.take(),
+            };
+            let request = PeerRequest::Repair(RepairRequest::Changes(AskChanges {
+                unit: list.unit,
+                number: list.number,
+                since: list.since,
+                after: list.after.clone(),
+            }));
+            return self
+                .requests
+                .send(list.peer, &request, Purpose::Page(number, deadline), cx);
+        }
+        list.step = Step::Comparing(None);
+        let request = PeerRequest::Scan(ReplicaScan {
+            keyspace: list.unit.keyspace,
+            epoch: list.number,
+            number: list.number,
+            deadline,
+            first: list.unit.partition,
+            last: list.unit.partition,
+            after: list.after.clone(),
+            prefix: Default::default(),
+            start: Default::default(),
+            end: Default::default(),
+            limit: DIGEST_KEYS,
+            limit_bytes: 256 << 10,
+            want: Want::HEAD,
+            digest_only: true,
+        });
+        for node in [list.peer, cx.me] {
+            self.requests
+                .send(node, &request, Purpose::Digest(number), cx);
+        }
+    }
+
+    /// Takes a replica's digest of a page. Returns what it counts for the rate.
+    pub(super) fn take_digest(&mut self, number: u64, node: NodeId, page: ReplicaPage) -> usize {
+        let Some(list) = self.lists.get_mut(&number) else {
+            return 0;
+        };
+        let bytes = page.digest.map_or(0, |it| it.keys as usize * KEY_BYTES);
+        let Step::Comparing(first) = &mut list.step else {
+            return 0;
+        };
+        let Some((_, other)) = first.take() else {
+            *first = Some((node, page));
+            return bytes;
+        };
+        let is_same = page.digest.is_some() && page.digest == other.digest;
+        let mut theirs = if node == list.peer { page } else { other };
+        let until = theirs
+            .entries
+            .pop()
+            .map(|it| it.key)
+            .filter(|_| !theirs.done);
+        list.step = match (is_same, until) {
+            (false, until) => Step::List { until },
+            (true, None) => Step::Ended,
+            (true, last) => {
+                list.after = last;
+                Step::Compare
+            }
+        };
+        Mark::PagesCompared.meet();
+        bytes
+    }
+
+    /// Takes a page of records. They may be installed until `deadline`, which counts from when they
+    /// were asked for (condition 6 in docs/protocol.md 1.10). Returns what it counts for the rate.
+    pub(super) fn take_page(
+        &mut self,
+        number: u64,
+        page: Changes,
+        deadline: Millis,
+        cx: &mut Context<'_>,
+    ) -> usize {
+        let Some(list) = self.lists.get_mut(&number) else {
+            return 0;
+        };
+        let Step::Listing { until } = &mut list.step else {
+            return 0;
+        };
+        let (bytes, keys) = (page.byte_len(), page.len());
+        cx.counters.listed_bytes += bytes as u64;
+        list.step = match (&page.next, until.take()) {
+            (None, _) => Step::Ended,
+            // A peer that does not go on would be asked for ever.
+            _ if page.next <= list.after => {
+                list.has_failed = true;
+                Step::Ended
+            }
+            (Some(next), Some(until)) if *next >= until => Step::Compare,
+            (_, until) => Step::List { until },
+        };
+        list.after = page.next;
+        let plain = page
+            .plain
+            .into_iter()
+            .map(|(key, stamp, content, expires_at)| {
+                (key, Ballot::ZERO, Record::plain(stamp, content, expires_at))
+            });
+        for (key, ballot, record) in plain.chain(page.whole) {
+            self.install(number, key, (ballot, record), deadline, cx);
+        }
+        for (key, ballot, head) in page.heads {
+            self.look(number, key, ballot, head, cx);
+        }
+        bytes + keys * KEY_BYTES
+    }
+
+    /// Ends a list at once, because a replica cannot go on with it.
+    pub(super) fn give_up(&mut self, number: u64, cx: &mut JobContext<'_, '_>) {
+        if let Some(list) = self.lists.get_mut(&number) {
+            list.has_failed = true;
+            self.end_list(number, cx);
+        }
+    }
+
+    fn end_list(&mut self, number: u64, cx: &mut JobContext<'_, '_>) {
+        let Some(list) = self.lists.remove(&number) else {
+            return;
+        };
+        let now = cx.now.tick;
+        cx.throttle.release(list.held_bytes());
+        if list.reason == Reason::Long {
+            cx.replica.withhold(list.unit, now + WITHHELD_AFTER);
+        }
+        let Some(cursor) = self.cursors.get_mut(list.unit, list.peer, list.cover.epoch) else {
+            return;
+        };
+        if list.has_failed {
+            cursor.retry_at = now + FIRST_PAUSE * (1 << cursor.failures.min(6));
+            cursor.failures += 1;
+        } else {
+            cursor.failures = 0;
+            self.grant(vec![list.cover], cx);
+        }
+    }
+}

@@ -1,0 +1,351 @@
+//! [`CatchUp`]: brings this node's replica all that the other replicas hold (docs/protocol.md 2.6).
+//!
+//! Every second it compares roots with each peer ([`round`]). Where they differ, it lists what the
+//! peer has changed ([`lists`]) since its cursor ([`cursors`]), and installs it ([`keys`]). How far
+//! it has got with a majority, and with all, are its [`watermarks`].
+
+mod cursors;
+mod keys;
+mod lists;
+mod round;
+mod watermarks;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+use dunlin_protocol::message::{RepairReply, Unit};
+use dunlin_protocol::{Epoch, Key, Millis, NodeId, Outcome, Tick};
+use dunlin_storage::Position;
+
+use super::requests::Requests;
+use crate::core::context::Context;
+use crate::core::dispatch::{JobKind, Owner, Reply, RequestId};
+use crate::core::job::{Job, JobContext, JobStatus};
+use crate::core::replica::{JobRead, JobWork};
+use cursors::{Cover, Cursors};
+use lists::{List, Reason};
+use round::{Comparison, Rounds};
+
+/// The time between two stores of the cursors.
+const STORE_EVERY: Duration = Duration::from_secs(10);
+/// The pages of each unit are compared once in so many hours.
+const CHECK_EVERY_HOURS: u64 = 7 * 24;
+/// With more units than this, a node leaves rounds out, so that they take the same share of it.
+const UNITS_IN_A_SECOND: usize = 20_000;
+
+/// The catch-up of this node with all its peers.
+pub(crate) struct CatchUp {
+    requests: Requests<Purpose>,
+    cursors: Cursors,
+    /// The epoch that the cursors follow.
+    epoch: Option<Epoch>,
+    file: File,
+    rounds: BTreeMap<NodeId, Rounds>,
+    /// The seconds that have passed.
+    seconds: usize,
+    /// Whether somebody waits for the watermarks, so that no round is left out at rest.
+    is_hurried: bool,
+    /// The hour in which checks were last begun.
+    checked_hour: Option<u64>,
+    /// The lists that wait, in their order and as a set.
+    waiting: BTreeMap<Reason, VecDeque<(Unit, NodeId)>>,
+    listed: BTreeSet<(Reason, Unit, NodeId)>,
+    lists: BTreeMap<u64, List>,
+    /// The list that asked for a page last.
+    asked_last: u64,
+    /// The keys to read from peers: from when on, and for which list.
+    fetches: BTreeSet<(Tick, u64, Key)>,
+    timer: Option<Tick>,
+    /// What holds once the log is durable up to a position.
+    granted: VecDeque<(Position, Grant)>,
+    /// The units in which this node had old pendings, and a time before which the others had none.
+    own: (Vec<Unit>, Option<Tick>),
+}
+
+/// The state of the file with the cursors.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum File {
+    Unread,
+    Loading,
+    /// It may be stored from this time on.
+    Idle(Tick),
+    Storing,
+}
+
+enum Grant {
+    Peers(Vec<Cover>),
+    Own(Vec<Unit>, Option<Tick>),
+}
+
+/// What a request is for. The numbers are those of lists.
+enum Purpose {
+    File,
+    Roots(Comparison),
+    Digest(u64),
+    /// With the deadline of the Installs that follow from the page.
+    Page(u64, Millis),
+    Key(u64, Key),
+}
+
+impl Default for CatchUp {
+    fn default() -> Self {
+        Self {
+            requests: Requests::new(JobKind::CatchUp),
+            cursors: Cursors::default(),
+            epoch: None,
+            file: File::Unread,
+            rounds: BTreeMap::new(),
+            seconds: 0,
+            is_hurried: false,
+            checked_hour: None,
+            waiting: BTreeMap::new(),
+            listed: BTreeSet::new(),
+            lists: BTreeMap::new(),
+            asked_last: 0,
+            fetches: BTreeSet::new(),
+            timer: None,
+            granted: VecDeque::new(),
+            own: (Vec::new(), None),
+        }
+    }
+}
+
+impl CatchUp {
+    /// Goes on under the present placement.
+    pub(crate) fn handle_placement(&mut self, cx: &mut JobContext<'_, '_>) {
+        let (me, placement) = (cx.me, cx.placement);
+        let before = self.epoch.replace(placement.epoch());
+        if before == self.epoch {
+            return;
+        }
+        let units = cx.replica.shared_with(me, placement);
+        let now = before.map(|_| cx.now.tick);
+        self.cursors.follow(me, &units, placement.topology(), now);
+        self.rounds
+            .retain(|node, _| placement.topology().member(*node).is_some());
+        let has_changed = |list: &List| {
+            let state = self.cursors.units.get(&list.unit);
+            state.is_none_or(|state| state.number != list.number)
+        };
+        let over = self.lists.iter().filter(|(_, list)| has_changed(list));
+        for number in Vec::from_iter(over.map(|(number, _)| *number)) {
+            self.give_up(number, cx);
+        }
+    }
+
+    /// Begins the rounds that are due. Call it every second.
+    pub(crate) fn handle_round(&mut self, cx: &mut JobContext<'_, '_>) {
+        self.handle_placement(cx);
+        self.requests.expire(cx);
+        self.keep_file(cx);
+        self.seconds += 1;
+        if self
+            .seconds
+            .is_multiple_of(1 + self.cursors.units.len() / UNITS_IN_A_SECOND)
+        {
+            let (unsettled, age) = cx.replica.unsettled();
+            let upto = cx.now.tick.0.checked_sub(age.as_nanos() as u64).map(Tick);
+            self.queue(Grant::Own(unsettled, upto), cx);
+            self.raise_watermarks(cx);
+            self.begin_rounds(cx);
+            self.is_hurried = false;
+        }
+        let long_ago = cx.now.tick.0.saturating_sub(STORE_EVERY.as_nanos() as u64);
+        cx.replica.forget_withheld(Tick(long_ago));
+        self.begin_checks(cx);
+        self.pump(cx);
+    }
+
+    /// Tells a peer that has connected whether this node is behind, and begins to compare.
+    pub(crate) fn handle_connected(&mut self, peer: NodeId, cx: &mut JobContext<'_, '_>) {
+        self.handle_placement(cx);
+        self.raise_watermarks(cx);
+        if !matches!(self.file, File::Unread | File::Loading) {
+            self.begin_round(peer, cx);
+        }
+    }
+
+    /// Notes that somebody has asked for the watermarks.
+    pub(crate) fn hurry(&mut self) {
+        self.is_hurried = true;
+    }
+
+    fn begin_rounds(&mut self, cx: &mut Context<'_>) {
+        if !matches!(self.file, File::Unread | File::Loading) {
+            for member in &cx.placement.topology().members {
+                self.begin_round(member.id, cx);
+            }
+        }
+    }
+
+    /// Loads the cursors at first, and then stores them now and then.
+    fn keep_file(&mut self, cx: &mut Context<'_>) {
+        let work = match self.file {
+            File::Unread => {
+                self.file = File::Loading;
+                JobWork::LoadCursors
+            }
+            File::Idle(from) if from <= cx.now.tick && self.cursors.has_changed => {
+                (self.file, self.cursors.has_changed) = (File::Storing, false);
+                JobWork::StoreCursors(self.cursors.encode())
+            }
+            _ => return,
+        };
+        self.requests.defer(work, Purpose::File, cx);
+    }
+
+    fn take_file(&mut self, reply: Reply, cx: &mut Context<'_>) {
+        match (self.file, reply) {
+            (_, Reply::Read(JobRead::Cursors(bytes))) => {
+                self.cursors.load(&bytes);
+                self.file = File::Idle(cx.now.tick);
+                self.begin_rounds(cx);
+            }
+            (File::Loading, _) => self.file = File::Unread,
+            (_, reply) => {
+                self.cursors.has_changed |= !matches!(reply, Reply::Read(JobRead::Stored));
+                self.file = File::Idle(cx.now.tick + STORE_EVERY);
+            }
+        }
+    }
+
+    /// Lets the pages of those units be compared whose hour of the week has begun.
+    fn begin_checks(&mut self, cx: &mut Context<'_>) {
+        let hour = cx.now.wall.0 / 3_600_000;
+        if !cx.clock.is_confirmed() || self.checked_hour.replace(hour).is_none_or(|it| it == hour) {
+            return;
+        }
+        let is_due = |unit: &Unit| {
+            let place = u64::from(unit.keyspace.0) * 61 + u64::from(unit.partition.0);
+            (place + hour).is_multiple_of(CHECK_EVERY_HOURS)
+        };
+        let due = self.cursors.units.iter().filter(|(unit, _)| is_due(unit));
+        let pairs = due.flat_map(|(unit, it)| it.peers.iter().map(|peer| (*unit, peer.node)));
+        for (unit, peer) in Vec::from_iter(pairs) {
+            self.want_list(unit, peer, Reason::Check, cx);
+        }
+    }
+
+    /// Moves cursors on, once all that this node holds now is durable.
+    fn grant(&mut self, covers: Vec<Cover>, cx: &mut Context<'_>) {
+        if !covers.is_empty() {
+            self.queue(Grant::Peers(covers), cx);
+        }
+    }
+
+    fn queue(&mut self, grant: Grant, cx: &mut Context<'_>) {
+        // A disk that hangs must not make them pile up. Later ones say more.
+        if self.granted.len() < 256 {
+            self.granted.push_back((cx.replica.engine().end(), grant));
+        }
+        self.handle_durable(cx);
+    }
+
+    /// Whether something waits for the log.
+    pub(crate) fn waits_for_log(&self) -> bool {
+        !self.granted.is_empty()
+    }
+
+    /// Goes on after the log has become durable further.
+    pub(crate) fn handle_durable(&mut self, cx: &mut Context<'_>) {
+        let (durable, now) = (cx.replica.engine().durable_upto(), cx.now.tick);
+        while let Some((_, grant)) = self.granted.pop_front_if(|(at, _)| *at <= durable) {
+            match grant {
+                Grant::Own(unsettled, upto) => self.own = (unsettled, upto),
+                Grant::Peers(all) => all.into_iter().for_each(|it| self.cursors.advance(it, now)),
+            }
+        }
+    }
+
+    /// Has the lists go on at this time, or earlier.
+    fn wake_at(&mut self, at: Tick, cx: &mut Context<'_>) {
+        if self.timer.is_none_or(|timer| at < timer) {
+            let number = Owner::Job(JobKind::CatchUp).number(0);
+            if let Some(later) = self.timer.replace(at) {
+                cx.dispatch.cancel_timer(later, number);
+            }
+            cx.dispatch.set_timer(at, number);
+        }
+    }
+
+    /// The room that the lists have taken from the throttle.
+    pub(crate) fn held_bytes(&self) -> u64 {
+        self.lists.values().map(List::held_bytes).sum()
+    }
+}
+
+impl Job for CatchUp {
+    fn asked(&self, id: RequestId) -> Option<NodeId> {
+        self.requests.asked(id)
+    }
+
+    fn outstanding_at(&self, node: NodeId) -> Vec<RequestId> {
+        self.requests.outstanding_at(node)
+    }
+
+    fn handle_reply(&mut self, id: RequestId, reply: Reply, cx: &mut JobContext<'_, '_>) {
+        let Some(asked) = self.requests.take(id) else {
+            return;
+        };
+        let (node, now) = (asked.node, cx.now.tick);
+        let bytes = match (asked.purpose, reply) {
+            (Purpose::File, reply) => return self.take_file(reply, cx),
+            (Purpose::Roots(comparison), reply) => {
+                let roots = match reply {
+                    Reply::Repair(RepairReply::Roots(roots)) => Some(roots),
+                    _ => None,
+                };
+                self.take_roots((node, asked.at), comparison, roots, cx);
+                0
+            }
+            (Purpose::Digest(number), Reply::Page(page)) => self.take_digest(number, node, page),
+            (Purpose::Page(number, deadline), Reply::Repair(RepairReply::Changes(page))) => {
+                self.take_page(number, page, deadline, cx).max(1)
+            }
+            (Purpose::Key(number, key), reply) => {
+                let bytes = self.take_key(number, key, reply, cx);
+                // Most replies only close one of many keys.
+                let is_busy = |list: &List| !list.open.is_empty() && self.fetches.is_empty();
+                if bytes == 0 && self.lists.get(&number).is_some_and(is_busy) {
+                    return;
+                }
+                bytes
+            }
+            (Purpose::Digest(number) | Purpose::Page(number, _), _) => {
+                self.give_up(number, cx);
+                0
+            }
+        };
+        if bytes > 0 && node != cx.me {
+            let late = now
+                .since(asked.at)
+                .saturating_sub(cx.peers.round_trip(node));
+            cx.throttle.observe(now, bytes, late);
+        }
+        self.pump(cx);
+    }
+
+    fn handle_timeout(&mut self, _: u64, cx: &mut JobContext<'_, '_>) {
+        self.timer = None;
+        self.pump(cx);
+    }
+
+    /// Asks the peer for a key again that was settled, or could not be.
+    fn handle_outcome(&mut self, id: RequestId, outcome: Outcome, cx: &mut JobContext<'_, '_>) {
+        if let Some(Purpose::Key(number, key)) = self.requests.take(id).map(|it| it.purpose) {
+            match super::settling::is_settled(&outcome) {
+                true => self.retry(number, key, Duration::ZERO, cx),
+                false => self.retry(number, key, keys::PAUSE, cx),
+            }
+            self.pump(cx);
+        }
+    }
+
+    fn status(&self) -> JobStatus {
+        JobStatus {
+            name: "catch-up",
+            running: self.lists.len(),
+            waiting: self.listed.len(),
+        }
+    }
+}

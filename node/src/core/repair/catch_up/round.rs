@@ -1,0 +1,221 @@
+//! A round of catch-up with one peer: ask for a cut, and compare roots down to single units.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dunlin_protocol::message::{AskRoots, Cut, PeerRequest, RepairRequest, Roots, Unit};
+use dunlin_protocol::{Epoch, Mark, NodeId, Tick};
+use dunlin_storage::Position;
+
+use super::cursors::Cover;
+use super::{CatchUp, Purpose};
+use crate::core::context::Context;
+use crate::core::replica::MAX_SPANS;
+
+/// The time between two rounds while neither node writes anything.
+const ROUND_AT_REST: Duration = Duration::from_millis(2_500);
+/// The writes of a second have reached both replicas this long after its end.
+const IN_FLIGHT: Duration = Duration::from_millis(500);
+/// A cut is compared at this age at the latest, whatever the clocks say.
+const RIPE_AFTER: Duration = Duration::from_millis(1_900);
+/// An older cut is not compared, since replicas remember only a few seconds of their roots.
+const STALE_AFTER: Duration = Duration::from_secs(6);
+/// Into how many spans one is split whose roots differ.
+const FAN_OUT: u32 = 32;
+
+/// The rounds with one peer.
+#[derive(Default)]
+pub(super) struct Rounds {
+    /// Its latest cuts, the oldest first.
+    cuts: VecDeque<Arc<PeerCut>>,
+    /// When the last round began, and where this node's log ended then.
+    last: Option<(Tick, Position)>,
+    is_running: bool,
+    /// Whether all roots were equal in the last round.
+    was_level: bool,
+}
+
+/// A cut of a peer.
+pub(super) struct PeerCut {
+    peer: NodeId,
+    epoch: Epoch,
+    /// When it was asked for.
+    asked_at: Tick,
+    cut: Cut,
+    second: u64,
+    /// The time for which it vouches, except in the `unsettled` units.
+    time: Option<Tick>,
+    unsettled: Vec<Unit>,
+}
+
+/// A request for roots.
+pub(super) struct Comparison {
+    /// The earlier cut whose roots are compared, or `None` for the new one.
+    cut: Option<Arc<PeerCut>>,
+    epoch: Epoch,
+    spans: Vec<(u32, u32)>,
+    is_first: bool,
+}
+
+impl PeerCut {
+    /// What holds once this node has all that the peer held of a unit at this cut.
+    pub(super) fn cover(&self, unit: Unit) -> Cover {
+        Cover {
+            unit,
+            peer: self.peer,
+            epoch: self.epoch,
+            cut: self.cut,
+            time: self
+                .time
+                .filter(|_| self.unsettled.binary_search(&unit).is_err()),
+        }
+    }
+}
+
+impl Rounds {
+    pub(super) fn latest_cut(&self) -> Option<&PeerCut> {
+        self.cuts.back().map(|cut| &**cut)
+    }
+
+    /// Whether the replicas were level, and have written nothing since.
+    fn is_at_rest(&self, end: Position) -> bool {
+        let mut positions = self.cuts.iter().rev().map(|it| it.cut.position);
+        let is_still = positions
+            .next()
+            .is_some_and(|it| Some(it) == positions.next());
+        self.was_level && is_still && self.last.is_some_and(|(_, last)| last == end)
+    }
+}
+
+impl CatchUp {
+    /// Begins a round with a peer, if one is due.
+    pub(super) fn begin_round(&mut self, peer: NodeId, cx: &mut Context<'_>) {
+        let (now, end) = (cx.now, cx.replica.engine().end());
+        let units = cx.replica.shared_with(peer, cx.placement);
+        if units.is_empty() || peer == cx.me || !cx.peers.is_alive(peer) {
+            return;
+        }
+        let rounds = self.rounds.entry(peer).or_default();
+        let is_at_rest = rounds.is_at_rest(end) && !self.is_hurried;
+        let is_early = |(at, _): (Tick, _)| is_at_rest && now.tick.since(at) < ROUND_AT_REST;
+        if rounds.is_running || rounds.last.is_some_and(is_early) {
+            return;
+        }
+        let age = |cut: &PeerCut| now.tick.since(cut.asked_at);
+        rounds.cuts.retain(|cut| age(cut) < STALE_AFTER);
+        let is_ripe = |cut: &&Arc<PeerCut>| {
+            let over_at = cut.second.saturating_add(1).saturating_mul(1000);
+            age(cut) >= RIPE_AFTER || now.wall.minus(IN_FLIGHT).0 >= over_at
+        };
+        let ripe = rounds.cuts.iter().rev().find(is_ripe);
+        let comparison = Comparison {
+            cut: ripe.filter(|_| !rounds.is_at_rest(end)).cloned(),
+            epoch: cx.placement.epoch(),
+            spans: vec![(0, units.len() as u32)],
+            is_first: true,
+        };
+        (rounds.last, rounds.is_running) = (Some((now.tick, end)), true);
+        self.ask_roots(peer, comparison, cx);
+    }
+
+    fn ask_roots(&mut self, peer: NodeId, comparison: Comparison, cx: &mut Context<'_>) {
+        let request = PeerRequest::Repair(RepairRequest::Roots(AskRoots {
+            from: cx.me,
+            epoch: comparison.epoch,
+            is_behind: cx.peers.is_behind(cx.me),
+            second: comparison.cut.as_ref().map(|cut| cut.second),
+            spans: comparison.spans.clone(),
+        }));
+        self.requests
+            .send(peer, &request, Purpose::Roots(comparison), cx);
+    }
+
+    /// Takes a peer's roots, or `None` if it has sent none.
+    pub(super) fn take_roots(
+        &mut self,
+        (peer, asked_at): (NodeId, Tick),
+        asked: Comparison,
+        roots: Option<Roots>,
+        cx: &mut Context<'_>,
+    ) {
+        let rounds = self.rounds.entry(peer).or_default();
+        (rounds.is_running, rounds.was_level) = (false, false);
+        let Some(mut roots) = roots.filter(|it| it.digests.len() == asked.spans.len()) else {
+            return;
+        };
+        roots.unsettled.sort_unstable();
+        // The peer's monotonic clock may run a little slower.
+        let waited = |millis: u32| (u64::from(millis) + u64::from(millis) / 64) * 1_000_000;
+        let new = Arc::new(PeerCut {
+            peer,
+            epoch: asked.epoch,
+            asked_at,
+            cut: roots.cut,
+            second: roots.second,
+            time: roots
+                .pending_millis
+                .and_then(|it| asked_at.0.checked_sub(waited(it)))
+                .map(Tick),
+            unsettled: roots.unsettled,
+        });
+        if asked.is_first {
+            rounds.cuts.push_back(new.clone());
+        }
+        if asked.epoch != cx.placement.epoch() {
+            return;
+        }
+        // Writes in flight keep the roots of a new cut apart, so only its equal ones say anything.
+        let (is_ripe, cut) = (asked.cut.is_some(), asked.cut.unwrap_or(new));
+        let units = cx.replica.shared_with(peer, cx.placement);
+        let (mut covers, mut spans, mut is_level) = (Vec::new(), Vec::new(), asked.is_first);
+        for ((first, behind), theirs) in asked.spans.into_iter().zip(roots.digests) {
+            let span = &units[first as usize..behind as usize];
+            let own = cx.replica.digest(span, cut.second, cx.placement);
+            if own.is_some() && own == theirs {
+                for unit in span {
+                    if let Some(cursor) = self.cursors.get_mut(*unit, peer, cut.epoch) {
+                        cursor.differs_since = None;
+                        covers.push(cut.cover(*unit));
+                    }
+                }
+                continue;
+            }
+            is_level = false;
+            match span {
+                _ if !is_ripe => {}
+                [unit] if own.is_some() && theirs.is_some() => {
+                    Mark::RootsDiffer.meet();
+                    self.differs(*unit, peer, (cut.epoch, cut.asked_at), cx);
+                }
+                [_] => {}
+                _ => spans.extend(split(first, behind)),
+            }
+        }
+        self.grant(covers, cx);
+        let rounds = self.rounds.entry(peer).or_default();
+        rounds.was_level = is_level;
+        if !spans.is_empty() {
+            // Where there are too many, each round looks at others.
+            let skipped =
+                cx.now.tick.0 as usize / 1000 % (spans.len().saturating_sub(MAX_SPANS) + 1);
+            spans.drain(..skipped);
+            spans.truncate(MAX_SPANS);
+            rounds.is_running = true;
+            let comparison = Comparison {
+                cut: Some(cut),
+                epoch: asked.epoch,
+                spans,
+                is_first: false,
+            };
+            self.ask_roots(peer, comparison, cx);
+        }
+    }
+}
+
+/// Splits a span into at most [`FAN_OUT`].
+fn split(first: u32, behind: u32) -> impl Iterator<Item = (u32, u32)> {
+    let len = (behind - first).div_ceil(FAN_OUT);
+    let firsts = (first..behind).step_by(len as usize);
+    firsts.map(move |first| (first, behind.min(first + len)))
+}

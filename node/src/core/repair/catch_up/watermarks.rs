@@ -1,0 +1,121 @@
+//! The watermarks `fresh` and `complete`, which follow from the covers of a unit.
+
+use std::time::Duration;
+
+use dunlin_membership::Placement;
+use dunlin_protocol::message::{KeyspaceRepair, Unit};
+use dunlin_protocol::{NodeId, ReplicaSet, Tick};
+
+use super::CatchUp;
+use super::cursors::UnitState;
+use crate::core::context::Context;
+use crate::core::replica::Replica;
+
+/// A node is catching up while `fresh` is older than this in a unit that has a quorum. A pending
+/// that has to be settled holds it back for less.
+const BEHIND_AFTER: Duration = Duration::from_secs(15);
+
+impl UnitState {
+    /// Raises the watermarks. `own` is the time before which this node has no pending left.
+    fn raise(&mut self, unit: Unit, own: Option<Tick>, cx: &Context<'_>) {
+        let Some(list) = cx.placement.preference_list(unit.keyspace, unit.partition) else {
+            return;
+        };
+        let covered = |node: NodeId| match node == cx.me {
+            true => own,
+            false => self.cursor(node)?.covered,
+        };
+        let is_fresh = |time: &Tick| {
+            let replicas = (0..list.nodes.len()).filter(|r| covered(list.nodes[*r]) >= Some(*time));
+            list.quorums.is_quorum(replicas.collect::<ReplicaSet>())
+        };
+        let times = || self.peers.iter().map(|it| it.covered).chain([own]);
+        let fresh = times().flatten().filter(is_fresh).max();
+        // Without a quorum that has kept its data, nothing is known.
+        let complete = times().min().flatten().min(fresh);
+        (self.fresh, self.complete) = (self.fresh.max(fresh), self.complete.max(complete));
+        debug_assert!(self.complete <= self.fresh && self.fresh <= Some(cx.now.tick));
+    }
+
+    /// Whether the unit is behind, although live replicas could bring it up to date.
+    fn is_behind(&self, unit: Unit, cx: &Context<'_>) -> bool {
+        let since = self.fresh.or(self.got_at);
+        let is_old = since.is_none_or(|since| cx.now.tick.since(since) > BEHIND_AFTER);
+        is_old && {
+            let replicas = cx
+                .placement
+                .topology()
+                .replicas(unit.keyspace, unit.partition);
+            replicas.is_some_and(|it| it.new.is_none() && it.has_quorum(|n| cx.peers.is_alive(n)))
+        }
+    }
+}
+
+impl CatchUp {
+    /// Raises all watermarks, and notes whether this node is behind.
+    pub(crate) fn raise_watermarks(&mut self, cx: &mut Context<'_>) {
+        // The record that has replaced a pending may not be durable yet. So this node's own time
+        // is that of a cover, too.
+        let (unsettled, settled_upto) = &self.own;
+        let suspects = cx.replica.engine().suspect_partitions();
+        let mut is_behind = false;
+        for (unit, state) in &mut self.cursors.units {
+            if cx
+                .replica
+                .answers_for(*unit, cx.placement, &suspects)
+                .is_none()
+            {
+                (state.fresh, state.complete) = (None, None);
+                continue;
+            }
+            let own = settled_upto.filter(|_| unsettled.binary_search(unit).is_err());
+            state.raise(*unit, own, cx);
+            is_behind |= state.is_behind(*unit, cx);
+        }
+        if cx.peers.set_behind(cx.me, is_behind) {
+            tracing::info!(is_behind, "catching up with the other replicas");
+        }
+    }
+
+    /// Returns the watermarks `fresh` and `complete` of a unit, if this node has it.
+    pub(crate) fn watermarks(&self, unit: Unit) -> Option<(Option<Tick>, Option<Tick>)> {
+        let state = self.cursors.units.get(&unit)?;
+        Some((state.fresh, state.complete))
+    }
+
+    /// Returns how far each keyspace is. `holds_back` names the replica that keeps a unit's
+    /// tombstones from being collected.
+    pub(crate) fn keyspaces(
+        &self,
+        now: Tick,
+        (me, replica, placement): (NodeId, &Replica, &Placement),
+        holds_back: impl Fn(Unit, &[NodeId]) -> Option<NodeId>,
+    ) -> Vec<KeyspaceRepair> {
+        let units: Vec<_> = self.cursors.units.iter().collect();
+        let lag = |time: Option<Tick>| Some(now.since(time?).as_micros().div_ceil(1000) as u64);
+        let of_keyspace = |units: &[(&Unit, &UnitState)]| {
+            let mut repair = KeyspaceRepair::default();
+            let (unit, worst) = units.iter().min_by_key(|(_, state)| state.complete)?;
+            repair.keyspace = unit.keyspace;
+            repair.complete_millis = lag(worst.complete);
+            repair.fresh_millis = lag(units.iter().map(|(_, state)| state.fresh).min()?);
+            let slowest = worst.peers.iter().min_by_key(|cursor| cursor.covered);
+            // If all peers are ahead of the watermark, this node's own damage or pendings hold it.
+            let slowest = slowest.filter(|cursor| cursor.covered <= worst.complete);
+            repair.held_back_by = Some(slowest.map_or(me, |cursor| cursor.node));
+            for (unit, _) in units {
+                let tombstones = replica.tombstones(**unit);
+                let list = placement.preference_list(unit.keyspace, unit.partition);
+                repair.tombstones += tombstones;
+                if let Some(list) = list.filter(|_| tombstones > 0) {
+                    let known = repair.collection_held_back_by;
+                    repair.collection_held_back_by =
+                        known.or_else(|| holds_back(**unit, &list.nodes));
+                }
+            }
+            Some(repair)
+        };
+        let keyspaces = units.chunk_by(|(a, _), (b, _)| a.keyspace == b.keyspace);
+        keyspaces.filter_map(of_keyspace).collect()
+    }
+}

@@ -1,0 +1,231 @@
+//! The replica's side of catch-up: cuts, and the roots of what it shares with a peer
+//! (docs/protocol.md 2.6).
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dunlin_membership::Placement;
+use dunlin_protocol::message::{AskRoots, Cut, PeerReplyBody, RepairReply, Roots, Unit};
+use dunlin_protocol::{Epoch, Millis, NodeId, RESERVE_STEP, Status, Tick};
+use dunlin_storage::{Digest, Position, Suspects};
+
+use super::{Replica, refuse};
+
+/// A unit with an older pending is named in a cut. Younger ones only put the cut's time back.
+const YOUNG_PENDING: Duration = Duration::from_secs(1);
+/// Maximum number of units that a cut names.
+const MAX_UNSETTLED: usize = 1024;
+/// Maximum number of spans in a request.
+pub(crate) const MAX_SPANS: usize = 2048;
+
+/// What the replica keeps for cuts.
+pub(super) struct Cuts {
+    /// No change gets a lower `stored_at`. It lies above that of every cut, also of earlier lives.
+    floor: Millis,
+    /// The durable mark of the hybrid clock. No cut lies above it.
+    reserve: Millis,
+    /// The epoch for which `shared` holds.
+    epoch: Option<Epoch>,
+    /// The units of this node, by each of their replicas.
+    shared: BTreeMap<NodeId, Arc<[Unit]>>,
+    /// The units in which this node is far behind, and until when it shows no root of them. Peers
+    /// would otherwise list what it has just got from them.
+    withheld: BTreeMap<Unit, Tick>,
+}
+
+impl Cuts {
+    pub(super) fn new(reserve: Millis) -> Self {
+        Self {
+            floor: Millis(reserve.0 + 1),
+            reserve,
+            epoch: None,
+            shared: BTreeMap::new(),
+            withheld: BTreeMap::new(),
+        }
+    }
+
+    /// The `stored_at` of a change that is made at this time.
+    pub(super) fn stored_at(&self, wall: Millis) -> Millis {
+        wall.max(self.floor)
+    }
+
+    /// The time by which deadlines are judged. A node that restarts with a clock hours behind must
+    /// not take a write that was stalled since before a collection.
+    pub(super) fn latest_time(&self, wall: Millis) -> Millis {
+        wall.max(self.reserve.minus(2 * RESERVE_STEP))
+    }
+
+    /// Returns the `stored_at` of a new cut.
+    fn cut(&mut self, wall: Millis) -> Millis {
+        self.floor = self.floor.max(Millis(wall.min(self.reserve).0 + 1));
+        debug_assert!(
+            self.floor.0 <= self.reserve.0 + 1,
+            "a restart begins above every cut"
+        );
+        Millis(self.floor.0 - 1)
+    }
+}
+
+impl Replica {
+    /// Notes that the mark of the hybrid clock is durable up to this time.
+    pub(crate) fn reserved(&mut self, until: Millis) {
+        self.cuts.reserve = self.cuts.reserve.max(until);
+    }
+
+    /// The units of which both this node and `peer` are replicas, in their order.
+    pub(crate) fn shared_with(&mut self, peer: NodeId, placement: &Placement) -> Arc<[Unit]> {
+        if self.cuts.epoch.replace(placement.epoch()) != Some(placement.epoch()) {
+            let topology = placement.topology();
+            let mut shared = BTreeMap::<NodeId, Vec<Unit>>::new();
+            for keyspace in topology.live_keyspaces() {
+                let of = &topology.assignments[usize::from(keyspace.assignment)].partitions;
+                let all = topology.partitioning.all().zip(of);
+                for (partition, replicas) in all.filter(|(_, it)| it.since(self.me).is_some()) {
+                    let keyspace = keyspace.id;
+                    for node in replicas.nodes().filter(|it| replicas.since(*it).is_some()) {
+                        let units = shared.entry(node).or_default();
+                        units.push(Unit {
+                            keyspace,
+                            partition,
+                        });
+                    }
+                }
+            }
+            let shared = shared.into_iter().map(|(node, units)| (node, units.into()));
+            self.cuts.shared = shared.collect();
+        }
+        self.cuts.shared.get(&peer).cloned().unwrap_or_default()
+    }
+
+    /// Shows no root of a unit until this time.
+    pub(crate) fn withhold(&mut self, unit: Unit, until: Tick) {
+        self.cuts.withheld.insert(unit, until);
+    }
+
+    /// Whether a unit's root is not shown at this time.
+    pub(crate) fn is_withheld(&self, unit: Unit, at: Tick) -> bool {
+        self.cuts
+            .withheld
+            .get(&unit)
+            .is_some_and(|until| at < *until)
+    }
+
+    /// Forgets the units that were withheld only before this time.
+    pub(crate) fn forget_withheld(&mut self, before: Tick) {
+        self.cuts.withheld.retain(|_, until| *until >= before);
+    }
+
+    /// Returns the number of a unit's placement if this replica answers for it.
+    pub(crate) fn answers_for(
+        &self,
+        unit: Unit,
+        placement: &Placement,
+        suspects: &Suspects,
+    ) -> Option<Epoch> {
+        let number = self.check_held(placement, unit.keyspace, unit.partition);
+        number.ok().filter(|_| !suspects.contains(unit.partition))
+    }
+
+    /// The digest of the roots of some units as of a second. Returns `None` unless the replica
+    /// answers for all of them.
+    pub(crate) fn digest(
+        &self,
+        units: &[Unit],
+        second: u64,
+        placement: &Placement,
+    ) -> Option<u128> {
+        let suspects = self.store.engine.suspect_partitions();
+        let mut hasher = blake3::Hasher::new();
+        for (place, unit) in (0u32..).zip(units) {
+            self.answers_for(*unit, placement, &suspects)?;
+            let stored = self.store.holdings.stored(unit.keyspace, unit.partition);
+            let (root, _) = self.store.engine.root_as_of(stored, unit.partition, second);
+            if root != Digest::NONE {
+                hasher.update(&place.to_le_bytes()).update(&root.to_bytes());
+            }
+        }
+        hasher
+            .finalize()
+            .as_bytes()
+            .first_chunk()
+            .copied()
+            .map(u128::from_le_bytes)
+    }
+
+    /// Returns the units that have old pendings, and how long the oldest of the others has waited.
+    pub(crate) fn unsettled(&self) -> (Vec<Unit>, Duration) {
+        let limit = Tick(self.tick.0.saturating_sub(YOUNG_PENDING.as_nanos() as u64));
+        let (units, oldest) = self.pendings.older_than(limit);
+        let age = oldest.map_or(Duration::ZERO, |since| self.tick.since(since));
+        (units.into_iter().collect(), age)
+    }
+
+    /// Makes a cut, and shows roots.
+    pub(super) fn roots(
+        &mut self,
+        wall: Millis,
+        placement: &Placement,
+        asked: &AskRoots,
+    ) -> Result<(PeerReplyBody, Position), PeerReplyBody> {
+        if asked.epoch != placement.epoch() {
+            return Err(refuse(Status::StaleEpoch, ""));
+        }
+        let units = self.shared_with(asked.from, placement);
+        let engine = &self.store.engine;
+        let second = engine.latest_second().max(wall.0 / 1000);
+        let mut digests = Vec::new();
+        let mut end = 0;
+        for (first, behind) in asked.spans.iter().take(MAX_SPANS) {
+            let span = units.get(*first as usize..*behind as usize);
+            let Some(span) = span.filter(|_| *first >= std::mem::replace(&mut end, *behind)) else {
+                return Err(refuse(
+                    Status::InvalidArgument,
+                    "the spans do not fit the units",
+                ));
+            };
+            let is_shown = !span.iter().any(|unit| self.is_withheld(*unit, self.tick));
+            let as_of = asked.second.unwrap_or(second);
+            digests.push(
+                is_shown
+                    .then(|| self.digest(span, as_of, placement))
+                    .flatten(),
+            );
+        }
+        let position = engine.end();
+        let (mut unsettled, age) = self.unsettled();
+        let is_named = unsettled.len() <= MAX_UNSETTLED;
+        unsettled.retain(|_| is_named);
+        let roots = Roots {
+            cut: Cut {
+                stored_at: self.cuts.cut(wall),
+                position: position.get(),
+            },
+            second,
+            pending_millis: is_named.then_some(age.as_micros().div_ceil(1000) as u32),
+            unsettled,
+            digests,
+        };
+        Ok((PeerReplyBody::Repair(RepairReply::Roots(roots)), position))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn changes_lie_above_every_earlier_cut_whatever_the_clock_does() {
+        let mut cuts = Cuts::new(Millis(1_000));
+        let mut highest = Millis(0);
+        for (wall, reserve) in [(900, 1_000), (1_500, 2_000), (9_000, 2_000), (100, 2_000)] {
+            cuts.reserve = Millis(reserve);
+            highest = highest.max(cuts.cut(Millis(wall)));
+            assert!(cuts.stored_at(Millis(0)) > highest);
+            assert!(
+                Cuts::new(cuts.reserve).stored_at(Millis(0)) > highest,
+                "after a restart"
+            );
+        }
+    }
+}

@@ -1,0 +1,273 @@
+//! What catch-up and collection read from the disk: changes, surveys, and keys that need a job.
+
+use dunlin_protocol::message::{
+    AskChanges, AskSurvey, Changes, PeerReplyBody, RepairReply, RepairRequest, Unit,
+};
+use dunlin_protocol::register::{RecordView, Survey, Want};
+use dunlin_protocol::{Ballot, Key, Millis, Status, Times};
+use dunlin_storage::{KeyRef, Listed, Position, ScanRange, Visited};
+
+use super::reading::{Reading, Unread};
+use super::refuse;
+
+/// The file that keeps the cursors of catch-up.
+pub(crate) const CURSORS: &str = "CURSORS";
+/// Maximum number of keys in a page of changes, and in a survey.
+const PAGE_KEYS: usize = 128;
+/// The size in bytes at which a page of changes is full.
+const PAGE_BYTES: usize = 128 << 10;
+/// Larger values are not part of a page, because the receiver may have them.
+const SMALL_VALUE: u32 = 4096;
+/// Maximum number of keys that one read passes over.
+const MOST_SKIPPED: usize = 4096;
+
+/// What a job has read or written on a thread that may wait for the disk.
+#[derive(Debug)]
+pub(crate) enum JobWork {
+    LoadCursors,
+    /// Syncs the log, and then stores the cursors.
+    StoreCursors(Vec<u8>),
+    /// Finds up to `limit` keys that have a pending.
+    FindPendings {
+        unit: Unit,
+        limit: usize,
+    },
+    /// Looks at the next keys of a unit for a collector that started at `at`.
+    Nominate {
+        unit: Unit,
+        after: Option<Key>,
+        at: Millis,
+        times: Times,
+    },
+}
+
+/// The result of a [`JobWork`].
+#[derive(Debug)]
+pub(crate) enum JobRead {
+    Failed,
+    /// The file's contents. Empty if there is none.
+    Cursors(Vec<u8>),
+    Stored,
+    Pendings(Vec<(Key, Ballot)>),
+    Nominated(Nominated),
+}
+
+/// What a sweep has found in a part of a unit.
+#[derive(Default, Debug)]
+pub(crate) struct Nominated {
+    /// The keys that this replica would drop.
+    pub(crate) collectable: Vec<Key>,
+    /// The keys that a proposer has to decide first.
+    pub(crate) undecided: Vec<Key>,
+    /// The number of keys that were looked at.
+    pub(crate) seen: usize,
+    /// The key behind which to go on, unless the unit has ended.
+    pub(crate) next: Option<Key>,
+}
+
+impl Reading<'_> {
+    /// Builds the reply to a request. Returns it with the position up to which the log must be
+    /// durable before it leaves.
+    pub(super) fn list(
+        &self,
+        request: &RepairRequest,
+        wall: Millis,
+        times: &Times,
+    ) -> Result<(PeerReplyBody, Position), Unread> {
+        let reply = match request {
+            RepairRequest::Changes(asked) => RepairReply::Changes(self.changes(asked)?),
+            RepairRequest::Survey(asked) => RepairReply::Survey(self.survey(asked, wall, times)?),
+            _ => return Err(Unread::Refused(refuse(Status::InvalidArgument, ""))),
+        };
+        Ok((PeerReplyBody::Repair(reply), self.store.engine.end()))
+    }
+
+    /// The keys of a unit behind `after`, as the engine names them.
+    fn range<'a>(&self, unit: Unit, after: Option<&'a Key>) -> ScanRange<'a> {
+        let stored = self.store.holdings.stored(unit.keyspace, unit.partition);
+        ScanRange {
+            after: after.map(Key::as_bytes),
+            ..ScanRange::all(stored, unit.partition, unit.partition)
+        }
+    }
+
+    fn changes(&self, asked: &AskChanges) -> Result<Changes, Unread> {
+        let (engine, range) = (
+            &self.store.engine,
+            self.range(asked.unit, asked.after.as_ref()),
+        );
+        let (mut found, mut bytes) = (Vec::new(), 0);
+        let visit = &mut |visited: &Visited<'_>| {
+            if bytes >= PAGE_BYTES {
+                return false;
+            }
+            let record = visited.entry.register.record;
+            let small = record.filter(|held| held.head.value_len <= SMALL_VALUE);
+            bytes += visited.key.len() + small.map_or(0, |held| held.place.frame_len() as usize);
+            found.push((visited.key.to_vec(), *visited.entry, visited.record()));
+            true
+        };
+        let listed = match asked.since {
+            Some(cut) => {
+                let since = (Position::new(cut.position), cut.stored_at);
+                engine.changes_within(range, since, PAGE_KEYS, MOST_SKIPPED, visit)
+            }
+            None => engine
+                .scan_with(range, PAGE_KEYS, visit)
+                .map(|is_over| match is_over {
+                    true => Listed::Ended,
+                    false => Listed::Stopped,
+                }),
+        };
+        let next = match listed.map_err(|error| self.unread(&error))? {
+            Listed::Ended => None,
+            Listed::Paused { after, .. } => Some(after),
+            _ => found.last().map(|(key, ..)| key.clone()),
+        };
+        let mut page = Changes {
+            next: next.map(valid_key).transpose()?,
+            ..Changes::default()
+        };
+        for (key, entry, inline) in found {
+            let (key, ballot) = (valid_key(key)?, entry.register.ballot);
+            let Some(held) = entry.register.record else {
+                continue;
+            };
+            let at = key_in(asked.unit, &key);
+            let record = match inline {
+                Some(stored) => Ok(RecordView {
+                    head: held.head,
+                    lineage: Some(stored.lineage),
+                    content: Some(stored.content),
+                }),
+                None if held.head.value_len > SMALL_VALUE => Err(Unread::Superseded),
+                None => self.record_view(at, &held, Want::ALL),
+            };
+            match record.map(|view| view.to_record()) {
+                Ok(Some(record)) => page.push(key, ballot, record),
+                // The receiver reads what the key holds by then.
+                Ok(None) | Err(Unread::Superseded) => page.heads.push((key, ballot, held.head)),
+                Err(unread) => return Err(unread),
+            }
+        }
+        Ok(page)
+    }
+
+    fn survey(
+        &self,
+        asked: &AskSurvey,
+        wall: Millis,
+        times: &Times,
+    ) -> Result<Vec<Survey>, Unread> {
+        let survey = |key| {
+            let entry = self.store.entry(key_in(asked.unit, key));
+            let entry = entry.map_err(|error| self.unread(&error))?;
+            Ok(entry.register.survey(asked.started_at, wall, times))
+        };
+        asked.keys.iter().take(PAGE_KEYS).map(survey).collect()
+    }
+
+    /// Does the work of a job.
+    pub(super) fn for_job(&self, work: JobWork) -> JobRead {
+        let engine = &self.store.engine;
+        let done = match work {
+            JobWork::LoadCursors => {
+                let loaded = engine.load_blob(CURSORS).inspect_err(|error| {
+                    tracing::warn!(%error, "catch-up has lost its cursors, and compares all pages");
+                });
+                Some(JobRead::Cursors(loaded.ok().flatten().unwrap_or_default()))
+            }
+            JobWork::StoreCursors(bytes) => {
+                let stored = engine.store_blob(CURSORS, &bytes).inspect_err(|error| {
+                    tracing::debug!(%error, "the cursors of catch-up were not stored");
+                });
+                stored.ok().map(|()| JobRead::Stored)
+            }
+            JobWork::FindPendings { unit, limit } => self.pendings(unit, limit).ok(),
+            JobWork::Nominate {
+                unit,
+                after,
+                at,
+                times,
+            } => self.nominate(unit, after.as_ref(), at, &times).ok(),
+        };
+        done.unwrap_or(JobRead::Failed)
+    }
+
+    fn pendings(&self, unit: Unit, limit: usize) -> Result<JobRead, Unread> {
+        let (stored, mut found) = (self.range(unit, None).keyspace, Vec::new());
+        let visit = &mut |visited: &Visited<'_>| {
+            let pending = visited.entry.register.pending;
+            found.extend(pending.map(|(ballot, _)| (visited.key.to_vec(), ballot)));
+        };
+        let searched = self
+            .store
+            .engine
+            .unsettled_keys(stored, unit.partition, limit, visit);
+        searched.map_err(|error| self.unread(&error))?;
+        let valid = |(key, ballot)| Ok((valid_key(key)?, ballot));
+        found
+            .into_iter()
+            .map(valid)
+            .collect::<Result<_, _>>()
+            .map(JobRead::Pendings)
+    }
+
+    fn nominate(
+        &self,
+        unit: Unit,
+        after: Option<&Key>,
+        at: Millis,
+        times: &Times,
+    ) -> Result<JobRead, Unread> {
+        let (mut page, mut last) = (Nominated::default(), Vec::new());
+        let long_ago = at.minus(times.op_lifetime + 2 * times.max_clock_skew);
+        let visit = &mut |visited: &Visited<'_>| {
+            if page.collectable.len() + page.undecided.len() >= PAGE_KEYS {
+                return false;
+            }
+            page.seen += 1;
+            visited.key.clone_into(&mut last);
+            let (register, key) = (&visited.entry.register, || Key::new(visited.key.to_vec()));
+            let head = register.head();
+            // A value with a ballot ends only by a decision. And a promise on a plain value is
+            // purged only once the value has a ballot.
+            let is_undecided = match register.ballot.is_zero() {
+                false => head.is_expired(long_ago) && !head.tombstone,
+                true => {
+                    register.is_serial() && register.promised.wall() < long_ago && head.is_live(at)
+                }
+            };
+            match register.survey(at, at, times) {
+                Survey::Collectable { .. } => page.collectable.extend(key()),
+                _ if is_undecided => page.undecided.extend(key()),
+                _ => {}
+            }
+            true
+        };
+        let scanned = self
+            .store
+            .engine
+            .scan_with(self.range(unit, after), MOST_SKIPPED, visit);
+        if !scanned.map_err(|error| self.unread(&error))? {
+            page.next = Some(valid_key(last)?);
+        }
+        Ok(JobRead::Nominated(page))
+    }
+}
+
+fn key_in(unit: Unit, key: &Key) -> KeyRef<'_> {
+    KeyRef {
+        partition: unit.partition,
+        keyspace: unit.keyspace,
+        key: key.as_bytes(),
+    }
+}
+
+/// Makes a key of stored bytes.
+pub(super) fn valid_key(key: Vec<u8>) -> Result<Key, Unread> {
+    Key::new(key).map_err(|error| {
+        let message = format!("a stored key is not valid: {error}");
+        Unread::Refused(refuse(Status::Corruption, message))
+    })
+}

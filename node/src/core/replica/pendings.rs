@@ -1,0 +1,189 @@
+//! [`Pendings`]: since when keys have waited for a Commit (docs/protocol.md 2.6).
+//!
+//! An acknowledged serial write may exist only as pendings, which catch-up does not copy. So a cut
+//! vouches only for the time before the oldest of them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use dunlin_protocol::message::Unit;
+use dunlin_protocol::register::Register;
+use dunlin_protocol::{Ballot, Key, Tick};
+
+/// Maximum number of keys that are tracked. The engine is asked for the others when there is room.
+const MAX_TRACKED: usize = 16_384;
+
+/// The keys of this replica that have a pending.
+#[derive(Default)]
+pub(crate) struct Pendings {
+    keys: BTreeMap<(Unit, Key), Waiting>,
+    /// The units that may have other pendings, of any age, each with how often that was noted.
+    unknown: BTreeMap<Unit, u64>,
+}
+
+/// A key that waits for a record of some ballot, or of a higher one.
+#[derive(Clone, Copy)]
+struct Waiting {
+    ballot: Ballot,
+    /// When the pending came. `None` if that is not known.
+    since: Option<Tick>,
+    /// When a pending with a higher ballot first took its place.
+    replaced_at: Option<Tick>,
+}
+
+impl Pendings {
+    /// Notes what a key holds after a call.
+    pub(super) fn note<P>(&mut self, unit: Unit, key: &Key, register: &Register<P>, now: Tick) {
+        let pending = register.pending.as_ref().map(|(ballot, _)| *ballot);
+        if pending.is_none() && self.keys.is_empty() {
+            return;
+        }
+        let place = (unit, key.clone());
+        let Some(pending) = pending else {
+            self.keys.remove(&place);
+            return;
+        };
+        let fresh = |since| Waiting {
+            ballot: pending,
+            since: Some(since),
+            replaced_at: None,
+        };
+        let is_full = self.keys.len() >= MAX_TRACKED;
+        let is_unknown = self.unknown.contains_key(&unit);
+        match self.keys.get_mut(&place) {
+            // A busy key always has a pending. Each record moves its time on.
+            Some(it) if register.ballot >= it.ballot => *it = fresh(it.replaced_at.unwrap_or(now)),
+            Some(it) if pending > it.ballot => drop(it.replaced_at.get_or_insert(now)),
+            Some(_) => {}
+            None if is_full => self.doubt(unit),
+            None => {
+                let since = Some(now).filter(|_| !is_unknown);
+                self.keys.insert(
+                    place,
+                    Waiting {
+                        since,
+                        ..fresh(now)
+                    },
+                );
+            }
+        }
+    }
+
+    /// Notes that a unit may have pendings that are not tracked.
+    pub(super) fn doubt(&mut self, unit: Unit) {
+        *self.unknown.entry(unit).or_default() += 1;
+    }
+
+    /// Returns a unit to search for pendings, a mark for [`found`](Self::found), and how many keys
+    /// there is room for.
+    pub(crate) fn next_unknown(&self, after: Option<Unit>) -> Option<(Unit, u64, usize)> {
+        let mut later = self.unknown.iter().filter(|(it, _)| Some(**it) > after);
+        let (unit, mark) = later.next().or(self.unknown.first_key_value())?;
+        let room = MAX_TRACKED.saturating_sub(self.keys.len());
+        (room > 0).then_some((*unit, *mark, room))
+    }
+
+    /// Takes what a search has found. `is_all` says that the unit had no more.
+    pub(crate) fn found(&mut self, unit: Unit, mark: u64, keys: Vec<(Key, Ballot)>, is_all: bool) {
+        if !self.unknown.contains_key(&unit) {
+            return;
+        }
+        for (key, ballot) in keys {
+            self.keys.entry((unit, key)).or_insert(Waiting {
+                ballot,
+                since: None,
+                replaced_at: None,
+            });
+        }
+        if is_all && self.unknown.get(&unit) == Some(&mark) {
+            self.unknown.remove(&unit);
+        }
+    }
+
+    /// Forgets all units but these.
+    pub(super) fn retain(&mut self, stays: impl Fn(Unit) -> bool) {
+        self.keys.retain(|(unit, _), _| stays(*unit));
+        self.unknown.retain(|unit, _| stays(*unit));
+    }
+
+    /// Whether a key is known to have a pending.
+    pub(crate) fn has(&self, unit: Unit, key: &Key) -> bool {
+        self.keys.contains_key(&(unit, key.clone()))
+    }
+
+    /// The keys, and since when each has waited, if that is known.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (Unit, &Key, Option<Tick>)> {
+        let keys = self.keys.iter();
+        keys.map(|((unit, key), it)| (*unit, key, it.since))
+    }
+
+    /// Returns the units that may have a pending from before `limit`, and when the oldest pending
+    /// of the others came.
+    pub(crate) fn older_than(&self, limit: Tick) -> (BTreeSet<Unit>, Option<Tick>) {
+        let (mut units, mut oldest) = (BTreeSet::from_iter(self.unknown.keys().copied()), None);
+        for (unit, _, since) in self.iter() {
+            match since.filter(|since| *since >= limit) {
+                Some(since) => oldest = Some(oldest.map_or(since, |it: Tick| it.min(since))),
+                None => drop(units.insert(unit)),
+            }
+        }
+        (units, oldest)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dunlin_protocol::register::Held;
+    use dunlin_protocol::{KeyspaceId, PartitionId, RecordHead, Stamp};
+
+    use super::*;
+
+    const UNIT: Unit = Unit {
+        keyspace: KeyspaceId(2),
+        partition: PartitionId(0),
+    };
+
+    fn note(pendings: &mut Pendings, key: u32, (record, pending): (u64, u64), at: u64) {
+        let ballot = |number| Stamp::from_hlc(number, 0);
+        let head = RecordHead::ABSENT;
+        let register = Register {
+            ballot: ballot(record),
+            pending: (pending > 0).then(|| (ballot(pending), Held { head, place: () })),
+            ..Register::default()
+        };
+        let key = Key::new(key.to_be_bytes().to_vec()).expect("short");
+        pendings.note(UNIT, &key, &register, Tick(at));
+    }
+
+    #[test]
+    fn a_pending_counts_until_a_record_of_its_ballot_comes() {
+        let mut pendings = Pendings::default();
+        for (holds, at, oldest) in [
+            ((0, 1), 10, Some(10)),
+            // The first proposal may have been chosen, and this replica has no trace of it.
+            ((0, 2), 20, Some(10)),
+            ((0, 3), 30, Some(10)),
+            ((1, 3), 40, Some(20)),
+            ((2, 3), 50, Some(20)),
+            ((3, 0), 60, None),
+        ] {
+            note(&mut pendings, 0, holds, at);
+            let (units, since) = pendings.older_than(Tick(5));
+            assert_eq!((units.len(), since), (0, oldest.map(Tick)), "at {at}");
+        }
+    }
+
+    #[test]
+    fn what_does_not_fit_is_not_forgotten() {
+        let mut pendings = Pendings::default();
+        (0..=MAX_TRACKED as u32).for_each(|key| note(&mut pendings, key, (0, 1), 10));
+        assert_eq!(pendings.next_unknown(None), None);
+        (0..MAX_TRACKED as u32).for_each(|key| note(&mut pendings, key, (1, 0), 20));
+        assert!(pendings.older_than(Tick(0)).0.contains(&UNIT));
+        let (unit, mark, _) = pendings.next_unknown(None).expect("there is room");
+        pendings.doubt(unit);
+        pendings.found(unit, mark, Vec::new(), true);
+        assert!(pendings.older_than(Tick(0)).0.contains(&UNIT));
+        pendings.found(unit, mark + 1, Vec::new(), true);
+        assert!(pendings.older_than(Tick(0)).0.is_empty());
+    }
+}

@@ -1,0 +1,151 @@
+//! The replica's answers to catch-up and collection, and the checks before them.
+
+use dunlin_membership::Placement;
+use dunlin_protocol::message::{PeerReplyBody, RepairRequest, Unit};
+use dunlin_protocol::{Epoch, KeyspaceId, Millis, Status, Tick};
+
+use super::carry_out::{Stop, lost, other_number};
+use super::{Answered, Asker, Replica, Work, refuse};
+
+impl Replica {
+    /// Notes the monotonic time, and whether a majority confirms the physical one. The node calls
+    /// it with every input.
+    pub(crate) fn set_time(&mut self, tick: Tick, is_confirmed: bool) {
+        self.tick = tick;
+        self.confirmed_since = is_confirmed.then(|| self.confirmed_since.unwrap_or(tick));
+    }
+
+    /// Whether the clock has been confirmed for so long that all which was stored by a wrong one
+    /// has reached the other replicas, or never will (condition 7 in docs/protocol.md 1.10).
+    pub(crate) fn may_collect(&self) -> bool {
+        let needed = self.times.op_lifetime + 2 * self.times.max_clock_skew;
+        self.confirmed_since
+            .is_some_and(|since| self.tick.since(since) >= needed)
+    }
+
+    /// Notes the units that have pendings from an earlier life. Call it once, at the start.
+    pub(crate) fn recall_pendings(&mut self, placement: &Placement) {
+        for unit in self.shared_with(self.me, placement).iter() {
+            if self
+                .store
+                .engine
+                .pendings(self.stored(*unit), unit.partition)
+                > 0
+            {
+                self.pendings.doubt(*unit);
+            }
+        }
+    }
+
+    /// Forgets the pendings of units that this node no longer has.
+    pub(crate) fn forget_pendings(&mut self, placement: &Placement) {
+        let units = self.shared_with(self.me, placement);
+        self.pendings
+            .retain(|unit| units.binary_search(&unit).is_ok());
+    }
+
+    /// The keyspace under which the engine keeps a unit.
+    fn stored(&self, unit: Unit) -> KeyspaceId {
+        self.store.holdings.stored(unit.keyspace, unit.partition)
+    }
+
+    /// The number of a unit's tombstones and stubs.
+    pub(crate) fn tombstones(&self, unit: Unit) -> u64 {
+        self.store
+            .engine
+            .tombstones(self.stored(unit), unit.partition)
+    }
+
+    /// Whether a sweep may find something in a unit: a tombstone, a stub, or a promise on a key
+    /// without a ballot.
+    pub(crate) fn may_have_waste(&self, unit: Unit) -> bool {
+        let (_, unsettled) =
+            self.store
+                .engine
+                .root_as_of(self.stored(unit), unit.partition, u64::MAX);
+        unsettled > 0 || self.tombstones(unit) > 0
+    }
+
+    /// Carries out a request of catch-up or collection.
+    pub(super) fn repair(
+        &mut self,
+        wall: Millis,
+        placement: &Placement,
+        asker: Asker,
+        request: &RepairRequest,
+    ) -> Option<Answered> {
+        let answer = match request {
+            RepairRequest::Roots(asked) => self.roots(wall, placement, asked).map_err(Stop::from),
+            _ => match self.check_repair(placement, request) {
+                Ok(()) => Err(Stop::from(Work::List {
+                    asker,
+                    request: request.clone(),
+                    wall,
+                    times: self.times,
+                })),
+                Err(refusal) => Err(refusal.into()),
+            },
+        };
+        self.answer(asker, answer)
+    }
+
+    /// Checks a request before and after it reads the disk.
+    pub(super) fn check_repair(
+        &self,
+        placement: &Placement,
+        request: &RepairRequest,
+    ) -> Result<(), PeerReplyBody> {
+        let (unit, number) = match request {
+            RepairRequest::Changes(asked) => (asked.unit, asked.number),
+            RepairRequest::Survey(asked) => {
+                self.check_collection(placement, asked.unit)?;
+                (asked.unit, asked.number)
+            }
+            _ => return Err(refuse(Status::InvalidArgument, "it lists nothing")),
+        };
+        self.check_unit(placement, unit, number)
+    }
+
+    fn check_unit(
+        &self,
+        placement: &Placement,
+        unit: Unit,
+        number: Epoch,
+    ) -> Result<(), PeerReplyBody> {
+        let own = self.check_held(placement, unit.keyspace, unit.partition)?;
+        if own != number {
+            return Err(other_number(unit.partition, number, own));
+        }
+        match self
+            .store
+            .engine
+            .suspect_partitions()
+            .contains(unit.partition)
+        {
+            true => Err(refuse(Status::Suspect, lost(unit.partition))),
+            false => Ok(()),
+        }
+    }
+
+    /// Checks conditions 5 and 7 of docs/protocol.md 1.10, before a survey and before a Drop.
+    pub(super) fn check_collection(
+        &self,
+        placement: &Placement,
+        unit: Unit,
+    ) -> Result<(), PeerReplyBody> {
+        let replicas = placement.topology().replicas(unit.keyspace, unit.partition);
+        if replicas.is_some_and(|replicas| replicas.new.is_some()) {
+            return Err(refuse(
+                Status::NotReady,
+                "the partition's replicas are changing",
+            ));
+        }
+        match self.may_collect() {
+            true => Ok(()),
+            false => Err(refuse(
+                Status::NotReady,
+                "the clock was not confirmed for long enough",
+            )),
+        }
+    }
+}

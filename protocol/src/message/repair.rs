@@ -1,0 +1,191 @@
+//! Messages of catch-up and collection (docs/protocol.md 2.6 and 1.10). They came with version 2.
+
+use serde::{Deserialize, Serialize};
+
+use crate::id::{Epoch, KeyspaceId, NodeId, PartitionId};
+use crate::key::Key;
+use crate::record::{Content, Record, RecordHead};
+use crate::register::Survey;
+use crate::time::{Ballot, Millis, Stamp};
+
+/// A partition of a keyspace. Replicas compare and list each one by itself.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
+pub struct Unit {
+    /// The keyspace.
+    pub keyspace: KeyspaceId,
+    /// The partition.
+    pub partition: PartitionId,
+}
+
+/// A moment in the history of a replica. It can list what changed after it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub struct Cut {
+    /// Every later change has a higher `stored_at`.
+    pub stored_at: Millis,
+    /// The end of the replica's log.
+    pub position: u64,
+}
+
+/// A request of catch-up or collection.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum RepairRequest {
+    /// Make a cut, and show roots.
+    Roots(AskRoots),
+    /// List what has changed since a cut.
+    Changes(AskChanges),
+    /// Tell which of some keys may be collected.
+    Survey(AskSurvey),
+}
+
+/// The reply to the [`RepairRequest`] of the same name.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum RepairReply {
+    /// A cut and roots.
+    Roots(Roots),
+    /// A page of changes.
+    Changes(Changes),
+    /// What the replica says of each key, in the order of the request.
+    Survey(Vec<Survey>),
+}
+
+/// Asks for the roots of the units that two nodes share. Both number these from 0, in their order.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct AskRoots {
+    /// The node that asks.
+    pub from: NodeId,
+    /// Its epoch. The receiver refuses another one.
+    pub epoch: Epoch,
+    /// Whether it is catching up, so that reads below a quorum should avoid it.
+    pub is_behind: bool,
+    /// The second as of which to show the roots, or `None` for that of the new cut.
+    pub second: Option<u64>,
+    /// The ranges of units, each with its first number and the one behind its last.
+    pub spans: Vec<(u32, u32)>,
+}
+
+/// A new cut of a replica, and roots.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Roots {
+    /// The cut.
+    pub cut: Cut,
+    /// Roots as of this second have all that the replica held at the cut.
+    pub second: u64,
+    /// Every pending that is older than this many milliseconds has given way to a record, except in
+    /// the `unsettled` units. `None` if those are too many to name.
+    pub pending_millis: Option<u32>,
+    /// The units that have older pendings.
+    pub unsettled: Vec<Unit>,
+    /// The digest of each span's roots. `None` if the replica does not show one of them.
+    pub digests: Vec<Option<u128>>,
+}
+
+/// Asks for a page of a unit's records.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct AskChanges {
+    /// The unit.
+    pub unit: Unit,
+    /// The number of its placement. The receiver refuses another one.
+    pub number: Epoch,
+    /// The cut after which they have changed, or `None` for all records.
+    pub since: Option<Cut>,
+    /// The key behind which the page begins.
+    pub after: Option<Key>,
+}
+
+/// A page of records, each in the shortest form that fits it. Pendings and promises are left out.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Changes {
+    /// Small records that [`Record::plain`] makes of a stamp, a content and a time of expiry.
+    pub plain: Vec<(Key, Stamp, Content, Millis)>,
+    /// Other small records, with their ballots.
+    pub whole: Vec<(Key, Ballot, Record)>,
+    /// Large records, with their ballots. Whoever lacks one reads it.
+    pub heads: Vec<(Key, Ballot, RecordHead)>,
+    /// The key behind which the next page begins, or `None` if this is the last one.
+    pub next: Option<Key>,
+}
+
+impl Changes {
+    /// Adds a small record.
+    pub fn push(&mut self, key: Key, ballot: Ballot, record: Record) {
+        let (stamp, expires_at) = (record.stamp, record.expires_at);
+        if ballot.is_zero() && record == Record::plain(stamp, record.content.clone(), expires_at) {
+            self.plain.push((key, stamp, record.content, expires_at));
+        } else {
+            self.whole.push((key, ballot, record));
+        }
+    }
+
+    /// The number of its records.
+    pub fn len(&self) -> usize {
+        self.plain.len() + self.whole.len() + self.heads.len()
+    }
+
+    /// Whether it has no record. More pages may follow all the same.
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// The size of its keys, values and lineages in bytes.
+    pub fn byte_len(&self) -> usize {
+        let plain = self
+            .plain
+            .iter()
+            .map(|(key, _, it, _)| (key, it.byte_len()));
+        let of = |it: &Record| it.content.byte_len() + size_of_val(&*it.lineage);
+        let whole = self.whole.iter().map(|(key, _, it)| (key, of(it)));
+        let heads = self.heads.iter().map(|(key, ..)| (key, 0));
+        let all = plain.chain(whole).chain(heads);
+        all.map(|(key, len)| key.as_bytes().len() + len).sum()
+    }
+}
+
+/// Asks what a replica holds of keys that a collector would like to drop.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct AskSurvey {
+    /// The unit of the keys.
+    pub unit: Unit,
+    /// The number of its placement. The receiver refuses another one.
+    pub number: Epoch,
+    /// When the collector started, by its clock.
+    pub started_at: Millis,
+    /// The keys.
+    pub keys: Vec<Key>,
+}
+
+/// How far a node is with catch-up and collection. It has durations, and so compares no clocks.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct RepairStatus {
+    /// Whether the cluster's version has catch-up. Without it, no lag is known.
+    pub is_on: bool,
+    /// Whether the node may lack older writes that live replicas can give it.
+    pub is_catching_up: bool,
+    /// The keyspaces of which it holds a partition.
+    pub keyspaces: Vec<KeyspaceRepair>,
+    /// The members that it takes for down, and for how many milliseconds it has done so.
+    pub down: Vec<(NodeId, u64)>,
+    /// The name of each background job, and how many of its tasks run and wait.
+    pub jobs: Vec<(String, u64, u64)>,
+}
+
+/// How far a node's replicas of one keyspace are. Each lag is that of the worst partition.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct KeyspaceRepair {
+    /// The keyspace.
+    pub keyspace: KeyspaceId,
+    /// The node holds every write that was acknowledged at a quorum more than this many
+    /// milliseconds ago, or something newer. `None` if it does not know such a time.
+    pub fresh_millis: Option<u64>,
+    /// The same for writes at any level.
+    pub complete_millis: Option<u64>,
+    /// The replica with which the node was last known to be level longest ago.
+    pub held_back_by: Option<NodeId>,
+    /// The number of tombstones and of stubs of expired values.
+    pub tombstones: u64,
+    /// A replica that keeps them from being collected.
+    pub collection_held_back_by: Option<NodeId>,
+}
