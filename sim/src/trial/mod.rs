@@ -8,6 +8,7 @@
 pub mod coverage;
 mod observation;
 mod operator;
+mod replication;
 pub(crate) mod run;
 pub(crate) mod scenario;
 mod tenant;
@@ -15,13 +16,14 @@ mod upgrade;
 mod user;
 pub(crate) mod verdict;
 
+use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
 use dunlin_protocol::{Key, Mark, Tick};
 
 use self::run::Run;
-use self::scenario::calendar::{FIRST, HEALED};
+use self::scenario::calendar::{FIRST, GRACE, HEALED};
 use self::scenario::workload::{Phase, Usage, Workload, bursts};
 use self::scenario::{NODES, SPARES, Scenario};
 use self::user::{Record, User};
@@ -54,7 +56,7 @@ fn simulate_on(medium: Medium, seed: u64, verbose: bool) -> Verdict {
     let cluster = Cluster::new(NODES)
         .replicas(scenario.replicas)
         .settings(settings(&scenario, &random))
-        .time_limit(length + Duration::from_secs(60))
+        .time_limit(length + 3 * GRACE + Duration::from_secs(80))
         .verbose(verbose);
     let script = async move |net: Net| play(seed, &scenario, &net, &random).await;
     let (ended, world) = match medium {
@@ -184,6 +186,13 @@ async fn play(seed: u64, scenario: &Scenario, net: &Net, random: &Random) -> Run
     let upgrade = tokio::task::spawn_local(upgrade);
     let tenant = tenant::live(net.clone(), scenario.clone(), random.fork("tenant", 0));
     let tenant = tokio::task::spawn_local(tenant);
+    let (claims, looks) = (Rc::new(RefCell::default()), random.fork("claims", 0));
+    tokio::task::spawn_local(replication::watch(
+        net.clone(),
+        keys.clone(),
+        looks,
+        claims.clone(),
+    ));
     let now = || Tick(0) + net.elapsed();
     net.sleep(calendar.healed().since(now())).await;
     net.world().heal();
@@ -192,5 +201,10 @@ async fn play(seed: u64, scenario: &Scenario, net: &Net, random: &Random) -> Run
     let tenancy = tenant.await.expect("a panic ends the run");
     net.world().whole().await;
     net.sleep(calendar.end().since(now())).await;
-    observation::observe(scenario.clone(), keys, &record, tenancy)
+    let mut run = observation::observe(scenario.clone(), keys, &record, tenancy, claims.take());
+    if scenario.awaits_collection && !verdict::has_rotted(&run) {
+        run.mishaps.extend(replication::await_collection(net).await);
+        run.marks.extend(Mark::take_met());
+    }
+    run
 }

@@ -2,7 +2,9 @@
 
 use dunlin_protocol::{Key, KeyspaceId, Mark, Tick};
 
+use super::replication;
 use super::run::Run;
+use super::run::claim::Claim;
 use super::scenario::Scenario;
 use super::tenant::Tenancy;
 use super::user::Record;
@@ -15,12 +17,16 @@ pub(super) fn observe(
     keys: Vec<Key>,
     record: &Record,
     tenancy: Tenancy,
+    mut claims: Vec<Claim>,
 ) -> Run {
     let world = record.net.world();
     let replicas: Vec<_> = keys
         .iter()
         .map(|key| world.replicas_of(key, held))
         .collect();
+    let of_key = |(number, key)| replication::claims(world, number, key);
+    let last_claims: Vec<Claim> = keys.iter().enumerate().flat_map(of_key).collect();
+    claims.extend(&last_claims);
     let partition = |key: &Key| world.placement.partition_of(KeyspaceId::DEFAULT, key);
     let partitions = keys.iter().map(partition).collect();
     let machines = || world.machines.iter();
@@ -67,6 +73,8 @@ pub(super) fn observe(
         installs: machines().map(|machine| machine.repairs()).sum(),
         cold_reads: machines().map(|machine| machine.cold_reads()).sum(),
         replicas,
+        claims,
+        last_claims,
         upkeep: machines().map(|machine| machine.upkeep()).sum(),
         mishaps: machines()
             .flat_map(|m| m.mishaps())

@@ -70,7 +70,11 @@ const FLOORS: &[(&str, &[&str])] = &[
     ),
     (
         "sim/src/trial",
-        &["observation upgrade user verdict", "coverage", "run"],
+        &[
+            "observation upgrade user verdict",
+            "coverage replication",
+            "run",
+        ],
     ),
     (
         "client/src",

@@ -63,8 +63,8 @@ impl Default for Settler {
     fn default() -> Self {
         Self {
             requests: Requests::new(JobKind::Settling),
-waiting: Vec::new(),
-expiring: 0,
+            waiting: Vec::new(),
+            expiring: 0,
             started_at: None,
             searched: None,
         }
@@ -115,8 +115,20 @@ impl Settler {
             if first == Some(&cx.me) {
                 self.expiring += 1;
                 let id = self.requests.note(cx.me, Purpose::Expire, cx);
-                let read = settling_read(Unit { keyspace, partition }, key);
-                cx.start(id, OwnOperation { route: Route::Serial, ..read });
+                let read = settling_read(
+                    Unit {
+                        keyspace,
+                        partition,
+                    },
+                    key,
+                );
+                cx.start(
+                    id,
+                    OwnOperation {
+                        route: Route::Serial,
+                        ..read
+                    },
+                );
             }
         }
     }

@@ -254,7 +254,13 @@ mod tests {
             store.engine.write_pending().expect("writes");
         }
         let config = ReplicaConfig::default();
-        let mut replica = Replica::new(NodeId(1), config, store.clone(), Times::default(), Millis::NONE);
+        let mut replica = Replica::new(
+            NodeId(1),
+            config,
+            store.clone(),
+            Times::default(),
+            Millis::NONE,
+        );
         let mut queued_at = |millis| {
             let (usual, short) = (Millis(millis), Millis(millis));
             while store.engine.may_have_expired(usual) {

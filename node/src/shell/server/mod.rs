@@ -27,9 +27,9 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
 
-use dunlin_protocol::message::{ClientRequest, Life, ReplyBody};
+use dunlin_protocol::message::{ClientRequest, Life, RepairStatus, ReplyBody, Unit};
 use dunlin_protocol::{
-    Change, ClusterId, KeyspaceId, PartitionId, Rights, Status, Tick, Topology, Version,
+    Change, ClusterId, KeyspaceId, NodeId, PartitionId, Rights, Status, Tick, Topology, Version,
 };
 use dunlin_storage::Engine;
 use tokio::sync::Notify;
@@ -278,6 +278,22 @@ impl Probe {
         self.driver
             .upgrade()
             .map_or(0, |driver| driver.node.borrow().counters().repairs)
+    }
+
+    /// Returns the node's id, and how old its watermarks `fresh` and `complete` of a unit are.
+    pub fn lags(&self, unit: Unit) -> Option<(NodeId, Option<Duration>, Option<Duration>)> {
+        let driver = self.driver.upgrade()?;
+        let (node, now) = (driver.node.borrow(), driver.now().tick);
+        let (fresh, complete) = node.watermarks(unit);
+        let lag = |time: Option<Tick>| time.map(|time| now.since(time));
+        Some((node.id(), lag(fresh), lag(complete)))
+    }
+
+    /// How far the node is with catch-up and collection.
+    pub fn repair_status(&self) -> Option<RepairStatus> {
+        let driver = self.driver.upgrade()?;
+        let status = driver.node.borrow().repair_status(driver.now());
+        Some(status)
     }
 
     /// What the node tells clients about its state.

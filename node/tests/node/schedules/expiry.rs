@@ -9,7 +9,7 @@ use super::chunks::Upload;
 use super::keyspaces::limit;
 use super::net::{Net, put, put_for, read, value};
 
-fn upgrade(net: &mut Net) {
+pub(super) fn upgrade(net: &mut Net) {
     let version = Version::NEWEST;
     for node in 0..net.nodes.len() {
         net.send(node, ClientRequest::Upgrade(Upgrade::Lock(version)));
@@ -23,13 +23,13 @@ fn upgrade(net: &mut Net) {
     net.pass_seconds(1);
 }
 
-fn upgraded() -> Net {
+pub(super) fn upgraded() -> Net {
     let mut net = Net::new(3);
     upgrade(&mut net);
     net
 }
 
-fn register(net: &Net, node: usize, key: &str) -> Register<Place> {
+pub(super) fn register(net: &Net, node: usize, key: &str) -> Register<Place> {
     let key = KeyRef {
         partition: net.partition(key),
         keyspace: KeyspaceId::DEFAULT,

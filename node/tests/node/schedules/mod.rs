@@ -1,8 +1,10 @@
 //! Schedules of a few whole nodes, written by hand. Messages are held back, logs hang and clocks
 //! differ.
 
+mod catch_up;
 mod chunks;
 mod clocks;
+mod collection;
 mod committing;
 mod copying;
 mod counting;

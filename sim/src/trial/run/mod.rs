@@ -1,5 +1,6 @@
 //! What is known of a run when it is over. The [verdict](super::verdict) judges it.
 
+pub(crate) mod claim;
 pub(crate) mod finished;
 pub(crate) mod scanned;
 
@@ -7,6 +8,7 @@ use std::time::Duration;
 
 use dunlin_protocol::{Key, Mark, NodeId, PartitionId, Tick};
 
+use self::claim::Claim;
 use self::finished::Finished;
 use self::scanned::Scanned;
 use super::scenario::Scenario;
@@ -44,6 +46,9 @@ pub(crate) struct Run {
     pub(crate) cold_reads: u64,
     /// For each key, what each of its replicas held at the end.
     pub(crate) replicas: Vec<Vec<(NodeId, Holding)>>,
+    /// What the watermarks claimed during the run, and of all keys at its end.
+    pub(crate) claims: Vec<Claim>,
+    pub(crate) last_claims: Vec<Claim>,
     /// What all engines together did in the background.
     pub(crate) upkeep: Upkeep,
     /// Events that should never happen to a node.

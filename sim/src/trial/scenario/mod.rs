@@ -65,6 +65,8 @@ pub(crate) struct Scenario {
     pub(crate) is_upgraded: bool,
     /// Whether a tenant creates and drops a keyspace again and again.
     pub(crate) has_tenant: bool,
+    /// Whether the run goes on after its end, until all tombstones are collected.
+    pub(crate) awaits_collection: bool,
     /// Number of clients.
     pub(crate) users: usize,
     /// The keys that are used during the whole run, and how each is used.
@@ -90,6 +92,7 @@ impl Scenario {
             loses_machines: false,
             is_upgraded: random.fork("upgrade", 0).chance(0.15),
             has_tenant: false,
+            awaits_collection: random.fork("collection", 0).chance(0.08),
             users: USERS,
             lasting: &LASTING,
         };

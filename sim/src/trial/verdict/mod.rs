@@ -2,6 +2,7 @@
 
 mod counts;
 mod history;
+mod replicas;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -98,6 +99,8 @@ impl Verdict {
         run.tenancy.check().unwrap_or_else(&mut fail);
         promised_success(run, &mut fail);
         convergence(run, &mut fail);
+        replicas::no_watermark_lies(run, &mut fail);
+        replicas::replicas_become_equal(run, &mut fail);
         liveliness(run, &counts, &mut fail);
         let history = history_of(run);
         let names: Vec<String> = run.keys.iter().map(|key| key.to_string()).collect();
@@ -132,7 +135,7 @@ impl Verdict {
     }
 }
 
-fn has_rotted(run: &Run) -> bool {
+pub(super) fn has_rotted(run: &Run) -> bool {
     run.faults
         .iter()
         .any(|(fault, hits)| matches!(fault.kind, Kind::Rot { .. }) && *hits > 0)

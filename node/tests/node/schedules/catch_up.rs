@@ -1,0 +1,241 @@
+//! Replicas become equal without any read, and say truthfully how far they are.
+
+use dunlin_protocol::message::{KeyspaceRepair, PeerRequest, RepairRequest, RepairStatus};
+use dunlin_protocol::register::RegisterRequest;
+use dunlin_protocol::{Action, KeyspaceId, Level, Mutation, NodeId, Operation, Status};
+
+use super::expiry::{register, upgraded};
+use super::net::{Body, Message, Net, operation, put, read, swap, value};
+
+pub(super) fn delete(key: &str, level: Level) -> Operation {
+    let (conditions, mutation) = (Vec::new(), Mutation::Delete);
+    operation(
+        key,
+        Action::Write {
+            conditions,
+            mutation,
+        },
+        level,
+    )
+}
+
+#[track_caller]
+pub(super) fn write(net: &mut Net, node: usize, operation: Operation) {
+    let written = net.operate(node, operation);
+    assert_eq!(written.status, Status::Ok, "{}", written.message);
+}
+
+/// Ends a cut. What was sent across it is lost.
+pub(super) fn rejoin(net: &mut Net) {
+    net.held.clear();
+    net.let_go();
+    net.reconnect();
+}
+
+fn status(net: &Net, node: usize) -> RepairStatus {
+    net.nodes[node].repair_status(net.now(node))
+}
+
+pub(super) fn progress(net: &Net, node: usize) -> KeyspaceRepair {
+    let mut keyspaces = status(net, node).keyspaces.into_iter();
+    keyspaces
+        .find(|it| it.keyspace == KeyspaceId::DEFAULT)
+        .expect("it has the keyspace")
+}
+
+#[track_caller]
+fn assert_equal(net: &Net, key: &str) {
+    let held = [0, 1, 2]
+        .map(|node| register(net, node, key))
+        .map(|it| (it.head(), it.ballot));
+    assert!(held.iter().all(|it| *it == held[0]), "{key}: {held:?}");
+}
+
+fn keys(prefix: &str, count: usize) -> Vec<String> {
+    (0..count)
+        .map(|number| format!("{prefix}{number}"))
+        .collect()
+}
+
+fn listed(net: &Net) -> [u64; 3] {
+    [0, 1, 2].map(|node| net.nodes[node].counters().listed_keys)
+}
+
+fn is_commit(message: &Message) -> bool {
+    matches!(message.register(), Some(RegisterRequest::Commit { .. }))
+}
+
+#[test]
+fn node_that_was_away_gets_the_difference_once() {
+    let mut net = upgraded();
+    let (old, new) = (keys("old", 200), keys("new", 30));
+    old.iter()
+        .for_each(|key| write(&mut net, 0, put(key, "1", Level::All)));
+    net.pass_seconds(15);
+    assert_eq!(listed(&net), [0; 3], "healthy replicas list nothing");
+    net.cut(&[2]);
+    old[..20]
+        .iter()
+        .for_each(|key| write(&mut net, 0, delete(key, Level::Quorum)));
+    old[20..30]
+        .iter()
+        .for_each(|key| write(&mut net, 1, swap(key, "1", "2")));
+    new.iter()
+        .for_each(|key| write(&mut net, 0, put(key, "1", Level::Quorum)));
+    write(&mut net, 0, put("long", &"x".repeat(20_000), Level::Quorum));
+    net.pass_seconds(20);
+    // Its cursors are on its disk.
+    net.lose_power(2);
+    rejoin(&mut net);
+    net.pass_seconds(5);
+    old.iter()
+        .chain(&new)
+        .for_each(|key| assert_equal(&net, key));
+    assert_equal(&net, "long");
+    assert_eq!(listed(&net)[2], 61);
+    assert!((0..3).all(|node| {
+        progress(&net, node)
+            .complete_millis
+            .is_some_and(|it| it < 5_000)
+    }));
+}
+
+#[test]
+fn write_that_one_replica_confirmed_reaches_all() {
+    let mut net = upgraded();
+    net.cut(&[2]);
+    write(&mut net, 2, put("key", "1", Level::One));
+    rejoin(&mut net);
+    net.pass_seconds(5);
+    assert_equal(&net, "key");
+    assert!(!register(&net, 0, "key").is_absent());
+}
+
+#[test]
+fn absent_replica_holds_complete_back_and_not_fresh() {
+    let mut net = upgraded();
+    net.pass_seconds(3);
+    net.cut(&[2]);
+    net.pass_seconds(20);
+    let (majority, alone) = (progress(&net, 0), progress(&net, 2));
+    assert!(
+        majority.fresh_millis.is_some_and(|it| it < 5_000),
+        "{majority:?}"
+    );
+    assert!(majority.complete_millis >= Some(20_000) && alone.fresh_millis >= Some(20_000));
+    assert_eq!(majority.held_back_by, Some(NodeId(3)));
+    let down = status(&net, 0).down;
+    assert!(
+        matches!(down[..], [(NodeId(3), 18_000..=20_000)]),
+        "{down:?}"
+    );
+}
+
+#[test]
+fn reads_at_one_avoid_a_node_that_is_catching_up() {
+    let mut net = upgraded();
+    write(&mut net, 0, put("key", "old", Level::All));
+    net.cut(&[2]);
+    write(&mut net, 0, put("key", "new", Level::Quorum));
+    net.pass_seconds(20);
+    rejoin(&mut net);
+    net.hold(|message| {
+        matches!(
+            message.body,
+            Body::Request(_, PeerRequest::Repair(RepairRequest::Changes(_)))
+        )
+    });
+    for _ in 0..5 {
+        assert!(status(&net, 2).is_catching_up && !status(&net, 0).is_catching_up);
+        assert_eq!(
+            value(&net.operate(2, read("key", Level::One))),
+            Some(&b"new"[..])
+        );
+        net.pass_seconds(1);
+    }
+    net.let_go();
+    net.pass_seconds(3);
+    assert!(!status(&net, 2).is_catching_up);
+    assert_equal(&net, "key");
+}
+
+#[test]
+fn write_that_exists_only_as_pendings_holds_the_watermarks_until_it_is_settled() {
+    for restarts in [false, true] {
+        let mut net = upgraded();
+        net.hold(is_commit);
+        write(&mut net, 0, put("key", "1", Level::Serial));
+        net.held.clear();
+        let acknowledged = net.millis;
+        // The proposer's own replica has the record, and never comes back with it.
+        let has_record = |node: &usize| register(&net, *node, "key").record.is_some();
+        let gone = (0..3).find(has_record).expect("the proposer");
+        let others: Vec<usize> = (0..3).filter(|node| *node != gone).collect();
+        if restarts {
+            others.iter().for_each(|node| net.lose_power(*node));
+        }
+        net.cut([&[0], &[1], &[2]][gone]);
+        for _ in 0..15 {
+            net.pass_seconds(1);
+            for node in &others {
+                let lag = progress(&net, *node).fresh_millis;
+                let claims = lag.is_some_and(|lag| net.millis - lag > acknowledged);
+                assert!(!claims || register(&net, *node, "key").record.is_some());
+            }
+        }
+        let is_fresh = |node: &usize| {
+            progress(&net, *node)
+                .fresh_millis
+                .is_some_and(|it| it < 5_000)
+        };
+        assert!(others.iter().all(is_fresh));
+    }
+}
+
+#[test]
+fn plain_record_reaches_a_replica_that_has_only_a_promise() {
+    let mut net = upgraded();
+    let (ballot, want) = (
+        dunlin_protocol::Stamp::from_hlc(net.wall().0 << 16, 1),
+        dunlin_protocol::register::Want::HEAD,
+    );
+    net.call(2, "key", RegisterRequest::Prepare { ballot, want });
+    net.cut(&[2]);
+    write(&mut net, 0, put("key", "1", Level::Quorum));
+    rejoin(&mut net);
+    net.pass_seconds(10);
+    assert_equal(&net, "key");
+    assert!(!register(&net, 2, "key").ballot.is_zero());
+}
+
+#[test]
+fn replica_without_cursors_compares_pages() {
+    let mut net = upgraded();
+    let all = keys("key", 200);
+    all.iter()
+        .for_each(|key| write(&mut net, 0, put(key, "1", Level::All)));
+    net.pass_seconds(15);
+    net.cut(&[2]);
+    write(&mut net, 0, delete("key7", Level::Quorum));
+    net.engines[2]
+        .store_blob("CURSORS", b"no cursors")
+        .expect("stored");
+    net.restart(2);
+    rejoin(&mut net);
+    net.pass_seconds(5);
+    assert_equal(&net, "key7");
+    let beside = all
+        .iter()
+        .filter(|key| net.partition(key) == net.partition("key7"));
+    assert_eq!(listed(&net)[2], beside.count() as u64);
+}
+
+#[test]
+fn cluster_of_the_first_version_sends_and_stores_nothing_of_it() {
+    let mut net = Net::new(3);
+    net.hold(|message| matches!(message.body, Body::Request(_, PeerRequest::Repair(_))));
+    write(&mut net, 0, put("key", "1", Level::All));
+    net.pass_seconds(12);
+    assert!(net.held.is_empty() && !status(&net, 0).is_on);
+    assert_eq!(net.engines[0].load_blob("CURSORS").expect("reads"), None);
+}
