@@ -166,7 +166,7 @@ fn write_that_exists_only_as_pendings_holds_the_watermarks_until_it_is_settled()
         net.hold(is_commit);
         write(&mut net, 0, put("key", "1", Level::Serial));
         net.held.clear();
-        let acknowledged = net.millis;
+        let acknowledged = net.wall().0;
         // The proposer's own replica has the record, and never comes back with it.
         let has_record = |node: &usize| register(&net, *node, "key").record.is_some();
         let gone = (0..3).find(has_record).expect("the proposer");
@@ -179,7 +179,7 @@ fn write_that_exists_only_as_pendings_holds_the_watermarks_until_it_is_settled()
             net.pass_seconds(1);
             for node in &others {
                 let lag = progress(&net, *node).fresh_millis;
-                let claims = lag.is_some_and(|lag| net.millis - lag > acknowledged);
+                let claims = lag.is_some_and(|lag| net.wall().0 - lag > acknowledged);
                 assert!(!claims || register(&net, *node, "key").record.is_some());
             }
         }
