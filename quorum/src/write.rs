@@ -263,8 +263,8 @@ impl Write {
         self.finish(WriteEnding::Failed(failure));
     }
 
-    /// Whether the answers so far allow this ending. One that says "nothing happened" needs the word
-    /// of every replica.
+    /// Whether the answers so far allow this ending. One that says "nothing happened" needs the
+    /// word of every replica.
     fn is_justified(&self, ending: &WriteEnding) -> bool {
         match ending {
             WriteEnding::Written { .. } => self.target.is_met(self.confirmed),

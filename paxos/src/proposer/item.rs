@@ -76,8 +76,8 @@ impl Item {
         self.attempt.action.is_write() && (self.attempt.tried || self.in_doubt)
     }
 
-    /// Whether the operation may end in this way. A failure is definite only if the operation cannot
-    /// take effect any more.
+    /// Whether the operation may end in this way. A failure is definite only if the operation
+    /// cannot take effect any more.
     pub(super) fn allows(&self, ending: &Ending) -> bool {
         match ending {
             Ending::Failed(

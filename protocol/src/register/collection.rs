@@ -12,7 +12,8 @@ use super::rule::Register;
 /// What a replica tells a collector about a key.
 ///
 /// A [`View`](super::View) would not do, because it does not show how long the replica has had its
-/// record. The value that a tombstone replaced there a moment ago may still be on its way to others.
+/// record. The value that a tombstone replaced there a moment ago may still be on its way to
+/// others.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Survey {
@@ -48,8 +49,8 @@ impl<P: Copy> Register<P> {
     /// Whether the key has no value, has no pending, and is aged at `at`.
     pub(super) fn is_collectable(&self, at: Millis, wall: Millis, times: &Times) -> bool {
         let head = self.head();
-        // The age covers the time of expiry. A value with a ballot stays: where it is left, it would
-        // win over later plain writes, since P2 excuses only tombstones.
+        // The age covers the time of expiry. A value with a ballot stays: where it is left, it
+        // would win over later plain writes, since P2 excuses only tombstones.
         let is_over = head.tombstone || head.expires_at.is_some() && self.ballot.is_zero();
         is_over && self.pending.is_none() && self.is_aged(at, wall, times)
     }

@@ -103,8 +103,8 @@ impl Settler {
         }
     }
 
-    /// Reads expired serial values, which decides a tombstone (docs/protocol.md 2.3). The first live
-    /// replica does that for all.
+    /// Reads expired serial values, which decides a tombstone (docs/protocol.md 2.3). The first
+    /// live replica does that for all.
     fn expire_next(&mut self, cx: &mut JobContext<'_, '_>) {
         while self.expiring < MAX_SETTLING
             && let Some((keyspace, key)) = cx.replica.next_expired()

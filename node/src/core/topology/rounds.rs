@@ -111,7 +111,8 @@ impl Reconfigurer {
         alive.get(place as usize).copied()
     }
 
-    /// Tells the keeper in turn of a change. Call this again until a topology shows that it has arrived.
+    /// Tells the keeper in turn of a change. Call this again until a topology shows that it has
+    /// arrived.
     pub(crate) fn tell_keeper(&mut self, change: Change, cx: &mut JobContext<'_, '_>) {
         match self.keeper_in_turn(cx) {
             Some(keeper) if keeper == cx.me => self.want_change(change, None, cx),
