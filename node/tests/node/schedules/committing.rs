@@ -18,8 +18,8 @@ fn stamp_at(net: &mut Net, replica: usize) -> Stamp {
     }
 }
 
-/// An increment arrives at every step. A message takes one step, or seven if it is from or to C. The
-/// steps are enough for the proposer to rename its requests.
+/// An increment arrives at every step. A message takes one step, or seven if it is from or to C.
+/// The steps are enough for the proposer to rename its requests.
 #[test]
 fn writes_at_all_succeed_on_a_busy_key_with_a_slow_replica() {
     let mut net = Net::new(3);
