@@ -92,6 +92,7 @@ fn node_that_was_away_gets_the_difference_once() {
         .chain(&new)
         .for_each(|key| assert_equal(&net, key));
     assert_equal(&net, "long");
+    net.pass_seconds(3);
     assert_eq!(listed(&net)[2], 61);
     assert!((0..3).all(|node| {
         progress(&net, node)

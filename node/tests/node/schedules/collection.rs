@@ -82,7 +82,10 @@ fn collection_that_reaches_only_some_replicas_is_finished_later() {
         it.to == last && matches!(it.register(), Some(RegisterRequest::Drop { .. }))
     });
     while net.held.is_empty() {
-        assert!(net.now(0).tick.0 < 2_000_000_000 * GRACE, "no Drop was sent");
+        assert!(
+            net.now(0).tick.0 < 2_000_000_000 * GRACE,
+            "no Drop was sent"
+        );
         rest(&mut net, 1);
     }
     rest(&mut net, 20);

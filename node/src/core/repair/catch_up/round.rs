@@ -97,8 +97,9 @@ impl CatchUp {
             return;
         }
         let rounds = self.rounds.entry(peer).or_default();
-        let is_at_rest = rounds.is_at_rest(end) && !self.is_hurried;
-        let is_early = |(at, _): (Tick, _)| is_at_rest && now.tick.since(at) < ROUND_AT_REST;
+        let is_at_rest = rounds.is_at_rest(end);
+        let may_wait = is_at_rest && !self.is_hurried;
+        let is_early = |(at, _): (Tick, _)| may_wait && now.tick.since(at) < ROUND_AT_REST;
         if rounds.is_running || rounds.last.is_some_and(is_early) {
             return;
         }
@@ -110,7 +111,7 @@ impl CatchUp {
         };
         let ripe = rounds.cuts.iter().rev().find(is_ripe);
         let comparison = Comparison {
-            cut: ripe.filter(|_| !rounds.is_at_rest(end)).cloned(),
+            cut: ripe.filter(|_| !is_at_rest).cloned(),
             epoch: cx.placement.epoch(),
             spans: vec![(0, units.len() as u32)],
             is_first: true,
