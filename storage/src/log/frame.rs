@@ -83,7 +83,7 @@ const ELSEWHERE: u16 = 1 << 8;
 const VERSION: u16 = 1 << 9;
 const CHUNKED: u16 = 1 << 10;
 
-/// The kind of an item. The numbers never change. 9 is reserved for hints.
+/// The kind of an item. The numbers never change. 9 is not used.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub(crate) enum Kind {

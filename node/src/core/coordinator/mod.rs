@@ -68,8 +68,7 @@ pub struct CoordinatorConfig {
     pub max_value_bytes: usize,
     /// Maximum size in bytes of a value in chunks.
     pub max_chunked_bytes: u64,
-    /// Maximum number of bytes that the node copies in a second when it gets partitions from
-    /// others.
+    /// Maximum number of bytes in a second for transfers, catch-up and collection together.
     pub copy_rate: u64,
     /// Maximum size in bytes of the large values that are copied at the same time. A single larger
     /// one is let through.

@@ -96,7 +96,7 @@ impl Engine {
     /// while [`may_have_expired`](Self::may_have_expired) says so. A value is found within a few
     /// seconds of that time. If it stays, it is found again after 4 to 60 seconds.
     ///
-    /// It reads only blocks that have an expired value, except in tables of the first release,
+    /// It reads only blocks that have an expired value, except in tables of release 2bbb64f,
     /// which it reads once after each opening. It stops when the keys have about `slice_bytes`
     /// bytes, counting 96 more for each key and 512 for each block. It may wait for the disk. What
     /// cannot be read is tried again later, and damage is noted as by any read.

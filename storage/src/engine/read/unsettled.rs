@@ -16,7 +16,7 @@ use crate::place::Position;
 impl Engine {
     /// The number of a partition's keys that have a pending. Does no I/O.
     ///
-    /// In a directory of the first release, promises without a ballot may count, too, until the
+    /// In a directory of release 2bbb64f, promises without a ballot may count, too, until the
     /// partition has had no unsettled register once.
     pub fn pendings(&self, keyspace: KeyspaceId, partition: PartitionId) -> u64 {
         self.summary(keyspace, partition).pendings
