@@ -200,7 +200,9 @@ async fn play(seed: u64, scenario: &Scenario, net: &Net, random: &Random) -> Run
     upgrade.await.expect("a panic ends the run");
     let tenancy = tenant.await.expect("a panic ends the run");
     net.world().whole().await;
-    net.sleep(calendar.end().since(now())).await;
+    // The operator may have ended late. The replicas then still need some rounds.
+    let left = calendar.end().since(now());
+    net.sleep(left.max(Duration::from_secs(8))).await;
     let mut run = observation::observe(scenario.clone(), keys, &record, tenancy, claims.take());
     if scenario.awaits_collection && !verdict::has_rotted(&run) {
         run.mishaps.extend(replication::await_collection(net).await);

@@ -8,6 +8,9 @@
 //! | [`Transfers`] | copies the partitions that this node gets when the members change |
 //! | [`ChunkFetcher`] | brings the chunks of large values that this node lacks |
 //! | [`Healing`] | reports damaged partitions, and gives back the space of forgotten ones |
+//!
+//! Catch-up, transfers and sweeps share one [`Throttle`](crate::core::throttle::Throttle). Fetches
+//! of chunks and settling reads are bounded by their number alone, since clients may wait for them.
 
 mod catch_up;
 mod chunks;

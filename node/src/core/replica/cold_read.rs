@@ -10,7 +10,7 @@ use super::expiry::{Limits, Step};
 use super::listing::{JobRead, JobWork};
 use super::reading::Reading;
 use super::store::Store;
-use super::uploads::{Holding, Sweep, SweepPlace, Upload};
+use super::uploads::{HeldChunks, Sweep, SweepPlace, Upload};
 
 /// A read that has to wait for the disk, or a large record to stage there.
 ///
@@ -135,7 +135,7 @@ pub(crate) enum Done {
 pub(crate) struct Ready {
     pub(super) prepared: Prepared,
     /// The chunks of the call's manifest, if it has one.
-    pub(super) holding: Option<Holding>,
+    pub(super) holding: Option<HeldChunks>,
     /// How often uploads had been removed before it looked.
     pub(super) removals: u64,
 }

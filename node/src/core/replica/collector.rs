@@ -1,4 +1,4 @@
-//! [`Collector`]: removes the chunks that no key of this replica names any more (docs/protocol.md
+//! [`ChunkCollector`]: removes the chunks that no key of this replica names any more (docs/protocol.md
 //! 2.9).
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -42,7 +42,7 @@ impl Default for CollectorConfig {
 
 /// Goes through all uploads of the replica, a few at a time, and removes those that were unused for
 /// a while. Other threads read and remove. This only remembers.
-pub(super) struct Collector {
+pub(super) struct ChunkCollector {
     config: CollectorConfig,
     place: SweepPlace,
     /// When the next step begins, or [`Tick::NEVER`] while one is under way.
@@ -71,7 +71,7 @@ struct Unused {
     unfinished_bytes: u64,
 }
 
-impl Collector {
+impl ChunkCollector {
     pub(super) fn new(config: CollectorConfig) -> Self {
         Self {
             config,

@@ -8,7 +8,7 @@ use dunlin_protocol::{Ballot, ChunkKey, Content, KeyspaceId, Millis, Now, Record
 use dunlin_storage::{Place, Prepared, ReadError, WriteError};
 
 use super::cold_read::Done;
-use super::uploads::{Holding, Upload};
+use super::uploads::{HeldChunks, Upload};
 use super::{Replica, refuse};
 
 /// Maximum number of missing chunks that a replica remembers. It asks for the others when it is
@@ -25,7 +25,7 @@ impl Replica {
         wall: Millis,
         call: &RegisterCall,
         record: &Record,
-        holding: Holding,
+        holding: HeldChunks,
     ) -> Result<(), Option<PeerReplyBody>> {
         let Some(manifest) = record.content.manifest() else {
             return Ok(());

@@ -43,7 +43,7 @@ use dunlin_storage::{Engine, Position};
 use crate::core::holdings::Holdings;
 use crate::core::reply_to::ReplyTo;
 use carry_out::{Stop, too_many_answers};
-use collector::Collector;
+use collector::ChunkCollector;
 use cuts::Cuts;
 use expiry::Expiry;
 pub(crate) use parked::Parked;
@@ -79,7 +79,7 @@ pub(crate) struct Replica {
     /// Number of deferred reads that are not done, and size of the values that wait with them.
     reading: usize,
     reading_bytes: usize,
-    collector: Collector,
+    collector: ChunkCollector,
     expiry: Expiry,
     parked: ParkedCalls,
     /// Chunks that the replica should have and lacks. A job fetches them.
@@ -142,7 +142,7 @@ impl Replica {
             deferred,
             reading: 0,
             reading_bytes: 0,
-            collector: Collector::new(config.collector),
+            collector: ChunkCollector::new(config.collector),
             expiry: Expiry::default(),
             missing: BTreeSet::new(),
             parked: ParkedCalls::default(),

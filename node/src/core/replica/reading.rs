@@ -9,7 +9,7 @@ use super::cold_read::{Ready, key_of, record_of};
 use super::listing::valid_key;
 use super::refuse;
 use super::store::Store;
-use super::uploads::Holding;
+use super::uploads::HeldChunks;
 
 /// Maximum size in bytes of the keys and values in a page. A page must fit a frame.
 const PAGE_BYTES: usize = 1 << 20;
@@ -23,7 +23,7 @@ pub(crate) struct Reading<'a> {
 }
 
 /// What was found for a call: its key, the chunks of its manifest, and whether to stage its record.
-type LookedUp = (Found, Option<Holding>, bool);
+type LookedUp = (Found, Option<HeldChunks>, bool);
 
 /// Why something was not read.
 pub(crate) enum Unread {

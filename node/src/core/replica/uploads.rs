@@ -65,7 +65,7 @@ impl Upload {
 
 /// What another thread has found of the chunks that a manifest names.
 #[derive(Debug)]
-pub(crate) struct Holding {
+pub(crate) struct HeldChunks {
     /// The chunks that the replica lacks.
     pub(crate) missing: Vec<ChunkKey>,
     /// The key that the upload belongs to, if one has named it before.
@@ -131,7 +131,7 @@ impl Reading<'_> {
     }
 
     /// Looks up the chunks that the call's manifest names. Returns `None` if it has no manifest.
-    pub(super) fn holding(&self, call: &RegisterCall) -> Result<Option<Holding>, PeerReplyBody> {
+    pub(super) fn holding(&self, call: &RegisterCall) -> Result<Option<HeldChunks>, PeerReplyBody> {
         let content = record_of(&call.request).map(|record| &record.content);
         let Some(manifest) = content.and_then(Content::manifest) else {
             return Ok(None);
@@ -157,7 +157,7 @@ impl Reading<'_> {
             .owner_of(&upload)
             .map_err(|error| self.unread(&error).into_refusal())?;
         let entry = ChunkKey::owner(upload.partition, upload.id).to_key();
-        Ok(Some(Holding {
+        Ok(Some(HeldChunks {
             missing: missing.collect(),
             owner,
             owner_entry: self.find(upload.at_chunk(&entry))?,

@@ -240,3 +240,20 @@ fn cluster_of_the_first_version_sends_and_stores_nothing_of_it() {
     assert!(net.held.is_empty() && !status(&net, 0).is_on);
     assert_eq!(net.engines[0].load_blob("CURSORS").expect("reads"), None);
 }
+
+#[test]
+fn returning_node_is_level_within_seconds_and_holds_nobody_up() {
+    let mut net = upgraded();
+    net.cut(&[2]);
+    write(&mut net, 0, put("key", "1", Level::Quorum));
+    net.pass_seconds(20);
+    rejoin(&mut net);
+    net.pass_seconds(4);
+    assert_equal(&net, "key");
+    // Neither of the others has withheld a root from the third one, or from each other.
+    assert!((0..2).all(|node| {
+        progress(&net, node)
+            .fresh_millis
+            .is_some_and(|it| it < 5_000)
+    }));
+}

@@ -40,6 +40,8 @@ pub(super) struct Cursor {
     pub(super) moved_at: Option<Tick>,
     /// Since when their roots have differed in every round.
     pub(super) differs_since: Option<Tick>,
+    /// Whether it showed no root in the last round, as it is damaged or far behind itself.
+    pub(super) is_withheld: bool,
     /// The number of lists that have failed in a row, and when the next one may begin.
     pub(super) failures: u32,
     pub(super) retry_at: Tick,
@@ -100,6 +102,7 @@ impl Cursors {
                         covered: None,
                         moved_at: known.and_then(|known| known.moved_at),
                         differs_since: None,
+                        is_withheld: false,
                         failures: 0,
                         retry_at: Tick::default(),
                     })

@@ -163,6 +163,14 @@ impl CatchUp {
                 self.retry(number, key, PAUSE, cx);
                 return 0;
             }
+            // The deletions behind it may make room.
+            Reply::Answer(Answer::Refused {
+                status: Status::DiskFull,
+                ..
+            }) => {
+                self.skip(number, &key, cx);
+                return 0;
+            }
             _ => {
                 self.give_up(number, cx);
                 return 0;
@@ -235,13 +243,20 @@ impl CatchUp {
             return;
         };
         if open.retries >= MOST_RETRIES {
-            list.has_failed = true;
-            return self.close(number, &key, cx);
+            return self.skip(number, &key, cx);
         }
         let due = cx.now.tick + pause;
         (open.retries, open.step) = (open.retries + 1, Step::Waiting(due));
         cx.throttle.release(std::mem::take(&mut open.held_bytes));
         self.fetches.insert((due, number, key));
+    }
+
+    /// Goes on without a key. Its list then moves no cursor.
+    fn skip(&mut self, number: u64, key: &Key, cx: &mut JobContext<'_, '_>) {
+        if let Some(list) = self.lists.get_mut(&number) {
+            list.has_failed = true;
+        }
+        self.close(number, key, cx);
     }
 
     fn close(&mut self, number: u64, key: &Key, cx: &mut JobContext<'_, '_>) {

@@ -42,7 +42,7 @@ const FIRST_PAUSE: Duration = Duration::from_millis(500);
 /// Why a unit is listed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Reason {
-    /// The roots differ, and the cursor is recent.
+    /// The roots differ, and this node lacks little.
     Short,
     /// The roots differ, and there may be much to get. One peer is asked at a time, and the others
     /// then mostly agree.
@@ -99,10 +99,13 @@ impl CatchUp {
             .topology()
             .replicas(unit.keyspace, unit.partition);
         let is_moving = replicas.is_some_and(|replicas| replicas.new.is_some());
+        let limit = LONG_AFTER + self.slack();
+        let is_young = |at: Option<Tick>| at.is_some_and(|at| now.since(at) < limit);
+        let is_fresh = is_young(self.watermarks(unit).and_then(|(fresh, _)| fresh));
         let Some(cursor) = self.cursors.get_mut(unit, peer, epoch) else {
             return;
         };
-        let is_recent = cursor.moved_at.is_some_and(|at| now.since(at) < LONG_AFTER);
+        let is_recent = is_young(cursor.moved_at);
         let differs_since = *cursor.differs_since.get_or_insert(now);
         let reason = match is_recent {
             // A new replica gets a partition by a transfer.
@@ -113,6 +116,8 @@ impl CatchUp {
             }
             true => Reason::Short,
             false if cx.replica.is_withheld(unit, asked_at) => return,
+            // The peer was away, and not this node.
+            false if is_fresh => Reason::Short,
             false => Reason::Long,
         };
         self.want_list(unit, peer, reason, cx);

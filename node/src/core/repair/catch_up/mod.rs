@@ -139,10 +139,14 @@ impl CatchUp {
         self.requests.expire(cx);
         self.keep_file(cx);
         self.seconds += 1;
-        if self
-            .seconds
-            .is_multiple_of(1 + self.cursors.units.len() / UNITS_IN_A_SECOND)
-        {
+        let period = self.period();
+        if period > 2 && (self.seconds + 2).is_multiple_of(period) {
+            // The cuts of the last round will be too old to compare.
+            for member in &cx.placement.topology().members {
+                self.ask_cut(member.id, cx);
+            }
+        }
+        if self.seconds.is_multiple_of(period) {
             let (unsettled, age) = cx.replica.unsettled();
             let upto = cx.now.tick.0.checked_sub(age.as_nanos() as u64).map(Tick);
             self.queue(Grant::Own(unsettled, upto), cx);
@@ -163,6 +167,16 @@ impl CatchUp {
         if !matches!(self.file, File::Unread | File::Loading) {
             self.begin_round(peer, cx);
         }
+    }
+
+    /// The number of seconds from one round to the next.
+    fn period(&self) -> usize {
+        1 + self.cursors.units.len() / UNITS_IN_A_SECOND
+    }
+
+    /// How much older cursors and watermarks get because rounds are left out.
+    fn slack(&self) -> Duration {
+        Duration::from_secs(2 * (self.period() as u64 - 1))
     }
 
     /// Notes that somebody has asked for the watermarks.

@@ -21,6 +21,8 @@ const IN_FLIGHT: Duration = Duration::from_millis(500);
 const RIPE_AFTER: Duration = Duration::from_millis(1_900);
 /// An older cut is not compared, since replicas remember only a few seconds of their roots.
 const STALE_AFTER: Duration = Duration::from_secs(6);
+/// Maximum number of cuts that are kept of a peer.
+const MAX_CUTS: usize = 8;
 /// Into how many spans one is split whose roots differ.
 const FAN_OUT: u32 = 32;
 
@@ -120,6 +122,19 @@ impl CatchUp {
         self.ask_roots(peer, comparison, cx);
     }
 
+    /// Asks a peer for a cut alone, which the next round compares.
+    pub(super) fn ask_cut(&mut self, peer: NodeId, cx: &mut Context<'_>) {
+        if self.rounds.contains_key(&peer) && cx.peers.is_alive(peer) {
+            let comparison = Comparison {
+                cut: None,
+                epoch: cx.placement.epoch(),
+                spans: Vec::new(),
+                is_first: true,
+            };
+            self.ask_roots(peer, comparison, cx);
+        }
+    }
+
     fn ask_roots(&mut self, peer: NodeId, comparison: Comparison, cx: &mut Context<'_>) {
         let request = PeerRequest::Repair(RepairRequest::Roots(AskRoots {
             from: cx.me,
@@ -141,7 +156,9 @@ impl CatchUp {
         cx: &mut Context<'_>,
     ) {
         let rounds = self.rounds.entry(peer).or_default();
-        (rounds.is_running, rounds.was_level) = (false, false);
+        if !asked.spans.is_empty() {
+            (rounds.is_running, rounds.was_level) = (false, false);
+        }
         let Some(mut roots) = roots.filter(|it| it.digests.len() == asked.spans.len()) else {
             return;
         };
@@ -162,8 +179,11 @@ impl CatchUp {
         });
         if asked.is_first {
             rounds.cuts.push_back(new.clone());
+            rounds
+                .cuts
+                .drain(..rounds.cuts.len().saturating_sub(MAX_CUTS));
         }
-        if asked.epoch != cx.placement.epoch() {
+        if asked.epoch != cx.placement.epoch() || asked.spans.is_empty() {
             return;
         }
         // Writes in flight keep the roots of a new cut apart, so only its equal ones say anything.
@@ -176,13 +196,18 @@ impl CatchUp {
             if own.is_some() && own == theirs {
                 for unit in span {
                     if let Some(cursor) = self.cursors.get_mut(*unit, peer, cut.epoch) {
-                        cursor.differs_since = None;
+                        (cursor.differs_since, cursor.is_withheld) = (None, false);
                         covers.push(cut.cover(*unit));
                     }
                 }
                 continue;
             }
             is_level = false;
+            if let [unit] = span
+                && let Some(cursor) = self.cursors.get_mut(*unit, peer, cut.epoch)
+            {
+                cursor.is_withheld = theirs.is_none();
+            }
             match span {
                 _ if !is_ripe => {}
                 [unit] if own.is_some() && theirs.is_some() => {
@@ -194,14 +219,17 @@ impl CatchUp {
             }
         }
         self.grant(covers, cx);
+        let turn = self.seconds / self.period();
         let rounds = self.rounds.entry(peer).or_default();
         rounds.was_level = is_level;
         if !spans.is_empty() {
             // Where there are too many, each round looks at others.
-            let skipped =
-                cx.now.tick.0 as usize / 1000 % (spans.len().saturating_sub(MAX_SPANS) + 1);
-            spans.drain(..skipped);
-            spans.truncate(MAX_SPANS);
+            if spans.len() > MAX_SPANS {
+                let first = turn * MAX_SPANS % spans.len();
+                spans.rotate_left(first);
+                spans.truncate(MAX_SPANS);
+                spans.sort_unstable();
+            }
             rounds.is_running = true;
             let comparison = Comparison {
                 cut: Some(cut),

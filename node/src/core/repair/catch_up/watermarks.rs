@@ -38,15 +38,17 @@ impl UnitState {
     }
 
     /// Whether the unit is behind, although live replicas could bring it up to date.
-    fn is_behind(&self, unit: Unit, cx: &Context<'_>) -> bool {
+    fn is_behind(&self, unit: Unit, slack: Duration, cx: &Context<'_>) -> bool {
         let since = self.fresh.or(self.got_at);
-        let is_old = since.is_none_or(|since| cx.now.tick.since(since) > BEHIND_AFTER);
+        let is_old = since.is_none_or(|since| cx.now.tick.since(since) > BEHIND_AFTER + slack);
+        let can_help =
+            |node| cx.peers.is_alive(node) && !self.cursor(node).is_some_and(|it| it.is_withheld);
         is_old && {
             let replicas = cx
                 .placement
                 .topology()
                 .replicas(unit.keyspace, unit.partition);
-            replicas.is_some_and(|it| it.new.is_none() && it.has_quorum(|n| cx.peers.is_alive(n)))
+            replicas.is_some_and(|it| it.new.is_none() && it.has_quorum(can_help))
         }
     }
 }
@@ -58,7 +60,7 @@ impl CatchUp {
         // is that of a cover, too.
         let (unsettled, settled_upto) = &self.own;
         let suspects = cx.replica.engine().suspect_partitions();
-        let mut is_behind = false;
+        let (mut is_behind, slack) = (false, self.slack());
         for (unit, state) in &mut self.cursors.units {
             if cx
                 .replica
@@ -70,7 +72,7 @@ impl CatchUp {
             }
             let own = settled_upto.filter(|_| unsettled.binary_search(unit).is_err());
             state.raise(*unit, own, cx);
-            is_behind |= state.is_behind(*unit, cx);
+            is_behind |= state.is_behind(*unit, slack, cx);
         }
         if cx.peers.set_behind(cx.me, is_behind) {
             tracing::info!(is_behind, "catching up with the other replicas");
