@@ -23,16 +23,23 @@ pub enum Level {
 /// The error for text that names no level.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ParseLevelError {
-    /// The level is planned, and this version does not have it.
-    #[error(
-        "level `{0}` is not available yet: use one, two, three, a number, quorum, all or serial"
-    )]
+    /// Other stores have the level, and this version does not. All but `any` are planned.
+    #[error("level `{0}` {why}: use one, two, three, a number, quorum, all or serial", why = why_not(.0))]
     NotYet(String),
     /// There is no such level.
     #[error(
         "`{0}` is not a level: use one, two, three, a number from 1 to 32, quorum, all or serial"
     )]
     Unknown(String),
+}
+
+fn why_not(level: &str) -> &'static str {
+    match crate::forms::is_word(level, "any") {
+        true => {
+            "will not come, because it would acknowledge a write that no replica has and no read can find. Replicas catch up without hints"
+        }
+        false => "is not available yet",
+    }
 }
 
 #[expect(
