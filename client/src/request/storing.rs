@@ -95,7 +95,7 @@ impl Write {
         let (keyspace, key) = self.draft.locate().await?;
         let core = self.draft.client.core.clone();
         let is_large = |len| len > WHOLE_LEN as u64;
-        if len.exact.is_none_or(is_large) {
+        if len.expected.is_none_or(is_large) {
             self.look_first().await?;
         }
         let mut topology = core.topology();

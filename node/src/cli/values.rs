@@ -27,8 +27,8 @@ const MOST_JSON_BYTES: u64 = 16 << 20;
 pub(crate) struct Input {
     reader: Pin<Box<dyn AsyncRead + Send>>,
     meter: Meter,
-    /// The length that it had when it was opened, or 0 if that is not known.
-    len: u64,
+    /// The length that it had when it was opened, if that is known.
+    len: Option<u64>,
 }
 
 impl Input {
@@ -64,14 +64,17 @@ impl Input {
             Source::Stdin | Source::Pipe => (Box::pin(tokio::io::stdin()), None),
         };
         let meter = Meter::new(common.json, len);
-        let len = len.unwrap_or(0);
         Ok(Self { reader, meter, len })
     }
 
     /// Reads a file that is open.
     pub(crate) fn of_file(file: std::fs::File, meter: &Meter) -> Self {
         Self {
-            len: file.metadata().map_or(0, |found| found.len()),
+            len: file
+                .metadata()
+                .ok()
+                .filter(|found| found.is_file())
+                .map(|found| found.len()),
             reader: Box::pin(File::from_std(file)),
             meter: meter.clone(),
         }
@@ -95,7 +98,11 @@ impl Input {
     /// Returns the put that stores it under a key.
     pub(crate) fn put<'a>(self, client: &Client, key: &Key) -> PutStream<'a> {
         let len = self.len;
-        client.put_stream(key.to_bytes(), self).expected_len(len)
+        let put = client.put_stream(key.to_bytes(), self);
+        match len {
+            Some(len) => put.expected_len(len),
+            None => put,
+        }
     }
 
     pub(crate) fn meter(&self) -> Meter {

@@ -118,3 +118,27 @@ fn find(folder: &Path, part: &[u8]) -> Vec<(PathBuf, u64)> {
     }
     places
 }
+
+#[test]
+fn small_conditional_put_does_not_read_first() {
+    let home = Home::new();
+    let dev = home.dev(1);
+    let reads = || -> Vec<String> {
+        let shown = super::metrics::scrape(&home, 0);
+        let is_read = |line: &&str| {
+            line.starts_with("dunlin_requests_total")
+                && line.contains("\"get\"")
+                && line.contains("NOT_FOUND")
+        };
+        shown.lines().filter(is_read).map(str::to_owned).collect()
+    };
+    std::fs::write(home.path("small"), "v").expect("written");
+    std::fs::write(home.path("large"), super::bytes(1 << 20, 1)).expect("written");
+    let before = reads();
+    home.dunlin("put a v --if-absent").expect(0);
+    home.dunlin("put b --file small --if-absent").expect(0);
+    assert_eq!(reads(), before);
+    home.dunlin("put c --file large --if-absent").expect(0);
+    assert_ne!(reads(), before);
+    dev.stop();
+}
