@@ -29,7 +29,7 @@ use crate::cli::output::{Output, done};
 #[command(after_help = "\
 Examples:
   dunlin ring
-  dunlin ring --json      With the replicas of every partition, and its order on the ring
+  dunlin ring --json      With each partition's replicas and order on the ring
   dunlin ring plan join --zone d
   dunlin ring plan leave 3")]
 pub(crate) struct RawRing {
