@@ -77,3 +77,23 @@ tests:
           - { labels: '{alertname="DunlinDiskSlow"}', value: 1 }
           - { labels: '{alertname="DunlinCertificateEnds"}', value: 1 }
           - { labels: '{alertname="DunlinNodeNotReady"}', value: 1 }
+
+  - name: node 2 holds a keyspace back, node 3 is down, and node 4 catches up for long
+    interval: 1m
+    input_series:
+      - { series: 'dunlin_lag_complete_seconds{job="dunlin", node="1", keyspace="a"}', values: 0+60x400 }
+      - { series: 'dunlin_lag_held_back{job="dunlin", node="1", keyspace="a", peer="2"}', values: 1x400 }
+      - { series: 'dunlin_lag_complete_seconds{job="dunlin", node="1", keyspace="b"}', values: 0+60x400 }
+      - { series: 'dunlin_lag_held_back{job="dunlin", node="1", keyspace="b", peer="3"}', values: 1x400 }
+      - { series: 'dunlin_collection_held_back{job="dunlin", node="1", keyspace="b", peer="3"}', values: 1x400 }
+      - { series: 'dunlin_peer_up{job="dunlin", node="1", peer="3"}', values: 0x400 }
+      - { series: 'dunlin_lag_complete_seconds{job="dunlin", node="4", keyspace="a"}', values: 0+60x400 }
+      - { series: 'dunlin_lag_held_back{job="dunlin", node="4", keyspace="a", peer="1"}', values: 1x400 }
+      - { series: 'dunlin_catching_up{job="dunlin", node="4"}', values: 1x400 }
+    promql_expr_test:
+      - expr: count by (alertname, peer) (ALERTS{alertstate="firing"})
+        eval_time: 390m
+        exp_samples:
+          - { labels: '{alertname="DunlinReplicasLag", peer="2"}', value: 1 }
+          - { labels: '{alertname="DunlinCollectionHeldBack", peer="3"}', value: 1 }
+          - { labels: '{alertname="DunlinNodeBehind"}', value: 1 }

@@ -55,6 +55,36 @@ groups:
           summary: "{{ $value | humanizePercentage }} of the requests fail."
           description: The panel "Failed requests" names their codes, and docs/reference/errors.md says what these mean.
 
+      - alert: DunlinNodeBehind
+        expr: dunlin_catching_up == 1
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: Node {{ $labels.node }} on {{ $labels.instance }} is still catching up.
+          description: The panel "Catch-up" shows whether it gets on. If it does not, check its disk and its network, and read its log.
+
+      - alert: DunlinReplicasLag
+        # A node that is down holds the others back, too. Other alerts name that one.
+        expr: |
+          max by (job, keyspace, peer) (
+            dunlin_lag_held_back == 1
+              and on (job, node, keyspace) dunlin_lag_complete_seconds > 300
+              unless on (job, node, peer) dunlin_peer_up == 0
+              unless on (job, node) dunlin_catching_up == 1)
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: Node {{ $labels.peer }} keeps the replicas of {{ $labels.keyspace }} from being level.
+          description: Run `dunlin status`, and read the log of that node. Reads below a quorum may return old values.
+
+      - alert: DunlinCollectionHeldBack
+        expr: max by (job, keyspace, peer) (dunlin_collection_held_back) == 1
+        for: 6h
+        labels: { severity: warning }
+        annotations:
+          summary: Node {{ $labels.peer }} keeps the tombstones of {{ $labels.keyspace }} from being collected.
+          description: They take space until it answers. Start the node, or replace it with `dunlin node replace`.
+
       - alert: DunlinDiskFillsUp
         expr: dunlin_disk_free_bytes / dunlin_disk_size_bytes < 0.1
         for: 10m

@@ -144,6 +144,7 @@ mod attempts;
 mod chunks;
 mod client;
 mod clock;
+mod comparison;
 mod connecting;
 #[cfg(feature = "context")]
 mod context;
@@ -158,6 +159,7 @@ pub mod load;
 mod net;
 mod observer;
 mod options;
+mod repair;
 mod request;
 mod route;
 mod scan;
@@ -167,7 +169,9 @@ mod ticks;
 mod upgrade;
 mod value;
 
-pub use dunlin_protocol::message::{Health, NodeSummary, ScanCursor, ScanRequest};
+pub use dunlin_protocol::message::{
+    Health, KeyspaceRepair, NodeSummary, RepairStatus, ScanCursor, ScanRequest,
+};
 pub use dunlin_protocol::{
     Action, Attributes, Bound, Change, ClusterId, Condition, Content, Counts, Edit, Epoch, Expiry,
     Key, KeyError, KeyPrefix, KeyPrefixError, Keyspace, KeyspaceId, Level, Member, Millis,
@@ -177,6 +181,7 @@ pub use dunlin_protocol::{
 
 pub use chunks::Download;
 pub use client::{Client, ClusterStatus};
+pub use comparison::{Comparison, Difference};
 #[cfg(feature = "context")]
 pub use context::{Context, ContextError, Pointer};
 #[allow(deprecated)]
@@ -187,6 +192,7 @@ pub use keyspaces::KeyspaceStatus;
 pub use net::tls::{Credentials, CredentialsError};
 pub use observer::Observer;
 pub use options::Options;
+pub use repair::RepairProgress;
 pub use request::{
     Get, GetMany, GetStream, OutcomeQuery, PutStream, ResponseFuture, Settled, Update, Updated,
     UploadError, Uploaded, Write, WriteMany, Written,

@@ -6,7 +6,9 @@ use std::io;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
-use dunlin_client::{Client, ClusterStatus, Credentials, Health, NodeId, Options, Status};
+use dunlin_client::{
+    Client, ClusterStatus, Credentials, Health, NodeId, Options, RepairStatus, Status,
+};
 use dunlin_protocol::{Right, Rights};
 use prometheus_client::collector::Collector;
 use tokio::task::JoinSet;
@@ -173,6 +175,15 @@ impl Link {
             }
         }
         other.unwrap_or_else(|| Err(Problem::of(Status::NotReady, "the interface has no node")))
+    }
+
+    /// Like [`status`](Self::status), with how far that node's catch-up is, if it tells in time.
+    pub(crate) async fn status_with_repair(
+        &self,
+    ) -> Result<(ClusterStatus, Option<RepairStatus>), Problem> {
+        let (status, client) = (self.status().await?, self.client()?);
+        let repair = client.repair_status_of(status.node, STATUS_TIMEOUT).await;
+        Ok((status, repair.ok()))
     }
 
     /// Fails if a node of this interface is stuck.

@@ -199,6 +199,7 @@ impl ClientRequest {
             Self::Drain(_) => Opcode::ClientDrain,
             Self::Upgrade(_) => Opcode::ClientUpgrade,
             Self::RepairStatus => Opcode::ClientRepair,
+            Self::ReplicaScan(_) => Opcode::ClientReplicaScan,
         }
     }
 
@@ -213,6 +214,7 @@ impl ClientRequest {
             Self::Join(joining) => encode_body(out, joining),
             Self::Drain(is_drained) => encode_body(out, is_drained),
             Self::Upgrade(step) => encode_body(out, step),
+            Self::ReplicaScan(scan) => encode_body(out, scan),
         })
     }
 
@@ -235,6 +237,7 @@ impl ClientRequest {
             }),
             Opcode::ClientJoin => decode_body(opcode, &frame.body).map(Self::Join),
             Opcode::ClientRepair => empty(frame).map(|()| Self::RepairStatus),
+            Opcode::ClientReplicaScan => decode_body(opcode, &frame.body).map(Self::ReplicaScan),
             Opcode::ClientDrain => decode_body(opcode, &frame.body).map(Self::Drain),
             Opcode::ClientUpgrade => decode_body(opcode, &frame.body).map(Self::Upgrade),
             other => Err(DecodeError::Unexpected(other)),

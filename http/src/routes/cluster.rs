@@ -2,6 +2,7 @@
 
 use axum::extract::{RawQuery, State};
 use axum::response::Response;
+use dunlin_client::KeyspaceRepair;
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -33,6 +34,48 @@ pub(super) struct Cluster {
     keyspaces: Vec<String>,
     /// All nodes.
     members: Vec<Member>,
+    /// Whether this node may lack older writes that live replicas can give it. Missing if the
+    /// cluster's version has no catch-up, or if the node did not tell in time.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    catching_up: Option<bool>,
+    /// How far this node is in each keyspace of which it holds a part. Missing with `catching_up`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    lags: Option<Vec<Lag>>,
+    /// The background jobs of this node.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    jobs: Option<Vec<Job>>,
+}
+
+/// How far the answering node is with catch-up and collection in a keyspace.
+#[derive(Serialize, ToSchema)]
+struct Lag {
+    /// Name of the keyspace.
+    keyspace: String,
+    /// The node has all writes at a quorum that are older than this. Missing if it is not known.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    fresh_millis: Option<u64>,
+    /// The same for writes at any level. Up to 5 s are normal.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    complete_millis: Option<u64>,
+    /// The replica that makes `complete_millis` longer than that.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    held_back_by: Option<u64>,
+    /// Number of tombstones, and of stubs of expired values.
+    tombstones: u64,
+    /// A replica that keeps them from being collected.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    collection_held_back_by: Option<u64>,
+}
+
+/// A background job of the answering node.
+#[derive(Serialize, ToSchema)]
+struct Job {
+    /// Name of the job.
+    job: String,
+    /// Number of its tasks that run.
+    running: u64,
+    /// Number of its tasks that wait for their turn.
+    waiting: u64,
 }
 
 /// A node of the cluster.
@@ -51,6 +94,9 @@ struct Member {
     /// Round trip from the answering node. Missing if it is not known.
     #[serde(skip_serializing_if = "Option::is_none")]
     round_trip_micros: Option<u32>,
+    /// How long the answering node has taken it for down. Missing if it does not.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    down_millis: Option<u64>,
 }
 
 /// Tells the state of the cluster
@@ -65,14 +111,35 @@ pub(super) async fn status(
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
     let limit = Query::of_cluster(query.as_deref(), app.longest_timeout)?;
-    let status = read_within(limit, app.link.status()).await??;
+    let (status, repair) = read_within(limit, app.link.status_with_repair()).await??;
     let topology = app.link.client()?.topology();
+    let down_millis = |node| {
+        let found = repair.as_ref()?.down.iter().find(|(down, _)| *down == node);
+        found.map(|(_, millis)| *millis)
+    };
+    let lag = |it: &KeyspaceRepair| {
+        Some(Lag {
+            keyspace: topology.keyspace(it.keyspace)?.name.clone(),
+            fresh_millis: it.fresh_millis,
+            complete_millis: it.complete_millis,
+            held_back_by: it.unusual_lag_by().map(|node| node.0),
+            tombstones: it.tombstones,
+            collection_held_back_by: it.collection_held_back_by.map(|node| node.0),
+        })
+    };
+    let job = |(job, running, waiting): (String, u64, u64)| Job {
+        job,
+        running,
+        waiting,
+    };
+    let on = repair.as_ref().filter(|repair| repair.is_on);
     let members = status.members.into_iter().map(|member| Member {
         node: member.node.0,
         address: member.address,
         region: member.region,
         zone: member.zone,
         alive: member.alive,
+        down_millis: down_millis(member.node),
         round_trip_micros: (member.round_trip_micros > 0).then_some(member.round_trip_micros),
     });
     Ok(json_response(&Cluster {
@@ -88,5 +155,8 @@ pub(super) async fn status(
             .map(|keyspace| keyspace.name.clone())
             .collect(),
         members: members.collect(),
+        catching_up: on.map(|it| it.is_catching_up),
+        lags: on.map(|it| it.keyspaces.iter().filter_map(lag).collect()),
+        jobs: repair.map(|it| it.jobs.into_iter().map(job).collect()),
     }))
 }

@@ -10,6 +10,7 @@ mod error;
 pub mod invitations;
 pub mod issuer;
 mod join_token;
+mod lags;
 pub mod members;
 mod moves;
 mod obstacles;
@@ -22,6 +23,7 @@ mod wording;
 
 pub use error::AdminError;
 pub use join_token::JoinToken;
+pub use lags::{KeyspaceLag, Lags};
 pub use moves::Moves;
 pub use obstacles::Obstacles;
 pub use plan::{Load, Plan, Site};

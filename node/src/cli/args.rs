@@ -19,7 +19,7 @@ pub(crate) struct Args {
 }
 
 /// Commands that connect to no cluster, or to none but their own.
-const OFFLINE: [&str; 5] = ["dev", "serve", "certificate", "verify", "completions"];
+const OFFLINE: [&str; 4] = ["dev", "serve", "certificate", "completions"];
 
 impl Args {
     /// Returns the definition of the command line. Unlike [`command`](CommandFactory::command), it
@@ -27,11 +27,14 @@ impl Args {
     pub(crate) fn definition() -> clap::Command {
         let definition = super::forms::apply(Self::command());
         let is_hidden = |arg: &&clap::Arg| arg.is_global_set() && arg.get_id() != "json";
-        let hidden: Vec<_> = definition
+        let options: Vec<_> = definition
             .get_arguments()
             .filter(is_hidden)
-            .map(|arg| arg.clone().hide(true))
+            .cloned()
             .collect();
+        let hidden: Vec<_> = options.iter().map(|arg| arg.clone().hide(true)).collect();
+        // `verify` connects only with `--cluster`, and takes the options either way.
+        let definition = definition.mut_subcommand("verify", |command| command.args(options));
         OFFLINE.iter().fold(definition, |definition, name| {
             definition.mut_subcommand(name, |command| command.args(hidden.clone()))
         })
@@ -57,7 +60,7 @@ Exit codes:
   5  The cluster cannot serve the request now. Nothing was changed
   6  The outcome is unknown. A write may still take effect
   7  The request was refused, for example because a disk is full
-  8  Stored data is damaged
+  8  Stored data is damaged, or replicas differ
 If `cp` or `delete` fails for some of several files or keys, the code is that of
 the first error, and the message says how many are done.";
 
@@ -168,6 +171,14 @@ States of a node:
   silent     It does not answer here, but other nodes reach it
   untrusted  Its certificate is not accepted
   down       Neither this command nor another node reaches it
+A node that is `catching up` is ready, but may lack older writes.
+
+Columns of a keyspace:
+  FRESH         The replicas that answer have all older writes at a quorum
+  COMPLETE      They have all older writes at any level. Up to 5 s are normal
+  HELD BACK BY  The replicas that are away, or make the lag longer
+  TOMBSTONES    Deleted and expired keys, counted on each replica
+  KEPT FOR      The replicas that keep tombstones from being collected
 
 Examples:
   dunlin status
@@ -175,6 +186,7 @@ Examples:
     Status,
     Ring(super::cluster::RawRing),
     Node(super::members::RawNode),
+    Repair(super::replicas::RawRepair),
     Recover(super::members::Recover),
     Upgrade(super::upgrade::Upgrade),
     Keyspace(super::keyspace::RawKeyspace),
@@ -414,20 +426,29 @@ pub(crate) struct RawOutcome {
     pub(crate) op_id: String,
 }
 
-/// Check a node's data for damage
+/// Check a node's data for damage, or compare the replicas of a cluster
 ///
-/// Reads every file in the data directory, and checks all checksums and references. Nothing is
-/// locked or changed, so the node may run meanwhile.
+/// With --data, reads every file in the data directory, and checks all checksums and references.
+/// Nothing is locked or changed, so the node may run meanwhile. Prints each damaged place with the
+/// file, the offset, and what was expected and found.
 ///
-/// Prints each damaged place with the file, the offset, and what was expected and found. The exit
-/// code is 8 if there is any.
+/// With --cluster, compares all replicas key by key, in all keyspaces or in that of --keyspace.
+/// Clients may write meanwhile, and nothing is repaired. Prints the first 100 keys that differ,
+/// with their nodes. It needs the right `admin` for the keyspace `system`.
+///
+/// The exit code is 8 if there is damage or a difference, and 5 if a replica is away.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
   dunlin verify --data ./cluster/n1/data
-  dunlin verify --data ./cluster/n1/data --json")]
+  dunlin verify --data ./cluster/n1/data --json
+  dunlin verify --cluster")]
+#[group(required = true, multiple = false)]
 pub(crate) struct RawVerify {
     /// Data directory of the node
     #[arg(long, value_name = "DIR")]
-    pub(crate) data: PathBuf,
+    pub(crate) data: Option<PathBuf>,
+    /// Compare the replicas of the cluster
+    #[arg(long)]
+    cluster: bool,
 }

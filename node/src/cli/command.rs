@@ -70,6 +70,10 @@ pub(crate) enum Request {
     Token(super::token::Token),
     Upgrade(super::upgrade::Upgrade),
     Status,
+    /// Waits for the repair of this keyspace, or of all.
+    Repair(Option<String>),
+    /// Compares the replicas of this keyspace, or of all.
+    Compare(Option<String>),
     Ring(super::cluster::Ring),
     Node(super::members::Node),
     Delegate(super::certificate::Delegate),
@@ -166,6 +170,12 @@ impl TryFrom<Args> for Command {
     type Error = Failure;
 
     fn try_from(args: Args) -> Result<Self, Failure> {
+        let common: Common = args.common.clone().try_into()?;
+        let named = args
+            .common
+            .keyspace
+            .as_ref()
+            .map(|_| common.keyspace.clone());
         let task = match args.task {
             RawTask::Dev(raw) => Task::Dev(raw.try_into()?),
             RawTask::Serve(raw) => Task::Serve(raw.try_into()?),
@@ -190,16 +200,17 @@ impl TryFrom<Args> for Command {
             RawTask::Keyspace(raw) => Task::Request(Request::Keyspace(raw.try_into()?)),
             RawTask::Shell(_) => Task::Shell(args.common.clone()),
             RawTask::Completions(raw) => Task::Completions(raw.shell),
-            RawTask::Verify(raw) => Task::Verify(raw.into()),
+            RawTask::Repair(_) => Task::Request(Request::Repair(named)),
+            RawTask::Verify(raw) => match raw.data {
+                Some(data) => Task::Verify(super::verify::Verify { data }),
+                None => Task::Request(Request::Compare(named)),
+            },
             RawTask::Certificate(raw) => match raw.delegate() {
                 Some(delegate) => Task::Request(Request::Delegate(delegate)),
                 None => Task::Certificate(raw.try_into()?),
             },
         };
-        Ok(Self {
-            common: args.common.try_into()?,
-            task,
-        })
+        Ok(Self { common, task })
     }
 }
 

@@ -32,6 +32,7 @@ mod question;
 mod receipt;
 #[cfg(test)]
 mod reference;
+mod replicas;
 mod retry;
 mod rights;
 mod scan;
@@ -127,6 +128,8 @@ async fn send(common: &Common, request: Request, output: &mut Output) -> Result<
         Request::Bench(bench) => bench::run(common, bench, output).await,
         Request::Token(token) => token::run(common, token, output).await,
         Request::Status => cluster::status(common, output).await,
+        Request::Repair(keyspace) => replicas::repair(common, keyspace, output).await,
+        Request::Compare(keyspace) => replicas::compare(common, keyspace, output).await,
         Request::Ring(ring) => cluster::ring(common, ring, output).await,
         Request::Node(node) => members::run(common, node, output).await,
         Request::Delegate(delegate) => certificate::delegate(common, &delegate, output).await,

@@ -58,6 +58,15 @@ impl Progress {
         }
     }
 
+    /// Shows how many of all are done, and a remark.
+    pub(crate) fn set(&self, done: u64, all: u64, remark: String) {
+        if let Some(bar) = &self.bar {
+            bar.set_length(all);
+            bar.set_position(done);
+            bar.set_message(remark);
+        }
+    }
+
     /// Prints a line above the bar.
     pub(crate) fn note(&self, text: &str) {
         self.pause(|| say(&printable(text)));

@@ -1,4 +1,4 @@
-//! `dunlin verify`.
+//! `dunlin verify --data`.
 
 use std::io::IsTerminal;
 use std::path::PathBuf;
@@ -12,19 +12,12 @@ use dunlin_storage::{
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::{Value, json};
 
-use super::args::RawVerify;
 use super::failure::Failure;
 use super::output::{Output, counted, done, human_bytes};
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Verify {
-    data: PathBuf,
-}
-
-impl From<RawVerify> for Verify {
-    fn from(raw: RawVerify) -> Self {
-        Self { data: raw.data }
-    }
+    pub(crate) data: PathBuf,
 }
 
 pub(crate) fn run(command: &Verify, output: &mut Output) -> Result<(), Failure> {

@@ -24,6 +24,7 @@ impl RequestKind {
             ClientRequest::Topology { .. }
             | ClientRequest::Status
             | ClientRequest::RepairStatus
+            | ClientRequest::ReplicaScan(_)
             | ClientRequest::Change { .. }
             | ClientRequest::Join(_)
             | ClientRequest::Upgrade(_)

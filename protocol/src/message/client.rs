@@ -7,6 +7,7 @@ use crate::id::{BootNumber, ClusterId, Epoch, KeyspaceId, NodeId, PartitionId};
 use crate::key::Key;
 use crate::level::Level;
 use crate::message::joining::{Admission, Joining};
+use crate::message::peer::{ReplicaPage, ReplicaScan};
 use crate::message::repair::RepairStatus;
 use crate::message::upgrade::{Upgrade, Versions};
 use crate::operation::{Action, Operation, Outcome};
@@ -109,6 +110,9 @@ pub enum ClientRequest {
     Upgrade(Upgrade),
     /// Tell how far the node is with catch-up and collection.
     RepairStatus,
+    /// Show a page of the node's own replica, or its digest. The node sets the deadline, and shows
+    /// only the heads of records.
+    ReplicaScan(ReplicaScan),
 }
 
 impl ClientRequest {
@@ -126,7 +130,9 @@ impl ClientRequest {
             }
             Self::Scan(scan) => Some((scan.keyspace.owner(), Right::Read)),
             Self::Upgrade(Upgrade::Show) => None,
-            Self::Drain(_) | Self::Upgrade(_) => Some((KeyspaceId::SYSTEM, Right::Admin)),
+            Self::Drain(_) | Self::Upgrade(_) | Self::ReplicaScan(_) => {
+                Some((KeyspaceId::SYSTEM, Right::Admin))
+            }
             Self::Change { change, .. } => Some(change.needs()),
             Self::Topology { .. } | Self::Status | Self::RepairStatus | Self::Join(_) => None,
         }
@@ -227,6 +233,8 @@ pub enum ReplyBody {
     Versions(Versions),
     /// The reply to [`ClientRequest::RepairStatus`].
     Repair(RepairStatus),
+    /// The reply to [`ClientRequest::ReplicaScan`].
+    ReplicaPage(ReplicaPage),
 }
 
 /// A node's reply to a client.

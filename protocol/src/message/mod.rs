@@ -60,11 +60,12 @@ pub enum Opcode {
     ClientDrain = 0x46,
     ClientUpgrade = 0x47,
     ClientRepair = 0x48,
+    ClientReplicaScan = 0x49,
     ClientReply = 0x4f,
 }
 
 impl Opcode {
-    const ALL: [Self; 22] = [
+    const ALL: [Self; 23] = [
         Self::Hello,
         Self::Welcome,
         Self::PeerRegister,
@@ -86,6 +87,7 @@ impl Opcode {
         Self::ClientDrain,
         Self::ClientUpgrade,
         Self::ClientRepair,
+        Self::ClientReplicaScan,
         Self::ClientReply,
     ];
 
@@ -111,7 +113,10 @@ impl Opcode {
             | Self::ClientJoin
             | Self::ClientDrain
             | Self::ClientReply => Version(1),
-            Self::PeerRepair | Self::ClientUpgrade | Self::ClientRepair => Version(2),
+            Self::PeerRepair
+            | Self::ClientUpgrade
+            | Self::ClientRepair
+            | Self::ClientReplicaScan => Version(2),
         }
     }
 

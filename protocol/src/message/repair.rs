@@ -189,3 +189,16 @@ pub struct KeyspaceRepair {
     /// A replica that keeps them from being collected.
     pub collection_held_back_by: Option<NodeId>,
 }
+
+impl KeyspaceRepair {
+    /// The longest lag that is normal, in milliseconds.
+    pub const USUAL_MILLIS: u64 = 5_000;
+
+    /// The replica that holds `complete` back, if that lags more than usual.
+    pub fn unusual_lag_by(&self) -> Option<NodeId> {
+        let is_usual = self
+            .complete_millis
+            .is_some_and(|it| it <= Self::USUAL_MILLIS);
+        self.held_back_by.filter(|_| !is_usual)
+    }
+}

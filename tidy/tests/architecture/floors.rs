@@ -80,7 +80,7 @@ const FLOORS: &[(&str, &[&str])] = &[
         "client/src",
         &[
             "deprecated load",
-            "client keyspaces request scan upgrade",
+            "client comparison keyspaces repair request scan upgrade",
             "chunks",
             "connecting",
             "core",

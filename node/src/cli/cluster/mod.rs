@@ -1,5 +1,6 @@
 //! The state of the cluster: `dunlin status` and `dunlin ring`.
 
+mod lags;
 mod moves;
 pub(crate) mod plan;
 mod ring;
@@ -9,7 +10,7 @@ use std::collections::BTreeMap;
 
 use dunlin_client::{Client, ClusterStatus, NodeId, NodeSummary};
 use dunlin_membership::abridge;
-use dunlin_node::admin::{Moves, Obstacles, Statuses};
+use dunlin_node::admin::{Lags, Moves, Obstacles, Statuses};
 use dunlin_node::transport::tls::Expiry;
 use dunlin_protocol::{Keyspace, Status, Topology};
 use serde_json::{Map, Value, json};
@@ -21,6 +22,7 @@ use super::context::with_client;
 use super::failure::Failure;
 use super::output::{Output, done, human_bytes};
 
+pub(crate) use self::lags::{ids, names};
 pub(crate) use self::plan::{RawSite, node_id};
 pub(crate) use self::ring::{RawRing, Ring, ring};
 
@@ -28,7 +30,9 @@ pub(crate) async fn status(common: &Common, output: &mut Output) -> Result<(), F
     let asked = with_client(common, async |client| {
         let Statuses { seen, answers, .. } = ask_all(common, client).await?;
         let answering = answers.iter().filter(|(_, answer)| answer.is_ok());
-        warn_of_ends(common, client, answering.map(|(node, _)| *node)).await?;
+        let answering: Vec<_> = answering.map(|(node, _)| *node).collect();
+        warn_of_ends(common, client, answering.iter().copied()).await?;
+        let lags = Lags::ask(client, answering, common.timeout).await;
         let mut topology = client.topology();
         if seen.epoch > topology.epoch {
             topology = client.refresh_topology().await?;
@@ -38,9 +42,9 @@ pub(crate) async fn status(common: &Common, output: &mut Output) -> Result<(), F
             Some((member.node, Expiry::of_der(&certificate).ok()?))
         });
         let ends: BTreeMap<_, _> = ends.collect();
-        Ok((seen, answers, topology, ends))
+        Ok((seen, answers, topology, ends, lags))
     });
-    let (seen, answers, topology, ends) = asked.await?;
+    let (seen, answers, topology, ends, lags) = asked.await?;
     let survey = Survey::new(
         answers
             .iter()
@@ -71,6 +75,7 @@ pub(crate) async fn status(common: &Common, output: &mut Output) -> Result<(), F
     });
     if output.is_json() {
         let mut object = status_object(&seen, &own, &ends, &states, &topology);
+        lags::add_fields(&lags, &topology, &mut object);
         object.insert("quorum_writes".to_owned(), writes.word().into());
         object.insert("moving_partitions".to_owned(), moves.partitions.into());
         object.insert("obstacles".to_owned(), obstacles.into());
@@ -84,7 +89,11 @@ pub(crate) async fn status(common: &Common, output: &mut Output) -> Result<(), F
         .zip(&states)
         .map(|(member, state)| {
             let (own, end) = (own.get(&member.node), ends.get(&member.node));
-            row(member, state, own, end)
+            let word = match state.is_ready() && lags.is_catching_up(member.node) {
+                true => "catching up",
+                false => state.word,
+            };
+            row(member, word, own, end)
         })
         .collect();
     output.line(format!(
@@ -120,6 +129,7 @@ pub(crate) async fn status(common: &Common, output: &mut Output) -> Result<(), F
             member.node, state.word, state.reason
         ))?;
     }
+    lags::print(&lags, &topology, output)?;
     moves::print(&moves, output)?;
     obstacles.iter().try_for_each(|line| output.line(line))?;
     failure.map_or(Ok(()), Err)
@@ -139,7 +149,7 @@ async fn look(common: &Common, client: &Client) -> Result<ClusterStatus, Failure
 
 fn row(
     member: &NodeSummary,
-    state: &State,
+    state: &str,
     own: Option<&ClusterStatus>,
     end: Option<&Expiry>,
 ) -> [String; 11] {
@@ -153,7 +163,7 @@ fn row(
         member.address.clone(),
         or_dash(&member.region),
         or_dash(&member.zone),
-        state.word.to_owned(),
+        state.to_owned(),
         member.boot.to_string(),
         round_trip,
         known(own.map(|own| own.keys.to_string())),

@@ -3,6 +3,7 @@
 mod machines;
 mod metrics;
 mod repair;
+mod replica_scan;
 mod requests;
 mod status;
 mod upgrade;

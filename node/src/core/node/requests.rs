@@ -222,6 +222,7 @@ impl Node {
                 let status = ReplyBody::Repair(self.repair_status(now));
                 self.reply_client(now, to, status, out);
             }
+            ClientRequest::ReplicaScan(scan) => self.show_replica(now, to, scan, out),
             ClientRequest::Join(joining) => {
                 if !out.admit(to, joining) {
                     let why = "this node lets nobody join at the moment";
@@ -333,6 +334,7 @@ impl Node {
     fn deliver(&mut self, now: Now, (asker, body): Answered, out: &mut dyn Outbox) {
         match asker {
             Asker::Peer(to) => self.reply_peer(now, to, body, out),
+            Asker::Client(to) => self.reply_page(now, to, body, out),
             Asker::Own(id) => {
                 let (id, reply) = (RequestId(id), body.into());
                 self.with_machines(now, out, |_, cx| cx.dispatch.push_reply(id, reply));

@@ -58,6 +58,8 @@ pub(crate) enum Asker {
     Own(u64),
     /// A peer.
     Peer(ReplyTo),
+    /// A client that compares replicas.
+    Client(ReplyTo),
 }
 
 /// A reply and its recipient.

@@ -5,6 +5,7 @@
 //! and a test checks that each one is served.
 
 mod page;
+mod repair;
 mod running;
 mod storage;
 mod usage;
@@ -80,6 +81,7 @@ impl Collector for Shown {
             page.node = Some(*node);
             if let Some((node, transport)) = &metrics.running {
                 running::write(page, node, transport);
+                repair::write(page, node);
                 running::write_keys(page, node, &metrics.values);
             }
             storage::write(page, &metrics.storage);

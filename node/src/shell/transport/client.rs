@@ -121,7 +121,10 @@ impl ClientStream {
 fn is_dispensable(reply: &ClientReply) -> bool {
     match &reply.body {
         ReplyBody::Outcome(outcome) => outcome.content.is_some(),
-        ReplyBody::Page(_) | ReplyBody::Topology(_) | ReplyBody::Status { .. } => true,
+        ReplyBody::Page(_)
+        | ReplyBody::ReplicaPage(_)
+        | ReplyBody::Topology(_)
+        | ReplyBody::Status { .. } => true,
         ReplyBody::Admission(_) | ReplyBody::Versions(_) | ReplyBody::Repair(_) => false,
     }
 }

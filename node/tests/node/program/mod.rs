@@ -20,6 +20,7 @@ mod metrics;
 mod reference;
 mod releases;
 mod renewal;
+mod repair;
 mod session;
 mod shell_idioms;
 mod surroundings;

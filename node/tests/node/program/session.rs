@@ -25,10 +25,15 @@ fn the_readmes_session() {
     let status = home.dunlin("status").expect(0);
     let lines: Vec<_> = status.text().lines().collect();
     assert!(
-        lines.len() == 6 && lines[0].ends_with(", epoch 1, as node 1 sees it"),
+        lines.len() >= 9 && lines[0].ends_with(", epoch 1, as node 1 sees it"),
         "{lines:?}"
     );
     assert!(lines[1] == "keyspaces: system, default", "{lines:?}");
+    let (lines, lags) = lines.split_at(6);
+    assert!(lags[0].starts_with("KEYSPACE  FRESH"), "{lags:?}");
+    // Only background jobs may follow the two keyspaces.
+    let is_job = |line: &&str| line.starts_with("background jobs: ");
+    assert!(lags[3..].iter().all(is_job), "{lags:?}");
     assert!(
         lines[2].starts_with("NODE  ADDRESS") && lines[2].ends_with("CERT ENDS"),
         "{lines:?}"

@@ -16,6 +16,7 @@ const LABELS: &[(&str, &str)] = &[
         "`OK`, or the code of an [error](docs/reference/errors.md)",
     ),
     ("keyspace", "Name of a keyspace"),
+    ("kind", "Name of a background job"),
     (
         "level",
         "Consistency level of a request, or level of the storage engine's index",
@@ -48,6 +49,16 @@ const GROUPS: &[(&str, &[&str])] = &[
             "dunlin_repl",
             "dunlin_refused",
             "dunlin_client",
+        ],
+    ),
+    (
+        "Catch-up and collection",
+        &[
+            "dunlin_catch",
+            "dunlin_lag_",
+            "dunlin_collect",
+            "dunlin_settled",
+            "dunlin_tombstones",
         ],
     ),
     ("HTTP", &["dunlin_http_"]),

@@ -1,0 +1,430 @@
+//! Compares the replicas of a cluster key by key. It only reads, and repairs nothing.
+//!
+//! Pages with equal digests are equal. Others are read, and a key on which a replica is behind is
+//! *doubtful*: a write may be on its way. It differs if the replica still lacks what another one
+//! showed at first, when it is looked at again.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bytes::Bytes;
+use dunlin_protocol::message::{ClientRequest, ReplicaPage, ReplicaScan, ReplyBody, Unit};
+use dunlin_protocol::register::{View, Want, covers};
+use dunlin_protocol::{Ballot, Key, Millis, NodeId, RecordHead, Status, Times};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use crate::client::Client;
+use crate::error::Error;
+use crate::repair::{away, chosen};
+
+/// Maximum number of keys in a page.
+const PAGE_KEYS: u32 = 1024;
+/// Maximum size of a page, approximately.
+const PAGE_BYTES: u32 = 256 << 10;
+/// Maximum number of pages that are compared at the same time.
+const UNDER_WAY: usize = 4;
+/// A page takes at least this long for each key. That makes 200,000 keys a second at most.
+const PACE: Duration = Duration::from_micros(20);
+/// The number of doubtful keys from which they are looked at again before the comparison goes on.
+const MAX_DOUBTFUL: usize = 16_384;
+/// The pause before each further look. Together they outlast the settling of an abandoned write.
+const PAUSES: [Duration; 4] = [
+    Duration::from_millis(100),
+    Duration::from_secs(1),
+    Duration::from_secs(2),
+    Duration::from_secs(5),
+];
+/// Maximum number of differences that are named.
+const MAX_NAMED: usize = 100;
+
+/// What [`Client::compare_replicas`] has found.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub struct Comparison {
+    /// The names of the keyspaces that are compared.
+    pub keyspaces: Vec<String>,
+    /// The number of their partitions.
+    pub partitions: u64,
+    /// The number of those that have been read.
+    pub partitions_done: u64,
+    /// The number of keys that have been compared, tombstones included.
+    pub keys: u64,
+    /// The number of keys on which the replicas differ.
+    pub difference_count: u64,
+    /// The first 100 of them.
+    pub differences: Vec<Difference>,
+}
+
+/// A key on which the replicas differ.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Difference {
+    /// The name of its keyspace.
+    pub keyspace: String,
+    /// The key.
+    pub key: Key,
+    /// The replicas that lack a write.
+    pub behind: BTreeSet<NodeId>,
+    /// The other replicas.
+    pub ahead: BTreeSet<NodeId>,
+}
+
+/// What each replica holds of a key.
+type Views = BTreeMap<NodeId, View>;
+
+/// A key on which a replica may be behind.
+struct Doubt {
+    /// The records that the first look showed, and that a replica lacked.
+    shown: Vec<(Ballot, RecordHead)>,
+    behind: BTreeSet<NodeId>,
+    ahead: BTreeSet<NodeId>,
+}
+
+/// The doubtful keys of one page.
+type Doubts = BTreeMap<Key, Doubt>;
+
+/// The keys of a range that all replicas have shown.
+#[derive(Default)]
+struct Page {
+    keys: BTreeMap<Key, Views>,
+    /// The key behind which the next page begins, or `None` if this is the last one.
+    next: Option<Key>,
+}
+
+/// The result for one page.
+struct Compared {
+    keys: u32,
+    doubts: Doubts,
+    next: Option<Key>,
+}
+
+impl Client {
+    /// Compares all replicas of one keyspace or of all, key by key. Clients may write meanwhile.
+    /// It needs the right `admin` for the keyspace `system`.
+    ///
+    /// Replicas are equal if they hold the same write of each key. The bytes of values are not
+    /// read, and a replica that is still being copied is left out.
+    ///
+    /// # Errors
+    /// Fails with [`Status::Unavailable`] and the name of a replica that does not answer.
+    pub async fn compare_replicas(
+        &self,
+        keyspace: Option<&str>,
+        mut report: impl FnMut(&Comparison),
+    ) -> Result<Comparison, Error> {
+        let topology = self.refresh_topology().await?;
+        let keyspaces = chosen(&topology, keyspace)?;
+        let names: BTreeMap<_, _> = keyspaces.into_iter().map(|it| (it.id, it.name)).collect();
+        let partitioning = topology.partitioning;
+        let mut found = Comparison {
+            keyspaces: names.values().cloned().collect(),
+            partitions: names.len() as u64 * u64::from(partitioning.count()),
+            ..Comparison::default()
+        };
+        let ids: Vec<_> = names.keys().copied().collect();
+        let mut units = ids.into_iter().flat_map(move |keyspace| {
+            let unit = move |partition| Unit {
+                keyspace,
+                partition,
+            };
+            partitioning.all().map(unit)
+        });
+        let compare = |unit, after| {
+            let client = self.clone();
+            async move { (unit, client.compare_page(unit, after).await) }
+        };
+        let mut under_way = JoinSet::new();
+        for unit in units.by_ref().take(UNDER_WAY) {
+            under_way.spawn(compare(unit, None));
+        }
+        let (mut doubtful, mut count) = (Vec::new(), 0);
+        while let Some(joined) = under_way.join_next().await {
+            let (unit, page) = joined.map_err(|e| Error::refused(Status::Local, e.to_string()))?;
+            let Compared { keys, doubts, next } = page?;
+            found.keys += u64::from(keys);
+            found.partitions_done += u64::from(next.is_none());
+            if next.is_some() {
+                under_way.spawn(compare(unit, next));
+            } else if let Some(unit) = units.next() {
+                under_way.spawn(compare(unit, None));
+            }
+            count += doubts.len();
+            doubtful.extend((!doubts.is_empty()).then_some((unit, doubts)));
+            if count >= MAX_DOUBTFUL || under_way.is_empty() {
+                self.resolve(&mut doubtful).await?;
+                count = 0;
+                for (unit, doubts) in doubtful.drain(..) {
+                    found.add(&names[&unit.keyspace], doubts);
+                }
+            }
+            report(&found);
+        }
+        Ok(found)
+    }
+
+    async fn compare_page(&self, unit: Unit, after: Option<Key>) -> Result<Compared, Error> {
+        let start = Instant::now();
+        let digests = ReplicaScan {
+            digest_only: true,
+            ..scan_of(unit, after.clone())
+        };
+        let pages = self.ask_replicas(digests).await?;
+        let is_alike = |first: &&ReplicaPage| {
+            let mut all = pages.values();
+            all.all(|page| (page.digest, page.done) == (first.digest, first.done))
+        };
+        let compared = match pages.values().next().filter(is_alike) {
+            Some(page) => Compared {
+                keys: page.digest.map_or(0, |digest| digest.keys),
+                doubts: Doubts::new(),
+                next: end_of(page),
+            },
+            None => {
+                let page = Page::merge(self.ask_replicas(scan_of(unit, after)).await?);
+                let (now, keys) = (self.cluster_time(), page.keys.len() as u32);
+                let doubt = |(key, views)| Some((key, Doubt::of(&views, now)?));
+                Compared {
+                    keys,
+                    doubts: page.keys.into_iter().filter_map(doubt).collect(),
+                    next: page.next,
+                }
+            }
+        };
+        if compared.next.is_some() {
+            sleep_until(start + PACE * compared.keys).await;
+        }
+        Ok(compared)
+    }
+
+    /// Looks at doubtful keys again, and keeps those that differ.
+    async fn resolve(&self, doubtful: &mut Vec<(Unit, Doubts)>) -> Result<(), Error> {
+        for pause in PAUSES {
+            if doubtful.is_empty() {
+                break;
+            }
+            sleep(pause).await;
+            for (unit, doubts) in doubtful.iter_mut() {
+                *doubts = self.look_again(*unit, std::mem::take(doubts)).await?;
+            }
+            doubtful.retain(|(_, doubts)| !doubts.is_empty());
+        }
+        Ok(())
+    }
+
+    async fn look_again(&self, unit: Unit, mut doubts: Doubts) -> Result<Doubts, Error> {
+        let mut kept = Doubts::new();
+        while let Some((first, last)) = doubts.keys().next().zip(doubts.keys().next_back()) {
+            let scan = ReplicaScan {
+                start: first.to_bytes(),
+                end: [last.as_bytes(), &[0]].concat().into(),
+                ..scan_of(unit, None)
+            };
+            let page = Page::merge(self.ask_replicas(scan).await?);
+            let is_shown = |key: &Key| page.next.as_ref().is_none_or(|next| key <= next);
+            let (shown, rest): (Doubts, _) = doubts.into_iter().partition(|(key, _)| is_shown(key));
+            doubts = rest;
+            for (key, mut doubt) in shown {
+                let views = page.keys.get(&key);
+                if views.is_some_and(|views| doubt.stays(views, self.cluster_time())) {
+                    kept.insert(key, doubt);
+                }
+            }
+        }
+        Ok(kept)
+    }
+
+    /// Returns the page of each replica of a partition, and none if the keyspace was dropped.
+    async fn ask_replicas(
+        &self,
+        mut scan: ReplicaScan,
+    ) -> Result<BTreeMap<NodeId, ReplicaPage>, Error> {
+        let mut topology = self.topology();
+        loop {
+            let is_live = topology.live_keyspaces().any(|it| it.id == scan.keyspace);
+            let replicas = topology.replicas(scan.keyspace, scan.first);
+            let Some(replicas) = replicas.filter(|_| is_live) else {
+                return Ok(BTreeMap::new());
+            };
+            (scan.epoch, scan.number) = (topology.epoch, replicas.number);
+            let mut asked = JoinSet::new();
+            for node in replicas.old.iter().map(|holder| holder.node) {
+                let (client, scan) = (self.clone(), scan.clone());
+                asked.spawn(async move { Ok((node, client.ask_replica(node, scan).await?)) });
+            }
+            let error: Error = match asked.join_all().await.into_iter().collect() {
+                Ok(pages) => return Ok(pages),
+                Err(error) => error,
+            };
+            // The partition may have moved.
+            match self.refresh_topology().await {
+                Ok(newer) if newer.epoch > topology.epoch => topology = newer,
+                _ => return Err(error),
+            }
+        }
+    }
+
+    async fn ask_replica(&self, node: NodeId, scan: ReplicaScan) -> Result<ReplicaPage, Error> {
+        let (request, timeout) = (ClientRequest::ReplicaScan(scan), self.core.timeout());
+        let reply = self.core.ask(&request, vec![node], timeout).await;
+        match reply.map_err(|error| away(node, &error))?.body {
+            ReplyBody::ReplicaPage(page) => Ok(page),
+            ReplyBody::Outcome(outcome) => Err(Error::of(outcome)),
+            _ => Err(Error::refused(Status::BadFrame, "the answer is no page")),
+        }
+    }
+}
+
+impl Comparison {
+    fn add(&mut self, keyspace: &str, doubts: Doubts) {
+        self.difference_count += doubts.len() as u64;
+        let room = MAX_NAMED - self.differences.len();
+        let named = doubts.into_iter().take(room).map(|(key, it)| Difference {
+            keyspace: keyspace.to_owned(),
+            key,
+            behind: it.behind,
+            ahead: it.ahead,
+        });
+        self.differences.extend(named);
+    }
+}
+
+impl Page {
+    /// Merges the pages of the replicas, up to where the shortest one ends.
+    fn merge(pages: BTreeMap<NodeId, ReplicaPage>) -> Self {
+        let next = pages.values().filter_map(end_of).min();
+        let absent: Views = pages.keys().map(|node| (*node, View::absent())).collect();
+        let mut keys = BTreeMap::new();
+        for (node, page) in pages {
+            for entry in page.entries {
+                if next.as_ref().is_none_or(|next| entry.key <= *next) {
+                    let views = keys.entry(entry.key).or_insert_with(|| absent.clone());
+                    views.insert(node, entry.view);
+                }
+            }
+        }
+        Self { keys, next }
+    }
+}
+
+impl Doubt {
+    /// Returns `None` if the replicas are equal.
+    fn of(views: &Views, now: Option<Millis>) -> Option<Self> {
+        let held = views.values().map(|view| (view.ballot, view.record.head));
+        let is_lacked = |it: &_| views.values().any(|view| lacks(view, it, now));
+        let mut doubt = Self {
+            shown: held.filter(is_lacked).collect(),
+            behind: BTreeSet::new(),
+            ahead: BTreeSet::new(),
+        };
+        doubt.stays(views, now).then_some(doubt)
+    }
+
+    /// Notes who lacks what the first look showed. Returns whether the key is still doubtful.
+    fn stays(&mut self, views: &Views, now: Option<Millis>) -> bool {
+        let is_behind = |node: &NodeId| self.shown.iter().any(|it| lacks(&views[node], it, now));
+        (self.behind, self.ahead) = views.keys().copied().partition(is_behind);
+        // If nobody has it any more, all have gone on to something else.
+        let mut held = views.values().map(|it| (it.ballot, it.record.head.stamp));
+        let first = held.next();
+        !self.behind.is_empty() && held.any(|it| Some(it) != first)
+    }
+}
+
+/// Whether a replica has neither a record nor a newer one. Promises do not count, and a stub has
+/// the stamp of its value.
+fn lacks(view: &View, (ballot, head): &(Ballot, RecordHead), now: Option<Millis>) -> bool {
+    // The replicas drop an old tombstone one after the other.
+    let is_collectable =
+        |now: Millis| !head.is_live(now) && head.stamp.wall() < now.minus(Times::default().grace);
+    let is_collected = view.record.head.stamp.is_zero() && now.is_some_and(is_collectable);
+    !is_collected && !covers(view, *ballot, head)
+}
+
+/// Returns the key behind which a replica's next page begins.
+fn end_of(page: &ReplicaPage) -> Option<Key> {
+    let last = page.entries.last().filter(|_| !page.done);
+    last.map(|entry| entry.key.clone())
+}
+
+/// Returns a request that still lacks its epoch and number.
+fn scan_of(unit: Unit, after: Option<Key>) -> ReplicaScan {
+    ReplicaScan {
+        keyspace: unit.keyspace,
+        epoch: Default::default(),
+        number: Default::default(),
+        deadline: Millis::NONE,
+        first: unit.partition,
+        last: unit.partition,
+        after,
+        prefix: Bytes::new(),
+        start: Bytes::new(),
+        end: Bytes::new(),
+        limit: PAGE_KEYS,
+        limit_bytes: PAGE_BYTES,
+        want: Want::HEAD,
+        digest_only: false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dunlin_protocol::message::PageEntry;
+    use dunlin_protocol::{PartitionId, Stamp};
+
+    use super::*;
+
+    const SOON: Option<Millis> = Some(Millis(1_000));
+    const DAYS_LATER: Option<Millis> = Some(Millis(200_000_000));
+
+    fn view(stamp: u8, tombstone: bool) -> View {
+        let mut view = View::absent();
+        view.record.head.stamp = Stamp::from_bits(stamp.into());
+        view.record.head.tombstone = tombstone;
+        view
+    }
+
+    fn views(first: View, second: View) -> Views {
+        [(NodeId(1), first), (NodeId(2), second)].into()
+    }
+
+    #[test]
+    fn replica_that_follows_a_busy_key_does_not_differ() {
+        let doubt = Doubt::of(&views(view(2, false), view(1, false)), SOON);
+        let mut doubt = doubt.expect("node 2 is behind");
+        assert!(doubt.stays(&views(view(3, false), view(1, false)), SOON));
+        assert_eq!(doubt.behind, [NodeId(2)].into());
+        assert!(!doubt.stays(&views(view(3, false), view(2, false)), SOON));
+    }
+
+    #[test]
+    fn promises_stubs_and_collected_tombstones_are_no_difference() {
+        let differ = |first, second, now| Doubt::of(&views(first, second), now).is_some();
+        let mut stub = view(1, true);
+        (stub.record.head.expires_at, stub.promised) = (Millis(5), Stamp::from_bits(9));
+        assert!(!differ(stub, view(1, false), SOON));
+        assert!(!differ(view(1, true), View::absent(), DAYS_LATER));
+        assert!(differ(view(1, true), View::absent(), SOON));
+        assert!(differ(view(1, false), View::absent(), DAYS_LATER));
+        assert!(differ(view(2, true), view(1, false), DAYS_LATER));
+    }
+
+    #[test]
+    fn merged_page_ends_where_the_shortest_one_does() {
+        let key = |key: &'static str| Key::new(key).expect("a key");
+        let page = |keys: &[&'static str], done| ReplicaPage {
+            entries: Vec::from_iter(keys.iter().map(|it| PageEntry {
+                partition: PartitionId(0),
+                key: key(it),
+                view: view(1, false),
+            })),
+            done,
+            digest: None,
+        };
+        let pages = [page(&["a", "b"], false), page(&["b", "c"], true)];
+        let merged = Page::merge((1..).map(NodeId).zip(pages).collect());
+        assert_eq!(merged.next, Some(key("b")));
+        assert!(merged.keys.keys().eq(&[key("a"), key("b")]));
+        assert_eq!(merged.keys[&key("a")][&NodeId(2)], View::absent());
+    }
+}

@@ -1,0 +1,121 @@
+//! What `dunlin status` says of catch-up, collection and the background jobs.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use dunlin_client::{Keyspace, NodeId, Topology};
+use dunlin_node::admin::{KeyspaceLag, Lags};
+use serde_json::{Map, Value, json};
+
+use super::or_dash;
+use crate::cli::failure::Failure;
+use crate::cli::output::Output;
+
+/// Maximum number of keyspaces in the table.
+const MOST_ROWS: usize = 20;
+
+pub(super) fn print(lags: &Lags, topology: &Topology, output: &mut Output) -> Result<(), Failure> {
+    for node in topology.members.iter().map(|member| member.id) {
+        if lags.is_catching_up(node) {
+            output.line(format!(
+                "node {node} is catching up: it may lack older writes, and `dunlin repair` waits until it has them"
+            ))?;
+        }
+        if let Some(millis) = lags.down_millis(node) {
+            output.line(format!(
+                "node {node} has been out of reach for {}",
+                time(millis)
+            ))?;
+        }
+    }
+    match lags.is_on() {
+        Some(true) => print_keyspaces(lags, topology, output)?,
+        Some(false) => output.line("replicas do not catch up until `dunlin upgrade finish`")?,
+        None => {}
+    }
+    let jobs = lags.jobs().into_iter().filter(|(_, it)| *it != (0, 0));
+    let jobs: Vec<_> = jobs
+        .map(|(name, (running, waiting))| format!("{name} ({running} running, {waiting} waiting)"))
+        .collect();
+    match jobs.is_empty() {
+        true => Ok(()),
+        false => output.line(format!("background jobs: {}", jobs.join(", "))),
+    }
+}
+
+fn print_keyspaces(lags: &Lags, topology: &Topology, output: &mut Output) -> Result<(), Failure> {
+    let all = topology.live_keyspaces();
+    let mut all: Vec<_> = all.map(|it| (it, lags.of_keyspace(topology, it))).collect();
+    all.sort_by_key(|(_, lag)| Reverse(lag.held_back_by.len() + lag.collection_held_back_by.len()));
+    let behind = |millis: Option<u64>| millis.map_or("unknown".to_owned(), |it| time(it) + " ago");
+    let row = |(keyspace, lag): &(&Keyspace, KeyspaceLag)| {
+        [
+            keyspace.name.clone(),
+            behind(lag.fresh_millis),
+            behind(lag.complete_millis),
+            names(&lag.held_back_by),
+            lag.tombstones.to_string(),
+            names(&lag.collection_held_back_by),
+        ]
+    };
+    let rows: Vec<_> = all.iter().take(MOST_ROWS).map(row).collect();
+    let head = [
+        "KEYSPACE",
+        "FRESH",
+        "COMPLETE",
+        "HELD BACK BY",
+        "TOMBSTONES",
+        "KEPT FOR",
+    ];
+    output.table(head, &rows)?;
+    match all.len() - rows.len() {
+        0 => Ok(()),
+        more => output.line(format!("and {more} more, which --json shows")),
+    }
+}
+
+/// Adds the fields to the object of `dunlin status --json`, whose members and keyspaces are there.
+pub(super) fn add_fields(lags: &Lags, topology: &Topology, object: &mut Map<String, Value>) {
+    object.insert("catch_up".to_owned(), lags.is_on().into());
+    let members = object.get_mut("members").and_then(Value::as_array_mut);
+    for member in members.into_iter().flatten() {
+        let node = NodeId(member["node"].as_u64().unwrap_or_default());
+        let own = lags.of(node);
+        let job = |(name, running, waiting): &(String, u64, u64)| json!({"job": name, "running": running, "waiting": waiting});
+        member["catching_up"] = own.map(|own| own.is_catching_up).into();
+        member["down_millis"] = lags.down_millis(node).into();
+        member["jobs"] = own.map_or(Value::Null, |own| own.jobs.iter().map(job).collect());
+    }
+    let shown = object.get_mut("keyspaces").and_then(Value::as_array_mut);
+    for (shown, keyspace) in shown.into_iter().flatten().zip(topology.live_keyspaces()) {
+        let lag = lags.of_keyspace(topology, keyspace);
+        shown["fresh_millis"] = lag.fresh_millis.into();
+        shown["complete_millis"] = lag.complete_millis.into();
+        shown["held_back_by"] = ids(&lag.held_back_by);
+        shown["tombstones"] = (lags.is_on() == Some(true))
+            .then_some(lag.tombstones)
+            .into();
+        shown["collection_held_back_by"] = ids(&lag.collection_held_back_by);
+    }
+}
+
+pub(crate) fn ids(nodes: &BTreeSet<NodeId>) -> Value {
+    nodes.iter().map(|node| node.0).collect()
+}
+
+/// Names nodes in a table.
+pub(crate) fn names(nodes: &BTreeSet<NodeId>) -> String {
+    let named = (!nodes.is_empty()).then(|| dunlin_protocol::NodeList(nodes).to_string());
+    or_dash(&named.unwrap_or_default())
+}
+
+/// Formats a time roughly.
+fn time(millis: u64) -> String {
+    match millis / 1_000 {
+        0..10 => format!("{:.1} s", millis as f64 / 1e3),
+        seconds @ 10..120 => format!("{seconds} s"),
+        seconds @ 120..7_200 => format!("{} min", seconds / 60),
+        seconds @ 7_200..172_800 => format!("{} h", seconds / 3_600),
+        seconds => format!("{} days", seconds / 86_400),
+    }
+}

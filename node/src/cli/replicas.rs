@@ -1,0 +1,148 @@
+//! `dunlin repair` and `dunlin verify --cluster`.
+
+use std::time::Duration;
+
+use dunlin_client::{Comparison, Difference, RepairProgress};
+use dunlin_membership::abridge;
+use dunlin_protocol::{NodeList, Status};
+use serde_json::{Map, Value};
+
+use super::cluster::{ids, names};
+use super::command::Common;
+use super::context::with_client;
+use super::failure::Failure;
+use super::output::{Output, counted, done, json_bytes};
+use super::progress::Progress;
+
+/// How often a long wait says what it waits for.
+const NOTE_EVERY: Duration = Duration::from_secs(10);
+
+/// Wait until all that was written so far is on all replicas
+///
+/// Replicas catch up by themselves, so nothing has to be scheduled. This command waits for them, in
+/// all keyspaces or in that of --keyspace, for as long as it takes or until --timeout.
+///
+/// The exit code is 5 if a replica is away or the time is over. The message names the node.
+#[derive(clap::Args, Debug)]
+#[command(after_help = "\
+Examples:
+  dunlin repair
+  dunlin repair --keyspace orders --timeout 10m")]
+pub(crate) struct RawRepair {}
+
+/// Runs `dunlin repair` for one keyspace, or for all.
+pub(crate) async fn repair(
+    common: &Common,
+    keyspace: Option<String>,
+    output: &mut Output,
+) -> Result<(), Failure> {
+    let (progress, mut noted) = (Progress::new(common.json, "nodes"), Duration::ZERO);
+    let report = |now: &RepairProgress| {
+        let all = now.nodes.len();
+        progress.set((all - now.waiting.len()) as u64, all as u64, String::new());
+        if !common.json && !now.waiting.is_empty() && now.elapsed >= noted + NOTE_EVERY {
+            noted = now.elapsed;
+            progress.note(&format!("waiting for {}", NodeList(&now.waiting)));
+        }
+    };
+    let limit = common.own_timeout.then_some(common.timeout);
+    let waited = with_client(common, async |client| {
+        Ok(client
+            .await_repair(keyspace.as_deref(), limit, report)
+            .await?)
+    });
+    let waited = waited.await;
+    progress.finish();
+    let waited = waited?;
+    let line = format!(
+        "all that was written before is on all replicas, after {:.1} s (keyspaces: {})",
+        waited.elapsed.as_secs_f64(),
+        abridge(waited.keyspaces.iter().cloned())
+    );
+    let facts = [
+        ("nodes", ids(&waited.nodes)),
+        ("waited_millis", (waited.elapsed.as_millis() as u64).into()),
+        ("keyspaces", waited.keyspaces.into()),
+    ];
+    output.result(&line, facts)
+}
+
+/// Runs `dunlin verify --cluster` for one keyspace, or for all.
+pub(crate) async fn compare(
+    common: &Common,
+    keyspace: Option<String>,
+    output: &mut Output,
+) -> Result<(), Failure> {
+    let progress = Progress::new(common.json, "partitions");
+    let report = |now: &Comparison| {
+        progress.set(
+            now.partitions_done,
+            now.partitions,
+            counted(now.keys, "key"),
+        );
+    };
+    let found = with_client(common, async |client| {
+        Ok(client.compare_replicas(keyspace.as_deref(), report).await?)
+    });
+    let found = found.await;
+    progress.finish();
+    let found = found?;
+    let verdict = match found.difference_count {
+        0 => "all replicas are equal".to_owned(),
+        count => format!("the replicas differ in {}", counted(count, "key")),
+    };
+    let line = format!(
+        "compared {} (keyspaces: {}): {verdict}",
+        counted(found.keys, "key"),
+        abridge(found.keyspaces.iter().cloned())
+    );
+    let failure = (found.difference_count > 0).then(|| {
+        let advice = "Run `dunlin repair`, and compare again";
+        Failure::new(Status::Corruption, verdict)
+            .advice(advice)
+            .told()
+    });
+    if output.is_json() {
+        let mut object = done(&line);
+        let facts = [
+            ("keyspaces", found.keyspaces.into()),
+            ("partitions", found.partitions.into()),
+            ("keys", found.keys.into()),
+            ("difference_count", found.difference_count.into()),
+            (
+                "differences",
+                found.differences.iter().map(object_of).collect::<Value>(),
+            ),
+        ];
+        object.extend(facts.map(|(name, value)| (name.to_owned(), value)));
+        object.extend(failure.iter().flat_map(Failure::to_json));
+        output.object(object)?;
+    } else {
+        let row = |it: &Difference| {
+            [
+                it.keyspace.clone(),
+                it.key.to_string(),
+                names(&it.behind),
+                names(&it.ahead),
+            ]
+        };
+        let rows: Vec<_> = found.differences.iter().map(row).collect();
+        if !rows.is_empty() {
+            output.table(["KEYSPACE", "KEY", "BEHIND", "AHEAD"], &rows)?;
+        }
+        if let more @ 1.. = found.difference_count - rows.len() as u64 {
+            output.line(format!("and {more} more"))?;
+        }
+        output.line(line)?;
+    }
+    failure.map_or(Ok(()), Err)
+}
+
+fn object_of(difference: &Difference) -> Value {
+    Value::Object(Map::from_iter([
+        ("keyspace".to_owned(), difference.keyspace.clone().into()),
+        json_bytes("key", difference.key.as_bytes()),
+        ("behind".to_owned(), ids(&difference.behind)),
+        ("ahead".to_owned(), ids(&difference.ahead)),
+    ]))
+}

@@ -1,0 +1,99 @@
+//! Catch-up, collection and the background jobs.
+
+use dunlin_client::{KeyspaceRepair, NodeId};
+
+use super::page::Page;
+use crate::NodeMetrics;
+
+pub(super) fn write(page: &mut Page, node: &NodeMetrics) {
+    write_keyspaces(page, node);
+    page.gauge(
+        "dunlin_catching_up",
+        "1 if the node may lack older writes that live replicas can give it, 0 if not",
+        f64::from(node.repair.is_catching_up),
+    );
+    let down = node.peers.iter().map(|peer| {
+        let down = node.repair.down.iter().find(|(down, _)| *down == peer.node);
+        let seconds = down.map_or(0.0, |(_, millis)| *millis as f64 / 1e3);
+        (vec![("peer", peer.node.to_string())], seconds)
+    });
+    let help = "How long this node has taken the peer for down, or 0";
+    page.gauges("dunlin_peer_down_seconds", help, down);
+    let jobs = || {
+        node.jobs
+            .iter()
+            .map(|it| (vec![("kind", it.name.to_owned())], it))
+    };
+    page.gauges(
+        "dunlin_jobs_running",
+        "Tasks of a background job that run",
+        jobs().map(|(labels, job)| (labels, job.running as f64)),
+    );
+    page.gauges(
+        "dunlin_jobs_waiting",
+        "Tasks of a background job that wait for their turn",
+        jobs().map(|(labels, job)| (labels, job.waiting as f64)),
+    );
+    page.counter(
+        "dunlin_catch_up_keys",
+        "Records that catch-up got from other replicas. This one may have had some of them",
+        node.counters.listed_keys,
+    );
+    page.counter(
+        "dunlin_catch_up_bytes",
+        "Size of the keys and values that catch-up got from other replicas",
+        node.counters.listed_bytes,
+    );
+    page.counter(
+        "dunlin_settled_keys",
+        "Keys with an abandoned serial write that this node had settled",
+        node.counters.settled_keys,
+    );
+    page.counter(
+        "dunlin_collected_keys",
+        "Deleted and expired keys that this node has dropped from all their replicas",
+        node.counters.collected_keys,
+    );
+}
+
+fn write_keyspaces(page: &mut Page, node: &NodeMetrics) {
+    let keyspaces = || {
+        let all = node.repair.keyspaces.iter().filter(|_| node.repair.is_on);
+        all.filter_map(|it| {
+            let (_, name) = node.keyspaces.iter().find(|(id, _)| *id == it.keyspace)?;
+            Some((vec![("keyspace", name.clone())], it))
+        })
+    };
+    let seconds = |millis: Option<u64>| millis.map_or(f64::INFINITY, |it| it as f64 / 1e3);
+    page.gauges(
+        "dunlin_lag_fresh_seconds",
+        "The node has all writes at a quorum that are older than this. Infinite if it is not known",
+        keyspaces().map(|(labels, it)| (labels, seconds(it.fresh_millis))),
+    );
+    page.gauges(
+        "dunlin_lag_complete_seconds",
+        "The node has all writes at any level that are older than this. Infinite if it is not known",
+        keyspaces().map(|(labels, it)| (labels, seconds(it.complete_millis))),
+    );
+    page.gauges(
+        "dunlin_tombstones",
+        "Tombstones, and stubs of expired values, that wait on this node to be collected",
+        keyspaces().map(|(labels, it)| (labels, it.tombstones as f64)),
+    );
+    let held_back = |by: fn(&KeyspaceRepair) -> Option<NodeId>| {
+        keyspaces().map(move |(mut labels, it)| {
+            labels.push(("peer", by(it).map_or_else(String::new, |it| it.to_string())));
+            (labels, f64::from(by(it).is_some()))
+        })
+    };
+    page.gauges(
+        "dunlin_lag_held_back",
+        "1 with the replica, perhaps this one, that keeps the complete lag above 5 s. Otherwise 0",
+        held_back(KeyspaceRepair::unusual_lag_by),
+    );
+    page.gauges(
+        "dunlin_collection_held_back",
+        "1 with the replica that keeps tombstones from being collected. Otherwise 0",
+        held_back(|it| it.collection_held_back_by),
+    );
+}
