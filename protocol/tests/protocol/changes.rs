@@ -1,6 +1,9 @@
 //! Any [`Change`], and what nodes say to each other while data move, for property tests.
 
-use dunlin_protocol::message::{ClientRequest, Partitions, PeerReplyBody, PeerRequest};
+use dunlin_protocol::message::{
+    AskRoots, ClientRequest, Cut, Partitions, PeerReplyBody, PeerRequest, RepairReply,
+    RepairRequest, Roots, Unit,
+};
 use dunlin_protocol::{
     Change, DataId, Epoch, KeyPrefix, KeyspaceId, Member, MemberChange, Moving, NodeId,
     PartitionId, Setting,
@@ -76,6 +79,7 @@ pub(crate) fn about_change() -> impl Strategy<Value = PeerRequest> {
     let some = (any::<u32>(), vec(one, 0..5));
     prop_oneof![
         change().prop_map(PeerRequest::Change),
+        ask_roots().prop_map(|asked| PeerRequest::Repair(RepairRequest::Roots(asked))),
         some.prop_map(|(keyspace, partitions)| {
             let keyspace = KeyspaceId(keyspace);
             PeerRequest::FindEmpty(Partitions {
@@ -90,8 +94,45 @@ pub(crate) fn short_reply() -> impl Strategy<Value = PeerReplyBody> {
     let partitions = vec(any::<u16>().prop_map(PartitionId), 0..5);
     prop_oneof![
         Just(PeerReplyBody::Pong),
+        roots().prop_map(|roots| PeerReplyBody::Repair(RepairReply::Roots(roots))),
         partitions.prop_map(PeerReplyBody::Empty),
     ]
+}
+
+fn ask_roots() -> impl Strategy<Value = AskRoots> {
+    let all = (
+        any::<(u64, u64, bool, Option<u64>)>(),
+        vec(any::<(u32, u32)>(), 0..5),
+    );
+    all.prop_map(|((from, epoch, is_behind, second), spans)| AskRoots {
+        from: NodeId(from),
+        epoch: Epoch(epoch),
+        is_behind,
+        second,
+        spans,
+    })
+}
+
+fn roots() -> impl Strategy<Value = Roots> {
+    let unit = any::<(u32, u16)>().prop_map(|(keyspace, partition)| Unit {
+        keyspace: KeyspaceId(keyspace),
+        partition: PartitionId(partition),
+    });
+    let lists = (vec(unit, 0..5), vec(any::<Option<u128>>(), 0..5));
+    (any::<(u64, u64, u64, Option<u32>)>(), lists).prop_map(|(numbers, (unsettled, digests))| {
+        let (stored_at, position, second, pending_millis) = numbers;
+        let stored_at = dunlin_protocol::Millis(stored_at);
+        Roots {
+            cut: Cut {
+                stored_at,
+                position,
+            },
+            second,
+            pending_millis,
+            unsettled,
+            digests,
+        }
+    })
 }
 
 fn moving() -> impl Strategy<Value = Moving> {

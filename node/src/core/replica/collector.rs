@@ -1,5 +1,5 @@
-//! [`ChunkCollector`]: removes the chunks that no key of this replica names any more (docs/protocol.md
-//! 2.9).
+//! [`ChunkCollector`]: removes the chunks that no key of this replica names any more
+//! (docs/protocol.md 2.9).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

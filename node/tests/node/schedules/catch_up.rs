@@ -84,9 +84,9 @@ fn node_that_was_away_gets_the_difference_once() {
         .for_each(|key| write(&mut net, 0, put(key, "1", Level::Quorum)));
     write(&mut net, 0, put("long", &"x".repeat(20_000), Level::Quorum));
     net.pass_seconds(20);
+    rejoin(&mut net);
     // Its cursors are on its disk.
     net.lose_power(2);
-    rejoin(&mut net);
     net.pass_seconds(5);
     old.iter()
         .chain(&new)
