@@ -94,11 +94,11 @@ fn node_that_was_away_gets_the_difference_once() {
     assert_equal(&net, "long");
     net.pass_seconds(3);
     assert_eq!(listed(&net)[2], 61);
-    assert!((0..3).all(|node| {
-        progress(&net, node)
-            .complete_millis
-            .is_some_and(|it| it < 5_000)
-    }));
+    for node in 0..3 {
+        // All know that they have what was written before the return, 8 s ago.
+        let lag = progress(&net, node).complete_millis;
+        assert!(lag.is_some_and(|lag| lag < 8_000), "{node}: {lag:?}");
+    }
 }
 
 #[test]
