@@ -45,6 +45,17 @@ pub enum Kind {
         /// By how long, on average.
         by: Duration,
     },
+    /// The links between a node and some other sites lose or delay packets, in both directions.
+    BadLinks {
+        /// Number of the node.
+        node: usize,
+        /// The other ends of the links.
+        others: Vec<Site>,
+        /// The probability that a packet is lost. 1 cuts the links.
+        loss: f64,
+        /// How much longer packets take, on average.
+        by: Duration,
+    },
     /// A node crashes, and starts again when the fault ends. Mostly its machine loses power, and
     /// with it what was not synced to the disk. Sometimes only the process is killed.
     Crash {
@@ -108,6 +119,7 @@ impl Kind {
         match self {
             Self::Partition { one } | Self::OneWay { from: one } => one.clone(),
             Self::SlowNetwork { site, .. } => site.iter().copied().collect(),
+            Self::BadLinks { node, others, .. } => [&[Site::Node(*node)], &others[..]].concat(),
             Self::Noise { .. } | Self::CrashAfter { .. } => Vec::new(),
             Self::Crash { node }
             | Self::Pause { node }
@@ -125,6 +137,10 @@ impl Kind {
         let sites = match self {
             Self::Partition { one } | Self::OneWay { from: one } => one.as_mut_slice(),
             Self::SlowNetwork { site, .. } => site.as_mut_slice(),
+            Self::BadLinks { node, others, .. } => {
+                *node = other(*node);
+                others.as_mut_slice()
+            }
             Self::Noise { .. } | Self::CrashAfter { .. } => return,
             Self::Crash { node }
             | Self::Pause { node }

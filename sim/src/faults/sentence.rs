@@ -57,6 +57,18 @@ impl fmt::Display for Kind {
                 "packets from and to {site} take about {} ms longer",
                 by.as_millis()
             ),
+            Self::BadLinks {
+                node,
+                others,
+                loss,
+                by,
+            } => write!(
+                f,
+                "between node {node} and {}, {} of the packets are lost, and the others take about {} ms longer",
+                list(others),
+                percent(*loss),
+                by.as_millis()
+            ),
             Self::Crash { node } => write!(f, "node {node} has crashed"),
             Self::CrashAfter {
                 mark: Mark::Proposes,

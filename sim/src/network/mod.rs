@@ -37,9 +37,32 @@ pub(crate) enum Effect {
     Noise(Noise),
     /// Packets take longer: those from and to a site, or all.
     Slow { site: Option<Site>, by: Duration },
+    /// Packets between two sites are lost with this probability, or take longer.
+    Link {
+        ends: [Site; 2],
+        loss: f64,
+        by: Duration,
+    },
 }
 
 impl Effect {
+    /// Returns the probability of loss and the delay, if this is an effect on that link.
+    fn on_link(&self, from: Site, to: Site) -> Option<(f64, Duration)> {
+        match *self {
+            Self::Link { ends, loss, by } if ends == [from, to] || ends == [to, from] => {
+                Some((loss, by))
+            }
+            _ => None,
+        }
+    }
+
+    fn delay(&self, from: Site, to: Site) -> Option<Duration> {
+        match *self {
+            Self::Slow { site, by } if site.is_none_or(|it| it == from || it == to) => Some(by),
+            _ => Some(self.on_link(from, to)?.1).filter(|by| !by.is_zero()),
+        }
+    }
+
     fn blocks(&self, from: Site, to: Site) -> bool {
         match self {
             Self::Cut { one, both } => match (one.contains(&from), one.contains(&to)) {
@@ -256,7 +279,11 @@ impl Network {
             }
             return Some("nobody");
         }
-        let blocks = |(fault, effect): &(usize, Effect)| effect.blocks(from, to).then_some(*fault);
+        let blocks = |(fault, effect): &(usize, Effect)| {
+            let link = effect.on_link(from, to);
+            let is_lost = link.is_some_and(|(loss, _)| self.random.chance(loss));
+            (is_lost || effect.blocks(from, to)).then_some(*fault)
+        };
         if let Some(fault) = self.effects.iter().find_map(blocks) {
             self.hit(fault, 1);
             return Some("blocked");
@@ -281,9 +308,8 @@ impl Network {
         let usual = self.distances.between(from, to);
         let mut latency = usual.mul_f64(0.9 + 0.3 * self.random.fraction());
         for i in 0..self.effects.len() {
-            if let (fault, Effect::Slow { site, by }) = &self.effects[i]
-                && site.is_none_or(|site| site == from || site == to)
-            {
+            let (fault, effect) = &self.effects[i];
+            if let Some(by) = effect.delay(from, to) {
                 latency += by.mul_f64(0.5 + self.random.fraction());
                 self.traffic.delayed += 1;
                 let fault = *fault;

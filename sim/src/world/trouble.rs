@@ -163,6 +163,15 @@ impl World {
             }
             Kind::Noise { noise } => network.add(number, Effect::Noise(noise)),
             Kind::SlowNetwork { site, by } => network.add(number, Effect::Slow { site, by }),
+            Kind::BadLinks {
+                node,
+                others,
+                loss,
+                by,
+            } => {
+                let links = others.into_iter().map(|other| [Site::Node(node), other]);
+                links.for_each(|ends| network.add(number, Effect::Link { ends, loss, by }));
+            }
             Kind::CrashAfter { mark } => self.hunted.borrow_mut().push((mark, number)),
             other => {
                 // The machines use the network, too.
@@ -207,6 +216,7 @@ impl World {
             | Kind::OneWay { .. }
             | Kind::Noise { .. }
             | Kind::SlowNetwork { .. }
+            | Kind::BadLinks { .. }
             | Kind::CrashAfter { .. } => {}
         }
     }
@@ -247,6 +257,7 @@ impl World {
             | Kind::OneWay { .. }
             | Kind::Noise { .. }
             | Kind::SlowNetwork { .. }
+            | Kind::BadLinks { .. }
             | Kind::FailingDisk { .. }
             | Kind::Rot { .. } => {}
         }
