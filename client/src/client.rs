@@ -283,6 +283,12 @@ impl Client {
         self.core.attempts_sent()
     }
 
+    /// Returns the nodes that this client asks last, because they were slow or refused requests
+    /// while other nodes did well.
+    pub fn avoided_nodes(&self) -> Vec<NodeId> {
+        self.core.avoided_nodes()
+    }
+
     /// Returns the node that answered when this client connected.
     pub fn contacted_node(&self) -> NodeId {
         self.core.contacted()

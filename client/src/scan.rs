@@ -357,7 +357,8 @@ impl Pages {
         let observer = core.options().observer.as_deref();
         let number = observer.map_or(0, |observer| observer.page_began(&request));
         let request = ClientRequest::Scan(request);
-        let page = match core.ask(&request, nodes, timeout).await.map(|r| r.body) {
+        let reply = core.ask_page(&request, nodes, timeout).await;
+        let page = match reply.map(|reply| reply.body) {
             Ok(ReplyBody::Page(page)) => Ok(page),
             Ok(ReplyBody::Outcome(outcome)) => Err(Error::of(outcome)),
             Ok(_) => Err(Error::refused(Status::BadFrame, "the answer is not a page")),

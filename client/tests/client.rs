@@ -488,3 +488,26 @@ fn a_client_works_on_every_runtime_and_its_futures_can_be_sent() {
         }));
     }
 }
+
+#[tokio::test]
+async fn a_node_that_refuses_everything_gets_only_probes() {
+    for status in [Status::Overloaded, Status::StorageFailed] {
+        let cluster = Cluster::start(3, move |_, node, _| match node {
+            NodeId(1) => outcome(status),
+            _ => outcome(Status::NotFound),
+        });
+        let client = Client::connect(cluster.options()).await.expect("connected");
+        let avoiding = async {
+            while !client.avoided_nodes().contains(&NodeId(1)) {
+                client.get("k").await.expect("another node answers");
+            }
+        };
+        let avoided = tokio::time::timeout(Duration::from_secs(20), avoiding).await;
+        avoided.expect("the node is avoided");
+        for _ in 0..30 {
+            client.get("later").await.expect("answered");
+        }
+        let mut refused = cluster.log().into_iter().filter(|it| it.0 == NodeId(1));
+        assert!(refused.all(|(_, request)| operation(&request).key.as_bytes() != b"later"));
+    }
+}

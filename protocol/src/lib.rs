@@ -6,6 +6,7 @@
 //! - [`register`] has the rule of a replica, and judges what several replicas show.
 //! - [`message`], [`codec`] and [`frame`] are the wire format.
 //! - A [`Topology`] says which members hold which keys.
+//! - [`Outliers`] finds the nodes that are slow or half dead.
 //! - [`forms`] parses what people type and save.
 //!
 //! The crate does no I/O and reads no clock. Times and seeds are arguments. The rules are those of
@@ -29,6 +30,7 @@ mod mutation;
 mod node_list;
 mod operation;
 mod outgoing;
+mod outliers;
 mod random;
 mod receipt;
 mod record;
@@ -57,6 +59,7 @@ pub use mutation::{Edit, Expiry, Mutation};
 pub use node_list::NodeList;
 pub use operation::{Action, Counts, Operation, Outcome};
 pub use outgoing::Outgoing;
+pub use outliers::{Outliers, Traffic};
 pub use random::SplitMix;
 pub use receipt::Receipt;
 pub use record::{Ancestor, Attributes, Content, Record, RecordHead};

@@ -1,15 +1,60 @@
 //! Requests that are no operations on a key: they go to one node after the other.
 
+use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::task::Poll;
 use std::time::Duration;
 
 use dunlin_protocol::message::{ClientReply, ClientRequest, ReplyBody, Upgrade};
-use dunlin_protocol::{Epoch, Millis, NodeId, Outcome, Status};
+use dunlin_protocol::{Epoch, Level, Millis, NodeId, Outcome, Status};
 
-use super::{Core, PAUSE};
+use super::{Core, PAUSE, Shape};
 use crate::error::{ConnectError, Error};
 
+/// The shortest time after which a second node is asked for a page.
+const LEAST_HEDGE: Duration = Duration::from_millis(200);
+
 impl Core {
+    /// Asks for a page of a scan. If the first node is late with it, asks the others as well.
+    pub(crate) async fn ask_page(
+        &self,
+        request: &ClientRequest,
+        nodes: Vec<NodeId>,
+        timeout: Duration,
+    ) -> Result<ClientReply, Error> {
+        let order = self.in_order(&nodes);
+        let mut first = pin!(self.ask(request, nodes, timeout));
+        if order.len() < 2 || self.prefers_contacted.load(Ordering::Relaxed) {
+            return first.await;
+        }
+        let after = LEAST_HEDGE.max(self.avoidance.page_late_after(order[0]));
+        let mut second = pin!(async {
+            tokio::time::sleep(after).await;
+            let left = timeout.saturating_sub(after);
+            match self.ask(request, order[1..].to_vec(), left).await {
+                Ok(reply) if matches!(reply.body, ReplyBody::Page(_)) => Ok(reply),
+                // The first request asks these nodes, too, and tells why they fail.
+                _ => std::future::pending().await,
+            }
+        });
+        poll_fn(|context| match first.as_mut().poll(context) {
+            Poll::Pending => second.as_mut().poll(context),
+            ready => ready,
+        })
+        .await
+    }
+
+    /// Returns the nodes with those last that did not answer recently or have no connection.
+    fn in_order(&self, nodes: &[NodeId]) -> Vec<NodeId> {
+        let mut order = nodes.to_vec();
+        self.prefer_connected(&mut order);
+        let (now, session) = (self.ticks.now(), self.session());
+        order.sort_by_key(|node| session.is_silent(*node, now) || session.is_tried(*node, now));
+        order
+    }
+
     /// Sends a request that can be repeated to one node after the other until one answers.
     ///
     /// If none does, the error says why there was no connection, as far as that is known. It is
@@ -28,15 +73,7 @@ impl Core {
         );
         let mut is_open = false;
         loop {
-            let mut order = nodes.clone();
-            self.prefer_connected(&mut order);
-            {
-                let (now, session) = (self.ticks.now(), self.session());
-                order.sort_by_key(|node| {
-                    session.is_silent(*node, now) || session.is_tried(*node, now)
-                });
-            }
-            for node in order {
+            for node in self.in_order(&nodes) {
                 let left = deadline.since(self.ticks.now());
                 if left.is_zero() {
                     break;
@@ -114,7 +151,17 @@ impl Core {
             return Err(None);
         };
         *is_sent = true;
-        let Ok(reply) = pending.await else {
+        let timing = match request {
+            ClientRequest::Scan(scan) if scan.level != Some(Level::All) => {
+                self.avoidance.time(node, Shape::PAGE)
+            }
+            _ => None,
+        };
+        let reply = pending.await;
+        if let Some(timing) = timing {
+            timing.end(reply.as_ref().ok());
+        }
+        let Ok(reply) = reply else {
             return Err(None);
         };
         let now = self.ticks.now();

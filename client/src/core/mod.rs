@@ -1,6 +1,7 @@
 //! `Core`: the state that all clones of a client share. It sends the requests.
 
 mod asking;
+mod avoiding;
 mod transfer;
 
 use std::future::{Future, poll_fn};
@@ -17,6 +18,7 @@ use dunlin_protocol::{
 };
 use tokio::sync::Semaphore;
 
+use self::avoiding::{Avoidance, Shape, Timing};
 use crate::attempts::{Attempts, Event, Step};
 use crate::error::{Error, ProtocolError};
 use crate::jitter::Jitter;
@@ -48,6 +50,7 @@ pub(crate) struct Core {
     /// Whether requests go to that node first.
     prefers_contacted: AtomicBool,
     session: Mutex<Session>,
+    avoidance: Avoidance,
     ticks: Ticks,
     topology: Mutex<Arc<Topology>>,
     /// Held while the topology is being fetched.
@@ -92,6 +95,7 @@ impl Core {
             contacted,
             prefers_contacted: AtomicBool::new(false),
             session: Mutex::new(session),
+            avoidance: Avoidance::new(ticks),
             ticks,
             topology: Mutex::new(Arc::new(topology)),
             fetching: tokio::sync::Mutex::default(),
@@ -180,9 +184,29 @@ impl Core {
 
     /// Returns the nodes to ask for a page of a scan, in order of preference.
     pub(crate) fn route_to_page(&self, request: &ScanRequest) -> Vec<NodeId> {
-        let mut nodes = Route::of_page(request, &self.topology(), self.next_turn()).nodes;
-        self.put_preferred_first(&mut nodes);
+        let topology = self.topology();
+        let mut nodes = Route::of_page(request, &topology, self.next_turn()).nodes;
+        self.arrange(&mut nodes, &topology, request.keyspace);
         nodes
+    }
+
+    /// Returns the nodes to ask for an operation, in order of preference.
+    fn route(&self, operation: &Operation, topology: &Topology, turn: usize) -> Route {
+        let mut route = Route::of(operation, topology, turn);
+        self.arrange(&mut route.nodes, topology, operation.keyspace);
+        self.prefer_connected(&mut route.nodes);
+        route
+    }
+
+    /// Puts the avoided nodes last and probes them. The node that the program prefers stays first.
+    fn arrange(&self, nodes: &mut Vec<NodeId>, topology: &Topology, keyspace: KeyspaceId) {
+        self.avoidance.arrange(nodes);
+        self.avoidance.probe(&self.pool, topology, keyspace);
+        self.put_preferred_first(nodes);
+    }
+
+    pub(crate) fn avoided_nodes(&self) -> Vec<NodeId> {
+        self.avoidance.ejected()
     }
 
     pub(crate) fn contacted(&self) -> NodeId {
@@ -251,9 +275,7 @@ impl Core {
         };
 
         let turn = self.next_turn();
-        let mut route = Route::of(&operation, &self.topology(), turn);
-        self.put_preferred_first(&mut route.nodes);
-        self.prefer_connected(&mut route.nodes);
+        let route = self.route(&operation, &self.topology(), turn);
         operation.epoch = route.epoch;
         let mut attempts = Attempts::new(
             operation,
@@ -290,9 +312,7 @@ impl Core {
                         .refresh(attempts.operation().epoch, left.min(ANSWER_TIMEOUT * 2))
                         .await;
                     let topology = fetched.unwrap_or_else(|_| self.topology());
-                    let mut route = Route::of(attempts.operation(), &topology, turn);
-                    self.put_preferred_first(&mut route.nodes);
-                    self.prefer_connected(&mut route.nodes);
+                    let route = self.route(attempts.operation(), &topology, turn);
                     attempts.refreshed(self.ticks.now(), route.epoch, route.nodes);
                 }
             }
@@ -313,7 +333,9 @@ impl Core {
             ) {
                 Ok(pending) => {
                     self.sent.fetch_add(1, Ordering::Relaxed);
-                    flights.sent.push((attempt, pending));
+                    let shape = Shape::of(attempts.operation(), &self.topology());
+                    let timing = shape.and_then(|shape| self.avoidance.time(node, shape));
+                    flights.sent.push((attempt, pending, timing));
                 }
                 Err(Closed) => self.report(attempts, attempt, Event::NotSent),
             }
@@ -386,7 +408,8 @@ impl Core {
         let request = ClientRequest::Topology {
             epoch: present.epoch,
         };
-        let members = present.members.iter().map(|m| m.id).collect();
+        let mut members: Vec<_> = present.members.iter().map(|m| m.id).collect();
+        self.avoidance.arrange(&mut members);
         let asked = self
             .ask(&request, members, deadline.since(self.ticks.now()) / 2)
             .await;
@@ -446,6 +469,8 @@ impl Core {
             *topology = Arc::new(newer);
             self.pool.retain(|node| topology.member(node).is_some());
             self.bulk.retain(|node| topology.member(node).is_some());
+            self.avoidance
+                .retain(|node| topology.member(node).is_some());
             self.session()
                 .retain(|node| topology.member(node).is_some());
         }
@@ -482,7 +507,7 @@ pub(crate) fn decode_topology(bytes: &[u8]) -> Result<Topology, ProtocolError> {
 /// The attempts of one operation that wait for a reply or for a connection.
 #[derive(Default)]
 struct Flights {
-    sent: Vec<(u32, PendingReply)>,
+    sent: Vec<(u32, PendingReply, Option<Timing>)>,
     connecting: Option<(u32, Dialing)>,
 }
 
@@ -493,10 +518,11 @@ impl Flights {
     async fn next(&mut self, until: tokio::time::Instant) -> Option<(u32, Event)> {
         let happens = poll_fn(|context| {
             for at in 0..self.sent.len() {
-                let (attempt, pending) = &mut self.sent[at];
-                if let Poll::Ready(reply) = Pin::new(pending).poll(context) {
-                    let attempt = *attempt;
-                    self.sent.swap_remove(at);
+                if let Poll::Ready(reply) = Pin::new(&mut self.sent[at].1).poll(context) {
+                    let (attempt, _, timing) = self.sent.swap_remove(at);
+                    if let Some(timing) = timing {
+                        timing.end(reply.as_ref().ok());
+                    }
                     return Poll::Ready((attempt, reply.map_or(Event::Lost, Event::Reply)));
                 }
             }

@@ -114,8 +114,8 @@ impl Core {
     }
 
     /// Returns the nodes to ask for a chunk. Those that did not answer recently come last, and
-    /// before them those without a connection. The others are the replicas, near ones first, and
-    /// then nodes without a replica. Equally near ones take turns.
+    /// before them those without a connection and the slow ones. The others are the replicas, near
+    /// ones first, and then nodes without a replica. Equally near ones take turns.
     fn nearest(&self, operation: &Operation) -> Vec<NodeId> {
         let topology = self.topology();
         let turn = self.next_turn();
@@ -132,12 +132,19 @@ impl Core {
             let live = self.pool.live(node).or_else(|| self.bulk.live(node));
             live.is_some()
         };
+        let slow = self.avoidance.ejected();
         let (now, session) = (self.ticks.now(), self.session());
         nodes.sort_by_cached_key(|node| {
             let far = round_trip(*node).filter(|it| *it > least.unwrap_or_default() * 2 + NEAR);
             let is_avoided = session.is_silent(*node, now) || session.is_tried(*node, now);
             let is_other = !route.nodes[..route.replicas].contains(node);
-            (is_avoided, !is_connected(*node), is_other, far)
+            (
+                is_avoided,
+                !is_connected(*node),
+                slow.contains(node),
+                is_other,
+                far,
+            )
         });
         nodes
     }

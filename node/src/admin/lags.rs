@@ -65,6 +65,12 @@ impl Lags {
         times.map(|(_, millis)| *millis).max()
     }
 
+    /// Returns the members that ask this one last, because it is slow or refuses requests.
+    pub fn avoided_by(&self, node: NodeId) -> BTreeSet<NodeId> {
+        let avoiding = self.0.iter().filter(|(_, it)| it.avoided.contains(&node));
+        avoiding.map(|(by, _)| *by).collect()
+    }
+
     /// Returns how far a keyspace is.
     pub fn of_keyspace(&self, topology: &Topology, keyspace: &Keyspace) -> KeyspaceLag {
         let told = self.0.iter().filter_map(|(node, status)| {

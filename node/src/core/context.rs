@@ -1,11 +1,14 @@
 //! [`Context`]: what the coordinator and the jobs use while the node handles one input.
 
+use std::time::Duration;
+
 use dunlin_membership::Placement;
 use dunlin_protocol::message::PeerRequest;
-use dunlin_protocol::{Answer, HybridClock, NodeId, Now, Times};
+use dunlin_protocol::{Answer, HybridClock, NodeId, Now, Outliers, Times, Traffic};
 
+use crate::core::avoidance::shape_of;
 use crate::core::counters::Counters;
-use crate::core::dispatch::{Dispatch, Reply, RequestId};
+use crate::core::dispatch::{Dispatch, Owner, Reply, RequestId};
 use crate::core::outbox::Outbox;
 use crate::core::peers::Peers;
 use crate::core::replica::{Asker, Replica};
@@ -30,6 +33,7 @@ impl Context<'_> {
     pub(crate) fn send(&mut self, to: NodeId, id: RequestId, request: &PeerRequest) {
         if to != self.me {
             if !self.out.request(to, id.0, request) {
+                self.peers.avoidance.not_sent(to, id.0, self.now.tick);
                 self.dispatch.push_reply(id, Reply::Answer(Answer::NotSent));
             }
             return;
@@ -39,8 +43,58 @@ impl Context<'_> {
             .replica
             .serve(wall, placement, self.clock, asker, request);
         if let Some((_, body)) = answered {
+            self.peers.avoidance.replied(to, id.0, &body, self.now.tick);
             self.dispatch.push_reply(id, body.into());
         }
+    }
+
+    /// Sends a request of the coordinator to a replica, which is judged by its answer. A read also
+    /// goes to the ejected replicas for which a probe is due.
+    pub(crate) fn ask(&mut self, to: NodeId, id: RequestId, request: &PeerRequest) {
+        let now = self.now.tick;
+        self.peers.avoidance.sent(to, id.0, request, now);
+        self.send(to, id, request);
+        let (keyspace, partition) = match request {
+            PeerRequest::Register(call) => (call.keyspace, call.partition),
+            PeerRequest::Scan(scan) => (scan.keyspace, scan.first),
+            _ => return,
+        };
+        for (node, traffic) in self.peers.avoidance.replicas.ejections() {
+            let list = self.placement.preference_list(keyspace, partition);
+            let replicas = &mut self.peers.avoidance.replicas;
+            // Every write reaches the node anyway.
+            if traffic != Traffic::Write
+                && shape_of(request).is_some_and(|(kind, _)| kind == traffic)
+                && list.is_some_and(|list| list.number_of(node).is_some())
+                && replicas.take_probe(node, traffic, Outliers::PROBE_GAP, now)
+            {
+                self.probe(node, request);
+            }
+        }
+    }
+
+    /// Pings the nodes whose last ping is answered and `gap` old, to compare them as proposers.
+    pub(crate) fn ping(&mut self, nodes: &[NodeId], gap: Duration) {
+        let now = self.now.tick;
+        for node in nodes.iter().copied() {
+            let proposers = &mut self.peers.avoidance.proposers;
+            if !proposers.take_probe(node, Traffic::Read, gap, now) {
+                continue;
+            }
+            if node == self.me {
+                proposers.sent(node, Traffic::Read, 0, Duration::ZERO, now);
+                proposers.answered(node, 0, Duration::ZERO, now);
+            } else {
+                self.probe(node, &PeerRequest::Ping);
+            }
+        }
+    }
+
+    /// Sends a request whose answer serves only to judge the node.
+    fn probe(&mut self, to: NodeId, request: &PeerRequest) {
+        let id = RequestId::new(self.dispatch.draw(Owner::Nobody), 0);
+        self.peers.avoidance.sent(to, id.0, request, self.now.tick);
+        self.send(to, id, request);
     }
 
     /// Sends a request to a peer, if that is possible. Nobody waits for the reply.

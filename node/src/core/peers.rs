@@ -8,10 +8,13 @@ use dunlin_protocol::{
 };
 use dunlin_quorum::Latency;
 
+use crate::core::avoidance::Avoidance;
+
 /// The other nodes as this one sees them.
 #[derive(Debug)]
 pub(crate) struct Peers {
     me: NodeId,
+    pub(crate) avoidance: Avoidance,
     connected: BTreeMap<NodeId, BootNumber>,
     down: BTreeSet<NodeId>,
     latencies: BTreeMap<NodeId, Latency>,
@@ -34,6 +37,7 @@ impl Peers {
     pub(crate) fn new(me: NodeId) -> Self {
         Self {
             me,
+            avoidance: Avoidance::new(me),
             connected: BTreeMap::new(),
             down: BTreeSet::new(),
             latencies: BTreeMap::new(),
@@ -56,6 +60,7 @@ impl Peers {
     pub(crate) fn disconnect(&mut self, node: NodeId) {
         self.connected.remove(&node);
         self.latencies.remove(&node);
+        self.avoidance.reset(node);
     }
 
     /// Notes how much a member has counted, and forgets what those have that are no members.
@@ -146,7 +151,7 @@ impl Peers {
     /// Whether a node can decide operations, as far as is known.
     pub(crate) fn is_responsive(&self, node: NodeId) -> bool {
         let is_away = self.suspected.contains(&node) || self.resting.contains(&node);
-        self.is_alive(node) && !is_away
+        self.is_alive(node) && !is_away && !self.avoidance.is_bad_proposer(node)
     }
 
     /// Adds a measured round trip.
@@ -170,11 +175,13 @@ impl Peers {
     }
 
     /// The replicas of a preference list by distance: first this node, then the others by round
-    /// trip. While the replicas change, those come first that make the smallest quorum.
+    /// trip. Avoided ones come last. While the replicas change, those come first that make the
+    /// smallest quorum.
     pub(crate) fn order(&self, list: &PreferenceList) -> Vec<usize> {
         let mut order: Vec<usize> = (0..list.nodes.len()).collect();
         order.sort_by_key(|r| {
             (
+                self.avoidance.replicas.is_avoided(list.nodes[*r]),
                 list.nodes[*r] != self.me,
                 self.round_trip(list.nodes[*r]),
                 *r,
@@ -218,19 +225,34 @@ impl Peers {
         self.hedge_after(order.iter().take(need).map(|r| list.nodes[*r]))
     }
 
-    /// How long a write that has failed waits for the remaining replicas, to learn whether any of
-    /// them stored it.
+    /// How long a replica may be silent. The round trips of ejected ones do not count.
     pub(crate) fn patience(&self, list: &PreferenceList) -> Duration {
-        self.hedge_after(list.nodes.iter().copied())
+        self.hedge_after(self.not_ejected(list))
+    }
+
+    /// How long a write that has failed waits for the remaining replicas, to learn whether any of
+    /// them stored it. If one is ejected, each write would wait in vain, so the wait is short.
+    pub(crate) fn write_patience(&self, list: &PreferenceList) -> Duration {
+        match self.not_ejected(list).count() < list.nodes.len() {
+            true => self.slowest(self.not_ejected(list)),
+            false => self.patience(list),
+        }
+    }
+
+    fn not_ejected(&self, list: &PreferenceList) -> impl Iterator<Item = NodeId> {
+        let nodes = list.nodes.iter().copied();
+        nodes.filter(|node| !self.avoidance.replicas.is_ejected(*node))
     }
 
     /// Three times the p95 round trip of the slowest of these nodes, at least 20 ms.
     fn hedge_after(&self, nodes: impl Iterator<Item = NodeId>) -> Duration {
-        let slowest = nodes
-            .filter_map(|node| self.latencies.get(&node))
-            .map(Latency::p95)
-            .max();
-        (slowest.unwrap_or_default() * 3).max(Duration::from_millis(20))
+        (self.slowest(nodes) * 3).max(Latency::LEAST_HEDGE)
+    }
+
+    /// The p95 round trip of the slowest of these nodes.
+    fn slowest(&self, nodes: impl Iterator<Item = NodeId>) -> Duration {
+        let known = nodes.filter_map(|node| self.latencies.get(&node));
+        known.map(Latency::p95).max().unwrap_or_default()
     }
 
     /// The last estimate of the round trip to a majority of the members.

@@ -169,6 +169,8 @@ pub struct RepairStatus {
     pub down: Vec<(NodeId, u64)>,
     /// The name of each background job, and how many of its tasks run and wait.
     pub jobs: Vec<(String, u64, u64)>,
+    /// The members that it asks last, because they are slow or refuse requests. It may be one.
+    pub avoided: Vec<NodeId>,
 }
 
 /// How far a node's replicas of one keyspace are. Each lag is that of the worst partition.

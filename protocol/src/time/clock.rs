@@ -82,6 +82,11 @@ impl HybridClock {
         (1..=3 * RESERVE_STEP.as_millis()).contains(&self.resumes_at.since(wall).as_millis())
     }
 
+    /// The durable mark, up to which the clock may draw stamps.
+    pub fn reserve(&self) -> Millis {
+        self.reserve
+    }
+
     /// Returns the mark to make durable now, if the clock is close to the present one.
     pub fn wants_reserve(&self, wall: Millis) -> Option<Millis> {
         let reach = wall.max(Millis(self.last >> 16));

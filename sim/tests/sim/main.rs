@@ -7,3 +7,4 @@ mod large;
 mod local;
 mod overlap;
 mod repeat;
+mod slow_nodes;

@@ -19,7 +19,7 @@ const FLOORS: &[(&str, &[&str])] = &[
             "operation",
             "condition mutation receipt",
             "record",
-            "tokens topology",
+            "outliers tokens topology",
             "time",
         ],
     ),

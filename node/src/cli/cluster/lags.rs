@@ -21,6 +21,13 @@ pub(super) fn print(lags: &Lags, topology: &Topology, output: &mut Output) -> Re
                 "node {node} is catching up: it may lack older writes, and `dunlin repair` waits until it has them"
             ))?;
         }
+        let avoided_by = lags.avoided_by(node);
+        if !avoided_by.is_empty() {
+            output.line(format!(
+                "node {node} is avoided by {}, because it is slow or refuses requests: check its disk, load and network",
+                names(&avoided_by)
+            ))?;
+        }
         if let Some(millis) = lags.down_millis(node) {
             output.line(format!(
                 "node {node} has been out of reach for {}",
@@ -84,6 +91,7 @@ pub(super) fn add_fields(lags: &Lags, topology: &Topology, object: &mut Map<Stri
         let job = |(name, running, waiting): &(String, u64, u64)| json!({"job": name, "running": running, "waiting": waiting});
         member["catching_up"] = own.map(|own| own.is_catching_up).into();
         member["down_millis"] = lags.down_millis(node).into();
+        member["avoided_by"] = ids(&lags.avoided_by(node));
         member["jobs"] = own.map_or(Value::Null, |own| own.jobs.iter().map(job).collect());
     }
     let shown = object.get_mut("keyspaces").and_then(Value::as_array_mut);

@@ -59,7 +59,7 @@ impl Coordinator {
             requests.await_commit(replica);
         }
         let call = requests.call(request, deadline);
-        cx.send(to, id, &call);
+        cx.ask(to, id, &call);
     }
 
     /// Handles the reply to a request of an operation or a proposer. Only a reply to the latest

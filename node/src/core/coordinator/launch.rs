@@ -62,6 +62,10 @@ impl Coordinator {
             Ok(Some(newer)) => return self.deliver(requester, superseded(newer), cx),
             Ok(None) if must_propose => None,
             Ok(None) => plain_machine(&operation, &list, deadline, operation.tried, cx),
+            // Each write would wait for the check in vain.
+            Err(Cold) if cx.peers.avoidance.replicas.is_ejected(self.me) => {
+                plain_machine(&operation, &list, deadline, operation.tried, cx)
+            }
             Err(Cold) => match cx.replica.defer(check_of(number, partition, &operation)) {
                 Ok(()) => Some(Machine::Checking {
                     until: cx.now.tick + CHECK_TIMEOUT,

@@ -107,8 +107,8 @@ pub(super) fn plain_machine(
     match &operation.action {
         Action::Write { mutation, .. } => {
             let record = plain_record(operation.op_id, mutation)?;
-            let mut write =
-                Write::new(target, record, tried).with_patience(cx.peers.patience(list).min(hurry));
+            let mut write = Write::new(target, record, tried)
+                .with_patience(cx.peers.write_patience(list).min(hurry));
             write.start();
             Some(Machine::Write(write))
         }

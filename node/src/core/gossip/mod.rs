@@ -496,6 +496,7 @@ impl Gossip {
         }
         let round_trip = now.tick.since(sent_at);
         peers.observe(from, round_trip);
+        peers.avoidance.note_distance(from, round_trip);
         if clocks(self.me, &self.placement).contains(&from) {
             self.timekeeper.sample(from, reply.now, round_trip, now);
         }

@@ -92,6 +92,7 @@ impl Machines {
         body: PeerReplyBody,
         cx: &mut Context<'_>,
     ) {
+        cx.peers.avoidance.replied(from, id.0, &body, cx.now.tick);
         let asked = match id.owner() {
             Owner::Nobody | Owner::Gossip => None,
             Owner::Operation | Owner::Proposer => self.coordinator.asked_for_key(id),

@@ -37,6 +37,8 @@ pub struct NodeMetrics {
     pub keyspaces: Vec<(KeyspaceId, String)>,
     /// The other nodes as it sees them.
     pub peers: Vec<PeerMetrics>,
+    /// How often it has begun to avoid a node. `repair` names those that it avoids.
+    pub avoidances: u64,
     /// What its background jobs are doing.
     pub jobs: Vec<JobStatus>,
     /// How far it is with catch-up and collection.
@@ -93,6 +95,7 @@ impl Node {
                 .map(|keyspace| (keyspace.id, keyspace.name.clone()))
                 .collect(),
             peers: peers.collect(),
+            avoidances: self.peers.avoidance.ejections(),
             jobs: self.jobs(),
             repair: self.repair_status(now),
         }

@@ -279,6 +279,7 @@ impl Node {
             wall: self.time(now),
             ..now
         };
+        self.peers.avoidance.review(judging, self.clock.reserve());
         if let Input::PeerRequest { from, .. }
         | Input::PeerReply { from, .. }
         | Input::Datagram { from, .. } = &input
@@ -400,7 +401,10 @@ impl Node {
     fn move_in(&mut self, now: Now, judging: Now, out: &mut dyn Outbox) {
         Mark::TopologyAdopted.meet();
         self.replica.hold(self.gossip.holdings().clone());
-        if self.gossip.placement().topology().member(self.id).is_none() {
+        let topology = self.gossip.placement().topology();
+        let is_member = |node| topology.member(node).is_some();
+        self.peers.avoidance.retain(is_member);
+        if !is_member(self.id) {
             return out.stop(Status::LeftCluster, "the node has left the cluster");
         }
         self.heal(judging, out);

@@ -24,6 +24,7 @@ impl Node {
         status.down = down
             .map(|(node, at)| (node, now.tick.since(at).as_millis() as u64))
             .collect();
+        status.avoided = self.peers.avoidance.ejected().into_iter().collect();
         status.jobs = listed
             .map(|it| (it.name.to_owned(), it.running as u64, it.waiting as u64))
             .collect();

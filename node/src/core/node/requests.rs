@@ -336,6 +336,7 @@ impl Node {
             Asker::Peer(to) => self.reply_peer(now, to, body, out),
             Asker::Client(to) => self.reply_page(now, to, body, out),
             Asker::Own(id) => {
+                self.peers.avoidance.replied(self.id, id, &body, now.tick);
                 let (id, reply) = (RequestId(id), body.into());
                 self.with_machines(now, out, |_, cx| cx.dispatch.push_reply(id, reply));
             }

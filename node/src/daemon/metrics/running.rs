@@ -148,6 +148,20 @@ fn write_peers(page: &mut Page, node: &NodeMetrics) {
         "1 if this node reaches the peer, 0 if not",
         peers().map(|(labels, peer)| (labels, f64::from(peer.is_alive))),
     );
+    let all = node.peers.iter().map(|peer| peer.node).chain([node.node]);
+    page.gauges(
+        "dunlin_peer_avoided",
+        "1 if this node asks the peer last, because it is slow or refuses requests. The peer may be the node itself",
+        all.map(|peer| {
+            let is_avoided = node.repair.avoided.contains(&peer);
+            (vec![("peer", peer.to_string())], f64::from(is_avoided))
+        }),
+    );
+    page.counter(
+        "dunlin_avoidances",
+        "Times that this node began to avoid a node",
+        node.avoidances,
+    );
     let known = peers().filter(|(_, peer)| !peer.round_trip.is_zero());
     page.gauges(
         "dunlin_peer_round_trip_seconds",

@@ -131,7 +131,7 @@ impl Coordinator {
             limit_bytes: limit_bytes as u32,
             want: page.want,
         };
-        cx.send(to, id, &PeerRequest::Scan(call));
+        cx.ask(to, id, &PeerRequest::Scan(call));
     }
 
     /// Takes the keys that a machine found into the page.

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use dunlin_protocol::message::PeerRequest;
 use dunlin_protocol::{Answer, Mark, Operation, Outcome, Status, Tick};
+use dunlin_quorum::Latency;
 
 use crate::core::coordinator::admission::no_keyspace;
 use crate::core::coordinator::flight::Requester;
@@ -75,7 +76,17 @@ impl Coordinator {
     pub(crate) fn serve(&mut self, to: ReplyTo, operation: Operation, cx: &mut Context<'_>) {
         let requester = Requester::Peer(to);
         let timeout = match self.admit_handed(&operation, cx) {
+            Ok(_) if cx.peers.avoidance.steps_down() => {
+                let why = "the disk of the key's first replica does not keep up";
+                return self.deliver(requester, Outcome::because(Status::NotReady, why), cx);
+            }
             Ok(timeout) => timeout,
+            // Another node may have room. `OVERLOADED` would say that the key's queue is full,
+            // which a second proposer only makes worse.
+            Err(refused) if refused.status == Status::Overloaded => {
+                let refused = Outcome::because(Status::NotReady, refused.message);
+                return self.deliver(requester, refused, cx);
+            }
             Err(refused) => return self.deliver(requester, refused, cx),
         };
         let partition = cx
@@ -149,8 +160,8 @@ impl Coordinator {
     }
 
     /// Looks whether the node that has an operation still lives. Calls it if it was not heard, and
-    /// takes over if it stays silent. A node that is only busy keeps the operation, because two
-    /// proposers would reject each other.
+    /// takes over if it stays silent, or answers pings much later than the other replicas. A node
+    /// that is only busy keeps the operation, because two proposers would reject each other.
     pub(in crate::core::coordinator) fn check_hand_over(
         &mut self,
         number: u64,
@@ -164,6 +175,10 @@ impl Coordinator {
         };
         let list = &flight.requests.list;
         let node = list.nodes[handed.replica];
+        if cx.peers.avoidance.is_bad_proposer(node) {
+            return self.take_over(number, cx);
+        }
+        cx.ping(&list.nodes, Latency::LEAST_HEDGE);
         let is_heard = cx.peers.is_heard_since(node, handed.since);
         if !is_heard && handed.is_called {
             // An operation in a hurry has not waited long enough to tell that the node fails.

@@ -11,7 +11,7 @@ mod proposing;
 pub(super) use hand_over::{HandOver, is_answer};
 pub(super) use key::SerialKeys;
 
-use dunlin_protocol::{Failure, Mark};
+use dunlin_protocol::{Failure, Mark, Outliers};
 
 use super::flight::Requester;
 use super::{Context, Coordinator, reply};
@@ -37,6 +37,10 @@ impl Coordinator {
             let outcome = reply::of_failure(failure, flight.operation.action.is_write());
             self.answer(number, outcome, cx);
             return self.set_timer(number, cx);
+        }
+        let proposers = &cx.peers.avoidance.proposers;
+        if list.nodes.iter().any(|node| proposers.is_avoided(*node)) {
+            cx.ping(&list.nodes, Outliers::PROBE_GAP);
         }
         let handed_to = flight.handed_to;
         let mut others = (0..list.nodes.len()).filter(|r| !handed_to.contains(*r));
