@@ -113,7 +113,7 @@ impl Replica {
             key,
             prepared,
             record,
-            self.cuts.stored_at(wall),
+            self.cuts.stored_at(wall, is_time_confirmed),
             |register: &Register<Place>| {
                 if let (Some(record), Some(held)) = (record, register.record)
                     && call.keyspace.is_chunks()

@@ -45,9 +45,14 @@ impl Cuts {
         }
     }
 
-    /// The `stored_at` of a change that is made at this time.
-    pub(super) fn stored_at(&self, wall: Millis) -> Millis {
-        wall.max(self.floor)
+    /// The `stored_at` of a change that is made at this time. A clock that nobody has confirmed may
+    /// be years ahead, and a tombstone would not age until then. A time that is too early does no
+    /// harm (condition 7 in docs/protocol.md 1.10).
+    pub(super) fn stored_at(&self, wall: Millis, is_confirmed: bool) -> Millis {
+        match is_confirmed {
+            true => wall.max(self.floor),
+            false => wall.min(self.reserve).max(self.floor),
+        }
     }
 
     /// The time by which deadlines are judged. A node that restarts with a clock hours behind must
@@ -221,9 +226,9 @@ mod tests {
         for (wall, reserve) in [(900, 1_000), (1_500, 2_000), (9_000, 2_000), (100, 2_000)] {
             cuts.reserve = Millis(reserve);
             highest = highest.max(cuts.cut(Millis(wall)));
-            assert!(cuts.stored_at(Millis(0)) > highest);
+            assert!(cuts.stored_at(Millis(0), false) > highest);
             assert!(
-                Cuts::new(cuts.reserve).stored_at(Millis(0)) > highest,
+                Cuts::new(cuts.reserve).stored_at(Millis(0), true) > highest,
                 "after a restart"
             );
         }

@@ -111,3 +111,20 @@ fn write_that_was_stalled_is_refused_by_a_replica_whose_clock_fell_back() {
     net.deliver(stalled);
     assert_eq!(holders(&net, "key"), 0);
 }
+
+#[test]
+fn tombstone_that_was_stored_by_a_clock_far_ahead_is_collected_in_time() {
+    let mut net = forgetful();
+    write(&mut net, 0, put("key", "1", Level::All));
+    net.cut(&[2]);
+    write(&mut net, 0, delete("key", Level::Quorum));
+    net.held.clear();
+    net.skew[2] = 3_600_000;
+    net.restart(2);
+    rejoin(&mut net);
+    rest(&mut net, 20);
+    assert!(register(&net, 2, "key").head().tombstone);
+    net.skew[2] = 0;
+    rest(&mut net, 2 * GRACE);
+    assert_eq!(holders(&net, "key"), 0);
+}
