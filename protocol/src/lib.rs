@@ -13,6 +13,7 @@
 //! docs/protocol.md.
 
 mod answer;
+mod canary;
 mod chunk_key;
 pub mod codec;
 mod condition;
@@ -45,6 +46,7 @@ mod topology;
 mod version;
 
 pub use answer::Answer;
+pub use canary::Canary;
 pub use chunk_key::ChunkKey;
 pub use condition::{Bound, Condition, number_in};
 pub use failure::Failure;

@@ -287,7 +287,6 @@ impl Memtable {
 
     /// The canary: an acceptor that forgets its promises and accepts at a restart. The simulator
     /// must notice.
-    #[cfg(feature = "canary")]
     pub(crate) fn forget_votes(&self) {
         for shard in &self.shards {
             let mut shard = shard

@@ -134,8 +134,9 @@ impl Opened {
         };
         let replay = Replay::new(base, &mut findings, synced_upto, fresh_id);
         let log = replay_log(replay, &manifest, &found, last)?;
-        #[cfg(feature = "canary")]
-        memtable.forget_votes();
+        if cfg!(feature = "canary") || dunlin_protocol::Canary::ForgetsVotes.is_planted() {
+            memtable.forget_votes();
+        }
 
         check_staged(&found, &log.staged_upto, &mut findings)?;
         // If there is damage, nothing is removed but unused room.

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use dunlin_protocol::message::{AskSurvey, PeerRequest, RepairReply, RepairRequest, Unit};
 use dunlin_protocol::register::{RegisterReply, RegisterRequest, Survey, may_collect};
-use dunlin_protocol::{Answer, Epoch, Key, Mark, Millis, NodeId, Outcome, Tick};
+use dunlin_protocol::{Answer, Canary, Epoch, Key, Mark, Millis, NodeId, Outcome, Tick};
 
 use super::requests::{Requests, call};
 use super::settling::settling_read;
@@ -123,7 +123,10 @@ impl TombstoneCollector {
             .placement
             .topology()
             .replicas(unit.keyspace, unit.partition)?;
-        let nodes: Vec<NodeId> = replicas.nodes().collect();
+        let mut nodes: Vec<NodeId> = replicas.nodes().collect();
+        if Canary::CollectsWithoutAll.is_planted() {
+            nodes.retain(|node| cx.peers.is_alive(*node));
+        }
         let is_turn = nodes.first() == Some(&cx.me) || self.passes.is_multiple_of(PASSES_OF_OTHERS);
         let is_possible = replicas.new.is_none() && nodes.iter().all(|it| cx.peers.is_alive(*it));
         (is_turn && is_possible && cx.replica.may_have_waste(unit)).then(|| Sweep {

@@ -4,7 +4,7 @@ use dunlin_protocol::message::{
     AskChanges, AskSurvey, Changes, PeerReplyBody, RepairReply, RepairRequest, Unit,
 };
 use dunlin_protocol::register::{RecordView, Survey, Want};
-use dunlin_protocol::{Ballot, Key, Millis, Status, Times};
+use dunlin_protocol::{Ballot, Canary, Key, Millis, Status, Times};
 use dunlin_storage::{KeyRef, Listed, Position, ScanRange, Visited};
 
 use super::reading::{Reading, Unread};
@@ -133,6 +133,9 @@ impl Reading<'_> {
             let Some(held) = entry.register.record else {
                 continue;
             };
+            if Canary::ListSkipsTombstones.is_planted() && held.head.tombstone {
+                continue;
+            }
             let at = key_in(asked.unit, &key);
             let record = match inline {
                 Some(stored) => Ok(RecordView {
@@ -239,6 +242,7 @@ impl Reading<'_> {
                 }
             };
             match register.survey(at, at, times) {
+                _ if Canary::SweepSkipsStubs.is_planted() && head.is_stub() => {}
                 Survey::Collectable { .. } => page.collectable.extend(key()),
                 _ if is_undecided => page.undecided.extend(key()),
                 _ => {}

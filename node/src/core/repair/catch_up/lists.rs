@@ -11,7 +11,7 @@ use dunlin_protocol::message::{
     AskChanges, Changes, Cut, PeerRequest, RepairRequest, ReplicaPage, ReplicaScan, Unit,
 };
 use dunlin_protocol::register::Want;
-use dunlin_protocol::{Ballot, Epoch, Key, Mark, Millis, NodeId, Record, Tick};
+use dunlin_protocol::{Ballot, Canary, Epoch, Key, Mark, Millis, NodeId, Record, Tick};
 
 use super::cursors::Cover;
 use super::keys::OpenKey;
@@ -177,6 +177,9 @@ impl CatchUp {
                 }
                 continue;
             };
+            if Canary::CursorMovesEarly.is_planted() {
+                self.grant(vec![cover], cx);
+            }
             let since = since.filter(|_| reason != Reason::Check);
             let list = List {
                 unit,

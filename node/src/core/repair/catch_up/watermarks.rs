@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use dunlin_membership::Placement;
 use dunlin_protocol::message::{KeyspaceRepair, Unit};
-use dunlin_protocol::{NodeId, ReplicaSet, Tick};
+use dunlin_protocol::{Canary, NodeId, ReplicaSet, Tick};
 
 use super::CatchUp;
 use super::cursors::UnitState;
@@ -28,6 +28,7 @@ impl UnitState {
         let is_fresh = |time: &Tick| {
             let replicas = (0..list.nodes.len()).filter(|r| covered(list.nodes[*r]) >= Some(*time));
             list.quorums.is_quorum(replicas.collect::<ReplicaSet>())
+                || Canary::FreshWithoutQuorum.is_planted()
         };
         let times = || self.peers.iter().map(|it| it.covered).chain([own]);
         let fresh = times().flatten().filter(is_fresh).max();

@@ -1,0 +1,74 @@
+//! `Canary`: bugs that are planted on purpose, and that the simulation must find.
+
+use std::cell::Cell;
+
+/// A bug in the code of a node, which a simulation can switch on for its thread. A check that
+/// misses its canary proves nothing.
+///
+/// Only builds with debug assertions have the bugs.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum Canary {
+    /// An acceptor forgets at a restart what it promised and accepted.
+    ForgetsVotes,
+    /// A collector surveys only the replicas that are alive.
+    CollectsWithoutAll,
+    /// A list of changes leaves out tombstones.
+    ListSkipsTombstones,
+    /// A cursor moves when its list begins, and not when that is installed.
+    CursorMovesEarly,
+    /// The watermark `fresh` rises without a quorum.
+    FreshWithoutQuorum,
+    /// A sweep passes over the stubs of expired values.
+    SweepSkipsStubs,
+}
+
+thread_local! {
+    static PLANTED: Cell<Option<Canary>> = const { Cell::new(None) };
+}
+
+impl Canary {
+    /// All canaries.
+    pub const ALL: &[Self] = &[
+        Self::ForgetsVotes,
+        Self::CollectsWithoutAll,
+        Self::ListSkipsTombstones,
+        Self::CursorMovesEarly,
+        Self::FreshWithoutQuorum,
+        Self::SweepSkipsStubs,
+    ];
+
+    /// Whether this build has the bugs.
+    pub const ARE_BUILT: bool = cfg!(debug_assertions);
+
+    /// Sets the bug that the code has on this thread from now on.
+    pub fn plant(canary: Option<Self>) {
+        PLANTED.set(canary);
+    }
+
+    /// Whether the code has this bug on this thread. Constant without debug assertions.
+    #[inline]
+    pub fn is_planted(self) -> bool {
+        Self::ARE_BUILT && PLANTED.get() == Some(self)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_canary_is_planted_at_a_time() {
+        let planted = || Vec::from_iter(Canary::ALL.iter().filter(|it| it.is_planted()));
+        assert!(planted().is_empty());
+        for canary in Canary::ALL {
+            Canary::plant(Some(*canary));
+            assert_eq!(
+                planted(),
+                Vec::from_iter(Canary::ARE_BUILT.then_some(canary))
+            );
+        }
+        Canary::plant(None);
+        assert!(planted().is_empty());
+    }
+}
