@@ -1,6 +1,6 @@
 //! `dunlin-hunt`: looks for seeds with which Dunlin breaks a promise.
 
-use std::cell::Cell;
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::io::{IsTerminal, Write};
 use std::num::NonZeroUsize;
@@ -8,10 +8,12 @@ use std::ops::Range;
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, mpsc};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use clap::Parser;
-use dunlin_sim::trial::{Counts, Verdict, coverage, simulate, simulate_on_turmoil};
+use clap::builder::{PossibleValuesParser, TypedValueParser};
+use dunlin_sim::trial::canary::{self, Canary};
+use dunlin_sim::trial::{Counts, Days, Trial, Verdict, coverage};
 use serde_json::json;
 
 /// Simulate whole clusters under faults, and check their promises
@@ -45,14 +47,51 @@ struct Arguments {
     /// Fail unless the seeds together reach every coverage mark, and name the marks that they miss
     #[arg(long, conflicts_with = "canary")]
     cover: bool,
-    /// Succeed only if a seed finds a violation, within 300 seeds. Needs a build with the feature
-    /// `canary`, which breaks a rule on purpose
-    #[arg(long, conflicts_with = "seed")]
-    canary: bool,
+    /// Let a small cluster live for about this many simulated days, with the times of production.
+    /// Nodes are away for hours, from 2 days on for more than a day. Clocks jump, bits rot, and
+    /// members change
+    #[arg(long, value_name = "N", value_parser = parse_days, conflicts_with_all = ["cover", "turmoil"])]
+    days: Option<f64>,
+    /// With --days: shorten the grace period of 10800 seconds, and all absences and rests with it
+    #[arg(long, value_name = "SECONDS", requires = "days", value_parser = parse_grace)]
+    grace: Option<u64>,
+    /// Plant a bug, or each in turn. Succeed only if its own check finds it, within 300 seeds.
+    /// Needs a build with debug assertions, such as --profile ci
+    #[arg(long, value_name = "NAME", value_parser = canary_parser())]
+    canary: Option<Option<Canary>>,
 }
 
-/// Number of seeds within which the canary must be caught.
+/// Number of seeds within which a canary must be caught.
 const CANARY_SEEDS: u64 = 300;
+/// The longest trial, in days.
+const MOST_DAYS: f64 = 365.0;
+/// The longest grace period, in seconds.
+const LONGEST_GRACE: u64 = 10_800;
+
+fn parse_days(text: &str) -> Result<f64, String> {
+    let days = text.parse().ok().filter(|it| *it > 0.0 && *it <= MOST_DAYS);
+    days.ok_or_else(|| format!("write a number above 0 and up to {MOST_DAYS}, such as 0.5 or 3"))
+}
+
+fn parse_grace(text: &str) -> Result<u64, String> {
+    let least = Days::SHORTEST_GRACE.as_secs();
+    let seconds = text
+        .parse()
+        .ok()
+        .filter(|it| (least..=LONGEST_GRACE).contains(it));
+    seconds.ok_or_else(|| format!("write a number of seconds from {least} to {LONGEST_GRACE}"))
+}
+
+fn canary_parser() -> impl TypedValueParser<Value = Canary> {
+    let names = Canary::ALL.iter().map(|it| &*canary::name(*it).leak());
+    PossibleValuesParser::new(names).map(|name| {
+        let is_named = |it: &&Canary| canary::name(**it) == name;
+        *Canary::ALL
+            .iter()
+            .find(is_named)
+            .expect("it is one of the names")
+    })
+}
 
 fn parse_range(text: &str) -> Result<Range<u64>, String> {
     let wrong = || format!("`{text}` is no range of seeds: write A..B, with A below B");
@@ -70,9 +109,16 @@ fn parse_range(text: &str) -> Result<Range<u64>, String> {
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    if arguments.canary && !cfg!(feature = "canary") {
+    // The feature plants this one for good, also without debug assertions.
+    let built_in = cfg!(feature = "canary").then_some(Canary::ForgetsVotes);
+    let canaries = match arguments.canary.map(|named| named.or(built_in)) {
+        None => Vec::new(),
+        Some(None) => Canary::ALL.to_vec(),
+        Some(Some(canary)) => vec![canary],
+    };
+    if !Canary::ARE_BUILT && canaries.iter().any(|it| Some(*it) != built_in) {
         eprintln!(
-            "dunlin-hunt: --canary needs a build with the canary: cargo run -p dunlin-hunt --features canary -- --canary"
+            "dunlin-hunt: --canary needs a build with debug assertions: cargo run --profile ci -p dunlin-hunt -- --canary"
         );
         return ExitCode::from(2);
     }
@@ -82,30 +128,35 @@ fn main() -> ExitCode {
             seeds.as_ref().map_or(0, |seeds| seeds.start)..u64::MAX
         }
         (None, Some(seeds)) => seeds.clone(),
-        (None, None) if arguments.canary => 0..CANARY_SEEDS,
+        (None, None) if arguments.canary.is_some() => 0..CANARY_SEEDS,
         (None, None) => 0..1,
     };
-    name_seed_on_panic(arguments.turmoil);
-    let summary = run(&arguments, seeds);
-    let succeeded = match (arguments.canary, summary.unexplained.first()) {
-        (true, Some(seed)) => {
-            say(&format!("the canary was caught, by seed {seed}"));
-            true
-        }
-        (true, None) => {
-            say(&format!(
-                "the canary was not caught within {} seeds",
-                summary.seeds
-            ));
-            false
-        }
-        (false, _) => (!arguments.cover || is_covered(&summary.met)) && summary.failed.is_empty(),
+    name_seed_on_panic();
+    let succeeded = if canaries.is_empty() {
+        let summary = run(&arguments, None, seeds);
+        (!arguments.cover || is_covered(&summary.met)) && summary.failed.is_empty()
+    } else {
+        let is_missed = |canary: &&Canary| !is_caught(&arguments, **canary, seeds.clone());
+        canaries.iter().filter(is_missed).count() == 0
     };
     if succeeded {
         ExitCode::SUCCESS
     } else {
         ExitCode::FAILURE
     }
+}
+
+/// Runs seeds until one catches a canary. Returns whether one did, and prints that.
+fn is_caught(arguments: &Arguments, canary: Canary, seeds: Range<u64>) -> bool {
+    let (summary, name) = (run(arguments, Some(canary), seeds), canary::name(canary));
+    say(&match &summary.caught {
+        Some((seed, what)) => format!("the canary was caught, by seed {seed} ({name}): {what}"),
+        None => format!(
+            "the canary was not caught within {} seeds ({name})",
+            summary.seeds
+        ),
+    });
+    summary.caught.is_some()
 }
 
 /// Returns whether all coverage marks were reached. Prints those that were not.
@@ -124,38 +175,60 @@ struct Summary {
     failed: Vec<u64>,
     /// The coverage marks that any seed reached.
     met: BTreeSet<String>,
-    /// The seeds with a key whose history cannot be explained. The canary must lead to one.
-    unexplained: Vec<u64>,
+    /// The first seed that caught the canary, and the violation.
+    caught: Option<(u64, String)>,
 }
 
 thread_local! {
-    /// The seed that this thread is running.
-    static SEED: Cell<u64> = const { Cell::new(0) };
+    /// The command that repeats what this thread is running.
+    static REPEAT: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
 /// Prints the seed when an assertion of the code under test fails, because that ends the whole
 /// process.
-fn name_seed_on_panic(turmoil: bool) {
+fn name_seed_on_panic() {
     let default = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         default(panic);
-        eprintln!("  repeat: {}", command(SEED.get(), turmoil));
+        if let Some(command) = REPEAT.take() {
+            eprintln!("  repeat: {command}");
+        }
     }));
 }
 
 /// Returns the command that runs a seed again.
-fn command(seed: u64, turmoil: bool) -> String {
+fn command(arguments: &Arguments, canary: Option<Canary>, seed: u64) -> String {
+    let profile = canary.map_or("quick", |_| "ci");
     let features = if cfg!(feature = "canary") {
         " --features canary"
     } else {
         ""
     };
-    let network = if turmoil { " --turmoil" } else { "" };
-    format!("cargo run --profile quick -p dunlin-hunt{features} -- --seed {seed}{network}")
+    let options = [
+        arguments.turmoil.then(|| " --turmoil".to_owned()),
+        arguments.days.map(|days| format!(" --days {days}")),
+        arguments.grace.map(|grace| format!(" --grace {grace}")),
+        canary.map(|it| format!(" --canary {}", canary::name(it))),
+    ];
+    let options: String = options.into_iter().flatten().collect();
+    format!("cargo run --profile {profile} -p dunlin-hunt{features} -- --seed {seed}{options}")
+}
+
+fn trial(arguments: &Arguments, canary: Option<Canary>) -> Trial {
+    let mut trial = Trial::new(arguments.trace);
+    if arguments.turmoil {
+        trial = trial.on_turmoil();
+    }
+    if let Some(days) = arguments.days {
+        let days = Days::new(Duration::from_secs_f64(days * 86_400.0));
+        let grace = arguments.grace.map(Duration::from_secs);
+        trial = trial.lasting(grace.map_or(days, |grace| days.grace(grace)));
+    }
+    canary.map_or(trial, |canary| trial.with_canary(canary))
 }
 
 /// Runs the seeds, one per thread, and reports them in order.
-fn run(arguments: &Arguments, seeds: Range<u64>) -> Summary {
+fn run(arguments: &Arguments, canary: Option<Canary>, seeds: Range<u64>) -> Summary {
     let many = seeds.end - seeds.start > 1;
     // The real clock only measures how long a run takes.
     #[allow(clippy::disallowed_methods)]
@@ -164,10 +237,7 @@ fn run(arguments: &Arguments, seeds: Range<u64>) -> Summary {
     let threads = arguments.threads.unwrap_or(cores).get() as u64;
     let time = arguments.hours.map(|hours| hours * 3600.0);
     let is_late = || time.is_some_and(|time| start.elapsed().as_secs_f64() >= time);
-    let simulate = match arguments.turmoil {
-        true => simulate_on_turmoil,
-        false => simulate,
-    };
+    let trial = trial(arguments, canary);
     let next = AtomicU64::new(seeds.start);
     let stop = Mutex::new(false);
     let (sender, receiver) = mpsc::channel();
@@ -184,8 +254,12 @@ fn run(arguments: &Arguments, seeds: Range<u64>) -> Summary {
                     {
                         return;
                     }
-                    SEED.set(seed);
-                    if sender.send(simulate(seed, arguments.trace)).is_err() {
+                    REPEAT.set(Some(command(arguments, canary, seed)));
+                    let verdict = trial.run(seed);
+                    if canary.is_some_and(|it| canary::caught(it, &verdict).is_some()) {
+                        *stop.lock().expect("nobody panics with it") = true;
+                    }
+                    if sender.send(verdict).is_err() {
                         return;
                     }
                 }
@@ -198,10 +272,7 @@ fn run(arguments: &Arguments, seeds: Range<u64>) -> Summary {
             early.insert(verdict.seed, verdict);
             while let Some(verdict) = early.remove(&expected) {
                 expected += 1;
-                take(arguments, &verdict, many, &mut summary);
-                if arguments.canary && !summary.unexplained.is_empty() {
-                    *stop.lock().expect("nobody panics with it") = true;
-                }
+                take(arguments, canary, &verdict, many, &mut summary);
             }
             progress(&summary, seeds.end - seeds.start, many);
         }
@@ -226,28 +297,32 @@ fn run(arguments: &Arguments, seeds: Range<u64>) -> Summary {
     summary
 }
 
-fn take(arguments: &Arguments, verdict: &Verdict, many: bool, summary: &mut Summary) {
+fn take(
+    arguments: &Arguments,
+    canary: Option<Canary>,
+    verdict: &Verdict,
+    many: bool,
+    summary: &mut Summary,
+) {
     summary.seeds += 1;
     summary.counts += verdict.counts;
     summary.met.extend(verdict.met.iter().cloned());
     if !verdict.passed() {
         summary.failed.push(verdict.seed);
     }
-    if verdict
-        .violations
-        .iter()
-        .any(|violation| violation.history.is_some())
-    {
-        summary.unexplained.push(verdict.seed);
+    if let Some(violation) = canary.and_then(|it| canary::caught(it, verdict)) {
+        summary
+            .caught
+            .get_or_insert((verdict.seed, violation.what.clone()));
     }
     if arguments.json {
         say(&verdict_json(verdict).to_string());
-    } else if !many || !verdict.passed() && !arguments.canary {
-        print(verdict, !many, arguments.turmoil);
+    } else if !many || !verdict.passed() && canary.is_none() {
+        print(verdict, !many, &command(arguments, canary, verdict.seed));
     }
 }
 
-fn print(verdict: &Verdict, with_faults: bool, turmoil: bool) {
+fn print(verdict: &Verdict, with_faults: bool, command: &str) {
     let word = if verdict.passed() { "passed" } else { "FAILED" };
     let Verdict {
         seed,
@@ -276,7 +351,7 @@ fn print(verdict: &Verdict, with_faults: bool, turmoil: bool) {
         say(&format!("  see what happened: {}", page.display()));
     }
     if !verdict.passed() {
-        say(&format!("  repeat: {}", command(*seed, turmoil)));
+        say(&format!("  repeat: {command}"));
     }
 }
 

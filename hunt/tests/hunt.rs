@@ -1,5 +1,5 @@
-//! Tests of Dunlin's own simulation: some seeds pass, a seed always gives the same run, and wrong
-//! arguments are refused.
+//! Tests of Dunlin's own simulation: some seeds pass, a seed always gives the same run, a canary
+//! is caught, and wrong arguments are refused.
 
 use std::process::Command;
 use std::thread;
@@ -40,12 +40,48 @@ fn a_seed_always_gives_the_same_run() {
 }
 
 #[test]
+fn a_canary_is_caught_by_name_and_its_trial_passes_without_it() {
+    let hunt = |arguments: &[&str]| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_dunlin-hunt"));
+        let output = command
+            .args(["--days", "0.001", "--grace", "75"])
+            .args(arguments)
+            .output();
+        let output = output.expect("runs");
+        (
+            output.status.code(),
+            String::from_utf8(output.stdout).expect("text"),
+        )
+    };
+    let (code, said) = hunt(&[]);
+    assert_eq!(code, Some(0), "{said}");
+    let (code, said) = hunt(&["--seed", "0", "--canary", "sweep-skips-stubs"]);
+    if !cfg!(debug_assertions) {
+        return assert_eq!(code, Some(2), "{said}");
+    }
+    assert_eq!(code, Some(0), "{said}");
+    assert!(
+        said.contains("(sweep-skips-stubs): the bytes of tombstones"),
+        "{said}"
+    );
+    assert!(
+        said.contains("--seed 0 --days 0.001 --grace 75 --canary sweep-skips-stubs"),
+        "{said}"
+    );
+}
+
+#[test]
 fn wrong_arguments_are_refused() {
     for arguments in [
         &["--seeds", "5..5"][..],
         &["--seeds", "a..b"],
         &["--seed", "1", "--seeds", "1..2"],
         &["--seed", "1", "--hours", "2"],
+        &["--days", "0"],
+        &["--days", "NaN"],
+        &["--days", "1", "--grace", "10"],
+        &["--grace", "100"],
+        &["--canary", "cuckoo"],
     ] {
         let output = Command::new(env!("CARGO_BIN_EXE_dunlin-hunt"))
             .args(arguments)

@@ -4,6 +4,7 @@
 //! operator would if it cannot go on.
 
 pub(crate) mod certificates;
+mod chores;
 pub(crate) mod clock;
 pub(crate) mod hardware;
 pub(crate) mod member;

@@ -9,13 +9,14 @@ use super::operator::PHASES;
 use super::run::Run;
 use super::run::finished::Finished;
 use super::scenario::NODES;
+use super::scenario::absence::HOUR_MILLIS;
 use super::scenario::calendar::GRACE;
 use crate::faults::{Fault, Kind};
 
 /// A mark that the simulator sees: its name, and whether a run reached it.
 type Sight = (&'static str, fn(&Run) -> bool);
 
-const SIGHTS: [Sight; 20] = [
+const SIGHTS: [Sight; 23] = [
     ("the name of a dropped keyspace is used again", |run| {
         run.tenancy.uses_a_name_again()
     }),
@@ -92,6 +93,11 @@ const SIGHTS: [Sight; 20] = [
             .iter()
             .any(|rest| rest.length > GRACE)
     }),
+    ("keys are collected in a run with a long absence", |run| {
+        run.scenario.absence.is_some() && run.marks.contains(&Mark::KeyCollected)
+    }),
+    ("a clock jumps an hour ahead", |run| jumps(run, HOUR_MILLIS)),
+    ("a clock jumps an hour back", |run| jumps(run, -HOUR_MILLIS)),
     ("members change while the cluster is upgraded", |run| {
         run.scenario.is_upgraded && !run.scenario.changes.is_empty()
     }),
@@ -123,6 +129,11 @@ const SIGHTS: [Sight; 20] = [
             .any(|f| f.outcome.status == Status::Overloaded)
     }),
 ];
+
+fn jumps(run: &Run, by: i64) -> bool {
+    let is_jump = |fault: &Fault| matches!(fault.kind, Kind::Clock { millis, .. } if millis == by);
+    run.faults.iter().any(|(f, hits)| *hits > 0 && is_jump(f))
+}
 
 fn reads_ended_value(run: &Run) -> bool {
     let ends = |f: &&Finished| {

@@ -4,14 +4,24 @@
 //! A `scenario` says what a seed does, and a `user` is a client that plays it. They use a
 //! [`Cluster`] as the tests of applications do. The result is a `run`, which the [`Verdict`]
 //! judges.
+//!
+//! A `ledger` checks catch-up and collection, in the runs with a long absence and in the trial that
+//! lasts for `days`. Each `invariant` has a [`canary`] that it must catch.
 
+mod blackout;
+pub mod canary;
 pub mod coverage;
+mod days;
+mod invariant;
+mod ledger;
 mod observation;
 mod operator;
 mod replication;
 pub(crate) mod run;
 pub(crate) mod scenario;
+mod sighting;
 mod tenant;
+mod tombstones;
 mod upgrade;
 mod user;
 pub(crate) mod verdict;
@@ -22,8 +32,12 @@ use std::time::Duration;
 
 use dunlin_protocol::{Key, Mark, Tick};
 
+use self::canary::Canary;
+pub use self::days::Days;
+use self::ledger::{Ledger, Mix};
 use self::run::Run;
-use self::scenario::calendar::{FIRST, GRACE, HEALED};
+use self::scenario::absence::Absence;
+use self::scenario::calendar::{FIRST, HEALED};
 use self::scenario::workload::{Phase, Usage, Workload, bursts};
 use self::scenario::{NODES, SPARES, Scenario};
 use self::user::{Record, User};
@@ -36,49 +50,120 @@ use crate::random::Random;
 use crate::timeline::Timeline;
 use crate::world::trouble::Origin;
 
+/// The number of keys of the ledger in a run with a long absence, and its longest value.
+const LEDGER: (usize, u64) = (16, 200);
+
 /// Runs a seed of the trial and judges the result. `verbose` prints every event to stderr.
 pub fn simulate(seed: u64, verbose: bool) -> Verdict {
-    simulate_on(Medium::Own, seed, verbose)
+    Trial::new(verbose).run(seed)
 }
 
 /// Like [`simulate`], with the machines as hosts of turmoil, whose network carries the packets. The
 /// seed has the same scenario and faults there, but gives another run, and takes longer.
 #[cfg(feature = "turmoil")]
 pub fn simulate_on_turmoil(seed: u64, verbose: bool) -> Verdict {
-    simulate_on(Medium::Turmoil, seed, verbose)
+    Trial::new(verbose).on_turmoil().run(seed)
 }
 
-fn simulate_on(medium: Medium, seed: u64, verbose: bool) -> Verdict {
-    let random = Random::new(seed);
-    Mark::take_met().for_each(drop);
-    let scenario = Scenario::new(&mut random.fork("scenario", 0));
-    let length = scenario.calendar.end().since(Tick(0));
-    let cluster = Cluster::new(NODES)
-        .replicas(scenario.replicas)
-        .settings(settings(&scenario, &random))
-        .time_limit(length + 3 * GRACE + Duration::from_secs(80))
-        .verbose(verbose);
-    let script = async move |net: Net| play(seed, &scenario, &net, &random).await;
-    let (ended, world) = match medium {
-        Medium::Own => cluster.simulate(seed, script),
-        #[cfg(feature = "turmoil")]
-        Medium::Turmoil => cluster.simulate_on_turmoil(seed, script),
-    };
-    let mut verdict = match ended {
-        Ok(run) => Verdict::of(seed, &run),
-        Err(why) => Verdict::broken(seed, why),
-    };
-    if !verdict.passed() {
-        let what = verdict.violations.iter().map(|violation| &*violation.what);
-        let timeline = Timeline {
-            title: format!("Dunlin's own trial, seed {seed}"),
-            failure: what.collect::<Vec<_>>().join("\n"),
-            ..story::tell(&world)
-        };
-        // The verdict matters more than a page that cannot be written.
-        verdict.page = report::write(&format!("trial-{seed}.html"), &timeline.html()).ok();
+/// How seeds are run.
+#[derive(Clone, Copy, Debug)]
+#[must_use = "nothing happens before `run`"]
+pub struct Trial {
+    medium: Medium,
+    days: Option<Days>,
+    canary: Option<Canary>,
+    is_verbose: bool,
+}
+
+impl Trial {
+    /// Describes the usual trial. `is_verbose` prints every event to stderr.
+    pub fn new(is_verbose: bool) -> Self {
+        Self {
+            medium: Medium::Own,
+            days: None,
+            canary: None,
+            is_verbose,
+        }
     }
-    verdict
+
+    /// Runs the machines as hosts of turmoil.
+    #[cfg(feature = "turmoil")]
+    pub fn on_turmoil(self) -> Self {
+        let medium = Medium::Turmoil;
+        Self { medium, ..self }
+    }
+
+    /// Runs the long trial in place of the usual one.
+    pub fn lasting(self, days: Days) -> Self {
+        let days = Some(days);
+        Self { days, ..self }
+    }
+
+    /// Plants a bug. Unless the trial is a long one, seeds get scenarios that bring the bug out.
+    pub fn with_canary(self, canary: Canary) -> Self {
+        let canary = Some(canary);
+        Self { canary, ..self }
+    }
+
+    /// Runs a seed and judges the result.
+    pub fn run(&self, seed: u64) -> Verdict {
+        let random = Random::new(seed);
+        Mark::take_met().for_each(drop);
+        Canary::plant(self.canary);
+        let suited = self.canary.and_then(canary::catcher);
+        let verdict = match self.days.or(suited.map(|_| Days::of_absences())) {
+            Some(days) => {
+                let cluster = days.cluster(&random);
+                let script = async move |net: Net| days.play(seed, &net, &random).await;
+                self.run_on(cluster, seed, script, |verdict| verdict)
+            }
+            None => self.run_usual(seed, random),
+        };
+        Canary::plant(None);
+        verdict
+    }
+
+    fn run_usual(&self, seed: u64, random: Random) -> Verdict {
+        let mut scenario = Scenario::new(&mut random.fork("scenario", 0));
+        if self.canary.is_some() {
+            scenario = scenario.with_blackouts(&random);
+        }
+        let length = scenario.calendar.end().since(Tick(0));
+        let collection = scenario.times().grace * tombstones::COLLECTED_WITHIN_GRACES;
+        let cluster = Cluster::new(NODES)
+            .replicas(scenario.replicas)
+            .settings(settings(&scenario, &random))
+            .time_limit(length + collection + Duration::from_secs(300));
+        let script = async move |net: Net| play(seed, &scenario, &net, &random).await;
+        self.run_on(cluster, seed, script, |run| Verdict::of(seed, &run))
+    }
+
+    fn run_on<T: 'static>(
+        &self,
+        cluster: Cluster,
+        seed: u64,
+        script: impl AsyncFnOnce(Net) -> T + 'static,
+        judge: impl FnOnce(T) -> Verdict,
+    ) -> Verdict {
+        let cluster = cluster.verbose(self.is_verbose);
+        let (ended, world) = match self.medium {
+            Medium::Own => cluster.simulate(seed, script),
+            #[cfg(feature = "turmoil")]
+            Medium::Turmoil => cluster.simulate_on_turmoil(seed, script),
+        };
+        let mut verdict = ended.map_or_else(|why| Verdict::broken(seed, why), judge);
+        if !verdict.passed() {
+            let what = verdict.violations.iter().map(|violation| &*violation.what);
+            let timeline = Timeline {
+                title: format!("Dunlin's own trial, seed {seed}"),
+                failure: what.collect::<Vec<_>>().join("\n"),
+                ..story::tell(&world)
+            };
+            // The verdict matters more than a page that cannot be written.
+            verdict.page = report::write(&format!("trial-{seed}.html"), &timeline.html()).ok();
+        }
+        verdict
+    }
 }
 
 fn settings(scenario: &Scenario, random: &Random) -> Vec<Settings> {
@@ -110,6 +195,10 @@ fn faults_of(scenario: &Scenario, random: &Random) -> Vec<Fault> {
     if scenario.is_crowded() {
         faults.extend(crashes_of_proposers(&mut random.fork("proposers", 0)));
     }
+    if let Some(absence) = scenario.absence {
+        faults.extend(absence.faults(&mut random.fork("absence", 0)));
+    }
+    faults.extend(blackout::slow_disks(scenario));
     let mut phases = random.fork("phases", 0);
     faults.extend(operator::crashes_in_changes(&scenario.changes, &mut phases));
     faults.sort_by_key(|fault| fault.begins);
@@ -135,6 +224,29 @@ fn crashes_of_proposers(random: &mut Random) -> Vec<Fault> {
         Fault::crash_of_proposer().at(begins).lasting(length)
     };
     (0..6).map(crash).collect()
+}
+
+/// Writes the keys of a ledger, ends most while a node is away, and writes some after the rest.
+async fn keep_ledger(net: Net, ledger: Rc<Ledger>, scenario: Scenario, absence: Absence) {
+    let moment = Duration::from_millis(100);
+    for (at, share, ending) in [
+        (FIRST - 10 * moment, 1.0, 0.1),
+        (absence.leaves + moment, 0.8, 0.8),
+        (absence.rests + moment, 0.25, 0.5),
+        (absence.returns, 0.0, 0.0),
+    ] {
+        let at = scenario.calendar.at(at);
+        net.sleep(at.saturating_sub(net.elapsed())).await;
+        let mix = Mix {
+            share,
+            ending,
+            has_weak_writes: false,
+        };
+        match share > 0.0 {
+            true => ledger.burst(mix).await,
+            false => ledger.stir(),
+        }
+    }
 }
 
 /// Plays the script of a seed, and returns what happened.
@@ -193,6 +305,16 @@ async fn play(seed: u64, scenario: &Scenario, net: &Net, random: &Random) -> Run
         looks,
         claims.clone(),
     ));
+    let (watched, plan) = (record.clone(), scenario.clone());
+    tokio::task::spawn_local(async move {
+        blackout::announce(&watched.net, &plan, &watched.is_blackout_due).await;
+    });
+    let grace = scenario.times().grace;
+    let mut ledger = scenario.absence.map(|absence| {
+        let ledger = Ledger::open(net, LEDGER, grace, random.fork("ledger", 0));
+        let keeper = keep_ledger(net.clone(), ledger.clone(), scenario.clone(), absence);
+        (ledger, tokio::task::spawn_local(keeper))
+    });
     let now = || Tick(0) + net.elapsed();
     net.sleep(calendar.healed().since(now())).await;
     net.world().heal();
@@ -200,13 +322,28 @@ async fn play(seed: u64, scenario: &Scenario, net: &Net, random: &Random) -> Run
     upgrade.await.expect("a panic ends the run");
     let tenancy = tenant.await.expect("a panic ends the run");
     net.world().whole().await;
+    // A damaged replica may be unable to heal.
+    let has_rotted = verdict::has_rot(&net.world().faults());
+    if let Some((ledger, keeper)) = &mut ledger {
+        keeper.await.expect("a panic ends the run");
+        if !has_rotted {
+            ledger.await_equality().await;
+        }
+    }
     // The operator may have ended late. The replicas then still need some rounds.
     let left = calendar.end().since(now());
     net.sleep(left.max(Duration::from_secs(8))).await;
     let mut run = observation::observe(scenario.clone(), keys, &record, tenancy, claims.take());
-    if scenario.awaits_collection && !verdict::has_rotted(&run) {
-        run.mishaps.extend(replication::await_collection(net).await);
-        run.marks.extend(Mark::take_met());
+    if scenario.awaits_collection && !has_rotted {
+        run.mishaps
+            .extend(tombstones::await_collection(net, grace).await);
     }
+    if let Some((ledger, _)) = ledger {
+        if !has_rotted {
+            ledger.audit().await;
+        }
+        run.mishaps.extend(ledger.violations());
+    }
+    run.marks.extend(Mark::take_met());
     run
 }

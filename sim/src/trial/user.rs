@@ -10,6 +10,7 @@ use dunlin_protocol::{
     Action, Content, Edit, Expiry, Key, Level, Mutation, OpId, Outcome, Status, Tick,
 };
 
+use super::blackout;
 use super::run::finished::{Asked, Finished};
 use super::run::scanned::{Page, Scanned, prefix_of};
 use super::scenario::workload::{Burst, Intent, Known, Phase, THINK, Wish, Workload};
@@ -27,6 +28,8 @@ pub(super) struct Record {
     pub(super) unfinished: Cell<usize>,
     /// Answers that contradict what the replicas hold.
     pub(super) mishaps: RefCell<Vec<String>>,
+    /// Whether all nodes lose power when the next serial write is acknowledged.
+    pub(super) is_blackout_due: Cell<bool>,
     last: Cell<Tick>,
 }
 
@@ -38,6 +41,7 @@ impl Record {
             scanned: RefCell::default(),
             unfinished: Cell::new(0),
             mishaps: RefCell::default(),
+            is_blackout_due: Cell::new(false),
             last: Cell::new(Tick(0)),
         }
     }
@@ -212,6 +216,10 @@ impl User {
         let key = &self.keys[intent.key];
         let Ended { outcome, op_id } = call(client, key, &intent, chosen, timeout).await;
         let returned = self.record.stamp();
+        let is_serial_write = intent.level == Level::Serial && intent.action.is_write();
+        if is_serial_write && outcome.status == Status::Ok && self.record.is_blackout_due.take() {
+            blackout::strike(&self.record.net);
+        }
         self.learn(&intent, &outcome);
         let attempts = u32::try_from(client.attempts_sent() - before).unwrap_or(u32::MAX);
         let must_succeed =

@@ -71,8 +71,9 @@ const FLOORS: &[(&str, &[&str])] = &[
     (
         "sim/src/trial",
         &[
+            "canary days",
             "observation upgrade user verdict",
-            "coverage replication",
+            "blackout coverage ledger replication tombstones",
             "run",
         ],
     ),

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use dunlin_protocol::Tick;
+use dunlin_protocol::{Tick, Times};
 
 use crate::random::Random;
 
@@ -26,6 +26,19 @@ const END: Duration = Duration::from_secs(90);
 
 /// The grace period of simulated clusters. It is much shorter than in production.
 pub(crate) const GRACE: Duration = Duration::from_secs(240);
+/// The same where a run has to outlast it more than once.
+pub(crate) const SHORTEST_GRACE: Duration = Duration::from_secs(75);
+
+/// Returns the durations of the protocol with this grace period. It has to exceed the lifetime of
+/// an operation and twice the skew of clocks, so operations may live shorter, too.
+pub(crate) fn times_with(grace: Duration) -> Times {
+    let usual = Times::default();
+    Times {
+        grace,
+        op_lifetime: usual.op_lifetime.min(grace / 2),
+        ..usual
+    }
+}
 
 /// A period in which the cluster and its clients do nothing, while the clocks go on.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -61,6 +74,13 @@ impl Calendar {
             });
             before += length;
         }
+        Self { rests }
+    }
+
+    /// Returns a calendar with one rest, which begins at this script time.
+    pub(crate) fn with_rest(at: Duration, length: Duration) -> Self {
+        let at = Tick(0) + at;
+        let rests = vec![Rest { at, length }];
         Self { rests }
     }
 

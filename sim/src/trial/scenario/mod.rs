@@ -1,5 +1,6 @@
 //! `Scenario`: everything that a seed decides before a run begins.
 
+pub(crate) mod absence;
 pub(crate) mod calendar;
 pub(crate) mod workload;
 
@@ -11,7 +12,8 @@ use dunlin_node::{CoordinatorConfig, ReplicaConfig};
 use dunlin_protocol::{Key, Level, Times};
 use dunlin_storage::{Options, Sync};
 
-use self::calendar::{Calendar, FIRST, GRACE, HEALED};
+use self::absence::Absence;
+use self::calendar::{Calendar, FIRST, GRACE, HEALED, SHORTEST_GRACE, times_with};
 use self::workload::Usage;
 use crate::random::Random;
 use crate::trial::operator::MOST_REPLICAS;
@@ -67,6 +69,10 @@ pub(crate) struct Scenario {
     pub(crate) has_tenant: bool,
     /// Whether the run goes on after its end, until all tombstones are collected.
     pub(crate) awaits_collection: bool,
+    /// When a node is away for longer than the grace period.
+    pub(crate) absence: Option<Absence>,
+    /// From when on all nodes lose power right after the next serial write, in script time.
+    pub(crate) blackouts: Vec<Duration>,
     /// Number of clients.
     pub(crate) users: usize,
     /// The keys that are used during the whole run, and how each is used.
@@ -92,15 +98,47 @@ impl Scenario {
             loses_machines: false,
             is_upgraded: random.fork("upgrade", 0).chance(0.15),
             has_tenant: false,
-            awaits_collection: random.fork("collection", 0).chance(0.08),
+            awaits_collection: random.fork("collection", 0).chance(0.03),
+            absence: None,
+            blackouts: Vec::new(),
             users: USERS,
             lasting: &LASTING,
         };
         let usual = usual.changing(random);
-        match random.chance(0.02) {
-            true => usual.crowded(random),
-            false => usual.rented(random),
+        if random.chance(0.02) {
+            return usual.crowded(random);
         }
+        let usual = usual
+            .rented(random)
+            .deserted(&mut random.fork("absence", 0));
+        match random.fork("blackouts", 0).chance(0.05) {
+            true => usual.with_blackouts(random),
+            false => usual,
+        }
+    }
+
+    /// Keeps a node away in some runs, if the others can go on and lose no acknowledged write.
+    fn deserted(self, random: &mut Random) -> Self {
+        let is_fit = self.replicas >= 3 && self.sync_interval.is_none() && !self.has_tenant;
+        if !is_fit || !self.calendar.rests().is_empty() || !random.chance(0.5) {
+            return self;
+        }
+        let absence = Absence::new(random);
+        Self {
+            calendar: absence.calendar(random),
+            absence: Some(absence),
+            awaits_collection: random.chance(0.5),
+            ..self
+        }
+    }
+
+    /// Lets all nodes lose power while only their votes know of an acknowledged write.
+    pub(crate) fn with_blackouts(self, random: &Random) -> Self {
+        let mut random = random.fork("blackouts", 1);
+        let last = HEALED - Duration::from_secs(5);
+        let mut blackouts: Vec<_> = (0..4).map(|_| random.duration(FIRST, last)).collect();
+        blackouts.sort();
+        Self { blackouts, ..self }
     }
 
     /// Adds a tenant to some runs. It would use up low limits, and it does not rest.
@@ -213,10 +251,7 @@ impl Scenario {
     /// Returns the durations of the protocol. An idle cluster takes work to simulate, too, so
     /// the cluster forgets sooner than in production.
     pub(crate) fn times(&self) -> Times {
-        Times {
-            grace: GRACE,
-            ..Times::default()
-        }
+        times_with(self.absence.map_or(GRACE, |_| SHORTEST_GRACE))
     }
 
     /// Draws the options of one node's storage engine. Segments, memtables and tables are small, so
@@ -260,6 +295,8 @@ impl fmt::Display for Scenario {
             (self.has_brief_keys, "brief keys"),
             (self.is_upgraded, "an upgrade"),
             (self.has_tenant, "a tenant"),
+            (self.absence.is_some(), "a long absence"),
+            (!self.blackouts.is_empty(), "blackouts"),
         ] {
             if is_so {
                 write!(f, ", {what}")?;
@@ -282,6 +319,23 @@ impl fmt::Display for Scenario {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn many_runs_have_a_long_absence() {
+        let scenario = |seed| Scenario::new(&mut Random::new(seed).fork("scenario", 0));
+        let deserted: Vec<_> = (0..200)
+            .map(scenario)
+            .filter(|it| it.absence.is_some())
+            .collect();
+        assert!(deserted.len() >= 40, "{}", deserted.len());
+        for scenario in deserted {
+            let (absence, calendar) = (scenario.absence.expect("filtered"), &scenario.calendar);
+            let length = calendar.at(absence.returns) - calendar.at(absence.leaves);
+            assert!(length > scenario.times().grace * 4 / 3, "{scenario:?}");
+            let faults = absence.faults(&mut Random::new(length.as_nanos() as u64));
+            assert!(faults.iter().all(|it| it.ends <= HEALED), "{faults:?}");
+        }
+    }
 
     /// A crowd takes more time to simulate, so few runs have one.
     #[test]

@@ -15,7 +15,7 @@ use super::run::Run;
 use super::run::finished::Finished;
 use super::user::{is_decided, is_told};
 use crate::checker;
-use crate::faults::Kind;
+use crate::faults::{Fault, Kind};
 use crate::machine::clock::EPOCH;
 use crate::machine::replicas::Holding;
 use crate::trace::seconds;
@@ -135,8 +135,13 @@ impl Verdict {
     }
 }
 
-pub(super) fn has_rotted(run: &Run) -> bool {
-    run.faults
+fn has_rotted(run: &Run) -> bool {
+    has_rot(&run.faults)
+}
+
+/// Whether one of these faults, which come with their hits, has flipped a bit.
+pub(super) fn has_rot(faults: &[(Fault, u64)]) -> bool {
+    faults
         .iter()
         .any(|(fault, hits)| matches!(fault.kind, Kind::Rot { .. }) && *hits > 0)
 }

@@ -7,10 +7,10 @@ use dunlin_protocol::{Level, Status, Tick};
 use super::has_rotted;
 use super::history::may_be_lost;
 use crate::trace::seconds;
+use crate::trial::invariant::Invariant;
 use crate::trial::run::Run;
 use crate::trial::run::claim::Claim;
 use crate::trial::run::finished::Finished;
-use crate::trial::scenario::calendar::GRACE;
 
 /// In a healthy cluster, `complete` is at most this old. A pending may have to be settled first.
 const LEVEL_WITHIN: Duration = Duration::from_secs(14);
@@ -18,6 +18,7 @@ const LEVEL_WITHIN: Duration = Duration::from_secs(14);
 /// A replica holds every write that was acknowledged before its watermark, or something newer.
 pub(super) fn no_watermark_lies(run: &Run, fail: &mut impl FnMut(String)) {
     let replicas = usize::from(run.scenario.replicas);
+    let grace = run.scenario.times().grace;
     // What a minority has confirmed is lost with these replicas.
     let keeps_replicas = run.scenario.changes.is_empty() && !has_rotted(run);
     let mut writes = vec![Vec::new(); run.keys.len()];
@@ -31,25 +32,25 @@ pub(super) fn no_watermark_lies(run: &Run, fail: &mut impl FnMut(String)) {
         let is_broken = |write: &&&Finished| {
             let level = write.intent.level;
             match level == Level::Serial || level.is_quorum(replicas) {
-                true => Some(write.returned) < claim.fresh && !holds(claim, write),
+                true => Some(write.returned) < claim.fresh && !holds(claim, write, grace),
                 // It loses to any serial record.
                 false if claim.has_ballot || !keeps_replicas => false,
-                false => Some(write.returned) < claim.complete && !holds(claim, write),
+                false => Some(write.returned) < claim.complete && !holds(claim, write, grace),
             }
         };
         if let Some(write) = writes[claim.key].iter().find(is_broken) {
             let (key, version) = (&run.keys[claim.key], write.outcome.version);
             let acknowledged = seconds(write.returned);
-            return fail(format!(
-                "key {key}: a watermark lies about {version}, which was acknowledged at {acknowledged:.3} s: {claim:?}"
-            ));
+            return fail(Invariant::TrueWatermarks.broken(format!(
+                "key {key} lacks {version}, which was acknowledged at {acknowledged:.3} s: {claim:?}"
+            )));
         }
     }
 }
 
 /// Whether a replica holds a write or something newer, which may have been collected.
-fn holds(claim: &Claim, write: &Finished) -> bool {
-    let may_be_collected = claim.at.since(write.invoked) + Duration::from_secs(10) > GRACE;
+fn holds(claim: &Claim, write: &Finished, grace: Duration) -> bool {
+    let may_be_collected = claim.at.since(write.invoked) + Duration::from_secs(10) > grace;
     claim.stamp >= write.outcome.version || claim.stamp.is_zero() && may_be_collected
 }
 
@@ -73,17 +74,17 @@ pub(super) fn replicas_become_equal(run: &Run, fail: &mut impl FnMut(String)) {
         };
         let knows = |(node, _): &(_, _)| claims.iter().any(|it| it.node == *node && is_level(it));
         if !replicas.iter().all(knows) {
-            return fail(format!(
+            return fail(Invariant::BecomeEqual.broken(format!(
                 "key {key}: not all replicas are level in the end: {claims:?}"
-            ));
+            )));
         }
         // An absent key equals one whose tombstone has yet to be dropped.
         let held = |claim: &Claim| claim.lasts.then_some((claim.stamp, claim.has_ballot));
         let is_quiet = claims.iter().all(|claim| claim.complete > last_use);
         if is_quiet && claims.iter().any(|claim| held(claim) != held(claims[0])) {
-            return fail(format!(
+            return fail(Invariant::BecomeEqual.broken(format!(
                 "key {key}: its replicas differ in the end: {claims:?}"
-            ));
+            )));
         }
     }
 }

@@ -1,0 +1,104 @@
+//! Measures the bytes that deleted and expired keys take, in the engines and on the disks.
+
+use std::time::Duration;
+
+use dunlin_protocol::{Key, KeyspaceId, Tick};
+use dunlin_storage::{Options, ScanRange, Visited};
+
+use super::invariant::Invariant;
+use crate::cluster::Net;
+use crate::machine::clock::EPOCH;
+use crate::world::World;
+
+/// For how many grace periods an idle cluster may keep a tombstone. A value expires and gets its
+/// stub, that ages, and a replica that is not the first one may have to sweep it.
+pub(super) const COLLECTED_WITHIN_GRACES: u32 = 4;
+/// The number of looks in a grace period.
+const LOOKS_IN_GRACE: u32 = 24;
+/// The number of bytes at the end of a key by which it is found in a file.
+const TAIL_BYTES: usize = 16;
+
+/// Lets the cluster rest until no member keeps anything of a key without a value, and all say so.
+/// Returns a violation if that takes too long.
+pub(super) async fn await_collection(net: &Net, grace: Duration) -> Option<String> {
+    let (world, began) = (net.world(), net.elapsed());
+    loop {
+        let mut members = world.members().into_iter();
+        let left = members.find_map(|node| left_at(world, node))?;
+        let waited = net.elapsed() - began;
+        if waited > grace * COLLECTED_WITHIN_GRACES {
+            let how = format!("after {} s at rest, {left}", waited.as_secs());
+            return Some(Invariant::BytesReturn.broken(how));
+        }
+        net.sleep(grace / LOOKS_IN_GRACE).await;
+    }
+}
+
+/// Says what a node's engine keeps of keys without a value, or else what its status shows.
+fn left_at(world: &World, node: usize) -> Option<String> {
+    let probe = world.machine(node).probe()?;
+    let (engine, now) = (probe.engine()?, EPOCH + world.now().since(Tick(0)));
+    let (mut keys, mut bytes, mut example) = (0, 0, None);
+    let mut count = |visited: &Visited<'_>| {
+        let register = visited.entry.register;
+        // A value with a time to live is about to become a tombstone.
+        let is_lasting = !register.head().tombstone && !register.head().expires_at.is_some();
+        if !register.is_absent() && !is_lasting {
+            let body = register.record.map_or(0, |held| held.place.frame_len());
+            (keys, bytes) = (keys + 1, bytes + visited.key.len() + body as usize);
+            example.get_or_insert_with(|| (visited.key.to_vec(), register));
+        }
+        true
+    };
+    for partition in probe.topology()?.partitioning.all() {
+        let stored = probe.stored(KeyspaceId::DEFAULT, partition)?;
+        let range = ScanRange::all(stored, partition, partition);
+        if let Err(error) = engine.scan_with(range, usize::MAX, &mut count) {
+            return Some(format!("node {node} cannot read its keys: {error}"));
+        }
+    }
+    if let Some((key, register)) = example {
+        let key = String::from_utf8_lossy(&key);
+        return Some(format!(
+            "node {node} keeps {bytes} bytes of {keys} keys without a value, such as {key} at the time {now}: {register:?}"
+        ));
+    }
+    let mut keyspaces = probe.repair_status()?.keyspaces;
+    keyspaces.retain(|it| it.tombstones > 0);
+    (!keyspaces.is_empty()).then(|| format!("node {node} reports tombstones: {keyspaces:?}"))
+}
+
+/// Returns a violation if a member's files have anything of these keys, although its engine has
+/// come to rest. All of them must have been collected.
+pub(super) fn check_files(world: &World, keys: &[Key]) -> Option<String> {
+    let mut members = world.members().into_iter();
+    let left = members.find_map(|node| left_on_disk(world, node, keys))?;
+    Some(Invariant::BytesReturn.broken(left))
+}
+
+fn left_on_disk(world: &World, node: usize, keys: &[Key]) -> Option<String> {
+    let machine = world.machine(node);
+    machine.tidy();
+    // A segment that is mostly alive is not worth copying. The topology may keep one alive.
+    let stats = machine.engine()?.stats();
+    let garbage_bytes = stats.segment_bytes * u64::from(Options::default().garbage_percent) / 100;
+    let mut tolerated = stats.dead_segment_bytes.min(garbage_bytes) as usize;
+    let disk = machine.hardware().disk().clone();
+    disk.names().into_iter().find_map(|name| {
+        let file = disk.contents(&name)?;
+        let is_in_file = |key: &&Key| {
+            let tail = key.as_bytes().last_chunk::<TAIL_BYTES>();
+            tail.is_some_and(|tail| file.windows(TAIL_BYTES).any(|bytes| bytes == tail))
+        };
+        let left: Vec<&Key> = keys.iter().filter(is_in_file).collect();
+        let bytes: usize = left.iter().map(|key| key.as_bytes().len()).sum();
+        if name.starts_with("segments/") && bytes <= tolerated {
+            tolerated -= bytes;
+            return None;
+        }
+        let (first, len) = (left.first()?, file.len());
+        Some(format!(
+            "{name} of node {node} has {bytes} bytes of collected keys among its {len}, such as {first}"
+        ))
+    })
+}
