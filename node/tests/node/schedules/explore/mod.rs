@@ -89,8 +89,8 @@ fn every_schedule_keeps_its_promises_with_an_even_number_of_replicas() {
 fn broken_rules_are_caught() {
     for (broken, from) in [
         (Break::TriedTravels, 105),
-        (Break::AgainIsTried, 350),
-        (Break::LateRefusals, 0),
+        (Break::AgainIsTried, 405),
+        (Break::LateRefusals, 48),
     ] {
         let until = from + seeds(40);
         let caught = (from..until).find(|seed| run(*seed, broken).is_err());
