@@ -3,6 +3,8 @@
 //!
 //! Every variant is here, and neighbouring fields have different values.
 
+mod version_2;
+
 use std::fmt::Debug;
 
 use bytes::{Bytes, BytesMut};
@@ -486,20 +488,25 @@ fn peer_replies() -> Vec<PeerReply> {
 
 /// Compares messages with the golden frames of this kind, in both directions.
 fn check<T: PartialEq + Debug>(
-    kind: &str,
+    (golden, kind): (&str, &str),
     messages: &[T],
     write: fn(&T, &mut Outgoing, u64) -> Result<(), FrameError>,
     read: fn(&Frame) -> Result<T, DecodeError>,
 ) {
-    let lines = GOLDEN.lines().filter_map(|line| line.split_once(' '));
+    let lines = golden.lines().filter_map(|line| line.split_once(' '));
     let golden: Vec<_> = lines.filter(|(of, _)| *of == kind).collect();
-    assert_eq!(golden.len(), messages.len(), "{kind}");
+    let written = |message| {
+        let mut out = Outgoing::default();
+        write(message, &mut out, 258).expect("small");
+        out.to_vec()
+    };
+    let hex = |message| String::from_iter(written(message).iter().map(|it| format!("{it:02x}")));
+    let all = String::from_iter(messages.iter().map(|it| format!("\n{kind} {}", hex(it))));
+    assert_eq!(golden.len(), messages.len(), "these are written:{all}");
     for (message, (_, hex)) in messages.iter().zip(golden) {
         let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).expect("hexadecimal");
         let bytes: Bytes = (0..hex.len()).step_by(2).map(byte).collect();
-        let mut out = Outgoing::default();
-        write(message, &mut out, 258).expect("small");
-        assert_eq!(out.to_vec(), bytes, "{message:?}");
+        assert_eq!(written(message), bytes, "{message:?}");
         let frame = read_frame(&mut BytesMut::from(bytes)).expect("valid");
         assert_eq!(&read(&frame.expect("whole")).expect("valid"), message);
     }
@@ -529,28 +536,33 @@ fn version_1_is_what_it_was() {
         now: Millis(9),
         max_value_len: 10,
     };
-    check("Hello", &[hello], Hello::write, Hello::read);
-    check("Welcome", &[welcome], Welcome::write, Welcome::read);
+    check((GOLDEN, "Hello"), &[hello], Hello::write, Hello::read);
     check(
-        "ClientRequest",
+        (GOLDEN, "Welcome"),
+        &[welcome],
+        Welcome::write,
+        Welcome::read,
+    );
+    check(
+        (GOLDEN, "ClientRequest"),
         &client_requests(),
         ClientRequest::write,
         ClientRequest::read,
     );
     check(
-        "ClientReply",
+        (GOLDEN, "ClientReply"),
         &client_replies(),
         ClientReply::write,
         ClientReply::read,
     );
     check(
-        "PeerRequest",
+        (GOLDEN, "PeerRequest"),
         &peer_requests(),
         PeerRequest::write,
         PeerRequest::read,
     );
     check(
-        "PeerReply",
+        (GOLDEN, "PeerReply"),
         &peer_replies(),
         PeerReply::write,
         PeerReply::read,
