@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use dunlin_membership::Placement;
-use dunlin_protocol::message::PeerRequest;
+use dunlin_protocol::message::{PeerRequest, RegisterCall};
 use dunlin_protocol::{Answer, HybridClock, NodeId, Now, Outliers, Times, Traffic};
+use dunlin_storage::Found;
 
 use crate::core::avoidance::shape_of;
 use crate::core::counters::Counters;
@@ -44,6 +45,17 @@ impl Context<'_> {
             .serve(wall, placement, self.clock, asker, request);
         if let Some((_, body)) = answered {
             self.peers.avoidance.replied(to, id.0, &body, self.now.tick);
+            self.dispatch.push_reply(id, body.into());
+        }
+    }
+
+    /// Calls this node's own replica. `found` saves it looking the key up in its tables.
+    pub(crate) fn call_own(&mut self, id: RequestId, call: &RegisterCall, found: Option<Found>) {
+        let (wall, placement, asker) = (self.now.wall, self.placement, Asker::Own(id.0));
+        let answered = self
+            .replica
+            .call(wall, placement, self.clock, asker, call, found);
+        if let Some((_, body)) = answered {
             self.dispatch.push_reply(id, body.into());
         }
     }

@@ -100,12 +100,22 @@ pub(super) fn call(
     deadline: Millis,
     request: RegisterRequest,
 ) -> PeerRequest {
-    PeerRequest::Register(RegisterCall {
+    PeerRequest::Register(register_call(unit, number, key, deadline, request))
+}
+
+pub(super) fn register_call(
+    unit: Unit,
+    number: Epoch,
+    key: Key,
+    deadline: Millis,
+    request: RegisterRequest,
+) -> RegisterCall {
+    RegisterCall {
         keyspace: unit.keyspace,
         partition: unit.partition,
         key,
         number,
         deadline,
         request,
-    })
+    }
 }

@@ -3,9 +3,7 @@
 use dunlin_membership::Placement;
 use dunlin_protocol::message::{PeerReplyBody, RegisterCall, ReplicaScan, Unit};
 use dunlin_protocol::register::{Register, RegisterReply, RegisterRequest};
-use dunlin_protocol::{
-    Epoch, HybridClock, KeyspaceId, Mark, Millis, PartitionId, Record, Stamp, Status,
-};
+use dunlin_protocol::{Epoch, HybridClock, KeyspaceId, Mark, Millis, PartitionId, Stamp, Status};
 use dunlin_storage::{Place, Position, ReadError, Wait, WriteError};
 
 use super::cold_read::{Ready, Work, key_of, record_of};
@@ -61,6 +59,14 @@ impl Replica {
         }
     }
 
+    /// Whether another thread has to stage the record of a call, or to check its chunks.
+    pub(super) fn needs_preparing(&self, call: &RegisterCall) -> bool {
+        record_of(&call.request).is_some_and(|record| {
+            let is_part = call.keyspace.is_chunks() || record.content.manifest().is_some();
+            is_part || self.store.is_large(record)
+        })
+    }
+
     /// Runs the register's rule and stores the change that it decides.
     fn run_rule(
         &mut self,
@@ -78,11 +84,7 @@ impl Replica {
             call: call.clone(),
             removals: removals_now,
         };
-        let needs_preparing = |record: &Record| {
-            let is_part = call.keyspace.is_chunks() || record.content.manifest().is_some();
-            is_part || self.store.is_large(record)
-        };
-        if !was_found && record.is_some_and(needs_preparing) {
+        if !was_found && self.needs_preparing(call) {
             return Err(prepare().into());
         }
         let Ready {

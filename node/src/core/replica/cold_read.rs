@@ -140,6 +140,16 @@ pub(crate) struct Ready {
     pub(super) removals: u64,
 }
 
+impl From<Found> for Ready {
+    fn from(found: Found) -> Self {
+        let (found, staged) = (Some(found), None);
+        Self {
+            prepared: Prepared { found, staged },
+            ..Self::default()
+        }
+    }
+}
+
 impl ColdRead {
     pub(super) fn new(work: Box<Work>, store: Store) -> Self {
         Self { work, store }

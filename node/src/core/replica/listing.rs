@@ -5,7 +5,7 @@ use dunlin_protocol::message::{
 };
 use dunlin_protocol::register::{RecordView, Survey, Want};
 use dunlin_protocol::{Ballot, Canary, Key, Millis, Status, Times};
-use dunlin_storage::{KeyRef, Listed, Position, ScanRange, Visited};
+use dunlin_storage::{Found, KeyRef, Listed, Position, ScanRange, Visited};
 
 use super::reading::{Reading, Unread};
 use super::refuse;
@@ -27,6 +27,11 @@ pub(crate) enum JobWork {
     LoadCursors,
     /// Syncs the log, and then stores the cursors.
     StoreCursors(Vec<u8>),
+    /// Looks keys up in the tables.
+    Find {
+        unit: Unit,
+        keys: Vec<Key>,
+    },
     /// Finds up to `limit` keys that have a pending.
     FindPendings {
         unit: Unit,
@@ -48,6 +53,8 @@ pub(crate) enum JobRead {
     /// The file's contents. Empty if there is none.
     Cursors(Vec<u8>),
     Stored,
+    /// What the tables hold of each key, up to the first that cannot be read.
+    Found(Vec<Found>),
     Pendings(Vec<(Key, Ballot)>),
     Nominated(Nominated),
 }
@@ -185,6 +192,10 @@ impl Reading<'_> {
                     tracing::debug!(%error, "the cursors of catch-up were not stored");
                 });
                 stored.ok().map(|()| JobRead::Stored)
+            }
+            JobWork::Find { unit, keys } => {
+                let find = |key| self.find(key_in(unit, key)).ok();
+                Some(JobRead::Found(keys.iter().map_while(find).collect()))
             }
             JobWork::FindPendings { unit, limit } => self.pendings(unit, limit).ok(),
             JobWork::Nominate {

@@ -38,7 +38,7 @@ use dunlin_protocol::{
     ChunkKey, HybridClock, KeyspaceId, Mark, Millis, NodeId, PartitionId, Stamp, Status, Tick,
     Times,
 };
-use dunlin_storage::{Engine, Position};
+use dunlin_storage::{Engine, Found, Position};
 
 use crate::core::holdings::Holdings;
 use crate::core::reply_to::ReplyTo;
@@ -215,7 +215,7 @@ impl Replica {
         request: &PeerRequest,
     ) -> Option<Answered> {
         match request {
-            PeerRequest::Register(call) => self.call(wall, placement, clock, asker, call),
+            PeerRequest::Register(call) => self.call(wall, placement, clock, asker, call, None),
             PeerRequest::Scan(scan) => self.scan(wall, placement, asker, scan),
             PeerRequest::FindEmpty(asked) => self.find_empty(placement, asker, asked),
             PeerRequest::Repair(request) => self.repair(wall, placement, asker, request),
@@ -227,16 +227,19 @@ impl Replica {
         }
     }
 
-    /// Carries out a call about one key.
-    fn call(
+    /// Carries out a call about one key. `found` is what the tables hold of it, if that is known.
+    pub(crate) fn call(
         &mut self,
         wall: Millis,
         placement: &Placement,
         clock: &mut HybridClock,
         asker: Asker,
         call: &RegisterCall,
+        found: Option<Found>,
     ) -> Option<Answered> {
-        let carried_out = self.carry_out(wall, placement, clock, asker, call, None);
+        let ready = found.filter(|_| !self.needs_preparing(call));
+        let carried_out =
+            self.carry_out(wall, placement, clock, asker, call, ready.map(Into::into));
         self.answer(asker, carried_out)
     }
 

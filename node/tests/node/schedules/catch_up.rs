@@ -1,10 +1,14 @@
 //! Replicas become equal without any read, and say truthfully how far they are.
 
+use dunlin_membership::Founders;
+use dunlin_node::Standing;
 use dunlin_protocol::message::{KeyspaceRepair, PeerRequest, RepairRequest, RepairStatus};
 use dunlin_protocol::register::RegisterRequest;
-use dunlin_protocol::{Action, KeyspaceId, Level, Mutation, NodeId, Operation, Status};
+use dunlin_protocol::{
+    Action, KeyspaceId, Level, Mutation, NodeId, Operation, Partitioning, Status,
+};
 
-use super::expiry::{register, upgraded};
+use super::expiry::{register, upgrade, upgraded};
 use super::net::{Body, Message, Net, operation, put, read, swap, value};
 
 pub(super) fn delete(key: &str, level: Level) -> Operation {
@@ -65,6 +69,13 @@ fn is_commit(message: &Message) -> bool {
     matches!(message.register(), Some(RegisterRequest::Commit { .. }))
 }
 
+fn is_list(message: &Message) -> bool {
+    matches!(
+        message.body,
+        Body::Request(_, PeerRequest::Repair(RepairRequest::Changes(_)))
+    )
+}
+
 #[test]
 fn node_that_was_away_gets_the_difference_once() {
     let mut net = upgraded();
@@ -95,9 +106,8 @@ fn node_that_was_away_gets_the_difference_once() {
     net.pass_seconds(3);
     assert_eq!(listed(&net)[2], 61);
     for node in 0..3 {
-        // All know that they have what was written before the return, 8 s ago.
         let lag = progress(&net, node).complete_millis;
-        assert!(lag.is_some_and(|lag| lag < 8_000), "{node}: {lag:?}");
+        assert!(lag.is_some_and(|lag| lag < 5_000), "{node}: {lag:?}");
     }
 }
 
@@ -140,12 +150,7 @@ fn reads_at_one_avoid_a_node_that_is_catching_up() {
     write(&mut net, 0, put("key", "new", Level::Quorum));
     net.pass_seconds(20);
     rejoin(&mut net);
-    net.hold(|message| {
-        matches!(
-            message.body,
-            Body::Request(_, PeerRequest::Repair(RepairRequest::Changes(_)))
-        )
-    });
+    net.hold(is_list);
     for _ in 0..5 {
         assert!(status(&net, 2).is_catching_up && !status(&net, 0).is_catching_up);
         assert_eq!(
@@ -242,18 +247,130 @@ fn cluster_of_the_first_version_sends_and_stores_nothing_of_it() {
 }
 
 #[test]
-fn returning_node_is_level_within_seconds_and_holds_nobody_up() {
+fn returning_node_is_level_at_once_and_holds_nobody_up() {
     let mut net = upgraded();
     net.cut(&[2]);
     write(&mut net, 0, put("key", "1", Level::Quorum));
     net.pass_seconds(20);
     rejoin(&mut net);
-    net.pass_seconds(4);
+    net.pass(100);
     assert_equal(&net, "key");
+    assert!(!status(&net, 2).is_catching_up);
+    net.pass_seconds(4);
     // Neither of the others has withheld a root from the third one, or from each other.
     assert!((0..2).all(|node| {
         progress(&net, node)
             .fresh_millis
             .is_some_and(|it| it < 5_000)
     }));
+}
+
+#[test]
+fn complete_keeps_up_while_writes_come_and_go() {
+    let mut net = upgraded();
+    net.pass_seconds(3);
+    // The pauses end at every point of a round at rest.
+    for pause in (1..40).map(|n| n * 2) {
+        for tenth in 0..pause + 20 {
+            if tenth >= pause {
+                write(&mut net, 0, put("key", "1", Level::Quorum));
+            }
+            net.pass(100);
+            let lags = [0, 1, 2].map(|node| progress(&net, node).complete_millis);
+            let is_usual =
+                |lag: &Option<u64>| lag.is_some_and(|it| it <= KeyspaceRepair::USUAL_MILLIS);
+            assert!(lags.iter().all(is_usual), "{pause}, {tenth}: {lags:?}");
+        }
+    }
+}
+
+#[test]
+fn only_level_replica_does_not_say_that_it_is_catching_up() {
+    let mut net = upgraded();
+    net.pass_seconds(3);
+    net.cut(&[1]);
+    net.cut(&[0]);
+    net.hold(|_| true);
+    write(&mut net, 0, put("key", "1", Level::One));
+    net.pass_seconds(20);
+    rejoin(&mut net);
+    // The other two begin long lists, and so show no roots.
+    net.hold(|message| is_list(message) && message.from != 0);
+    net.pass_seconds(5);
+    assert!(!status(&net, 0).is_catching_up);
+    net.let_go();
+    net.pass_seconds(5);
+    assert_equal(&net, "key");
+}
+
+#[test]
+fn full_disk_takes_the_deletions_of_a_list_and_claims_no_more() {
+    let mut net = Net::on_disks(3, 3, 512 << 10, |_| {});
+    upgrade(&mut net);
+    let names = keys("key", 2_000);
+    let mut beside = names
+        .iter()
+        .filter(|it| net.partition(it) == net.partition("zzz"));
+    let (deleted, before) = ("zzz", beside.next().expect("one of many").clone());
+    write(&mut net, 0, put(deleted, "1", Level::All));
+    net.pass_seconds(5);
+    net.disks[2].set_capacity(Some(net.disks[2].used()));
+    let filling = "x".repeat(4_000);
+    let mut fillers = names.iter().rev();
+    while net
+        .operate(
+            0,
+            put(fillers.next().expect("it fills up"), &filling, Level::All),
+        )
+        .status
+        == Status::Ok
+    {}
+    net.cut(&[2]);
+    write(&mut net, 0, put(&before, &filling, Level::Quorum));
+    write(&mut net, 0, delete(deleted, Level::Quorum));
+    rejoin(&mut net);
+    net.pass_seconds(10);
+    assert_equal(&net, deleted);
+    assert!(register(&net, 2, &before).is_absent());
+    assert!(progress(&net, 2).complete_millis >= Some(10_000));
+    net.disks[2].set_capacity(None);
+    for _ in 0..40 {
+        while net.engines[2].maintain(1 << 20).expect("maintains") {}
+        net.pass_seconds(1);
+    }
+    assert_equal(&net, &before);
+    assert!(progress(&net, 2).complete_millis < Some(5_000));
+}
+
+/// So many units that rounds are left out, and more of them differ than one request can name.
+#[test]
+fn tens_of_thousands_of_units_become_level() {
+    let mut net = Net::with(3, |config| {
+        let founders = Founders {
+            name: "many".into(),
+            members: config.standing.topology.members.clone(),
+            partitioning: Partitioning::DEFAULT,
+        };
+        config.standing = Standing::new(config.node, founders.draft(3).expect("a topology"));
+    });
+    keys("space", 8).iter().for_each(|name| {
+        net.create_keyspace(name, 3);
+    });
+    upgrade(&mut net);
+    net.pass_seconds(4);
+    net.cut(&[2]);
+    let all = keys("key", 4_000);
+    for key in &all {
+        write(&mut net, 0, put(key, "1", Level::Quorum));
+        net.replies.clear();
+    }
+    rejoin(&mut net);
+    net.pass_seconds(15);
+    all.iter().for_each(|key| assert_equal(&net, key));
+    assert!(!status(&net, 2).is_catching_up);
+    assert!(
+        progress(&net, 2)
+            .complete_millis
+            .is_some_and(|it| it < 10_000)
+    );
 }

@@ -7,14 +7,16 @@ use std::time::Duration;
 
 use dunlin_protocol::register::{RegisterReply, RegisterRequest, View, Want, covers};
 use dunlin_protocol::{Answer, Ballot, Key, Mark, Millis, Record, RecordHead, Status, Tick};
+use dunlin_storage::Found;
 
 use super::lists::List;
 use super::{CatchUp, Purpose};
 use crate::core::context::Context;
 use crate::core::dispatch::Reply;
 use crate::core::job::JobContext;
-use crate::core::repair::requests::call;
+use crate::core::repair::requests::{call, register_call};
 use crate::core::repair::settling::settling_read;
+use crate::core::replica::{JobRead, JobWork};
 
 /// The pause before a key is tried again. Its chunks may be on their way, or its proposer at work.
 pub(super) const PAUSE: Duration = Duration::from_millis(500);
@@ -22,6 +24,12 @@ pub(super) const PAUSE: Duration = Duration::from_millis(500);
 const MOST_RETRIES: u32 = 10;
 /// How soon to look again whether other jobs have given back room.
 const ROOM_POLL: Duration = Duration::from_millis(20);
+/// How many keys of a page one thread looks up. Waking a thread for each would cost more than
+/// installing it, and one thread for all would wait for a slow disk key after key.
+const FOUND_TOGETHER: usize = 32;
+
+/// A record in a page, with its ballot.
+pub(super) type Listed = (Key, Ballot, Record);
 
 /// A key that this node may lack.
 pub(super) struct OpenKey {
@@ -74,21 +82,64 @@ impl List {
 }
 
 impl CatchUp {
-    /// Installs a record in this node's replica.
-    pub(super) fn install(
+    /// Has the keys of a page looked up in batches, and then installs their records.
+    pub(super) fn install_all(
         &mut self,
         number: u64,
-        key: Key,
-        (ballot, record): (Ballot, Record),
+        mut records: impl Iterator<Item = Listed>,
+        deadline: Millis,
+        cx: &mut Context<'_>,
+    ) {
+        while let Some(list) = self.lists.get_mut(&number) {
+            let batch: Vec<Listed> = records.by_ref().take(FOUND_TOGETHER).collect();
+            if batch.is_empty() {
+                return;
+            }
+            for (key, ballot, record) in &batch {
+                list.open(key, *ballot, record.head(), Step::Installing);
+            }
+            let work = JobWork::Find {
+                unit: list.unit,
+                keys: batch.iter().map(|(key, ..)| key.clone()).collect(),
+            };
+            self.requests
+                .defer(work, Purpose::Find(number, deadline, batch), cx);
+        }
+    }
+
+    /// Installs a batch of records. The replica itself looks up the keys that were not found.
+    pub(super) fn take_found(
+        &mut self,
+        number: u64,
+        records: Vec<Listed>,
+        reply: Reply,
+        deadline: Millis,
+        cx: &mut Context<'_>,
+    ) {
+        let mut found = match reply {
+            Reply::Read(JobRead::Found(found)) => found.into_iter(),
+            _ => Vec::new().into_iter(),
+        };
+        for listed in records {
+            self.install(number, listed, found.next(), deadline, cx);
+        }
+    }
+
+    /// Installs a record in this node's replica. `found` is what its tables hold of the key.
+    fn install(
+        &mut self,
+        number: u64,
+        (key, ballot, record): Listed,
+        found: Option<Found>,
         deadline: Millis,
         cx: &mut Context<'_>,
     ) {
         if let Some(list) = self.lists.get_mut(&number) {
             list.open(&key, ballot, record.head(), Step::Installing);
             let install = RegisterRequest::Install { ballot, record };
-            let request = call(list.unit, list.number, key.clone(), deadline, install);
-            self.requests
-                .send(cx.me, &request, Purpose::Key(number, key), cx);
+            let call = register_call(list.unit, list.number, key.clone(), deadline, install);
+            let id = self.requests.note(cx.me, Purpose::Key(number, key), cx);
+            cx.call_own(id, &call, found);
         }
     }
 
@@ -195,7 +246,9 @@ impl CatchUp {
                     Some(record) if record.stamp.is_zero() && view.ballot.is_zero() => {
                         self.close(number, &key, cx);
                     }
-                    Some(record) => self.install(number, key, (view.ballot, record), deadline, cx),
+                    Some(record) => {
+                        self.install(number, (key, view.ballot, record), None, deadline, cx);
+                    }
                     None => self.give_up(number, cx),
                 }
                 return view.byte_len();

@@ -344,9 +344,7 @@ impl CatchUp {
             .map(|(key, stamp, content, expires_at)| {
                 (key, Ballot::ZERO, Record::plain(stamp, content, expires_at))
             });
-        for (key, ballot, record) in plain.chain(page.whole) {
-            self.install(number, key, (ballot, record), deadline, cx);
-        }
+        self.install_all(number, plain.chain(page.whole), deadline, cx);
         for (key, ballot, head) in page.heads {
             self.look(number, key, ballot, head, cx);
         }

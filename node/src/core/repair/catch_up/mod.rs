@@ -23,6 +23,7 @@ use crate::core::dispatch::{JobKind, Owner, Reply, RequestId};
 use crate::core::job::{Job, JobContext, JobStatus};
 use crate::core::replica::{JobRead, JobWork};
 use cursors::{Cover, Cursors};
+use keys::Listed;
 use lists::{List, Reason};
 use round::{Comparison, Rounds};
 
@@ -60,6 +61,8 @@ pub(crate) struct CatchUp {
     granted: VecDeque<(Position, Grant)>,
     /// The units in which this node had old pendings, and a time before which the others had none.
     own: (Vec<Unit>, Option<Tick>),
+    /// The units in which this node is catching up.
+    behind: BTreeSet<Unit>,
 }
 
 /// The state of the file with the cursors.
@@ -84,6 +87,8 @@ enum Purpose {
     Digest(u64),
     /// With the deadline of the Installs that follow from the page.
     Page(u64, Millis),
+    /// Looks the keys of these records up, which are then installed until the deadline.
+    Find(u64, Millis, Vec<Listed>),
     Key(u64, Key),
 }
 
@@ -106,6 +111,7 @@ impl Default for CatchUp {
             timer: None,
             granted: VecDeque::new(),
             own: (Vec::new(), None),
+            behind: BTreeSet::new(),
         }
     }
 }
@@ -266,7 +272,10 @@ impl CatchUp {
         while let Some((_, grant)) = self.granted.pop_front_if(|(at, _)| *at <= durable) {
             match grant {
                 Grant::Own(unsettled, upto) => self.own = (unsettled, upto),
-                Grant::Peers(all) => all.into_iter().for_each(|it| self.cursors.advance(it, now)),
+                Grant::Peers(all) => {
+                    all.iter().for_each(|it| self.cursors.advance(*it, now));
+                    self.raise_watermarks_of(all.iter().map(|it| it.unit), cx);
+                }
             }
         }
     }
@@ -315,6 +324,9 @@ impl Job for CatchUp {
             (Purpose::Digest(number), Reply::Page(page)) => self.take_digest(number, node, page),
             (Purpose::Page(number, deadline), Reply::Repair(RepairReply::Changes(page))) => {
                 self.take_page(number, page, deadline, cx).max(1)
+            }
+            (Purpose::Find(number, deadline, records), reply) => {
+                return self.take_found(number, records, reply, deadline, cx);
             }
             (Purpose::Key(number, key), reply) => {
                 let bytes = self.take_key(number, key, reply, cx);

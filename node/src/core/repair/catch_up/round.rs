@@ -36,6 +36,8 @@ pub(super) struct Rounds {
     is_running: bool,
     /// Whether all roots were equal in the last round.
     was_level: bool,
+    /// Whether that round compared the roots of its own cut, and so covered the peer up to then.
+    was_present: bool,
 }
 
 /// A cut of a peer.
@@ -100,7 +102,7 @@ impl CatchUp {
         }
         let rounds = self.rounds.entry(peer).or_default();
         let is_at_rest = rounds.is_at_rest(end);
-        let may_wait = is_at_rest && !self.is_hurried;
+        let may_wait = is_at_rest && rounds.was_present && !self.is_hurried;
         let is_early = |(at, _): (Tick, _)| may_wait && now.tick.since(at) < ROUND_AT_REST;
         if rounds.is_running || rounds.last.is_some_and(is_early) {
             return;
@@ -119,6 +121,7 @@ impl CatchUp {
             is_first: true,
         };
         (rounds.last, rounds.is_running) = (Some((now.tick, end)), true);
+        rounds.was_present = comparison.cut.is_none();
         self.ask_roots(peer, comparison, cx);
     }
 
@@ -187,7 +190,9 @@ impl CatchUp {
             return;
         }
         // Writes in flight keep the roots of a new cut apart, so only its equal ones say anything.
-        let (is_ripe, cut) = (asked.cut.is_some(), asked.cut.unwrap_or(new));
+        // A node that is behind rather lists a little too much than waits.
+        let is_ripe = asked.cut.is_some() || cx.peers.is_behind(cx.me);
+        let cut = asked.cut.unwrap_or(new);
         let units = cx.replica.shared_with(peer, cx.placement);
         let (mut covers, mut spans, mut is_level) = (Vec::new(), Vec::new(), asked.is_first);
         for ((first, behind), theirs) in asked.spans.into_iter().zip(roots.digests) {

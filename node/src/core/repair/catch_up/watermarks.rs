@@ -57,24 +57,41 @@ impl UnitState {
 impl CatchUp {
     /// Raises all watermarks, and notes whether this node is behind.
     pub(crate) fn raise_watermarks(&mut self, cx: &mut Context<'_>) {
+        self.behind.clear();
+        self.raise_watermarks_of(Vec::from_iter(self.cursors.units.keys().copied()), cx);
+    }
+
+    /// The same for some units.
+    pub(super) fn raise_watermarks_of(
+        &mut self,
+        units: impl IntoIterator<Item = Unit>,
+        cx: &mut Context<'_>,
+    ) {
         // The record that has replaced a pending may not be durable yet. So this node's own time
         // is that of a cover, too.
         let (unsettled, settled_upto) = &self.own;
-        let suspects = cx.replica.engine().suspect_partitions();
-        let (mut is_behind, slack) = (false, self.slack());
-        for (unit, state) in &mut self.cursors.units {
-            if cx
-                .replica
-                .answers_for(*unit, cx.placement, &suspects)
-                .is_none()
-            {
-                (state.fresh, state.complete) = (None, None);
+        let (suspects, slack) = (cx.replica.engine().suspect_partitions(), self.slack());
+        for unit in units {
+            let Some(state) = self.cursors.units.get_mut(&unit) else {
                 continue;
+            };
+            match cx.replica.answers_for(unit, cx.placement, &suspects) {
+                Some(number) if number == state.number => {}
+                // The cursors have yet to follow the placement.
+                Some(_) => continue,
+                None => {
+                    (state.fresh, state.complete) = (None, None);
+                    continue;
+                }
             }
-            let own = settled_upto.filter(|_| unsettled.binary_search(unit).is_err());
-            state.raise(*unit, own, cx);
-            is_behind |= state.is_behind(*unit, slack, cx);
+            let own = settled_upto.filter(|_| unsettled.binary_search(&unit).is_err());
+            state.raise(unit, own, cx);
+            match state.is_behind(unit, slack, cx) {
+                true => self.behind.insert(unit),
+                false => self.behind.remove(&unit),
+            };
         }
+        let is_behind = !self.behind.is_empty();
         if cx.peers.set_behind(cx.me, is_behind) {
             tracing::info!(is_behind, "catching up with the other replicas");
         }
