@@ -18,7 +18,7 @@ pub(crate) struct Conditions {
 
 /// What the conditions say about a version.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Verdict {
+pub(crate) enum Evaluation {
     /// The request can go on.
     Holds,
     /// `If-Match` does not hold.
@@ -45,12 +45,12 @@ impl Conditions {
     }
 
     /// Judges the version that a key has now, or `None` if it has no value.
-    pub(crate) fn judge(&self, current: Option<Stamp>) -> Verdict {
+    pub(crate) fn judge(&self, current: Option<Stamp>) -> Evaluation {
         let has = |tags: &Option<Tags>| tags.as_ref().map(|tags| tags.contain(current));
         match (has(&self.matches), has(&self.none_match)) {
-            (Some(false), _) => Verdict::Changed,
-            (_, Some(true)) => Verdict::Known,
-            _ => Verdict::Holds,
+            (Some(false), _) => Evaluation::Changed,
+            (_, Some(true)) => Evaluation::Known,
+            _ => Evaluation::Holds,
         }
     }
 
@@ -74,7 +74,7 @@ impl Conditions {
             (Some(Tags::These(versions)), _) => {
                 let mut versions = versions.iter().copied();
                 let possible =
-                    versions.find(|version| self.judge(Some(*version)) == Verdict::Holds);
+                    versions.find(|version| self.judge(Some(*version)) == Evaluation::Holds);
                 Some(possible.map_or(unknown, Condition::Version))
             }
         }
@@ -96,7 +96,7 @@ impl Conditions {
     pub(crate) fn next(&self, current: Stamp) -> Option<Condition> {
         let version = (!current.is_zero()).then_some(current);
         let exactly = version.map_or(Condition::Absent, Condition::Version);
-        (self.judge(version) == Verdict::Holds).then_some(exactly)
+        (self.judge(version) == Evaluation::Holds).then_some(exactly)
     }
 }
 
@@ -188,7 +188,7 @@ mod tests {
     const B: &str = "01M82BZ73Q0000000000000003";
 
     /// Headers, and the verdicts that they give.
-    type Row<'a> = (&'a [(HeaderName, &'a str)], [Verdict; 3]);
+    type Row<'a> = (&'a [(HeaderName, &'a str)], [Evaluation; 3]);
 
     fn stamp(text: &str) -> Stamp {
         text.parse().expect("a version")
@@ -204,7 +204,7 @@ mod tests {
 
     #[test]
     fn conditions_are_judged_in_the_order_of_the_standard() {
-        use Verdict::{Changed, Holds, Known};
+        use Evaluation::{Changed, Holds, Known};
         let (a, weak_a, list) = (
             format!("\"{A}\""),
             format!("W/\"{A}\""),
@@ -275,7 +275,7 @@ mod tests {
         }
         let lower = format!("\"{}\"", A.to_lowercase());
         let other = conditions(&[(IF_MATCH, &lower)]).expect("valid");
-        assert_eq!(other.judge(Some(stamp(A))), Verdict::Changed);
+        assert_eq!(other.judge(Some(stamp(A))), Evaluation::Changed);
     }
 
     #[test]

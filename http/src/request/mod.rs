@@ -10,7 +10,7 @@ mod range;
 mod target;
 
 pub(crate) use accept::prefers;
-pub(crate) use conditions::{Conditions, Verdict, allow_range};
+pub(crate) use conditions::{Conditions, Evaluation, allow_range};
 pub(crate) use query::Query;
 pub(crate) use range::{Selected, select};
 pub(crate) use target::Target;

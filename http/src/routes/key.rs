@@ -24,7 +24,7 @@ use crate::budget::Budget;
 use crate::deadline::Deadline;
 use crate::problem::{Problem, etag};
 use crate::receipt;
-use crate::request::{Conditions, Query, Target, Verdict, attributes, headers, operation_id};
+use crate::request::{Conditions, Evaluation, Query, Target, attributes, headers, operation_id};
 
 /// Length up to which a value is received as a whole.
 const SMALL: usize = Budget::LITTLE;
@@ -135,12 +135,12 @@ pub(super) async fn get(
     };
     let answer = match found {
         Ok(Some(found)) => match conditions.judge(Some(found.version)) {
-            Verdict::Holds if wants_attributes => Ok(value::describe(&found)),
-            Verdict::Holds => value::show(found, reserved, &budget, &head).await,
-            Verdict::Known => {
+            Evaluation::Holds if wants_attributes => Ok(value::describe(&found)),
+            Evaluation::Holds => value::show(found, reserved, &budget, &head).await,
+            Evaluation::Known => {
                 Ok((StatusCode::NOT_MODIFIED, value::validators(&found)).into_response())
             }
-            Verdict::Changed => Err(Problem::precondition(found.version)),
+            Evaluation::Changed => Err(Problem::precondition(found.version)),
         },
         Ok(None) => Err(Problem::of(Status::NotFound, "")),
         Err(error) => Err(error.into()),

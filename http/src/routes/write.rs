@@ -10,7 +10,7 @@ use super::{App, TIMEOUT};
 use crate::deadline::Deadline;
 use crate::problem::Problem;
 use crate::receipt;
-use crate::request::{Conditions, Query, Verdict, operation_id};
+use crate::request::{Conditions, Evaluation, Query, operation_id};
 
 /// What a request says about any write.
 pub(super) struct Plan {
@@ -70,7 +70,7 @@ impl Plan {
         let current = self.current(client).await?;
         let version = (!current.is_zero()).then_some(current);
         match self.conditions.judge(version) {
-            Verdict::Holds => Ok(()),
+            Evaluation::Holds => Ok(()),
             _ => Err(Problem::precondition(current)),
         }
     }

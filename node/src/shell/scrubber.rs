@@ -44,7 +44,7 @@ pub(crate) struct Scrubber {
 pub(crate) struct Step {
     /// Time until the next step.
     pub(crate) pause: Duration,
-    /// Whether damage was found, which the upkeep has to record durably.
+    /// Whether damage was found, which the maintenance has to record durably.
     pub(crate) found_damage: bool,
 }
 

@@ -4,7 +4,7 @@ mod lags;
 mod moves;
 pub(crate) mod plan;
 mod ring;
-mod survey;
+mod states;
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ use dunlin_node::transport::tls::Expiry;
 use dunlin_protocol::{Keyspace, Status, Topology};
 use serde_json::{Map, Value, json};
 
-use self::survey::{Answer, State, Survey};
+use self::states::{Answer, State, States};
 use super::certificate::warn_of_ends;
 use super::command::Common;
 use super::context::with_client;
@@ -45,7 +45,7 @@ pub(crate) async fn status(common: &Common, output: &mut Output) -> Result<(), F
         Ok((seen, answers, topology, ends, lags))
     });
     let (seen, answers, topology, ends, lags) = asked.await?;
-    let survey = Survey::new(
+    let all = States::new(
         answers
             .iter()
             .map(|(node, answer)| (*node, answer.as_ref().map(Answer::of))),
@@ -57,9 +57,9 @@ pub(crate) async fn status(common: &Common, output: &mut Output) -> Result<(), F
     let states: Vec<_> = seen
         .members
         .iter()
-        .map(|member| survey.state(member.node))
+        .map(|member| all.state(member.node))
         .collect();
-    let writes = survey.quorum_writes(&topology);
+    let writes = all.quorum_writes(&topology);
     let moves = Moves::of(&topology);
     let is_alive = |node| seen.members.iter().any(|m| m.node == node && m.alive);
     let obstacles = Obstacles::of(&topology, is_alive).sentences();

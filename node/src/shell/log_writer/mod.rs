@@ -1,12 +1,12 @@
 //! The log writer: the threads that write to a node's disk.
 //!
 //! One thread does everything that the node waits for: the group commits of the log, the hybrid
-//! clock's reserve, and the topology. Others do the storage engine's upkeep and scrub the disk. The
-//! node's own thread only gives orders, and never waits.
+//! clock's reserve, and the topology. Others do the storage engine's maintenance and scrub the
+//! disk. The node's own thread only gives orders, and never waits.
 
+mod maintenance;
 mod orders;
 mod threads;
-mod upkeep;
 mod work;
 
 pub(crate) use orders::Progress;
@@ -25,9 +25,9 @@ use dunlin_storage::{Disk, Engine};
 use crate::config::ScrubSettings;
 use crate::data_directory::ClockFile;
 use crate::shell::thread::start;
+use maintenance::Maintenance;
 use orders::{Orders, Shared};
-use threads::{run_scrubber, run_thread, run_upkeep};
-use upkeep::Upkeep;
+use threads::{run_maintenance, run_scrubber, run_thread};
 use work::Work;
 
 /// Where the work is done that waits for the disk: writes, and reads that the node defers.
@@ -70,15 +70,15 @@ impl LogWriter {
         }));
         // The recovery may have left something pending.
         shared.order(|orders| orders.log = true);
-        let does_upkeep = matches!(place, WriterPlace::Task { .. });
+        let does_maintenance = matches!(place, WriterPlace::Task { .. });
         let work = Work {
             engine: engine.clone(),
             clock,
             disk: disk.clone(),
             log_failed: false,
             disk_full: false,
-            does_upkeep,
-            upkeep: Upkeep::default(),
+            does_maintenance,
+            maintenance: Maintenance::default(),
             sync_at: None,
             idle_at: None,
             unstored: None,
@@ -89,9 +89,9 @@ impl LogWriter {
             WriterPlace::Thread => {
                 let theirs = shared.clone();
                 threads.push(start("dunlin-log", move || run_thread(work, &theirs))?);
-                let (theirs, upkept) = (shared.clone(), engine.clone());
-                let upkeep = move || run_upkeep(&upkept, &folder, &theirs);
-                threads.push(start("dunlin-upkeep", upkeep)?);
+                let (theirs, maintained) = (shared.clone(), engine.clone());
+                let maintenance = move || run_maintenance(&maintained, &folder, &theirs);
+                threads.push(start("dunlin-upkeep", maintenance)?);
                 if scrub.period.is_some() {
                     let theirs = shared.clone();
                     let scrub = move || run_scrubber(scrub, &engine, &*disk, &theirs);
@@ -185,7 +185,7 @@ impl LogWriter {
     fn stop_threads(&self) {
         self.shared.lock().stop = true;
         self.shared.ordered.notify_one();
-        self.shared.upkeep.notify_one();
+        self.shared.maintenance.notify_one();
         self.shared.scrub.notify_one();
         for thread in self.threads.take() {
             if thread.join().is_err() {

@@ -42,8 +42,8 @@ pub(super) struct Shared {
     pub(super) state: Mutex<State>,
     /// Wakes the writer thread when there are orders.
     pub(super) ordered: Condvar,
-    /// Wakes the upkeep thread when there may be work.
-    pub(super) upkeep: Condvar,
+    /// Wakes the maintenance thread when there may be work.
+    pub(super) maintenance: Condvar,
     /// Wakes the scrubber thread when it has to stop.
     pub(super) scrub: Condvar,
     /// Wakes the task that writes in simulations.
@@ -55,7 +55,7 @@ pub(super) struct Shared {
 #[derive(Default)]
 pub(super) struct State {
     pub(super) orders: Orders,
-    pub(super) upkeep: bool,
+    pub(super) maintenance: bool,
     pub(super) stop: bool,
     pub(super) progress: Progress,
     /// When the writer thread began its present step. `None` between steps.
@@ -105,9 +105,9 @@ impl Shared {
         self.ordered_task.notify_one();
     }
 
-    pub(super) fn order_upkeep(&self) {
-        self.lock().upkeep = true;
-        self.upkeep.notify_one();
+    pub(super) fn order_maintenance(&self) {
+        self.lock().maintenance = true;
+        self.maintenance.notify_one();
     }
 
     /// Adds to the progress and wakes the node's thread.

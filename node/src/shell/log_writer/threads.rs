@@ -1,4 +1,4 @@
-//! The loops of the threads that write the log, do the engine's upkeep, and scrub.
+//! The loops of the threads that write the log, do the engine's maintenance, and scrub.
 
 use std::path::Path;
 use std::time::Duration;
@@ -6,8 +6,8 @@ use std::time::Duration;
 use dunlin_storage::{Disk, Engine, FileDisk};
 use tokio::time::Instant;
 
+use super::maintenance::Maintenance;
 use super::orders::{Shared, State};
-use super::upkeep::Upkeep;
 use super::work::Work;
 use crate::config::ScrubSettings;
 use crate::shell::disk_use::disk_use;
@@ -52,16 +52,16 @@ pub(super) fn run_thread(mut work: Work, shared: &Shared) {
     }
 }
 
-/// Time after which the upkeep thread looks for work without an order. Damage that a read finds
-/// orders nothing, for example. If nothing was written in this time, the log rests.
+/// Time after which the maintenance thread looks for work without an order. Damage that a read
+/// finds orders nothing, for example. If nothing was written in this time, the log rests.
 const REST_AFTER: Duration = Duration::from_secs(2);
 
 /// Time between two measurements of the data directory.
 const MEASURE_EVERY: Duration = Duration::from_secs(10);
 
-/// Does the engine's upkeep, and watches the data directory.
-pub(super) fn run_upkeep(engine: &Engine, folder: &Path, shared: &Shared) {
-    let mut upkeep = Upkeep::default();
+/// Does the engine's maintenance, and watches the data directory.
+pub(super) fn run_maintenance(engine: &Engine, folder: &Path, shared: &Shared) {
+    let mut maintenance = Maintenance::default();
     let (mut end, mut measure_at) = (None, Instant::now());
     let lock = folder.join(FileDisk::LOCK);
     let mut is_there = lock.exists();
@@ -81,23 +81,23 @@ pub(super) fn run_upkeep(engine: &Engine, folder: &Path, shared: &Shared) {
                 Err(error) => tracing::debug!(%error, "the data directory cannot be measured"),
             }
         }
-        let idle = |state: &mut State| !state.upkeep && !state.stop;
+        let idle = |state: &mut State| !state.maintenance && !state.stop;
         let waited = shared
-            .upkeep
+            .maintenance
             .wait_timeout_while(shared.lock(), REST_AFTER, idle);
         let (mut state, waited) =
             waited.expect("no thread panics while it holds the writer's orders");
         if state.stop {
             return;
         }
-        state.upkeep = false;
+        state.maintenance = false;
         drop(state);
         let is_at_rest = waited.timed_out() && end == Some(engine.end());
         end = Some(engine.end());
         if is_at_rest {
-            upkeep.rest(engine);
+            maintenance.rest(engine);
         }
-        while upkeep.step(engine) && !shared.lock().stop {}
+        while maintenance.step(engine) && !shared.lock().stop {}
     }
 }
 
@@ -125,7 +125,7 @@ pub(super) fn run_scrubber(
     loop {
         let step = scrubber.step(engine, wall());
         if step.found_damage {
-            shared.order_upkeep();
+            shared.order_maintenance();
         }
         let waited = shared
             .scrub

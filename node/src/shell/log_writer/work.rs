@@ -7,8 +7,8 @@ use bytes::Bytes;
 use dunlin_storage::{Disk, Engine, FileError, WriteError, store_blob};
 use tokio::time::Instant;
 
+use super::maintenance::Maintenance;
 use super::orders::{Orders, Shared};
-use super::upkeep::Upkeep;
 use crate::core::Standing;
 use crate::data_directory::{ClockFile, Identity, LIVES, TOPOLOGY};
 
@@ -27,9 +27,9 @@ pub(super) struct Work {
     pub(super) log_failed: bool,
     /// Whether the disk was full at the last step.
     pub(super) disk_full: bool,
-    /// Whether this does the engine's upkeep, too, because that has no thread.
-    pub(super) does_upkeep: bool,
-    pub(super) upkeep: Upkeep,
+    /// Whether this does the engine's maintenance, too, because that has no thread.
+    pub(super) does_maintenance: bool,
+    pub(super) maintenance: Maintenance,
     /// When to sync the log next, if the engine does not sync every batch.
     pub(super) sync_at: Option<Instant>,
     /// When the log will be idle, if its synced position is not durable.
@@ -72,10 +72,10 @@ impl Work {
         self.sync_in_time(shared);
         self.mark_when_idle(shared);
         self.log_disk_full();
-        if self.does_upkeep {
-            self.upkeep.step(&self.engine);
+        if self.does_maintenance {
+            self.maintenance.step(&self.engine);
         } else if self.engine.wants_upkeep() {
-            shared.order_upkeep();
+            shared.order_maintenance();
         }
         if let Some(until) = orders.reserve {
             match self.clock.reserve(until) {

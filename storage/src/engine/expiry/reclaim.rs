@@ -59,7 +59,7 @@ impl Engine {
             return Ok(());
         }
         is_due.store(false, Ordering::Relaxed);
-        collection.survey.forget();
+        collection.inventory.forget();
         self.leave_stage();
         if self.freed_by_flush() < self.least_waste() {
             return Ok(());

@@ -75,8 +75,8 @@ impl Engine {
     ) -> Result<bool, WriteError> {
         self.mark_noted()?;
         if self.backlog.has_new_stage.swap(false, Ordering::Relaxed) {
-            // The survey does not know that segment yet.
-            maintenance.collection.survey.forget();
+            // The inventory does not know that segment yet.
+            maintenance.collection.inventory.forget();
         }
         if self.is_log_in_the_way() && self.view().frozen.is_empty() {
             match self.leave_segment() {
@@ -102,16 +102,19 @@ impl Engine {
             return Ok(true);
         }
         if !has_compacted && self.recount_step(&mut maintenance.recounts, slice_bytes)? {
-            maintenance.collection.survey.forget();
+            maintenance.collection.inventory.forget();
             return Ok(true);
         }
         let collection = &mut maintenance.collection;
-        self.survey(collection, !has_compacted);
-        let has_turn = !has_compacted || collection.survey.is_behind;
-        if has_turn && !collection.survey.is_tidy && self.collect_step(collection, slice_bytes)? {
+        self.take_inventory(collection, !has_compacted);
+        let has_turn = !has_compacted || collection.inventory.is_behind;
+        if has_turn
+            && !collection.inventory.is_tidy
+            && self.collect_step(collection, slice_bytes)?
+        {
             return Ok(true);
         }
-        if has_compacted || collection.survey.is_tidy {
+        if has_compacted || collection.inventory.is_tidy {
             return Ok(has_compacted);
         }
         // The next flush removes segments without live data. If there is nothing else to do, it
@@ -119,7 +122,7 @@ impl Engine {
         // garbage without a change of any key.
         let flushes =
             self.view().frozen.is_empty() && self.waits_for_flush() && self.freeze_even_empty();
-        collection.survey.is_tidy = !flushes;
+        collection.inventory.is_tidy = !flushes;
         Ok(flushes)
     }
 

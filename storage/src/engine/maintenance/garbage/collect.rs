@@ -47,7 +47,7 @@ impl Engine {
             return Ok(true);
         }
         let victim = collection.victim.take().expect("just used");
-        collection.survey.forget();
+        collection.inventory.forget();
         match copied {
             Ok(_) => {
                 let moved = self.move_live(collection, &victim);

@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::engine::maintenance::garbage::survey::Survey;
+use crate::engine::maintenance::garbage::inventory::Inventory;
 use crate::log::segment::{Hold, Segment};
 use crate::place::{Place, SegmentId};
 
 /// The segment that is being collected, and what later steps need to know.
 #[derive(Default)]
 pub(crate) struct GarbageCollection {
-    pub(crate) survey: Survey,
+    pub(crate) inventory: Inventory,
     pub(crate) victim: Option<Victim>,
     /// The segment that live frames are moved to.
     pub(crate) cold: Option<Cold>,

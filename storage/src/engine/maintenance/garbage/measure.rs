@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::engine::Engine;
 use crate::engine::maintenance::garbage::collection::GarbageCollection;
-use crate::engine::maintenance::garbage::survey::{Changes, Survey};
+use crate::engine::maintenance::garbage::inventory::{Changes, Inventory};
 use crate::log::segment::{PERHAPS_DEAD, SEGMENT_HEADER_LEN, Segment};
 use crate::place::SegmentId;
 use crate::sync::atomic::Ordering;
@@ -17,10 +17,10 @@ const GARBAGE_SEGMENTS: u64 = 16;
 const CHANGED_PART: u64 = 8;
 
 impl Engine {
-    /// Brings the survey up to date, if that is worth a look at all segments. `is_idle` says that
-    /// there is nothing else to do.
-    pub(crate) fn survey(&self, collection: &mut GarbageCollection, is_idle: bool) {
-        if !self.is_survey_due(&collection.survey, is_idle) {
+    /// Brings the inventory up to date, if that is worth a look at all segments. `is_idle` says
+    /// that there is nothing else to do.
+    pub(crate) fn take_inventory(&self, collection: &mut GarbageCollection, is_idle: bool) {
+        if !self.is_inventory_due(&collection.inventory, is_idle) {
             return;
         }
         // What changes from here on is looked at the next time.
@@ -30,7 +30,7 @@ impl Engine {
             .into_iter()
             .filter(|segment| segment.is_held())
             .collect();
-        collection.survey = Survey {
+        collection.inventory = Inventory {
             at,
             is_behind: self.measure_garbage(collection),
             is_tidy: false,
@@ -38,8 +38,8 @@ impl Engine {
         };
     }
 
-    fn is_survey_due(&self, survey: &Survey, is_idle: bool) -> bool {
-        let Some(at) = survey.at else { return true };
+    fn is_inventory_due(&self, inventory: &Inventory, is_idle: bool) -> bool {
+        let Some(at) = inventory.at else { return true };
         let now = self.changed();
         let enough = match is_idle {
             true => 1,
@@ -47,7 +47,7 @@ impl Engine {
         };
         now.flushes != at.flushes
             || now.bytes - at.bytes >= enough
-            || survey.held.iter().any(|held| !held.is_held())
+            || inventory.held.iter().any(|held| !held.is_held())
     }
 
     fn changed(&self) -> Changes {
@@ -177,7 +177,7 @@ mod tests {
         };
         let is_due = |is_idle| {
             let maintenance = engine.maintenance.lock().expect("nobody panics with it");
-            engine.is_survey_due(&maintenance.collection.survey, is_idle)
+            engine.is_inventory_due(&maintenance.collection.inventory, is_idle)
         };
         let maintain = || while engine.maintain(1 << 20).expect("maintains") {};
         assert!(is_due(true), "nobody has looked yet");
@@ -191,7 +191,7 @@ mod tests {
         let held = engine
             .maintenance
             .lock()
-            .map(|maintenance| maintenance.collection.survey.held.len());
+            .map(|maintenance| maintenance.collection.inventory.held.len());
         assert_eq!(held.ok(), Some(0));
     }
 }

@@ -2,6 +2,6 @@
 
 pub(crate) mod collect;
 pub(crate) mod collection;
+pub(crate) mod inventory;
 pub(crate) mod measure;
 pub(crate) mod recount;
-pub(crate) mod survey;

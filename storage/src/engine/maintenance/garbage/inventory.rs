@@ -1,4 +1,4 @@
-//! `Survey`: what maintenance found when it last looked at all segments.
+//! `Inventory`: what maintenance found when it last looked at all segments.
 //!
 //! There may be thousands of segments, and maintenance makes a step for every quarter of a megabyte
 //! that it moves. So it looks at the segments again only if enough has changed, or if there is
@@ -10,7 +10,7 @@ use crate::log::segment::Segment;
 
 /// What maintenance found when it last looked at all segments.
 #[derive(Default)]
-pub(crate) struct Survey {
+pub(crate) struct Inventory {
     /// How much had changed by then, or `None` if maintenance has to look again in any case.
     pub(crate) at: Option<Changes>,
     /// Garbage exceeds half of its limit, so collecting it takes turns with compactions.
@@ -30,7 +30,7 @@ pub(crate) struct Changes {
     pub(crate) flushes: u64,
 }
 
-impl Survey {
+impl Inventory {
     /// Makes the next step look at all segments again.
     pub(crate) fn forget(&mut self) {
         self.at = None;

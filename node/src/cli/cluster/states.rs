@@ -1,4 +1,4 @@
-//! [`Survey`]: the states of all nodes, concluded from their answers. A node knows its own health,
+//! [`States`]: the states of all nodes, concluded from their answers. A node knows its own health,
 //! but only the others know whether they reach it.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -7,7 +7,7 @@ use dunlin_client::{ClusterStatus, Error, Health, NodeId};
 use dunlin_protocol::{Epoch, NodeList, PreferenceList, Replicas, Status, Topology};
 
 /// The answer of each member, or the error if it did not answer.
-pub(super) struct Survey(BTreeMap<NodeId, Result<Answer, Silence>>);
+pub(super) struct States(BTreeMap<NodeId, Result<Answer, Silence>>);
 
 /// What a node says about itself and the others.
 pub(super) struct Answer {
@@ -92,7 +92,7 @@ impl QuorumWrites {
     }
 }
 
-impl Survey {
+impl States {
     pub(super) fn new<'a>(
         answers: impl Iterator<Item = (NodeId, Result<Answer, &'a Error>)>,
     ) -> Self {
@@ -301,9 +301,9 @@ mod tests {
         states: [(&str, &str); 3],
         writes: QuorumWrites,
     ) {
-        let survey = Survey((1..).map(NodeId).zip(answers).collect());
+        let all = States((1..).map(NodeId).zip(answers).collect());
         for (node, (word, part)) in (1..).map(NodeId).zip(states) {
-            let state = survey.state(node);
+            let state = all.state(node);
             assert!(
                 state.word == word && state.reason.contains(part),
                 "{node} {}: {}",
@@ -313,7 +313,7 @@ mod tests {
             assert_eq!(state.is_ready(), state.reason.is_empty());
         }
         assert_eq!(
-            survey.writes_to(&[&Replicas::founded(Epoch(1), [1, 2, 3].map(NodeId))].into()),
+            all.writes_to(&[&Replicas::founded(Epoch(1), [1, 2, 3].map(NodeId))].into()),
             writes
         );
     }
