@@ -326,6 +326,53 @@ fn a_full_disk_takes_writes_again_once_its_values_have_expired() {
     }
 }
 
+/// Elsewhere so few superseded entries would not be worth a compaction.
+#[test]
+fn a_full_disk_gets_the_room_of_a_few_small_values_back() {
+    for deletes in [false, true] {
+        let disk = MemoryDisk::new();
+        disk.set_capacity(Some(8 << 20));
+        let options = Options {
+            memtable_bytes: 128 << 10,
+            table_bytes: 64 << 10,
+            ..MEDIUM
+        };
+        let engine = open(&disk, options);
+        let maintain = || {
+            engine.write_pending().expect("writes");
+            while engine.maintain(1 << 20).unwrap_or(false) {}
+        };
+        let is_stored = |n: u64, record: &Record| {
+            (0..3).any(|_| {
+                maintain();
+                put(&engine, n, record).is_ok()
+            })
+        };
+        let ends = |n: &u64| n.is_multiple_of(20);
+        let at = |n: &u64| if ends(n) && !deletes { 5000 } else { 0 };
+        let first = (1..).take_while(|n| is_stored(*n, &expiring(*n, 500, at(n))));
+        let first = first.count() as u64;
+        for n in (1..=first).filter(|n| deletes && ends(n)) {
+            assert!(is_stored(n, &tombstone(first + n)), "{n} of {first}");
+        }
+        for second in 6..30 {
+            let before = Millis(second * 1000);
+            while engine.may_have_expired(before) {
+                for expired in engine.expired(before, 8 << 10) {
+                    // One that is refused is found again.
+                    let _ = engine.store_stub(&expired, before);
+                }
+                maintain();
+            }
+            engine.reclaim();
+            maintain();
+        }
+        let second = (first + 1..).take_while(|n| is_stored(*n, &expiring(*n, 500, 0)));
+        let second = second.count() as u64;
+        assert!(second * 60 > first, "{first}, then {second}; {deletes}");
+    }
+}
+
 #[test]
 fn values_that_expire_together_are_not_copied() {
     let engine = open(&MemoryDisk::new(), MEDIUM);

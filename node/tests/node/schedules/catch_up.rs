@@ -328,13 +328,19 @@ fn full_disk_takes_the_deletions_of_a_list_and_claims_no_more() {
     net.cut(&[2]);
     write(&mut net, 0, put(&before, &filling, Level::Quorum));
     write(&mut net, 0, delete(deleted, Level::Quorum));
+    write(&mut net, 0, delete("never there", Level::Quorum));
     rejoin(&mut net);
     net.pass_seconds(10);
     assert_equal(&net, deleted);
     assert!(register(&net, 2, &before).is_absent());
+    assert!(register(&net, 2, "never there").is_absent());
     assert!(progress(&net, 2).complete_millis >= Some(10_000));
+    net.pass_seconds(130);
+    let fetched = net.nodes[2].counters().listed_bytes;
+    net.pass_seconds(60);
+    assert_eq!(net.nodes[2].counters().listed_bytes, fetched, "it pauses");
     net.disks[2].set_capacity(None);
-    for _ in 0..40 {
+    for _ in 0..10 {
         while net.engines[2].maintain(1 << 20).expect("maintains") {}
         net.pass_seconds(1);
     }

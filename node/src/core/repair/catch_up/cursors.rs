@@ -136,6 +136,13 @@ impl Cursors {
         self.has_changed |= cursor.cut.map(|cut| cut.position) != before;
     }
 
+    /// Lets all lists that have failed begin again at once.
+    pub(super) fn end_pauses(&mut self) {
+        for cursor in self.units.values_mut().flat_map(|it| &mut it.peers) {
+            (cursor.failures, cursor.retry_at) = (0, Tick::default());
+        }
+    }
+
     /// Encodes the cuts. Most units share theirs.
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut groups = BTreeMap::<Shared, Vec<Unit>>::new();

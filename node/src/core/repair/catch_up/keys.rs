@@ -264,8 +264,12 @@ impl CatchUp {
         let Some((unit, open)) = list.and_then(|it| Some((it.unit, it.open.get_mut(&key)?))) else {
             return;
         };
+        let makes_room = open.head.tombstone && !own.record.head.tombstone;
         if covers(own, open.ballot, &open.head) {
             self.close(number, &key, cx);
+        } else if !makes_room && cx.replica.engine().is_disk_full() {
+            // Even a tombstone would use up the reserve that deletions need.
+            self.skip(number, &key, cx);
         } else if !open.is_unsettled {
             open.step = Step::Waiting(cx.now.tick);
             self.fetches.insert((cx.now.tick, number, key));

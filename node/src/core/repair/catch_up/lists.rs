@@ -36,8 +36,11 @@ const LONG_AFTER: Duration = Duration::from_secs(10);
 /// How long after a long list the unit's root is still withheld. Cuts from before its end have to
 /// leave the rounds.
 const WITHHELD_AFTER: Duration = Duration::from_secs(2);
-/// The pause after a list has failed. It doubles with each further failure, up to 64 times this.
+/// The pause after a list has failed.
 const FIRST_PAUSE: Duration = Duration::from_millis(500);
+/// How often further failures double it, and how often on a full disk. There each list fetches all
+/// that is missing, only to find the deletions in it.
+const DOUBLINGS: (u32, u32) = (6, 11);
 
 /// Why a unit is listed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -344,7 +347,12 @@ impl CatchUp {
             .map(|(key, stamp, content, expires_at)| {
                 (key, Ballot::ZERO, Record::plain(stamp, content, expires_at))
             });
-        self.install_all(number, plain.chain(page.whole), deadline, cx);
+        let records = plain.chain(page.whole);
+        if cx.replica.engine().is_disk_full() {
+            records.for_each(|(key, ballot, it)| self.look(number, key, ballot, it.head(), cx));
+        } else {
+            self.install_all(number, records, deadline, cx);
+        }
         for (key, ballot, head) in page.heads {
             self.look(number, key, ballot, head, cx);
         }
@@ -372,7 +380,12 @@ impl CatchUp {
             return;
         };
         if list.has_failed {
-            cursor.retry_at = now + FIRST_PAUSE * (1 << cursor.failures.min(6));
+            let most = if self.was_full {
+                DOUBLINGS.1
+            } else {
+                DOUBLINGS.0
+            };
+            cursor.retry_at = now + FIRST_PAUSE * (1 << cursor.failures.min(most));
             cursor.failures += 1;
         } else {
             cursor.failures = 0;

@@ -63,6 +63,8 @@ pub(crate) struct CatchUp {
     own: (Vec<Unit>, Option<Tick>),
     /// The units in which this node is catching up.
     behind: BTreeSet<Unit>,
+    /// Whether the disk was full a second ago.
+    was_full: bool,
 }
 
 /// The state of the file with the cursors.
@@ -112,6 +114,7 @@ impl Default for CatchUp {
             granted: VecDeque::new(),
             own: (Vec::new(), None),
             behind: BTreeSet::new(),
+            was_full: false,
         }
     }
 }
@@ -144,6 +147,10 @@ impl CatchUp {
         self.handle_placement(cx);
         self.requests.expire(cx);
         self.keep_file(cx);
+        let is_full = cx.replica.engine().is_disk_full();
+        if std::mem::replace(&mut self.was_full, is_full) && !is_full {
+            self.cursors.end_pauses();
+        }
         self.seconds += 1;
         let period = self.period();
         if period > 2 && (self.seconds + 2).is_multiple_of(period) {

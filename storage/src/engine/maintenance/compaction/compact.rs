@@ -14,7 +14,8 @@
 //! A level also hands tables down if more than a fifth of all entries are superseded. At rest, a
 //! seventeenth is enough, or a hundredth if much was written since the tables were last tidy. At
 //! rest the markers of forgotten keys go down, too, until nothing is left of these keys. On a full
-//! disk tables go down one by one, in pieces ([`Descent`]).
+//! disk a few superseded entries are enough, and tables go down one by one, in pieces
+//! ([`Descent`]).
 //!
 //! All compactions leave out discarded data. When no level is too long, the tables that still have
 //! some are rewritten. A table that has nothing else is removed unread.
@@ -199,6 +200,8 @@ impl Engine {
         let flushed = self.counters.flushed_bytes.load(Ordering::Relaxed);
         let since = flushed.saturating_sub(self.backlog.flushed_when_tidy.load(Ordering::Relaxed));
         let part = match self.log.is_at_rest() {
+            // Deletes and stubs have only the reserve. It holds far less than any of these shares.
+            _ if self.is_disk_full() => u64::MAX,
             true if since * REWRITTEN_FOR >= levels.total_bytes() => 128,
             true => 16,
             false => 4,
