@@ -26,6 +26,10 @@ impl Reserve {
         self.len > 0 && !self.is_lent
     }
 
+    pub(crate) fn bytes(&self) -> u64 {
+        self.len
+    }
+
     /// Gives the room back to the disk, for maintenance or the log. Returns `false` if there is
     /// none.
     pub(crate) fn lend(&mut self) -> Result<bool, WriteError> {

@@ -16,6 +16,10 @@ impl Engine {
     /// could not be synced.
     pub fn store_blob(&self, name: &str, contents: &[u8]) -> Result<(), WriteError> {
         self.sync_written()?;
+        // Otherwise rot in the last batch could pass for a torn write, which nobody repairs.
+        if self.is_mark_unsynced() {
+            self.sync_mark()?;
+        }
         store_blob(&*self.disk, name, contents).map_err(|error| match error.is_disk_full() {
             true => WriteError::DiskFull,
             false => WriteError::io(name)(std::io::Error::other(error)),

@@ -20,7 +20,7 @@ const PLAIN: Change = Change::Store {
 };
 
 /// Segments of 256 KiB, and records of 32 KiB and more go ahead of the log.
-const MEDIUM: Options = Options {
+pub(crate) const MEDIUM: Options = Options {
     segment_bytes: 256 << 10,
     pending_limit_bytes: 128 << 10,
     disk_reserve_bytes: 64 << 10,
@@ -36,7 +36,7 @@ fn open(disk: &MemoryDisk, options: Options) -> Engine {
     engine
 }
 
-fn expiring(n: u64, len: usize, at: u64) -> Record {
+pub(crate) fn expiring(n: u64, len: usize, at: u64) -> Record {
     Record {
         expires_at: Millis(at),
         ..record(n, vec![7; len])
@@ -326,12 +326,36 @@ fn a_full_disk_takes_writes_again_once_its_values_have_expired() {
     }
 }
 
+#[test]
+fn few_expired_values_that_take_much_of_the_tables_are_compacted() {
+    let options = Options {
+        memtable_bytes: 16 << 10,
+        ..MEDIUM
+    };
+    let engine = open(&MemoryDisk::new(), options);
+    for n in 1..=4_000u64 {
+        let held = match n.is_multiple_of(20) {
+            true => expiring(n, 500, 5000),
+            false => expiring(n, 1, 0),
+        };
+        put(&engine, n, &held).expect("stores");
+        flush(&engine);
+        maintain(&engine);
+    }
+    flush_memtable(&engine);
+    let before = engine.stats().table_bytes;
+    assert_eq!(expire(&engine, 6000).len(), 200);
+    flush_memtable(&engine);
+    let left = engine.stats().table_bytes;
+    assert!(left + 200 * 400 < before, "{left} of {before}");
+}
+
 /// Elsewhere so few superseded entries would not be worth a compaction.
 #[test]
 fn a_full_disk_gets_the_room_of_a_few_small_values_back() {
     for deletes in [false, true] {
         let disk = MemoryDisk::new();
-        disk.set_capacity(Some(8 << 20));
+        disk.set_capacity(Some(6 << 20));
         let options = Options {
             memtable_bytes: 128 << 10,
             table_bytes: 64 << 10,

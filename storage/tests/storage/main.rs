@@ -14,6 +14,7 @@ mod disks;
 mod expiry;
 mod fixture;
 mod foreign_files;
+mod full;
 mod garbage;
 mod pace;
 mod pinned;

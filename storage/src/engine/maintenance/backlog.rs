@@ -17,6 +17,8 @@ pub(crate) struct Backlog {
     pub(crate) covered: AtomicU64,
     /// Bytes that a piece of a compaction may take on a full disk.
     pub(crate) piece_bytes: AtomicU64,
+    /// The disk is full, and the reserve has little more than a flush and such a piece need.
+    pub(crate) is_reserve_short: AtomicBool,
     /// The least length that each level has had since the engine was opened.
     pub(crate) shortest_levels: [AtomicU64; MAX_LEVELS],
     /// How many bytes had been flushed when the tables were last at rest with few superseded
@@ -32,6 +34,8 @@ pub(crate) struct Backlog {
     pub(crate) is_reclaim_due: AtomicBool,
     /// Bytes of small values that stubs have replaced since the last freeze.
     pub(crate) expired_inline: AtomicU64,
+    /// The same before that freeze, since the tables last had no superseded entries to speak of.
+    pub(crate) expired_in_tables: AtomicU64,
     /// The number of keys that were forgotten since the last freeze.
     pub(crate) forgotten: AtomicU64,
 }
@@ -43,6 +47,7 @@ impl Backlog {
             has_new_stage: AtomicBool::new(false),
             covered: AtomicU64::new(covered),
             piece_bytes: AtomicU64::new(0),
+            is_reserve_short: AtomicBool::new(false),
             shortest_levels: [const { AtomicU64::new(u64::MAX) }; MAX_LEVELS],
             flushed_when_tidy: AtomicU64::new(0),
             promises_before: AtomicU64::new(0),
@@ -50,6 +55,7 @@ impl Backlog {
             reclaims: AtomicU64::new(0),
             is_reclaim_due: AtomicBool::new(false),
             expired_inline: AtomicU64::new(0),
+            expired_in_tables: AtomicU64::new(0),
             forgotten: AtomicU64::new(forgotten),
         }
     }

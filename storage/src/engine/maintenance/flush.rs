@@ -39,7 +39,8 @@ impl Engine {
     pub(super) fn freeze_and(&self, even_empty: bool, call: impl FnOnce()) -> bool {
         let moment = |digests| {
             call();
-            self.backlog.expired_inline.store(0, Ordering::Relaxed);
+            let expired = self.backlog.expired_inline.swap(0, Ordering::Relaxed);
+            count(&self.backlog.expired_in_tables, expired);
             self.backlog.forgotten.store(0, Ordering::Relaxed);
             let (position, next) = (self.log.end().0, self.log.next());
             Moment {

@@ -39,6 +39,7 @@ impl Engine {
         let is_full = !self.make_log_room(writer, self.options.disk_reserve_bytes)?
             || !self.keep_reserve(&mut writer.reserve)?
             || !self.make_log_room(writer, room)?;
+        self.note_reserve(&writer.reserve, is_full);
         // A deferred batch comes before new writes, and maintenance only looks for one on a full
         // disk.
         self.backpressure

@@ -57,11 +57,18 @@ impl<'a> Incoming<'a> {
 /// What a change asks of the log. Promises and accepts are always synced. They, everything that
 /// ends something, and the cluster's own keys are exempt (see
 /// [`Backpressure`](crate::log::backpressure::Backpressure)).
-pub(super) fn demand(key: KeyRef<'_>, change: &Change, record: Option<RecordHead>) -> Demand {
+///
+/// A new tombstone is not, if it `spares_reserve`.
+pub(super) fn demand(
+    key: KeyRef<'_>,
+    change: &Change,
+    record: Option<RecordHead>,
+    spares_reserve: bool,
+) -> Demand {
     let ends = match change {
         Change::Promise { .. } | Change::Commit { .. } | Change::Forget | Change::Purge => true,
         Change::Accept { .. } | Change::Store { .. } => {
-            record.is_none_or(|record| record.tombstone)
+            record.is_none_or(|record| record.tombstone && !spares_reserve)
         }
     };
     Demand {

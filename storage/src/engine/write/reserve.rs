@@ -12,10 +12,17 @@
 //! written before the writer thread makes more room, deletes that fill half of the log's own
 //! reserve, and one piece of a compaction. It does not cover the digests then: they take the room
 //! of the old ones, which a flush on a full disk removes first.
+//!
+//! A tombstone takes room before it frees any. That of a value in a table frees it only when
+//! compactions have brought the two together, and that of an absent key never does. So while the
+//! reserve is short, the first kind waits for maintenance, and the second is refused.
+
+use dunlin_protocol::register::Register;
 
 use crate::disk::reserve::Reserve;
 use crate::engine::Engine;
 use crate::error::WriteError;
+use crate::place::Place;
 use crate::sync::atomic::Ordering;
 
 impl Engine {
@@ -47,6 +54,29 @@ impl Engine {
             false => self.options.memtable_bytes,
         };
         reserve.resize(&*self.disk, len, slack, step)
+    }
+
+    /// Notes whether the reserve has become short.
+    pub(crate) fn note_reserve(&self, reserve: &Reserve, is_disk_full: bool) {
+        let needed = self.backlog.piece_bytes.load(Ordering::Relaxed)
+            + self.memtable.unflushed_bytes()
+            + self.options.disk_reserve_bytes / 2;
+        let is_short = is_disk_full && reserve.bytes() < needed;
+        self.backlog
+            .is_reserve_short
+            .store(is_short, Ordering::Relaxed);
+    }
+
+    /// Whether a tombstone in the place of this register has to leave the reserve to maintenance.
+    pub(super) fn spares_reserve(&self, old: &Register<Place>) -> bool {
+        if !self.backlog.is_reserve_short.load(Ordering::Relaxed) {
+            return false;
+        }
+        let held = [old.record, old.pending.map(|(_, held)| held)];
+        let mut values = held.into_iter().flatten().filter(|it| !it.head.tombstone);
+        let frees_segment = values.clone().any(|it| it.place.segment().is_some());
+        let is_at_work = self.backlog.is_due.load(Ordering::Relaxed);
+        !frees_segment && (is_at_work || values.next().is_none())
     }
 
     /// Whether there is room that can be lent to maintenance.

@@ -117,7 +117,7 @@ impl Engine {
             let mut frame = record.encode(key, &change, stored_at)?;
             let (place, position) = self.log.append(
                 &mut frame.bytes,
-                demand(key, &change, head),
+                demand(key, &change, head, self.spares_reserve(&old)),
                 &self.backpressure,
                 self.memtable.unflushed_bytes(),
                 &mut wake,

@@ -50,6 +50,10 @@ const INHERITED_FULLNESS: u64 = 3;
 /// Forgotten keys are worth rewriting all tables for if they are this fraction (1 / 256) of all
 /// entries, or if the tables are shorter than half a memtable.
 const ENTRIES_PER_FORGOTTEN: u64 = 256;
+/// Expired values are worth that if they take this fraction (1 / 4) of the tables' length.
+const EXPIRED_PART: u64 = 4;
+/// So many superseded entries are never worth a compaction.
+const FEW_ENTRIES: u64 = 64;
 
 impl Engine {
     /// Does the next part of a compaction. Returns whether there is more to merge.
@@ -199,14 +203,16 @@ impl Engine {
         // written.
         let flushed = self.counters.flushed_bytes.load(Ordering::Relaxed);
         let since = flushed.saturating_sub(self.backlog.flushed_when_tidy.load(Ordering::Relaxed));
+        let expired = self.backlog.expired_in_tables.load(Ordering::Relaxed);
         let part = match self.log.is_at_rest() {
             // Deletes and stubs have only the reserve. It holds far less than any of these shares.
             _ if self.is_disk_full() => u64::MAX,
+            _ if expired > levels.total_bytes() / EXPIRED_PART => u64::MAX,
             true if since * REWRITTEN_FOR >= levels.total_bytes() => 128,
             true => 16,
             false => 4,
         };
-        if entries <= keys + keys / part + 64 {
+        if entries <= keys + keys / part + FEW_ENTRIES {
             return None;
         }
         let has = |level: usize| !levels.level(level).is_empty();
@@ -458,6 +464,11 @@ impl Engine {
                 .iter()
                 .for_each(|table| levels.add(level.into(), table.clone()));
             view.discards = discards;
+            let entries: u64 = levels.tables().map(|table| table.meta().entries).sum();
+            let is_one_run = levels.0.iter().filter(|it| !it.is_empty()).count() <= 1;
+            if is_one_run || entries <= self.key_count() + FEW_ENTRIES {
+                self.backlog.expired_in_tables.store(0, Ordering::Relaxed);
+            }
         });
         count(&self.counters.merges, 1);
         self.counters.merge_time.record(watch.nanos());
