@@ -120,6 +120,7 @@ fn client_replies_are_what_they_were() {
     let mut status = RepairStatus::default();
     (status.is_on, status.keyspaces) = (true, vec![keyspace]);
     status.down = vec![(NodeId(7), 8)];
+    status.avoided = vec![NodeId(11)];
     status.jobs = vec![("job".into(), 9, 10)];
     let mut bodies = vec![ReplyBody::Versions(versions), ReplyBody::Repair(status)];
     for reply in super::peer_replies() {
