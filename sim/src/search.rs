@@ -59,7 +59,7 @@ pub(crate) struct Interval<O> {
 
 /// The result of a search.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Verdict {
+pub(crate) enum Finding {
     /// There is a legal order.
     Legal,
     /// There is no legal order. The operation with this number is the first one to return whose
@@ -262,7 +262,7 @@ pub(crate) fn search<M: Model>(
     initial: M::State,
     intervals: &[Interval<M::Operation>],
     budget: &mut u64,
-) -> Verdict {
+) -> Finding {
     let mut points = Points::new(intervals);
     let mut left = intervals.iter().filter(|i| i.is_certain).count();
     let mut ordered = Ordered::new(intervals.len());
@@ -276,7 +276,7 @@ pub(crate) fn search<M: Model>(
     let mut furthest = (0, 0);
     while left > 0 {
         if *budget == 0 {
-            return Verdict::Undecided;
+            return Finding::Undecided;
         }
         *budget -= 1;
         if std::mem::take(&mut is_new) {
@@ -331,7 +331,7 @@ pub(crate) fn search<M: Model>(
             }
             Turn::Back => {
                 let Some((operation, last, last_choice, before)) = taken.pop() else {
-                    return Verdict::Illegal(furthest.1);
+                    return Finding::Illegal(furthest.1);
                 };
                 if let Turn::Open(group) = last {
                     open.taken[group] -= 1;
@@ -384,5 +384,5 @@ pub(crate) fn search<M: Model>(
         taken.push((operation, turn, choice, before));
         is_new = true;
     }
-    Verdict::Legal
+    Finding::Legal
 }

@@ -5,14 +5,14 @@ use dunlin_protocol::Stamp;
 use super::history::{Call, Ending, Event, Expect, Expiry, Reply, Value};
 
 use super::register::{Register, State, intervals};
-use crate::search::{Verdict, search};
+use crate::search::{Finding, search};
 
 /// Maximum number of steps to shorten a history from each side. If they do not suffice, the window
 /// is wider than necessary.
 const CUT_BUDGET: u64 = 1_000_000;
 
 /// Returns whether the events have a legal order, given what was known at `until`.
-pub(super) fn is_legal(events: &[Event], until: u64, budget: &mut u64) -> Verdict {
+pub(super) fn is_legal(events: &[Event], until: u64, budget: &mut u64) -> Finding {
     let register = Register::of(events);
     search(
         &register,
@@ -54,7 +54,7 @@ fn earliest_end(events: &[Event]) -> u64 {
     times.sort_unstable();
     times.dedup();
     let mut budget = CUT_BUDGET;
-    let at = times.partition_point(|until| is_legal(events, *until, &mut budget) == Verdict::Legal);
+    let at = times.partition_point(|until| is_legal(events, *until, &mut budget) == Finding::Legal);
     times.get(at).copied().unwrap_or(u64::MAX)
 }
 
@@ -107,7 +107,7 @@ fn is_illegal_from_anything(events: &[Event], from: u64, until: u64, budget: &mu
                 ..State::of(value, expiry)
             };
             let verdict = search(&register, state, &operations, budget);
-            if !matches!(verdict, Verdict::Illegal(_)) {
+            if !matches!(verdict, Finding::Illegal(_)) {
                 return false;
             }
         }

@@ -19,7 +19,7 @@ mod tests;
 #[cfg(test)]
 mod witness;
 
-use crate::search::Verdict;
+use crate::search::Finding;
 use history::History;
 
 pub(crate) use violation::{Claim, Violation};
@@ -57,9 +57,9 @@ pub(crate) fn check_within(history: &History, budget: u64) -> Result<Checked, Bo
         claims::check(key, &events)?;
         let mut left = budget;
         match explain::is_legal(&events, u64::MAX, &mut left) {
-            Verdict::Legal => {}
-            Verdict::Undecided => checked.undecided.push(key),
-            Verdict::Illegal(_) => {
+            Finding::Legal => {}
+            Finding::Undecided => checked.undecided.push(key),
+            Finding::Illegal(_) => {
                 let window = explain::shortest_window(&events);
                 return Err(Box::new(Violation {
                     key,

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use super::judge::{Contradiction, Judge};
 use super::shortest;
 use crate::history::{Action, Call, Ending, Left, Record, Token};
-use crate::search::{Interval, Model, Verdict, search};
+use crate::search::{Finding, Interval, Model, search};
 
 /// **Every call takes effect at once, at some time between its beginning and its end.**
 ///
@@ -40,9 +40,9 @@ impl Judge for Linearizable {
         for (key, places) in keys {
             let calls: Vec<&Call> = places.iter().map(|place| &record.calls[*place]).collect();
             match order(State::Is(None), &calls, &mut BUDGET.clone()) {
-                Verdict::Legal => {}
-                Verdict::Undecided => undecided.push(key.to_string()),
-                Verdict::Illegal(unexplained) => {
+                Finding::Legal => {}
+                Finding::Undecided => undecided.push(key.to_string()),
+                Finding::Illegal(unexplained) => {
                     let shown = shortest::contradiction(&calls, unexplained);
                     return Err(Contradiction {
                         what: describe(record, calls[unexplained], shown.len()),
@@ -75,8 +75,8 @@ pub(super) enum State {
 }
 
 /// Searches an order of the calls on one key that explains all answers, if the key holds `initial`
-/// at first. [`Verdict::Illegal`] has the place of a call.
-pub(super) fn order(initial: State, calls: &[&Call], budget: &mut u64) -> Verdict {
+/// at first. [`Finding::Illegal`] has the place of a call.
+pub(super) fn order(initial: State, calls: &[&Call], budget: &mut u64) -> Finding {
     let intervals: Vec<Interval<&Call>> = calls
         .iter()
         .filter(|call| !matches!(call.ending, Ending::Failed))
@@ -89,9 +89,9 @@ pub(super) fn order(initial: State, calls: &[&Call], budget: &mut u64) -> Verdic
         })
         .collect();
     match search(&Key(PhantomData), initial, &intervals, budget) {
-        Verdict::Illegal(interval) => {
+        Finding::Illegal(interval) => {
             let began = intervals[interval].operation.began;
-            Verdict::Illegal(calls.partition_point(|call| call.began < began))
+            Finding::Illegal(calls.partition_point(|call| call.began < began))
         }
         other => other,
     }

@@ -8,7 +8,7 @@ use std::cell::Cell;
 
 use super::linearizable::{State, order};
 use crate::history::{Action, Call, Ending, Left, Token};
-use crate::search::Verdict;
+use crate::search::Finding;
 
 /// Maximum number of steps for all searches. If they do not suffice, the contradiction has more
 /// calls than necessary.
@@ -125,7 +125,7 @@ impl<'a> Window<'a> {
         let verdict = order(self.initial, &calls, &mut budget);
         let steps = before - budget + calls.len() as u64;
         self.budget.set(left.saturating_sub(steps));
-        matches!(verdict, Verdict::Illegal(_))
+        matches!(verdict, Finding::Illegal(_))
     }
 }
 

@@ -1,4 +1,5 @@
-//! What a real node's upkeep and scrubber threads do by themselves. A simulated node has neither.
+//! What a real node's maintenance and scrubber threads do by themselves. A simulated node has
+//! neither.
 
 use super::Machine;
 

@@ -7,12 +7,12 @@ pub(crate) mod certificates;
 mod chores;
 pub(crate) mod clock;
 pub(crate) mod hardware;
+pub(crate) mod maintenance;
 pub(crate) mod member;
 pub(crate) mod power;
 mod process;
 pub(crate) mod replicas;
 pub(crate) mod settings;
-pub(crate) mod upkeep;
 
 use std::cell::{Cell, RefCell, RefMut};
 use std::future::{Future, pending, poll_fn};
@@ -32,11 +32,11 @@ use dunlin_protocol::{DataId, Mark, Status, Tick, Version};
 use dunlin_storage::Engine;
 
 use self::hardware::Hardware;
+use self::maintenance::Maintenance;
 use self::member::Role;
 use self::power::{By, Power};
 use self::process::Process;
 use self::settings::Settings;
-use self::upkeep::Upkeep;
 use crate::clock::SimClock;
 use crate::network::SharedNetwork;
 use crate::network::socket::{Medium, SimulatedSocket};
@@ -95,7 +95,7 @@ pub(crate) struct Machine {
 struct Earlier {
     repairs: u64,
     cold_reads: u64,
-    upkeep: Upkeep,
+    maintenance: Maintenance,
     power_losses: Vec<Tick>,
     /// Events that should never happen to a node.
     mishaps: Vec<String>,
@@ -305,9 +305,11 @@ impl Machine {
     /// [`after_crash`](Self::after_crash).
     fn before_crash(&self) -> Option<Arc<Engine>> {
         let engine = self.engine();
-        let (repairs, cold_reads, upkeep) = (self.repairs(), self.cold_reads(), self.upkeep());
+        let (repairs, cold_reads, maintenance) =
+            (self.repairs(), self.cold_reads(), self.maintenance());
         let mut earlier = self.earlier.borrow_mut();
-        (earlier.repairs, earlier.cold_reads, earlier.upkeep) = (repairs, cold_reads, upkeep);
+        (earlier.repairs, earlier.cold_reads, earlier.maintenance) =
+            (repairs, cold_reads, maintenance);
         *self.probe.borrow_mut() = None;
         engine
     }
@@ -418,12 +420,12 @@ impl Machine {
     }
 
     /// Returns what the engines of all lives did.
-    pub(crate) fn upkeep(&self) -> Upkeep {
-        let mut upkeep = self.earlier.borrow().upkeep;
+    pub(crate) fn maintenance(&self) -> Maintenance {
+        let mut maintenance = self.earlier.borrow().maintenance;
         if let Some(engine) = self.engine() {
-            upkeep.add(&engine);
+            maintenance.add(&engine);
         }
-        upkeep
+        maintenance
     }
 
     /// Returns how many reads went to the disk while the node did other work, in all lives.

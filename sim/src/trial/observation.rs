@@ -75,7 +75,7 @@ pub(super) fn observe(
         replicas,
         claims,
         last_claims,
-        upkeep: machines().map(|machine| machine.upkeep()).sum(),
+        maintenance: machines().map(|machine| machine.maintenance()).sum(),
         mishaps: machines()
             .flat_map(|m| m.mishaps())
             .chain(record.mishaps.take())

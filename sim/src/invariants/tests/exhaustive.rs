@@ -5,7 +5,7 @@ use dunlin_protocol::SplitMix;
 
 use super::super::linearizable::{State, order};
 use crate::history::{Action, Call, Ending, History, Token};
-use crate::search::Verdict;
+use crate::search::Finding;
 
 /// Returns up to six calls that overlap at random, with random answers.
 fn calls(random: &mut SplitMix) -> Vec<Call> {
@@ -118,7 +118,7 @@ fn the_search_agrees_with_trying_every_order() {
         let verdict = order(State::Is(None), &all, &mut 100_000);
         let expected = has_order(&calls, None);
         assert_eq!(
-            verdict == Verdict::Legal,
+            verdict == Finding::Legal,
             expected,
             "{verdict:?}: {calls:#?}"
         );

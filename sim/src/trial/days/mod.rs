@@ -17,8 +17,8 @@ use super::scenario::calendar::{SHORTEST_GRACE, times_with};
 use super::tombstones::{self, COLLECTED_WITHIN_GRACES};
 use super::verdict::{Counts, Verdict, Violation};
 use crate::cluster::{Cluster, Net};
+use crate::machine::maintenance::Maintenance;
 use crate::machine::settings::Settings;
-use crate::machine::upkeep::Upkeep;
 use crate::random::Random;
 use crate::world::World;
 use crate::world::trouble::Played;
@@ -171,7 +171,7 @@ fn verdict(
     mut violations: Vec<String>,
 ) -> Verdict {
     let (machines, faults) = (|| world.machines.iter(), world.played());
-    let upkeep: Upkeep = machines().map(|machine| machine.upkeep()).sum();
+    let maintenance: Maintenance = machines().map(|machine| machine.maintenance()).sum();
     let marks: Vec<Mark> = Mark::take_met().collect();
     let network = world.network.lock();
     let counts = Counts {
@@ -183,9 +183,9 @@ fn verdict(
         cold_reads: machines().map(|machine| machine.cold_reads()).sum(),
         faults: faults.len() as u64,
         dropped: network.traffic().dropped,
-        flushes: upkeep.flushes,
-        merges: upkeep.merges,
-        collected: upkeep.collected,
+        flushes: maintenance.flushes,
+        merges: maintenance.merges,
+        collected: maintenance.collected,
         ..Counts::default()
     };
     violations.extend(machines().flat_map(|machine| machine.mishaps()));

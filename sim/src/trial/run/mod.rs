@@ -14,8 +14,8 @@ use self::scanned::Scanned;
 use super::scenario::Scenario;
 use super::tenant::Tenancy;
 use crate::faults::Fault;
+use crate::machine::maintenance::Maintenance;
 use crate::machine::replicas::Holding;
-use crate::machine::upkeep::Upkeep;
 use crate::network::traffic::Traffic;
 use crate::trace::Trace;
 
@@ -50,7 +50,7 @@ pub(crate) struct Run {
     pub(crate) claims: Vec<Claim>,
     pub(crate) last_claims: Vec<Claim>,
     /// What all engines together did in the background.
-    pub(crate) upkeep: Upkeep,
+    pub(crate) maintenance: Maintenance,
     /// Events that should never happen to a node.
     pub(crate) mishaps: Vec<String>,
     pub(crate) trace: Trace,

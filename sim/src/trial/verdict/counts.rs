@@ -4,7 +4,7 @@ use std::fmt;
 
 use dunlin_protocol::Status;
 
-use crate::machine::upkeep::Upkeep;
+use crate::machine::maintenance::Maintenance;
 use crate::trial::run::Run;
 use crate::trial::run::finished::Finished;
 
@@ -124,11 +124,11 @@ pub(super) fn count(run: &Run) -> Counts {
         dropped,
         ..Counts::default()
     };
-    let Upkeep {
+    let Maintenance {
         flushes,
         merges,
         collected,
-    } = run.upkeep;
+    } = run.maintenance;
     (counts.flushes, counts.merges, counts.collected) = (flushes, merges, collected);
     counts.faults = run.faults.iter().filter(|(_, hits)| *hits > 0).count() as u64;
     counts.operations = (run.finished.len() + run.unfinished) as u64;

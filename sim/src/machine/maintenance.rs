@@ -1,4 +1,4 @@
-//! `Upkeep`: what storage engines did in the background.
+//! `Maintenance`: what storage engines did in the background.
 
 use std::iter::Sum;
 
@@ -6,13 +6,13 @@ use dunlin_storage::Engine;
 
 /// Numbers of background steps, of one engine or of many.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Upkeep {
+pub(crate) struct Maintenance {
     pub(crate) flushes: u64,
     pub(crate) merges: u64,
     pub(crate) collected: u64,
 }
 
-impl Sum for Upkeep {
+impl Sum for Maintenance {
     fn sum<I: Iterator<Item = Self>>(all: I) -> Self {
         all.fold(Self::default(), |sum, one| Self {
             flushes: sum.flushes + one.flushes,
@@ -22,7 +22,7 @@ impl Sum for Upkeep {
     }
 }
 
-impl Upkeep {
+impl Maintenance {
     /// Adds what `engine` did since it was opened.
     pub(crate) fn add(&mut self, engine: &Engine) {
         let stats = engine.stats();
