@@ -139,8 +139,13 @@ impl Avoidance {
     pub(super) fn probe(&self, pool: &Pool, topology: &Topology, keyspace: KeyspaceId) {
         let due = {
             let (outliers, now) = (&mut self.state().outliers, self.ticks.now());
+            // Probes count for a quota, like any other request.
+            let has_quota = topology
+                .keyspace(keyspace)
+                .is_some_and(|it| it.max_requests > 0);
+            let gap = Outliers::PROBE_GAP * if has_quota { 5 } else { 1 };
             let mut due = outliers.ejections();
-            due.retain(|(node, kind)| outliers.take_probe(*node, *kind, Outliers::PROBE_GAP, now));
+            due.retain(|(node, kind)| outliers.take_probe(*node, *kind, gap, now));
             due
         };
         for (node, traffic) in due {
@@ -181,6 +186,12 @@ impl State {
 impl Timing {
     /// Ends the request with its reply, or as lost.
     pub(super) fn end(self, reply: Option<&ClientReply>) {
+        if let Some(ReplyBody::Outcome(outcome)) = reply.map(|it| &it.body)
+            && outcome.status == Status::TooManyRequests
+        {
+            // Even a slow node says that at once.
+            return;
+        }
         let (mut state, now) = (self.avoidance.state(), self.avoidance.ticks.now());
         let Some(reply) = reply.filter(|reply| !is_failure(&reply.body)) else {
             return state.outliers.failed(self.node, self.id, now);

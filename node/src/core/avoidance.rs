@@ -15,6 +15,8 @@ const PING_ALLOWANCE: Duration = Duration::from_millis(40);
 const MANIFEST_ALLOWANCE: Duration = Duration::from_secs(1);
 /// The disk hangs if the clock's reserve has been short for this long.
 const RESERVE_PATIENCE: Duration = Duration::from_millis(500);
+/// By this time, an ejected proposer has ended the operations that it had.
+const LAST_PROPOSAL: Duration = Duration::from_secs(5);
 
 /// The verdicts of this node on all nodes, itself included.
 ///
@@ -97,6 +99,23 @@ impl Avoidance {
         } else if let Some((traffic, allowance)) = shape_of(request) {
             self.replicas.sent(to, traffic, id, allowance, now);
         }
+    }
+
+    /// Notes a request of a peer. An ejected proposer that still has clients gets its keys back,
+    /// however slow it is. A faster one beside it would outbid it for ever.
+    pub(crate) fn asked_by(&mut self, from: NodeId, request: &PeerRequest, now: Tick) {
+        use RegisterRequest::{Accept, Prepare};
+        if self.proposers.is_ejected(from)
+            && let PeerRequest::Register(call) = request
+            && matches!(call.request, Prepare { .. } | Accept { .. })
+        {
+            self.proposers.tolerate(from, LAST_PROPOSAL, now);
+        }
+    }
+
+    /// Whether this node's own disk is slow to read.
+    pub(crate) fn reads_slowly(&self) -> bool {
+        (self.replicas.ejections()).contains(&(self.me, Traffic::Read))
     }
 
     /// Takes back a request that could not be sent. The failure detector judges such a node.

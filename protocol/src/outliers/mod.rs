@@ -227,6 +227,13 @@ impl Outliers {
         }
     }
 
+    /// Takes a node as it is, if it has been ejected for this long and answers at all.
+    pub fn tolerate(&mut self, node: NodeId, after: Duration, now: Tick) {
+        for series in self.nodes.get_mut(&node).into_iter().flatten() {
+            series.tolerate(after, now);
+        }
+    }
+
     /// Forgets the requests to a node whose connection is lost. Its relapses still count.
     pub fn reset(&mut self, node: NodeId) {
         for series in self.nodes.get_mut(&node).into_iter().flatten() {

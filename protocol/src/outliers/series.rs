@@ -292,6 +292,17 @@ impl Series {
         }
     }
 
+    /// Lets a node come back that has been ejected for this long and still answers. Its slow
+    /// answers become the usual ones.
+    pub(super) fn tolerate(&mut self, after: Duration, now: Tick) {
+        let is_long =
+            matches!(self.state, State::Ejected { since, .. } if now.since(since) >= after);
+        if is_long && self.slowest_answer() < GIVE_UP {
+            self.usual = self.usual.max(Some(self.slowest_answer()));
+            self.release(now);
+        }
+    }
+
     fn penalty(&self) -> Duration {
         PENALTY * (1 << self.strikes.saturating_sub(1))
     }

@@ -63,7 +63,7 @@ impl Coordinator {
             Ok(None) if must_propose => None,
             Ok(None) => plain_machine(&operation, &list, deadline, operation.tried, cx),
             // Each write would wait for the check in vain.
-            Err(Cold) if cx.peers.avoidance.replicas.is_ejected(self.me) => {
+            Err(Cold) if cx.peers.avoidance.reads_slowly() => {
                 plain_machine(&operation, &list, deadline, operation.tried, cx)
             }
             Err(Cold) => match cx.replica.defer(check_of(number, partition, &operation)) {

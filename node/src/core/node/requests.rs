@@ -35,6 +35,7 @@ impl Node {
     ) {
         let placement = self.gossip.placement().clone();
         let asker = Asker::Peer(to);
+        self.peers.avoidance.asked_by(from, &request, now.tick);
         let (number, keyspace) = match &request {
             PeerRequest::Register(call) => (call.number, call.keyspace),
             PeerRequest::Scan(scan) => (scan.number, scan.keyspace),

@@ -78,3 +78,31 @@ fn a_first_replica_without_room_does_not_keep_its_keys() {
     net.ask(first, read("k", Level::All));
     assert_eq!(net.operate(stranger, increment("k")).status, Status::Ok);
 }
+
+#[test]
+fn a_slow_proposer_with_clients_of_its_own_is_not_outbid_for_ever() {
+    let mut net = Net::new(3);
+    let [slow, fast, _] = net.replicas("k")[..] else {
+        panic!("three replicas")
+    };
+    assert_eq!(count_slow(&mut net, fast, 20, &increment("k")), 0);
+    net.hold(move |message| message.from == slow || message.to == slow);
+    let mut own = Vec::new();
+    for step in 0..1_500 {
+        if step % 5 == 0 {
+            net.ask(fast, increment("k"));
+        }
+        if step % 50 == 0 {
+            own.push(net.ask(slow, increment("k")));
+        }
+        // Its messages take 80 ms.
+        if step % 8 == 0 {
+            net.deliver_held(|_| true);
+        }
+        net.pass(10);
+    }
+    let late = own[16..26]
+        .iter()
+        .map(|it| net.outcome(*it).map(|it| it.status));
+    assert_eq!(Vec::from_iter(late), [Some(Status::Ok); 10]);
+}
