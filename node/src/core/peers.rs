@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use dunlin_protocol::{
     BootNumber, Epoch, KeyspaceId, Level, NodeId, PreferenceList, ReplicaSet, Size, Tick, Topology,
+    Traffic,
 };
 use dunlin_quorum::Latency;
 
@@ -226,8 +227,17 @@ impl Peers {
     }
 
     /// How long a replica may be silent. The round trips of ejected ones do not count.
-    pub(crate) fn patience(&self, list: &PreferenceList) -> Duration {
+    fn patience(&self, list: &PreferenceList) -> Duration {
         self.hedge_after(self.not_ejected(list))
+    }
+
+    /// How long the node that has an operation may be silent.
+    pub(crate) fn proposer_patience(&self, list: &PreferenceList, node: NodeId) -> Duration {
+        let of_pings = self.avoidance.proposers.late_after(node, Traffic::Read);
+        match self.avoidance.replicas.is_ejected(node) {
+            true => self.patience(list).max(of_pings),
+            false => self.patience(list),
+        }
     }
 
     /// How long a write that has failed waits for the remaining replicas, to learn whether any of

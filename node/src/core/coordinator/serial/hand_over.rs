@@ -52,7 +52,8 @@ impl Coordinator {
         // only its answer tells that.
         let travel = (2 * cx.peers.round_trip(to)).min(left / 4);
         // Enough time must be left for another node.
-        let patience = cx.peers.patience(&flight.requests.list).min(left / 4);
+        let list = &flight.requests.list;
+        let patience = cx.peers.proposer_patience(list, to).min(left / 4);
         flight.machine = Machine::Handed(HandOver {
             replica,
             tried,
@@ -182,7 +183,7 @@ impl Coordinator {
         let is_heard = cx.peers.is_heard_since(node, handed.since);
         if !is_heard && handed.is_called {
             // An operation in a hurry has not waited long enough to tell that the node fails.
-            if cx.now.tick.since(handed.since) >= cx.peers.patience(list) {
+            if cx.now.tick.since(handed.since) >= cx.peers.proposer_patience(list, node) {
                 cx.peers.suspect(node);
             }
             return self.take_over(number, cx);

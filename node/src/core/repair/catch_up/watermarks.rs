@@ -94,6 +94,10 @@ impl CatchUp {
         let is_behind = !self.behind.is_empty();
         if cx.peers.set_behind(cx.me, is_behind) {
             tracing::info!(is_behind, "catching up with the other replicas");
+            // Every request tells the peer, and the next round may be seconds away.
+            for member in &cx.placement.topology().members {
+                self.ask_cut(member.id, cx);
+            }
         }
     }
 
