@@ -169,10 +169,12 @@ fn check(fault: impl Fn() -> Fault + Sync) {
             net.inject(fault().lasting(FOREVER));
             load.run(ms(1_300)).await;
             // A proposer that is still heard is left first by the client, and then by its peers.
-            let is_heard = matches!(fault().kind, Kind::BadLinks { loss, .. } if loss < 1.0);
-            let grace = match is_heard && works.contains(&Work::Swap) {
-                true => ms(400),
-                false => GRACE,
+            // Over lossy links some of its pings come back at once, so the time varies widely.
+            let grace = match fault().kind {
+                _ if !works.contains(&Work::Swap) => GRACE,
+                Kind::BadLinks { loss: 0.0, .. } => ms(400),
+                Kind::BadLinks { loss: ..1.0, .. } => ms(900),
+                _ => GRACE,
             };
             let slow = load.slow(began + grace).await;
             // Each coordinator learns from its own requests, and few reach each of five nodes.
