@@ -46,7 +46,8 @@ class Loopback:
         with urllib.request.urlopen(f"http://{config['http']['listen']}/metrics") as reply:
             page = reply.read()
         self.others += len(page)
-        return [float(it) for it in re.findall(rf"^{name}{{.*}} (\S+)$", page.decode(), re.M)]
+        found = re.findall(rf"^{name}{{.*}} (\S+)$", page.decode(), re.MULTILINE)
+        return [float(value) for value in found]
 
     def records(self, cluster: Cluster, *nodes: int) -> float:
         """Returns how many records catch-up has brought these nodes since they started."""
@@ -61,7 +62,7 @@ def start(program: str, stack: ExitStack, *, catches_up: bool) -> Cluster:
             archive.extractall(folder)
         for config in (folder / "d").rename(folder / "nodes").glob("n*/config.toml"):
             small = r"^(segment|memtable|disk_reserve)_bytes = .*\n"
-            config.write_text(re.sub(small, "", config.read_text(), flags=re.M))
+            config.write_text(re.sub(small, "", config.read_text(), flags=re.MULTILINE))
     return Cluster(program, str(folder), stack.enter_context(Processes()))
 
 
@@ -176,10 +177,11 @@ def come_back(cluster: Cluster, keys: int, writes: int, rate: float) -> None:
     seconds = time.monotonic() - ready
     # The comparisons with the second peer belong to the cost.
     cluster.ask("repair", "--timeout", "10m")
-    sent = loopback.sent() / differing_bytes
+    # Handshakes and the commands of this script would outweigh a few keys.
+    sent = f"{loopback.sent() / differing_bytes:.2f}" if writes >= 100_000 else ""
     got, others = loopback.records(cluster, 3), loopback.records(cluster, 1, 2) - others
-    speed = f"{differ / seconds / rate:.1f}"
-    cells = [f"{differ:,.0f}", f"{seconds:.1f} s", speed, f"{sent:.2f}", f"{got + others:,.0f}"]
+    speed = f"{differ / seconds / rate:.1f}" if writes >= 100_000 else ""
+    cells = [f"{differ:,.0f}", f"{seconds:.1f} s", speed, sent, f"{got + others:,.0f}"]
     print(f"| {' | '.join(cells)} |")
 
 
