@@ -25,7 +25,7 @@ def mount(stack: ExitStack, size: int) -> Path:
     disk.mkdir()
     subprocess.run(["mkfs.ext4", "-q", "-m0", image, f"{size >> 10}k"], check=True)
     subprocess.run(["mount", "-o", "loop", image, disk], check=True)
-    stack.callback(subprocess.run, ["umount", "--lazy", disk], check=True)
+    stack.callback(lambda: subprocess.run(["umount", "--lazy", disk], check=True))
     return disk
 
 
