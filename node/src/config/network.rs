@@ -118,8 +118,8 @@ pub struct NetworkSection {
     pub shutdown_millis: u64,
     /// Maximum number of bytes that the node copies in a second when it gets partitions from
     /// others, catches up or collects, from 65,536. Each key of a partition counts as 2,000 bytes
-    /// more for every old replica that lists it. The node copies less while the others are busy.
-    /// Default: 32,000,000.
+    /// more for every old replica that lists it. In catch-up it counts 100 more, or 1,500 while
+    /// clients are at work. The node copies less while the others are busy. Default: 32,000,000.
     #[serde(deserialize_with = "field::rate")]
     pub copy_rate: u64,
 }

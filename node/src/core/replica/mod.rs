@@ -28,6 +28,7 @@ pub(crate) use listing::{CURSORS, JobRead, JobWork, Nominated};
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
 use dunlin_membership::Placement;
 use dunlin_protocol::message::{
@@ -92,6 +93,8 @@ pub(crate) struct Replica {
     pub(crate) pendings: Pendings,
     /// The time of the present input.
     tick: Tick,
+    /// When a peer last made a call about a key.
+    called_at: Option<Tick>,
     /// Since when a majority has confirmed the clock, without a break.
     confirmed_since: Option<Tick>,
 }
@@ -152,6 +155,7 @@ impl Replica {
             cuts: Cuts::new(reserve),
             pendings: Pendings::default(),
             tick: Tick::default(),
+            called_at: None,
             confirmed_since: None,
         }
     }
@@ -190,6 +194,11 @@ impl Replica {
     /// Number of replies that wait for the disk.
     pub(crate) fn waiting(&self) -> usize {
         self.waiting.len() + self.reading
+    }
+
+    /// Returns whether other coordinators have called it within the last second.
+    pub(crate) fn is_busy(&self) -> bool {
+        (self.called_at).is_some_and(|at| self.tick.since(at) < Duration::from_secs(1))
     }
 
     /// Returns whether replies wait for the log.
@@ -237,6 +246,9 @@ impl Replica {
         call: &RegisterCall,
         found: Option<Found>,
     ) -> Option<Answered> {
+        if let Asker::Peer(_) = asker {
+            self.called_at = Some(self.tick);
+        }
         let ready = found.filter(|_| !self.needs_preparing(call));
         let carried_out =
             self.carry_out(wall, placement, clock, asker, call, ready.map(Into::into));

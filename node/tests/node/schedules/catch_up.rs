@@ -380,3 +380,27 @@ fn tens_of_thousands_of_units_become_level() {
             .is_some_and(|it| it < 10_000)
     );
 }
+
+#[test]
+fn catch_up_slows_down_while_clients_are_at_work() {
+    let listed_in_a_second = |has_clients: bool| {
+        let mut net = Net::with(3, |config| config.coordinator.copy_rate = 100_000);
+        upgrade(&mut net);
+        net.pass_seconds(3);
+        net.cut(&[2]);
+        for key in keys("key", 600) {
+            write(&mut net, 0, put(&key, "1", Level::Quorum));
+        }
+        net.pass_seconds(20);
+        rejoin(&mut net);
+        for _ in 0..100 {
+            if has_clients {
+                write(&mut net, 0, put("other", "1", Level::Quorum));
+            }
+            net.pass(10);
+        }
+        listed(&net)[2]
+    };
+    let (alone, beside) = (listed_in_a_second(false), listed_in_a_second(true));
+    assert!(beside > 0 && beside * 2 < alone, "{beside} and {alone}");
+}

@@ -31,6 +31,9 @@ const EXPECTED_KEYS: usize = 128;
 const DIGEST_KEYS: u32 = 512;
 /// What each key counts for the rate, beside its bytes.
 const KEY_BYTES: usize = 100;
+/// The same for a listed key while clients are at work. They would wait for the threads that it
+/// takes.
+const BUSY_KEY_BYTES: usize = 1_500;
 /// A list is long if its cursor has not moved for this long.
 const LONG_AFTER: Duration = Duration::from_secs(10);
 /// How long after a long list the unit's root is still withheld. Cuts from before its end have to
@@ -356,7 +359,10 @@ impl CatchUp {
         for (key, ballot, head) in page.heads {
             self.look(number, key, ballot, head, cx);
         }
-        bytes + keys * KEY_BYTES
+        match cx.replica.is_busy() {
+            true => bytes + keys * BUSY_KEY_BYTES,
+            false => bytes + keys * KEY_BYTES,
+        }
     }
 
     /// Ends a list at once, because a replica cannot go on with it.
