@@ -1,9 +1,10 @@
 //! `Client`: a connection to one cluster.
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use dunlin_protocol::RegionSettings;
 use dunlin_protocol::message::{Admission, ClientRequest, Health, Joining, NodeSummary, ReplyBody};
 use dunlin_protocol::{
     Change, ClusterId, KeyspaceId, NodeId, OpId, Outcome, Size, Status, Topology,
@@ -14,6 +15,7 @@ use tokio::time::{Instant, sleep};
 use crate::connecting::connect;
 use crate::core::Core;
 use crate::error::{ConnectError, Error};
+use crate::history::History;
 use crate::options::Options;
 use crate::request::{Get, GetMany, GetStream, OutcomeQuery, PutStream, Update, Write, WriteMany};
 use crate::scan::Scan;
@@ -50,6 +52,7 @@ const PAUSE: Duration = Duration::from_millis(20);
 pub struct Client {
     pub(crate) core: Arc<Core>,
     keyspace: Arc<str>,
+    pub(crate) history: Arc<Mutex<History>>,
 }
 
 /// The state of a cluster, as one of its nodes sees it.
@@ -145,6 +148,7 @@ impl Client {
         Ok(Self {
             core: Arc::new(connect(options, endpoint).await?),
             keyspace,
+            history: Arc::default(),
         })
     }
 
@@ -154,8 +158,8 @@ impl Client {
     #[must_use]
     pub fn in_keyspace(&self, name: &str) -> Self {
         Self {
-            core: self.core.clone(),
             keyspace: name.into(),
+            ..self.clone()
         }
     }
 
@@ -339,12 +343,30 @@ impl Client {
     /// Fails if the change is not possible. After [`Error::Indefinite`] it may still be made. The
     /// topology shows whether it was.
     pub async fn change_members(&self, change: Change, timeout: Duration) -> Result<(), Error> {
+        self.change_topology(change, &RegionSettings::default(), timeout)
+            .await
+    }
+
+    /// Makes a change in the epoch that this client knows, or else in a later one.
+    pub(crate) async fn change_topology(
+        &self,
+        change: Change,
+        regions: &RegionSettings,
+        timeout: Duration,
+    ) -> Result<(), Error> {
         let deadline = end_of(timeout);
         loop {
             let topology = self.core.topology();
             let nodes = topology.members.iter().map(|m| m.id).collect();
             let (change, epoch) = (change.clone(), Some(topology.epoch));
-            let request = ClientRequest::Change { change, epoch };
+            let request = match regions.clone() {
+                regions if regions.is_empty() => ClientRequest::Change { change, epoch },
+                regions => ClientRequest::ChangeRegions {
+                    change,
+                    regions,
+                    epoch,
+                },
+            };
             let left = deadline.saturating_duration_since(Instant::now());
             match self.administer(request, nodes, left).await {
                 Err(error) if error.status() == Status::StaleEpoch && left > 4 * PAUSE => {

@@ -59,9 +59,9 @@ pub(crate) async fn connect(
         // A cluster that is starting or healing may answer soon.
         tokio::time::sleep(PAUSE).await;
     };
-    Ok(Core::new(
-        options, dialer, session, ticks, seed, connection, topology,
-    ))
+    let core = Core::new(options, dialer, session, ticks, seed, connection, topology);
+    core.find_region().await;
+    Ok(core)
 }
 
 /// Draws the seed of a client. It must be unique, because it makes the operation ids unique.

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use dunlin_protocol::{Change, Epoch, Keyspace, KeyspaceId, Setting, Size, Status, Topology};
+use dunlin_protocol::{RegionSettings, Replication};
 use tokio::time::{Instant, sleep};
 
 use crate::client::{Client, ClusterStatus};
@@ -28,6 +29,8 @@ pub struct KeyspaceStatus {
     /// How much it holds. Right after a node has failed, what it counted is missing. `None` if a
     /// living node has not answered.
     pub size: Option<Size>,
+    /// In which regions its replicas are, and which of them decide serial operations.
+    pub replication: Replication,
 }
 
 /// Administration of keyspaces. `dunlin keyspace` does the same.
@@ -48,15 +51,38 @@ impl Client {
     /// Fails with `PRECONDITION_FAILED` if there is a keyspace of this name with other settings. If
     /// its settings are the same, nothing is changed. So the call can be repeated.
     pub async fn create_keyspace(&self, name: &str, settings: &[Setting]) -> Result<(), Error> {
+        self.create_keyspace_in(name, settings, &RegionSettings::default())
+            .await
+    }
+
+    /// Like [`create_keyspace`](Self::create_keyspace), with replicas by region.
+    ///
+    /// ```no_run
+    /// # use dunlin_client::{Client, Error, RegionSettings, Serial};
+    /// # async fn example(client: Client) -> Result<(), Error> {
+    /// let regions = RegionSettings::default().replicas_in("eu", 3).replicas_in("us", 3);
+    /// client.create_keyspace_in("carts", &[], &regions.serial(Serial::Off)).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// Fails likewise, and with `INVALID_ARGUMENT` for a region that has no node.
+    pub async fn create_keyspace_in(
+        &self,
+        name: &str,
+        settings: &[Setting],
+        regions: &RegionSettings,
+    ) -> Result<(), Error> {
         let change = Change::CreateKeyspace {
             name: name.to_owned(),
             settings: settings.to_vec(),
         };
         let is_made = |topology: &Topology| {
             let keyspace = topology.keyspace_named(name);
-            keyspace.is_some_and(|keyspace| has(topology, keyspace.id, settings))
+            keyspace.is_some_and(|keyspace| has(topology, keyspace.id, settings, regions))
         };
-        self.decide(change, is_made).await
+        self.decide(change, regions, is_made).await
     }
 
     /// Changes settings of a keyspace. The others stay as they are. Then waits until all living
@@ -70,13 +96,30 @@ impl Client {
     /// Fails with `UNKNOWN_KEYSPACE` if there is no keyspace of this name, and with
     /// `INVALID_ARGUMENT` for [`Setting::PartitionBy`], which only a new keyspace can have.
     pub async fn alter_keyspace(&self, name: &str, settings: &[Setting]) -> Result<(), Error> {
+        self.alter_keyspace_in(name, settings, &RegionSettings::default())
+            .await
+    }
+
+    /// Like [`alter_keyspace`](Self::alter_keyspace), with replicas by region.
+    ///
+    /// # Errors
+    /// Fails likewise, and with `INVALID_ARGUMENT` if the keyspace would gain or lose
+    /// [`Serial::Off`](crate::Serial::Off).
+    pub async fn alter_keyspace_in(
+        &self,
+        name: &str,
+        settings: &[Setting],
+        regions: &RegionSettings,
+    ) -> Result<(), Error> {
         let keyspace = self.find_keyspace(name).await?;
         let change = Change::AlterKeyspace {
             keyspace,
             settings: settings.to_vec(),
         };
-        self.decide(change, |topology| has(topology, keyspace, settings))
-            .await
+        self.decide(change, regions, |topology| {
+            has(topology, keyspace, settings, regions)
+        })
+        .await
     }
 
     /// Drops a keyspace with all its keys. Succeeds once no quorum can answer for it any more, and
@@ -93,7 +136,12 @@ impl Client {
         let is_gone = |topology: &Topology| {
             !topology.may_get(id) && topology.keyspaces.iter().all(|k| k.id != id)
         };
-        self.decide(Change::DropKeyspace(id), is_gone).await
+        self.decide(
+            Change::DropKeyspace(id),
+            &RegionSettings::default(),
+            is_gone,
+        )
+        .await
     }
 
     /// Returns all keyspaces, in the order in which they were created.
@@ -106,6 +154,10 @@ impl Client {
             keyspace: keyspace.clone(),
             replicas: topology.assignments[usize::from(keyspace.assignment)].factor,
             size: Some(Size::default()),
+            replication: topology
+                .replication(keyspace.id)
+                .cloned()
+                .unwrap_or_default(),
         });
         let mut keyspaces: Vec<_> = keyspaces.collect();
         for status in self.ask_living(self.core.timeout()).await? {
@@ -177,10 +229,11 @@ impl Client {
     async fn decide(
         &self,
         change: Change,
+        regions: &RegionSettings,
         is_made: impl Fn(&Topology) -> bool,
     ) -> Result<(), Error> {
         let timeout = self.core.timeout();
-        if let Err(error) = self.change_members(change, timeout).await {
+        if let Err(error) = self.change_topology(change, regions, timeout).await {
             // If only the answer was lost, the topology shows the change.
             if !error.is_indefinite() || !self.refresh_topology().await.is_ok_and(|t| is_made(&t)) {
                 return Err(error);
@@ -221,18 +274,24 @@ fn unknown(name: &str) -> Error {
 }
 
 /// Whether a keyspace has these settings.
-fn has(topology: &Topology, id: KeyspaceId, settings: &[Setting]) -> bool {
+fn has(
+    topology: &Topology,
+    id: KeyspaceId,
+    settings: &[Setting],
+    regions: &RegionSettings,
+) -> bool {
     let Some(keyspace) = topology.keyspace(id) else {
         return false;
     };
-    let replicas = topology.assignments[usize::from(keyspace.assignment)].factor;
+    let assignment = &topology.assignments[usize::from(keyspace.assignment)];
+    let replication = &assignment.replication;
     let has = |setting: &Setting| match setting {
-        Setting::Replicas(wanted) => *wanted == replicas,
+        Setting::Replicas(wanted) => *wanted == assignment.factor && replication.regions.is_empty(),
         setting => {
             let mut wanted = keyspace.clone();
             wanted.set(setting);
             wanted == *keyspace
         }
     };
-    settings.iter().all(has)
+    settings.iter().all(has) && regions.of(replication) == *replication
 }

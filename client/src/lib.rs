@@ -152,6 +152,7 @@ mod core;
 mod deprecated;
 mod error;
 mod found;
+mod history;
 mod jitter;
 mod keyspaces;
 #[cfg(feature = "load")]
@@ -159,6 +160,7 @@ pub mod load;
 mod net;
 mod observer;
 mod options;
+mod regions;
 mod repair;
 mod request;
 mod route;
@@ -177,6 +179,11 @@ pub use dunlin_protocol::{
     Key, KeyError, KeyPrefix, KeyPrefixError, Keyspace, KeyspaceId, Level, Member, Millis,
     Mutation, NodeId, OpId, Operation, Outcome, Receipt, Setting, Size, Stamp, Status, Topology,
     UploadId,
+};
+
+pub use dunlin_protocol::{
+    Consistency, ParseConsistencyError, RegionAnswers, RegionSettings, RegionalReceipt,
+    Replication, Serial,
 };
 
 pub use chunks::Download;

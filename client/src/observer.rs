@@ -3,7 +3,7 @@
 use std::fmt;
 
 use dunlin_protocol::message::ScanRequest;
-use dunlin_protocol::{OpId, Operation, Outcome};
+use dunlin_protocol::{Consistency, OpId, Operation, Outcome};
 
 use crate::error::Error;
 
@@ -14,6 +14,13 @@ pub trait Observer: fmt::Debug + Send + Sync {
     /// Called when an operation begins. The observer returns a number of its choice, which
     /// [`ended`](Self::ended) gets when the operation ends.
     fn began(&self, operation: &Operation) -> u64;
+
+    /// Called in place of [`began`](Self::began) for a level that knows of regions. The operation
+    /// has a level that promises no more.
+    fn began_at(&self, operation: &Operation, consistency: Consistency) -> u64 {
+        let _ = consistency;
+        self.began(operation)
+    }
 
     /// Called when the operation with this number has ended. Not called if the caller drops the
     /// future of the request.

@@ -126,6 +126,7 @@ mod tests {
             keepers: Replicas::founded(Epoch(1), [NodeId(1)]),
             keyspaces: vec![Keyspace::new(KeyspaceId::DEFAULT, "default", 0)],
             assignments: vec![Assignment {
+                replication: Default::default(),
                 factor: 3,
                 partitions: places.collect(),
             }],

@@ -6,6 +6,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
+use dunlin_protocol::Consistency;
 use dunlin_protocol::message::{ClientRequest, ReplyBody, ScanCursor, ScanPage, ScanRequest};
 use dunlin_protocol::{KeyspaceId, Level, Stamp, Status};
 use futures_core::Stream;
@@ -64,6 +65,8 @@ pub struct Scan {
 pub struct Pages {
     client: Client,
     request: ScanRequest,
+    /// The level instead of that of the request, if it knows of regions.
+    regional: Option<Consistency>,
     /// Number of entries that may still come.
     left: u64,
     timeout: Duration,
@@ -107,6 +110,7 @@ impl Scan {
         let pages = Pages {
             client,
             request,
+            regional: None,
             left: u64::MAX,
             timeout,
             has_own_timeout: false,
@@ -130,8 +134,16 @@ impl Scan {
 
     /// Sets the consistency of each key's read. The default is that of the keyspace. Serial counts
     /// as quorum.
-    pub fn level(mut self, level: impl Into<Option<Level>>) -> Self {
-        self.pages.request.level = level.into();
+    pub fn level(self, level: impl Into<Option<Level>>) -> Self {
+        self.consistency(level.into().map(Consistency::from))
+    }
+
+    /// Like [`level`](Self::level), also for the levels that know of regions. At `Session` and
+    /// `Bounded`, a scan reads as those do when no near replica can answer.
+    pub fn consistency(mut self, consistency: impl Into<Option<Consistency>>) -> Self {
+        let consistency = consistency.into();
+        self.pages.regional = consistency.filter(|it| it.level().is_none());
+        self.pages.request.level = consistency.map(|it| it.level().unwrap_or(Level::One));
         self
     }
 
@@ -342,7 +354,7 @@ impl Pages {
             self.request.keyspace = core.keyspace(name, time_until(deadline)).await?;
             self.known = true;
         }
-        let nodes = core.route_to_page(&self.request);
+        let nodes = core.route_to_page(&self.request, self.regional);
         self.request.seen = core.seen();
         // Within this time the node sends what it has read so far.
         let timeout = time_until(deadline);
@@ -356,7 +368,10 @@ impl Pages {
         };
         let observer = core.options().observer.as_deref();
         let number = observer.map_or(0, |observer| observer.page_began(&request));
-        let request = ClientRequest::Scan(request);
+        let request = match self.regional {
+            Some(consistency) => ClientRequest::ScanAt(request, consistency),
+            None => ClientRequest::Scan(request),
+        };
         let reply = core.ask_page(&request, nodes, timeout).await;
         let page = match reply.map(|reply| reply.body) {
             Ok(ReplyBody::Page(page)) => Ok(page),

@@ -86,6 +86,10 @@ impl Session {
 
     /// Learns from the reply of a node to a request that was sent at `sent`.
     pub fn replied(&mut self, node: NodeId, sent: Tick, received: Tick, reply: &ClientReply) {
+        if !reply.now.is_some() {
+            // The client has refused the request in the name of the node.
+            return;
+        }
         let quorum = Duration::from_micros(reply.quorum_micros.into());
         // The time for which the node held the request is no part of the round trip.
         let sent = received.min(sent + Duration::from_micros(reply.held_micros.into()));

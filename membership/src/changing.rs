@@ -6,6 +6,7 @@ mod recovery;
 
 use std::collections::BTreeSet;
 
+use dunlin_protocol::RegionSettings;
 use dunlin_protocol::{
     Change, DataId, Epoch, InvalidTopology, Mark, Member, MemberChange, Moving, NodeId, Replicas,
     Status, Topology,
@@ -14,7 +15,8 @@ use dunlin_protocol::{
 use crate::founding::{FoundingError, check_member};
 use crate::keepers::choose_keepers;
 use crate::keyspaces::{self, KeyspaceError};
-use crate::proposal::{ProposalError, propose};
+use crate::proposal::ProposalError;
+use crate::replication;
 use crate::topology_codec::{MAX_TOPOLOGY_BYTES, encode_topology};
 
 pub use self::chore::{Chore, give_up_damaged};
@@ -45,6 +47,16 @@ pub enum ChangeError {
     /// The last member cannot leave.
     #[error("node {0} is the last member, and cannot leave")]
     LastMember(NodeId),
+    /// The member holds partitions of a keyspace that is placed by region.
+    #[error(
+        "node {node} cannot change its region, because it holds the keyspace `{keyspace}` for that region: give it the weight 0 first, and wait until its partitions have moved"
+    )]
+    BoundToRegion {
+        /// The member.
+        node: NodeId,
+        /// The name of the keyspace.
+        keyspace: String,
+    },
     /// There is no assignment of partitions to these members.
     #[error(transparent)]
     Proposal(#[from] ProposalError),
@@ -74,10 +86,23 @@ pub fn next_topology(
     topology: &Topology,
     change: &Change,
 ) -> Result<Option<Topology>, ChangeError> {
-    follow(topology, |next| apply(next, change))
+    next_topology_with(topology, change, &RegionSettings::default())
 }
 
-fn apply(next: &mut Topology, change: &Change) -> Result<(), ChangeError> {
+/// Like [`next_topology`]. `regional` has more settings for a keyspace that is created or altered.
+pub fn next_topology_with(
+    topology: &Topology,
+    change: &Change,
+    regional: &RegionSettings,
+) -> Result<Option<Topology>, ChangeError> {
+    follow(topology, |next| apply(next, change, regional))
+}
+
+fn apply(
+    next: &mut Topology,
+    change: &Change,
+    regional: &RegionSettings,
+) -> Result<(), ChangeError> {
     match change {
         Change::Join(member) => join(next, member, None)?,
         Change::Leave(node) => {
@@ -94,10 +119,12 @@ fn apply(next: &mut Topology, change: &Change) -> Result<(), ChangeError> {
             }
         }
         Change::Renew { node, partitions } => renew(next, *node, partitions),
-        Change::CreateKeyspace { name, settings } => keyspaces::create(next, name, settings)?,
+        Change::CreateKeyspace { name, settings } => {
+            keyspaces::create(next, name, settings, regional)?
+        }
         Change::DropKeyspace(keyspace) => keyspaces::begin_drop(next, *keyspace)?,
         Change::AlterKeyspace { keyspace, settings } => {
-            keyspaces::alter(next, *keyspace, settings)?;
+            keyspaces::alter(next, *keyspace, settings, regional)?;
         }
     }
     Ok(())
@@ -199,6 +226,9 @@ fn set(next: &mut Topology, node: NodeId, to: &MemberChange) -> Result<(), Chang
     let member = next.member(node).ok_or(ChangeError::NoMember(node))?;
     let changed = to.of(member);
     check_member(&changed)?;
+    if changed.region != member.region {
+        replication::check_new_region(next, node)?;
+    }
     if let Some(address) = &to.address {
         check_address(next, address, Some(node))?;
     }
@@ -221,15 +251,7 @@ fn leave(next: &mut Topology, node: NodeId) -> Result<(), ChangeError> {
 fn retarget(next: &mut Topology) -> Result<(), ChangeError> {
     let staying: Vec<Member> = next.staying().cloned().collect();
     for assignment in next.assignments.iter_mut().filter(|a| !a.is_dropped()) {
-        let target = |replicas: &Replicas| replicas.target().iter().map(|h| h.node).collect();
-        let present: Vec<Vec<NodeId>> = assignment.partitions.iter().map(target).collect();
-        let lists = propose(next.partitioning, &staying, assignment.factor, &present)?;
-        for (replicas, list) in assignment.partitions.iter_mut().zip(lists) {
-            let target = replicas.target().iter().map(|holder| holder.node);
-            if !target.eq(list.iter().copied()) {
-                replicas.retarget(next.epoch, &list, &[]);
-            }
-        }
+        replication::retarget(assignment, (next.partitioning, next.epoch), &staying, false)?;
     }
     let present: Vec<NodeId> = next.keepers.target().iter().map(|h| h.node).collect();
     let keepers = choose_keepers(&staying, &present);

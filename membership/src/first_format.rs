@@ -84,6 +84,7 @@ impl FirstAssignment {
             Some(Replicas::founded(FIRST, nodes.collect::<Option<Vec<_>>>()?))
         };
         Some(Assignment {
+            replication: Default::default(),
             factor: match count == members.len() {
                 true => factor.max(self.replicas),
                 false => self.replicas,
@@ -144,6 +145,7 @@ mod tests {
             let decoded = decode_first_format(&first_format(members, &indices), 3);
             let topology = decoded.expect("the first format").expect("valid");
             let expected = Assignment {
+                replication: Default::default(),
                 factor,
                 partitions: vec![Replicas::founded(FIRST, nodes.map(NodeId)); 64],
             };

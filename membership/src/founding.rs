@@ -65,7 +65,7 @@ pub enum FoundingError {
         /// The founder.
         id: NodeId,
     },
-    /// A founder has the weight 0, and could hold nothing.
+    /// No longer returned: a member of weight 0 holds no partitions, and may keep the topology.
     #[error("the weight of node {0} must be at least 1")]
     ZeroWeight(NodeId),
     /// There is no assignment of partitions to these founders.
@@ -145,10 +145,7 @@ impl Founders {
         }
         let lists = propose(self.partitioning, &members, factor, &[])?;
         let founded = |list: Vec<NodeId>| Replicas::founded(FIRST, list);
-        let assignment = Assignment {
-            factor,
-            partitions: lists.into_iter().map(founded).collect(),
-        };
+        let assignment = Assignment::new(factor, lists.into_iter().map(founded).collect());
         let topology = Topology {
             cluster: self.cluster(),
             epoch: Epoch(0),
@@ -182,8 +179,6 @@ pub(crate) fn check_member(member: &Member) -> Result<(), FoundingError> {
         Err(FoundingError::Address { id, address })
     } else if places.iter().any(|text| text.len() > Founders::MAX_TEXT) {
         Err(FoundingError::Place { id })
-    } else if member.weight == 0 {
-        Err(FoundingError::ZeroWeight(id))
     } else {
         Ok(())
     }
@@ -309,8 +304,8 @@ pub(crate) mod tests {
             FoundingError::DuplicateAddress("127.0.0.1:7401".into())
         });
         check(
-            |f| f.members[0].weight = 0,
-            FoundingError::ZeroWeight(NodeId(1)),
+            |f| f.members.iter_mut().for_each(|member| member.weight = 0),
+            FoundingError::Proposal(ProposalError::NoMembers),
         );
         check(
             |f| f.members[2].zone = "x".repeat(256),

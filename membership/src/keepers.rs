@@ -5,8 +5,9 @@ use dunlin_protocol::{Member, NodeId};
 /// Maximum number of keepers. With five, two may fail.
 const MOST: usize = 5;
 
-/// Chooses the members that keep the topology: an odd number of them, in as many zones and on as
-/// many hosts as possible. Those that keep it now stay, as far as that allows.
+/// Chooses the members that keep the topology: an odd number of them, in as many regions and
+/// zones and on as many hosts as possible. Those that keep it now stay, as far as that allows.
+/// Members of weight 0 count like others.
 pub fn choose_keepers(members: &[Member], present: &[NodeId]) -> Vec<NodeId> {
     let count = match members.len().min(MOST) {
         // Two could decide nothing while either is down, and one can while the other is.
@@ -15,15 +16,30 @@ pub fn choose_keepers(members: &[Member], present: &[NodeId]) -> Vec<NodeId> {
     };
     let zone = |m: &Member| (m.region.clone(), m.zone.clone());
     let host = |m: &Member| (zone(m), m.host.clone());
+    let in_region =
+        |chosen: &[&Member], m: &Member| chosen.iter().filter(|c| c.region == m.region).count();
     let mut chosen: Vec<&Member> = Vec::with_capacity(count);
     while chosen.len() < count {
         let is_open = |m: &&Member| !chosen.iter().any(|c| c.id == m.id);
         let next = members.iter().filter(is_open).min_by_key(|m| {
             let in_zone = chosen.iter().filter(|c| zone(c) == zone(m)).count();
             let on_host = chosen.iter().filter(|c| host(c) == host(m)).count();
-            (in_zone, on_host, !present.contains(&m.id), m.id)
+            (
+                in_region(&chosen, m),
+                in_zone,
+                on_host,
+                !present.contains(&m.id),
+                m.id,
+            )
         });
         chosen.extend(next);
+    }
+    // Three in three regions outlive the loss of any region, and five with three in one do not.
+    let are_apart = |first: &[&Member]| first.iter().all(|m| in_region(first, m) == 1);
+    if chosen.iter().any(|m| in_region(&chosen, m) > count / 2)
+        && chosen.get(..3).is_some_and(are_apart)
+    {
+        chosen.truncate(3);
     }
     chosen.iter().map(|m| m.id).collect()
 }

@@ -1,15 +1,16 @@
 //! Keyspaces that are created, altered and dropped while the cluster runs (docs/protocol.md 2.4).
 //!
-//! A new keyspace shares the assignment of others with as many replicas. One that gets another
-//! number of replicas later has an assignment of its own from then on.
+//! A new keyspace shares the assignment of others with the same replication rule. One that gets
+//! another rule later has an assignment of its own from then on.
 
 use dunlin_protocol::{
-    Assignment, Keyspace, KeyspaceId, KeyspaceNameError, Level, MAX_REPLICAS, Member, NodeId,
-    Replicas, Setting, Status, Topology,
+    Assignment, Keyspace, KeyspaceId, KeyspaceNameError, Level, Member, RegionSettings, Replicas,
+    Replication, Serial, Setting, Status, Topology,
 };
 
 use crate::changing::ChangeError;
-use crate::proposal::{ProposalError, propose};
+
+use crate::replication::{Rule, retarget, rule_with};
 use crate::topology_codec::{MAX_TOPOLOGY_BYTES, encode_topology};
 
 /// Maximum number of keyspaces. Whoever copies a partition asks for each of them.
@@ -46,6 +47,32 @@ pub enum KeyspaceError {
     /// The cluster relies on this keyspace.
     #[error("the keyspace `{0}` always exists, and cannot be dropped")]
     Permanent(String),
+    /// The replicas are named by a number and by regions.
+    #[error("name the replicas either by a number or by regions")]
+    NumberAndRegions,
+    /// No member of this region can hold partitions.
+    #[error(
+        "the region {region:?} has no node that holds data: let one join there first, or use {known}"
+    )]
+    NoRegion {
+        /// The region.
+        region: String,
+        /// The regions that have one.
+        known: String,
+    },
+    /// The home is not among the regions of the replicas.
+    #[error(
+        "the home {0:?} needs replicas of its own: name it in `--replicas`, as in `--replicas {0}=3`, or choose `--serial global`"
+    )]
+    HomeWithoutReplicas(String),
+    /// A keyspace cannot gain or lose serial operations.
+    #[error(
+        "`--serial off` is chosen when a keyspace is created, because writes that one region confirms and serial operations cannot share a key: create another keyspace than `{0}`, and copy the keys there"
+    )]
+    SerialFixed(String),
+    /// A default level is `serial` in a keyspace without serial operations.
+    #[error("the level serial needs `--serial global` or a home region, not `--serial off`")]
+    SerialOff,
     /// A default level cannot be met.
     #[error("level {level} needs more replicas than the {replicas} that each key has")]
     Level {
@@ -62,8 +89,12 @@ impl KeyspaceError {
         match self {
             Self::Taken(_) => Status::PreconditionFailed,
             Self::Unknown(_) => Status::UnknownKeyspace,
-            Self::Level { .. } => Status::InvalidLevel,
-            Self::Name(_)
+            Self::Level { .. } | Self::SerialOff => Status::InvalidLevel,
+            Self::NumberAndRegions
+            | Self::NoRegion { .. }
+            | Self::HomeWithoutReplicas(_)
+            | Self::SerialFixed(_)
+            | Self::Name(_)
             | Self::TooMany
             | Self::NoRoom
             | Self::Fixed(_)
@@ -78,22 +109,24 @@ pub(crate) fn create(
     next: &mut Topology,
     name: &str,
     settings: &[Setting],
+    regional: &RegionSettings,
 ) -> Result<(), ChangeError> {
     Keyspace::check_name(name).map_err(KeyspaceError::from)?;
     if next.dropping_keyspaces().any(|k| k.name == name) {
         return Err(KeyspaceError::Taken(name.to_owned()).into());
     }
     let default = next.keyspace(KeyspaceId::DEFAULT);
-    let default = default.map_or(1, |default| factor_of(next, default));
-    let factor = factor_in(settings, default)?;
+    let mut default = default.map_or((1, Replication::default()), |it| rule_of(next, it));
+    default.1.serial = Serial::Global;
+    let rule = rule_with(next, default, settings, regional)?;
     let after_last = next.keyspaces.last().map_or(0, |k| k.id.0 + 1);
     let id = next.next_keyspace.max(KeyspaceId(after_last));
     let mut keyspace = Keyspace::new(id, name, 0);
     settings.iter().for_each(|setting| keyspace.set(setting));
-    check_levels(&keyspace, factor)?;
+    check_levels(&keyspace, &rule)?;
     if let Some(known) = next.keyspace_named(name) {
         (keyspace.id, keyspace.assignment) = (known.id, known.assignment);
-        let is_same = factor_of(next, known) == factor;
+        let is_same = rule_of(next, known) == rule;
         return match is_same && keyspace == *known {
             true => Ok(()),
             false => Err(KeyspaceError::Taken(name.to_owned()).into()),
@@ -102,16 +135,12 @@ pub(crate) fn create(
     if next.keyspaces.len() >= MAX_KEYSPACES || id >= KeyspaceId::TOPOLOGY {
         return Err(KeyspaceError::TooMany.into());
     }
-    let alike = next.live_keyspaces().find(|k| factor_of(next, k) == factor);
+    let alike = next.live_keyspaces().find(|k| rule_of(next, k) == rule);
     keyspace.assignment = match alike.map(|alike| alike.assignment) {
         Some(place) => place,
         None => {
-            let staying: Vec<Member> = next.staying().cloned().collect();
-            let lists = propose(next.partitioning, &staying, factor, &[])?;
-            let epoch = next.epoch;
-            let founded = lists.into_iter().map(|list| Replicas::founded(epoch, list));
-            let partitions = founded.collect();
-            add_assignment(next, factor, partitions)
+            let assignment = assign(next, rule, Vec::new())?;
+            add_assignment(next, assignment)
         }
     };
     next.next_keyspace = KeyspaceId(id.0 + 1);
@@ -119,65 +148,75 @@ pub(crate) fn create(
     check_room(next)
 }
 
-/// Changes settings of a keyspace. If it gets another number of replicas, its partitions move.
+/// Changes settings of a keyspace. If it gets another replication rule, its partitions move.
 pub(crate) fn alter(
     next: &mut Topology,
     id: KeyspaceId,
     settings: &[Setting],
+    regional: &RegionSettings,
 ) -> Result<(), ChangeError> {
     let place = next.keyspaces.iter().position(|k| k.id == id);
     let place = place.filter(|_| next.keyspace(id).is_some());
     let place = place.ok_or(KeyspaceError::Unknown(id))?;
     let mut keyspace = next.keyspaces[place].clone();
     let is_factor = |setting: &Setting| matches!(setting, Setting::Replicas(_));
-    if id == KeyspaceId::SYSTEM && !settings.iter().all(is_factor) {
+    if id == KeyspaceId::SYSTEM && (!settings.iter().all(is_factor) || regional.serial.is_some()) {
         return Err(KeyspaceError::Fixed(keyspace.name).into());
     }
     settings.iter().for_each(|setting| keyspace.set(setting));
     if keyspace.partition_by != next.keyspaces[place].partition_by {
         return Err(KeyspaceError::Partitioned(keyspace.name).into());
     }
-    let before = factor_of(next, &keyspace);
-    let factor = factor_in(settings, before)?;
-    check_levels(&keyspace, factor)?;
-    if factor == before {
+    let before = rule_of(next, &keyspace);
+    let rule = rule_with(next, before.clone(), settings, regional)?;
+    if (rule.1.serial == Serial::Off) != (before.1.serial == Serial::Off) {
+        return Err(KeyspaceError::SerialFixed(keyspace.name).into());
+    }
+
+    check_levels(&keyspace, &rule)?;
+    if rule == before {
         next.keyspaces[place] = keyspace;
         return Ok(());
     }
-    keyspace.assignment = replicate(next, &keyspace, factor)?;
+    let partitions = next.assignments[usize::from(keyspace.assignment)]
+        .partitions
+        .clone();
+    let assignment = assign(next, rule, partitions)?;
+    keyspace.assignment = assign_alone(next, &keyspace, assignment);
     next.keyspaces[place] = keyspace;
     check_room(next)
 }
 
-/// Gives the partitions of a keyspace another number of replicas. Returns its assignment then.
-fn replicate(next: &mut Topology, keyspace: &Keyspace, factor: u8) -> Result<u16, ChangeError> {
-    let mut partitions = next.assignments[usize::from(keyspace.assignment)]
-        .partitions
-        .clone();
-    let target = |replicas: &Replicas| replicas.target().iter().map(|h| h.node).collect();
-    let present: Vec<Vec<NodeId>> = partitions.iter().map(target).collect();
+/// Places partitions by a new rule. Without any, it places them for the first time.
+fn assign(
+    next: &Topology,
+    (factor, replication): Rule,
+    partitions: Vec<Replicas>,
+) -> Result<Assignment, ChangeError> {
+    let mut assignment = Assignment {
+        factor,
+        partitions,
+        replication,
+    };
     let staying: Vec<Member> = next.staying().cloned().collect();
-    let lists = propose(next.partitioning, &staying, factor, &present)?;
-    for (replicas, list) in partitions.iter_mut().zip(lists) {
-        // All partitions get a new number, even if their replicas stay. So no request and no report
-        // that concerns another assignment ever counts for this one.
-        replicas.retarget(next.epoch, &list, &[]);
-    }
-    Ok(assign_alone(next, keyspace, factor, partitions))
+    // All partitions get a new number, even if their replicas stay. So no request and no report
+    // that concerns another assignment ever counts for this one.
+    retarget(
+        &mut assignment,
+        (next.partitioning, next.epoch),
+        &staying,
+        true,
+    )?;
+    Ok(assignment)
 }
 
 /// Stores an assignment that only this keyspace will use, and returns its index.
-fn assign_alone(
-    next: &mut Topology,
-    keyspace: &Keyspace,
-    factor: u8,
-    partitions: Vec<Replicas>,
-) -> u16 {
+fn assign_alone(next: &mut Topology, keyspace: &Keyspace, assignment: Assignment) -> u16 {
     let mut others = next.keyspaces.iter().filter(|k| k.id != keyspace.id);
     if others.any(|k| k.assignment == keyspace.assignment) {
-        return add_assignment(next, factor, partitions);
+        return add_assignment(next, assignment);
     }
-    next.assignments[usize::from(keyspace.assignment)] = Assignment { factor, partitions };
+    next.assignments[usize::from(keyspace.assignment)] = assignment;
     keyspace.assignment
 }
 
@@ -199,12 +238,17 @@ pub(crate) fn begin_drop(next: &mut Topology, id: KeyspaceId) -> Result<(), Chan
         return Ok(());
     }
     let partitions = &next.assignments[usize::from(keyspace.assignment)].partitions;
-    // Every quorum has a majority of the old replicas, so the new ones need not be waited for.
-    let dropped = |it: &Replicas| Replicas::dropped(next.epoch, it.old.iter().map(|h| h.node));
+    // Every quorum has a majority of the old replicas, so neither the new ones nor followers
+    // need be waited for.
+    let dropped = |it: &Replicas| {
+        let deciding = it.old.iter().filter(|holder| !holder.is_follower);
+        Replicas::dropped(next.epoch, deciding.map(|holder| holder.node))
+    };
     let partitions = partitions.iter().map(dropped).collect();
     // No keyspace can have 0 replicas. So a node that knows no drops neither gives this assignment
     // to a new keyspace, nor moves its partitions.
-    next.keyspaces[place].assignment = assign_alone(next, &keyspace, 0, partitions);
+    next.keyspaces[place].assignment =
+        assign_alone(next, &keyspace, Assignment::new(0, partitions));
     Ok(())
 }
 
@@ -225,32 +269,17 @@ pub(crate) fn clear_drops(next: &mut Topology) {
         // Later assignments keep their indexes. This one fills the gap, and holds back no member.
         let staying = next.staying().map(|member| member.id).take(1);
         let filler = Replicas::founded(next.epoch, staying);
-        next.assignments[place] = Assignment {
-            factor: 1,
-            partitions: vec![filler; next.partitioning.count() as usize],
-        };
+        next.assignments[place] =
+            Assignment::new(1, vec![filler; next.partitioning.count() as usize]);
         while !is_used(next, next.assignments.len() - 1) {
             next.assignments.pop();
         }
     }
 }
 
-/// Returns the number of replicas that the settings name, or else the default.
-fn factor_in(settings: &[Setting], default: u8) -> Result<u8, ProposalError> {
-    let named = settings.iter().rev().find_map(|setting| match setting {
-        Setting::Replicas(factor) => Some(*factor),
-        _ => None,
-    });
-    match named.unwrap_or(default) {
-        factor if factor == 0 || usize::from(factor) > MAX_REPLICAS => {
-            Err(ProposalError::Factor(factor))
-        }
-        factor => Ok(factor),
-    }
-}
-
-fn factor_of(topology: &Topology, keyspace: &Keyspace) -> u8 {
-    topology.assignments[usize::from(keyspace.assignment)].factor
+fn rule_of(topology: &Topology, keyspace: &Keyspace) -> Rule {
+    let assignment = &topology.assignments[usize::from(keyspace.assignment)];
+    (assignment.factor, assignment.replication.clone())
 }
 
 /// Checks that the topology is not too large. While partitions move, it has up to twice as many
@@ -262,8 +291,11 @@ fn check_room(next: &Topology) -> Result<(), ChangeError> {
     }
 }
 
-fn check_levels(keyspace: &Keyspace, replicas: u8) -> Result<(), KeyspaceError> {
-    let levels = [keyspace.read_level, keyspace.write_level];
+fn check_levels(keyspace: &Keyspace, rule: &Rule) -> Result<(), KeyspaceError> {
+    let (replicas, levels) = (rule.0, [keyspace.read_level, keyspace.write_level]);
+    if rule.1.serial == Serial::Off && levels.contains(&Level::Serial) {
+        return Err(KeyspaceError::SerialOff);
+    }
     let mut levels = levels.into_iter();
     match levels.find(|level| level.need(replicas.into()) > replicas.into()) {
         Some(level) => Err(KeyspaceError::Level { level, replicas }),
@@ -273,8 +305,7 @@ fn check_levels(keyspace: &Keyspace, replicas: u8) -> Result<(), KeyspaceError> 
 
 /// Adds an assignment, and returns its index. It takes the place of one that nobody uses, if there
 /// is any: the others keep theirs, because nodes name them by it.
-fn add_assignment(next: &mut Topology, factor: u8, partitions: Vec<Replicas>) -> u16 {
-    let assignment = Assignment { factor, partitions };
+fn add_assignment(next: &mut Topology, assignment: Assignment) -> u16 {
     let mut places = 0..next.assignments.len();
     let place = match places.find(|place| !is_used(next, *place)) {
         Some(free) => {
@@ -385,7 +416,7 @@ mod tests {
         topology = changed(&topology, &Change::DropKeyspace(a));
         let Assignment { factor, .. } = topology.assignments[1];
         assert!(topology.assignments[1].is_dropped());
-        assert!(factor_in(&[Setting::Replicas(factor)], 3).is_err());
+        assert!(next_topology(&topology, &create("d", &[Setting::Replicas(factor)])).is_err());
 
         topology.keyspaces.retain(|keyspace| keyspace.id != a);
         topology = changed(&topology, &create("c", &[]));

@@ -24,20 +24,23 @@ mod placement;
 mod proposal;
 mod push_pull;
 mod rebuilders;
+mod replication;
 mod ring;
 mod roll_call;
 mod shortage;
 mod swim;
 mod topology_codec;
 
-pub use changing::{ChangeError, Chore, give_up_damaged, impose, is_void, next_topology};
+pub use changing::{
+    ChangeError, Chore, give_up_damaged, impose, is_void, next_topology, next_topology_with,
+};
 pub use first_format::decode_first_format;
 pub use founding::{Founders, FoundingError};
 pub use keepers::choose_keepers;
 pub use keyspaces::{KeyspaceError, MAX_KEYSPACES};
 pub use losses::Losses;
 pub use placement::Placement;
-pub use proposal::{Move, ProposalError, plan, propose};
+pub use proposal::{Move, ProposalError, plan, propose, propose_in_regions};
 pub use push_pull::{Exchange, ExchangeError, exchange, exchange_extended};
 pub use rebuilders::rebuilders;
 pub use ring::HashRing;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use dunlin_protocol::{Epoch, Extension, Key, KeyspaceId, PartitionId, PreferenceList, Topology};
+use dunlin_protocol::{NodeId, ReplicaSet, Replicas};
 
 /// The preference lists of one topology. A placement never changes. A new epoch has another one.
 #[derive(Clone, Debug)]
@@ -17,6 +18,8 @@ pub struct Placement {
     rows: Vec<Vec<u32>>,
     /// The list of the members that keep the topology.
     keepers: PreferenceList,
+    /// A number for the region of each member.
+    regions: BTreeMap<NodeId, u16>,
 }
 
 impl Placement {
@@ -29,10 +32,11 @@ impl Placement {
         topology
             .validate()
             .expect("a topology is validated before it is adopted");
+        let regions = topology.region_numbers();
         let (mut lists, mut places) = (Vec::new(), BTreeMap::new());
         let mut place = |replicas| {
             *places.entry(replicas).or_insert_with(|| {
-                lists.push(PreferenceList::new(replicas));
+                lists.push(PreferenceList::new(replicas).in_regions(&regions));
                 lists.len() as u32 - 1
             })
         };
@@ -40,7 +44,8 @@ impl Placement {
         let rows = assignments.map(|a| a.partitions.iter().map(&mut place).collect());
         let rows = rows.collect();
         Self {
-            keepers: PreferenceList::new(&topology.keepers),
+            keepers: PreferenceList::new(&topology.keepers).in_regions(&regions),
+            regions,
             topology,
             extension: None,
             lists,
@@ -69,6 +74,23 @@ impl Placement {
     /// The topology.
     pub fn topology(&self) -> &Arc<Topology> {
         &self.topology
+    }
+
+    /// Whether two members are in one region.
+    pub fn share_region(&self, one: NodeId, other: NodeId) -> bool {
+        self.regions.get(&one) == self.regions.get(&other)
+    }
+
+    /// The replicas of a list that are in the region of a member.
+    pub fn near(&self, list: &PreferenceList, member: NodeId) -> ReplicaSet {
+        (0..list.nodes.len())
+            .filter(|replica| self.share_region(list.nodes[*replica], member))
+            .collect()
+    }
+
+    /// Prepares replicas of the topology for requests, whatever keyspaces have them.
+    pub fn list_of(&self, replicas: &Replicas) -> PreferenceList {
+        PreferenceList::new(replicas).in_regions(&self.regions)
     }
 
     /// Returns the partition of a key.

@@ -139,11 +139,12 @@ pub fn decode_extended(bytes: &[u8]) -> Result<Extended, TopologyError> {
     }
     topology.validate()?;
     let extension = extension.unwrap_or(Extension::of(Version::OLDEST));
-    extension.validate()?;
-    Ok(Extended {
+    let whole = Extended {
         topology,
         extension,
-    })
+    };
+    whole.validate()?;
+    Ok(whole)
 }
 
 fn reader<R: Read>(input: R) -> rmp_serde::Deserializer<ReadReader<R>> {

@@ -12,7 +12,8 @@ pub struct Attempt {
     /// Whether an earlier attempt or a plain write may have been sent.
     pub tried: bool,
     /// How many replicas must hold the record before the answer. A quorum always must accept it. If
-    /// this is more than a quorum, so many must also commit it. `usize::MAX` means all of them.
+    /// this is more than a quorum, so many must also commit it. `usize::MAX` means all of them,
+    /// and [`EACH_REGION`](Self::EACH_REGION) a majority of every region.
     pub need: usize,
     /// Whether a failed condition brings the record that made it fail. Otherwise, it brings only
     /// the version.
@@ -20,6 +21,9 @@ pub struct Attempt {
 }
 
 impl Attempt {
+    /// The [`need`](Self::need) of a write that a majority of every region must commit.
+    pub const EACH_REGION: usize = usize::MAX - 1;
+
     /// Returns how many bytes the operation appends to the value, if it does that.
     pub(crate) fn appended(&self) -> Option<usize> {
         match &self.action {

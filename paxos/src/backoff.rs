@@ -30,11 +30,16 @@ impl Backoff {
         self.failures = 0;
     }
 
-    /// Returns the pause after one more failure.
-    pub(crate) fn next(&mut self) -> Duration {
+    /// Returns the pause after one more failure. `round_trip` is the usual one to a quorum. Where
+    /// that is long, shorter pauses would hardly keep two proposers apart.
+    pub(crate) fn next(&mut self, round_trip: Duration) -> Duration {
         self.failures = self.failures.saturating_add(1);
-        let range = BASE.saturating_mul(1 << self.failures.min(16)).min(LONGEST);
-        let nanos = u64::try_from(range.as_nanos()).expect("at most LONGEST");
+        let (base, longest) = match round_trip * 2 > LONGEST {
+            true => (round_trip / 4, round_trip * 2),
+            false => (BASE, LONGEST),
+        };
+        let range = base.saturating_mul(1 << self.failures.min(16)).min(longest);
+        let nanos = u64::try_from(range.as_nanos()).unwrap_or(u64::MAX);
         SHORTEST + Duration::from_nanos(self.random.draw() % nanos)
     }
 }
@@ -47,7 +52,9 @@ mod tests {
     fn delays_grow_stay_bounded_and_differ_by_seed() {
         let delays = |seed| {
             let mut backoff = Backoff::new(seed);
-            (0..40).map(|_| backoff.next()).collect::<Vec<_>>()
+            (0..40)
+                .map(|_| backoff.next(Duration::ZERO))
+                .collect::<Vec<_>>()
         };
         assert!(
             delays(1)

@@ -28,6 +28,7 @@ pub struct Config {
     /// Operations that can no longer be under way by these times leave the lineage.
     pub times: Times,
     /// How long a round waits for a quorum before the proposer tries again with a higher ballot.
+    /// It waits at least three [round trips](crate::Proposer::set_round_trips).
     pub round_timeout: Duration,
     /// Maximum size of the values that all replicas send with their promises. A larger one comes
     /// from the nearest replica, or is read when it is needed.

@@ -72,6 +72,11 @@ impl Tally {
         self.yes
     }
 
+    /// Whether a replica has seen a higher ballot.
+    pub(crate) fn is_rejected(&self) -> bool {
+        !self.rejected.is_empty()
+    }
+
     pub(crate) fn not_sent(&self) -> ReplicaSet {
         self.not_sent
     }

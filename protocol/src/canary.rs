@@ -21,6 +21,14 @@ pub enum Canary {
     FreshWithoutQuorum,
     /// A sweep passes over the stubs of expired values.
     SweepSkipsStubs,
+    /// At `each-quorum`, any quorum will do.
+    EachQuorumIsQuorum,
+    /// At `local-quorum`, one replica of the region will do.
+    LocalQuorumIsOne,
+    /// A replica answers a bounded read however old its watermark is.
+    BoundedIgnoresAge,
+    /// A replica answers a session with an older version than that knows.
+    SessionIgnoresVersion,
 }
 
 thread_local! {

@@ -138,6 +138,7 @@ impl PeerRequest {
             Self::FindEmpty(_) => Opcode::PeerFindEmpty,
             Self::Found { .. } => Opcode::PeerFound,
             Self::Repair(_) => Opcode::PeerRepair,
+            Self::OperateAt(..) => Opcode::PeerOperateAt,
         }
     }
 
@@ -157,6 +158,7 @@ impl PeerRequest {
             Self::FindEmpty(partitions) => encode_body(out, partitions),
             Self::Found { data, pledge } => encode_body(out, &(data, pledge)),
             Self::Repair(request) => encode_body(out, request),
+            Self::OperateAt(operation, terms) => encode_body(out, &(operation, terms)),
         })
     }
 
@@ -178,6 +180,8 @@ impl PeerRequest {
             Opcode::PeerChange => decode_body(opcode, &frame.body).map(Self::Change),
             Opcode::PeerFindEmpty => decode_body(opcode, &frame.body).map(Self::FindEmpty),
             Opcode::PeerRepair => decode_body(opcode, &frame.body).map(Self::Repair),
+            Opcode::PeerOperateAt => decode_body(opcode, &frame.body)
+                .map(|(operation, terms)| Self::OperateAt(operation, terms)),
             Opcode::PeerFound => {
                 decode_body(opcode, &frame.body).map(|(data, pledge)| Self::Found { data, pledge })
             }
@@ -200,6 +204,9 @@ impl ClientRequest {
             Self::Upgrade(_) => Opcode::ClientUpgrade,
             Self::RepairStatus => Opcode::ClientRepair,
             Self::ReplicaScan(_) => Opcode::ClientReplicaScan,
+            Self::OperateAt(..) => Opcode::ClientOperateAt,
+            Self::ScanAt(..) => Opcode::ClientScanAt,
+            Self::ChangeRegions { .. } => Opcode::ClientChangeRegions,
         }
     }
 
@@ -215,6 +222,13 @@ impl ClientRequest {
             Self::Drain(is_drained) => encode_body(out, is_drained),
             Self::Upgrade(step) => encode_body(out, step),
             Self::ReplicaScan(scan) => encode_body(out, scan),
+            Self::OperateAt(operation, terms) => encode_body(out, &(operation, terms)),
+            Self::ScanAt(scan, consistency) => encode_body(out, &(scan, consistency)),
+            Self::ChangeRegions {
+                change,
+                regions,
+                epoch,
+            } => encode_body(out, &(change, regions, epoch)),
         })
     }
 
@@ -238,6 +252,19 @@ impl ClientRequest {
             Opcode::ClientJoin => decode_body(opcode, &frame.body).map(Self::Join),
             Opcode::ClientRepair => empty(frame).map(|()| Self::RepairStatus),
             Opcode::ClientReplicaScan => decode_body(opcode, &frame.body).map(Self::ReplicaScan),
+            Opcode::ClientOperateAt => decode_body(opcode, &frame.body)
+                .map(|(operation, terms)| Self::OperateAt(operation, terms)),
+            Opcode::ClientScanAt => decode_body(opcode, &frame.body)
+                .map(|(scan, consistency)| Self::ScanAt(scan, consistency)),
+            Opcode::ClientChangeRegions => {
+                decode_body(opcode, &frame.body).map(|(change, regions, epoch)| {
+                    Self::ChangeRegions {
+                        change,
+                        regions,
+                        epoch,
+                    }
+                })
+            }
             Opcode::ClientDrain => decode_body(opcode, &frame.body).map(Self::Drain),
             Opcode::ClientUpgrade => decode_body(opcode, &frame.body).map(Self::Upgrade),
             other => Err(DecodeError::Unexpected(other)),

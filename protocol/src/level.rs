@@ -23,7 +23,8 @@ pub enum Level {
 /// The error for text that names no level.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ParseLevelError {
-    /// Other stores have the level, and this version does not. All but `any` are planned.
+    /// The text names `any`, which Dunlin does not have, or a [`Consistency`](crate::Consistency)
+    /// that is no `Level`.
     #[error("level `{0}` {why}: use one, two, three, a number, quorum, all or serial", why = why_not(.0))]
     NotYet(String),
     /// There is no such level.
@@ -38,7 +39,7 @@ fn why_not(level: &str) -> &'static str {
         true => {
             "will not come, because it would acknowledge a write that no replica has and no read can find. Replicas catch up without hints"
         }
-        false => "is not available yet",
+        false => "is chosen for each request, and cannot stand here",
     }
 }
 
@@ -110,6 +111,9 @@ impl FromStr for Level {
             "all" => Some(Self::All),
             "serial" => Some(Self::Serial),
             "any" | "session" | "local-one" | "local-quorum" | "each-quorum" => {
+                return Err(ParseLevelError::NotYet(text.to_owned()));
+            }
+            bounded if bounded.starts_with("bounded") => {
                 return Err(ParseLevelError::NotYet(text.to_owned()));
             }
             number => number.parse().ok().filter(|n| *n <= 32).and_then(count),

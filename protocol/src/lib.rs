@@ -17,6 +17,7 @@ mod canary;
 mod chunk_key;
 pub mod codec;
 mod condition;
+mod consistency;
 mod failure;
 pub mod forms;
 pub mod frame;
@@ -49,6 +50,7 @@ pub use answer::Answer;
 pub use canary::Canary;
 pub use chunk_key::ChunkKey;
 pub use condition::{Bound, Condition, number_in};
+pub use consistency::{Consistency, ParseConsistencyError};
 pub use failure::Failure;
 pub use forms::{ParseDurationError, parse_duration, parse_ttl};
 pub use id::{BootNumber, ClusterId, DataId, Epoch, KeyspaceId, NodeId, PartitionId, UploadId};
@@ -59,11 +61,11 @@ pub use manifest::{CHUNK_LEN, Manifest, ManifestError, WHOLE_LEN};
 pub use mark::Mark;
 pub use mutation::{Edit, Expiry, Mutation};
 pub use node_list::NodeList;
-pub use operation::{Action, Counts, Operation, Outcome};
+pub use operation::{Action, Counts, Operation, Outcome, Terms};
 pub use outgoing::Outgoing;
 pub use outliers::{Outliers, Traffic};
 pub use random::SplitMix;
-pub use receipt::Receipt;
+pub use receipt::{Receipt, RegionAnswers, RegionalReceipt};
 pub use record::{Ancestor, Attributes, Content, Record, RecordHead};
 pub use rights::{Forbidden, Right, Rights};
 pub use status::{Status, UnknownStatus};
@@ -77,5 +79,5 @@ pub use topology::{
     MAX_REPLICAS, Member, MemberChange, Moving, PreferenceList, Quorums, ReplicaSet, Replicas,
     Setting, Size, Topology,
 };
-pub use topology::{Extended, Extension, NeedsFinish};
+pub use topology::{Extended, Extension, NeedsFinish, RegionSettings, Replication, Serial};
 pub use version::Version;

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::condition::Condition;
+use crate::consistency::Consistency;
 use crate::id::{Epoch, KeyspaceId};
 use crate::key::Key;
 use crate::level::Level;
@@ -112,6 +113,31 @@ impl Operation {
             }
         };
         self.key.as_bytes().len() + carried
+    }
+}
+
+/// What version 2 adds to an [`Operation`]. An operation with terms that wants a receipt gets a
+/// [`RegionalReceipt`](crate::RegionalReceipt).
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Terms {
+    /// The consistency, which takes the place of the operation's level.
+    pub consistency: Option<Consistency>,
+    /// The version of the key that the session knows, or zero. Any replica that has it, or a
+    /// higher one, may answer a read at the level `session`.
+    pub version: Stamp,
+    /// When all that the session knows of the key was acknowledged, at the latest. Any replica
+    /// whose `fresh` is past this may answer. It is none if the session knows nothing.
+    pub acknowledged_by: Millis,
+}
+
+impl Terms {
+    /// Creates the terms of an operation that belongs to no session.
+    pub fn of(consistency: Option<Consistency>) -> Self {
+        Self {
+            consistency,
+            ..Self::default()
+        }
     }
 }
 

@@ -20,7 +20,7 @@ pub(crate) struct Candidates {
 
 impl Candidates {
     pub(crate) fn new(mut target: Target, nearest: &[usize]) -> Self {
-        let all = target.quorums.all();
+        let all = target.readable();
         let alive = target.alive.and(all);
         target.alive = alive;
         let mut order = Vec::with_capacity(all.len());
@@ -74,6 +74,20 @@ impl Candidates {
     pub(crate) fn next_alive(&mut self) -> Option<usize> {
         self.target.alive.without(self.asked).iter().next()?;
         self.next()
+    }
+
+    /// Returns the living replicas to ask because an answer is late, and counts them as asked. That
+    /// is the next one, or all if they are in several regions: a whole region may be gone, and each
+    /// further wait would take a far round trip.
+    pub(crate) fn spares(&mut self) -> Vec<usize> {
+        let most = if self.target.quorums.spans_regions() {
+            usize::MAX
+        } else {
+            1
+        };
+        std::iter::from_fn(|| self.next_alive())
+            .take(most)
+            .collect()
     }
 
     /// Whether the replica was asked and has neither answered nor failed.
@@ -138,6 +152,8 @@ mod tests {
     fn the_nearest_living_first_and_the_dead_last() {
         let alive = [0, 2, 4].into_iter().collect();
         let target = Target {
+            scope: Default::default(),
+            is_serial_off: false,
             quorums: Quorums::majority(5),
             replicas: 5,
             alive,

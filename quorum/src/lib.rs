@@ -27,5 +27,5 @@ pub use effect::Effect;
 pub use latency::Latency;
 pub use read::{Read, ReadEffect, ReadEnding};
 pub use scan::{PageRequest, Scan, ScanEffect, ScanEnding, ScanItem, ScanPlan};
-pub use target::Target;
+pub use target::{Scope, Target};
 pub use write::{Write, WriteEffect, WriteEnding};

@@ -162,8 +162,9 @@ impl Scan {
         }
         if self.hedge_at.is_some_and(|at| at <= now) {
             self.hedge_at = None;
-            if let Some(replica) = self.candidates.next_alive() {
-                self.ask_one(replica);
+            let spares = self.candidates.spares();
+            spares.iter().for_each(|replica| self.ask_one(*replica));
+            if !spares.is_empty() {
                 // The replacement may hang, too.
                 self.hedge_at = Some(now + self.plan.speculate_after);
             }

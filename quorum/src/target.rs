@@ -15,16 +15,62 @@ pub struct Target {
     pub level: Level,
     /// When to give up.
     pub deadline: Tick,
+    /// The regions in which the level is counted.
+    pub scope: Scope,
+    /// Whether the keyspace has no serial operations. A read then never needs a proposer.
+    pub is_serial_off: bool,
+}
+
+/// The regions in which a level is counted (docs/protocol.md 2.10).
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub enum Scope {
+    /// All of them together.
+    #[default]
+    All,
+    /// Only these replicas of one region count: a majority of them at the level `quorum`, and
+    /// otherwise one. This follows the rules below a quorum. Writes still go to all replicas.
+    Within(ReplicaSet),
+    /// A quorum, with a majority of every region.
+    EachRegion,
 }
 
 impl Target {
     /// Whether the level follows the rules of a quorum.
-    pub(crate) fn is_quorum(&self) -> bool {
-        self.level.is_quorum(self.replicas)
+    pub fn is_quorum(&self) -> bool {
+        match self.scope {
+            Scope::All => self.level.is_quorum(self.replicas),
+            Scope::Within(_) => false,
+            Scope::EachRegion => true,
+        }
+    }
+
+    /// The living replicas that a read asks first, if it takes them in this order.
+    pub fn first_asked(&self, order: &[usize]) -> Vec<usize> {
+        let (open, mut asked) = (self.readable().and(self.alive), ReplicaSet::EMPTY);
+        let living = order
+            .iter()
+            .copied()
+            .filter(|replica| open.contains(*replica));
+        living
+            .take_while(|replica| !self.is_met(asked) && asked.insert(*replica))
+            .collect()
+    }
+
+    /// The replicas that a read may ask.
+    pub(crate) fn readable(&self) -> ReplicaSet {
+        match self.scope {
+            Scope::Within(region) => self.quorums.all().and(region),
+            Scope::All | Scope::EachRegion => self.quorums.all(),
+        }
     }
 
     /// Whether it is enough that these replicas confirm.
     pub(crate) fn is_met(&self, set: ReplicaSet) -> bool {
+        if self.scope != Scope::All {
+            let (need, have) = self.count(set);
+            return have >= need;
+        }
         let missing = self.quorums.all().without(set).len();
         match self.level {
             Level::Count(n) => {
@@ -37,6 +83,7 @@ impl Target {
                 // that is at least as strict as counting the present ones in the old and in the new
                 // set.
                 self.quorums.is_quorum(set)
+                    && self.quorums.has(set, count)
                     && count <= self.replicas
                     && (count == majority || missing <= self.replicas - count)
             }
@@ -52,6 +99,12 @@ impl Target {
 
     /// Returns how many replicas must confirm, and how many of those are in `set`, for failures.
     fn count(&self, set: ReplicaSet) -> (usize, usize) {
+        match (self.scope, self.level) {
+            (Scope::All, _) => {}
+            (Scope::Within(region), Level::Quorum) => return self.quorums.count_in(region, set),
+            (Scope::Within(region), _) => return (1, set.and(region).len()),
+            (Scope::EachRegion, _) => return self.quorums.in_each_region().count_quorum(set),
+        }
         let all = self.quorums.all();
         let spare = match self.level {
             Level::Count(n) if usize::from(n.get()) > self.replicas => {
@@ -59,6 +112,9 @@ impl Target {
             }
             Level::Count(n) if usize::from(n.get()) > self.replicas / 2 + 1 => {
                 self.replicas - usize::from(n.get())
+            }
+            Level::Count(_) if self.is_quorum() && !self.quorums.is_quorum(set) => {
+                return self.quorums.count_quorum(set);
             }
             Level::Count(n) => return self.quorums.count(set, n.get().into()),
             Level::Quorum | Level::Serial => return self.quorums.count_quorum(set),
@@ -117,6 +173,8 @@ mod tests {
 
     fn target(quorums: Quorums, replicas: usize, level: &str) -> Target {
         Target {
+            scope: Default::default(),
+            is_serial_off: false,
             quorums,
             replicas,
             alive: quorums.all(),

@@ -26,11 +26,14 @@ impl Attempts {
     pub(super) fn advance(&mut self, now: Tick) {
         self.next = self.next.wrapping_add(1);
         self.failures += 1;
-        if self.failures >= self.nodes.len() {
-            if self.unavailable && !self.is_tried() && self.refusal.is_some() {
-                self.done = self.refusal.clone();
-                return;
-            }
+        let is_last = self.failures >= self.nodes.len();
+        if (is_last || self.failures == self.near)
+            && self.unavailable
+            && !self.is_tried()
+            && self.refusal.is_some()
+        {
+            self.done = self.refusal.clone();
+        } else if is_last {
             self.pause(now);
         }
     }

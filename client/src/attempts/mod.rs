@@ -99,6 +99,8 @@ pub struct Attempts {
     timeout: Duration,
     deadline: Tick,
     nodes: Vec<NodeId>,
+    /// How many of them are in the client's region, or 0 if regions do not matter.
+    near: usize,
     /// Index in `nodes` of the next node to ask.
     next: usize,
     /// The attempt whose answer decides.
@@ -201,6 +203,7 @@ impl Attempts {
             timeout,
             deadline: now + timeout,
             nodes,
+            near: 0,
             next: 0,
             current: None,
             unanswered: Vec::new(),
@@ -218,6 +221,13 @@ impl Attempts {
             jitter: Jitter(SplitMix::new(seed)),
             done: None,
         }
+    }
+
+    /// Says that the first nodes are in the client's region. If these find too few replicas, the
+    /// region is cut off, and the client with it. So it does not wait for the others.
+    #[must_use]
+    pub(crate) fn with_near(self, near: usize) -> Self {
+        Self { near, ..self }
     }
 
     /// Returns the operation to send, as prepared by the latest [`Step::Send`].

@@ -322,7 +322,7 @@ impl Origin {
         let read = Action::Read { value: true };
         let operation = operation_on(self.keyspace, chunk, Level::One, read);
         self.core
-            .transfer(operation, self.timeout, true, judge)
+            .transfer((operation, None), self.timeout, true, judge)
             .await
     }
 
@@ -331,7 +331,11 @@ impl Origin {
         let read = Action::Read { value: false };
         let mut operation = Attempts::operation_on(self.keyspace, self.key.clone(), read);
         operation.level = Some(Level::Quorum);
-        let outcome = self.core.operate(operation, self.timeout).await.outcome;
+        let outcome = self
+            .core
+            .operate(operation, None, self.timeout)
+            .await
+            .outcome;
         match outcome.status {
             Status::Ok if outcome.version == version => {
                 let message = format!("no replica has chunk {index} of the value");

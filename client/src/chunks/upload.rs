@@ -8,6 +8,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
+use dunlin_protocol::Consistency;
 use dunlin_protocol::{
     Action, ChunkKey, KeyspaceId, Level, Manifest, Outcome, PartitionId, Status, UploadId,
     WHOLE_LEN,
@@ -31,6 +32,8 @@ pub(crate) struct Upload {
     pub(crate) max_len: u64,
     /// Level of the chunks: quorum or above.
     pub(crate) level: Level,
+    /// Their level instead, if it knows of regions.
+    pub(crate) regional: Option<Consistency>,
     /// How long a chunk may take while no data moves.
     pub(crate) timeout: Duration,
 }
@@ -149,7 +152,7 @@ impl Upload {
             _ => Err(outcome),
         };
         self.core
-            .transfer(operation, self.timeout, is_patient, judge)
+            .transfer((operation, self.regional), self.timeout, is_patient, judge)
             .await?
     }
 
@@ -164,7 +167,7 @@ impl Upload {
             _ => Err(outcome),
         };
         self.core
-            .transfer(operation, self.timeout, is_patient, judge)
+            .transfer((operation, None), self.timeout, is_patient, judge)
             .await
     }
 }

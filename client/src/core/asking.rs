@@ -12,6 +12,7 @@ use dunlin_protocol::{Epoch, Level, Millis, NodeId, Outcome, Status};
 
 use super::{Core, PAUSE, Shape};
 use crate::error::{ConnectError, Error};
+use crate::net::connection::Connection;
 
 /// The shortest time after which a second node is asked for a page.
 const LEAST_HEDGE: Duration = Duration::from_millis(200);
@@ -69,7 +70,9 @@ impl Core {
         let (mut refusal, mut failure) = (None, None::<Arc<ConnectError>>);
         let is_change = matches!(
             request,
-            ClientRequest::Change { .. } | ClientRequest::Upgrade(Upgrade::Finish { .. })
+            ClientRequest::Change { .. }
+                | ClientRequest::ChangeRegions { .. }
+                | ClientRequest::Upgrade(Upgrade::Finish { .. })
         );
         let mut is_open = false;
         loop {
@@ -137,14 +140,7 @@ impl Core {
         let connection = self.connect(&self.pool, node).await?;
         if request.opcode().since() > connection.version {
             // A node of version 1 would close the connection, with all that is under way on it.
-            let why = format!("node {node} knows versions up to {}", connection.version);
-            return Ok(ClientReply {
-                now: Millis::NONE,
-                held_micros: 0,
-                quorum_micros: 0,
-                epoch: Epoch(0),
-                body: ReplyBody::Outcome(Outcome::because(Status::VersionMismatch, why)),
-            });
+            return Ok(too_old(&connection));
         }
         let sent = self.ticks.now();
         let Ok(pending) = connection.ask(request) else {
@@ -152,7 +148,9 @@ impl Core {
         };
         *is_sent = true;
         let timing = match request {
-            ClientRequest::Scan(scan) if scan.level != Some(Level::All) => {
+            ClientRequest::Scan(scan) | ClientRequest::ScanAt(scan, _)
+                if scan.level != Some(Level::All) =>
+            {
                 self.avoidance.time(node, Shape::PAGE)
             }
             _ => None,
@@ -167,6 +165,21 @@ impl Core {
         let now = self.ticks.now();
         self.session().replied(node, sent, now, &reply);
         Ok(reply)
+    }
+}
+
+/// Stands for the reply of a node whose version lacks a request.
+pub(super) fn too_old(connection: &Connection) -> ClientReply {
+    let why = format!(
+        "node {} knows versions up to {}",
+        connection.node, connection.version
+    );
+    ClientReply {
+        now: Millis::NONE,
+        held_micros: 0,
+        quorum_micros: 0,
+        epoch: Epoch(0),
+        body: ReplyBody::Outcome(Outcome::because(Status::VersionMismatch, why)),
     }
 }
 

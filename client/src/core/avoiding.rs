@@ -158,7 +158,7 @@ impl Avoidance {
                 && let Some(probe) = probe_of(node, topology, keyspace)
                 && let Some(timing) = self.time(node, shape)
             {
-                let pending = connection.operate(&probe, usize::MAX);
+                let pending = connection.operate(&probe, None, usize::MAX);
                 tokio::spawn(async move {
                     let reply = async { pending.ok()?.await.ok() };
                     let reply = tokio::time::timeout(PROBE_TIMEOUT, reply).await;

@@ -2,6 +2,7 @@
 
 mod asking;
 mod avoiding;
+mod nearness;
 mod transfer;
 
 use std::future::{Future, poll_fn};
@@ -11,13 +12,16 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Poll;
 use std::time::Duration;
 
+use dunlin_protocol::message::ClientReply;
 use dunlin_protocol::message::{ClientRequest, ReplyBody, ScanRequest};
+use dunlin_protocol::{Consistency, RegionalReceipt, Terms, Version};
 use dunlin_protocol::{
     Epoch, KeyspaceId, Millis, NodeId, OpId, Operation, Outcome, SplitMix, Stamp, Status, Tick,
     Topology, UploadId,
 };
 use tokio::sync::Semaphore;
 
+use self::asking::too_old;
 use self::avoiding::{Avoidance, Shape, Timing};
 use crate::attempts::{Attempts, Event, Step};
 use crate::error::{Error, ProtocolError};
@@ -51,6 +55,7 @@ pub(crate) struct Core {
     prefers_contacted: AtomicBool,
     session: Mutex<Session>,
     avoidance: Avoidance,
+    nearness: Mutex<nearness::Nearness>,
     ticks: Ticks,
     topology: Mutex<Arc<Topology>>,
     /// Held while the topology is being fetched.
@@ -69,6 +74,8 @@ pub(crate) struct Core {
 pub(crate) struct Ended {
     pub(crate) outcome: Outcome,
     pub(crate) op_id: OpId,
+    /// The regions that answered, if a node has told them.
+    pub(crate) receipt: Option<Box<RegionalReceipt>>,
 }
 
 impl Core {
@@ -96,6 +103,7 @@ impl Core {
             prefers_contacted: AtomicBool::new(false),
             session: Mutex::new(session),
             avoidance: Avoidance::new(ticks),
+            nearness: Mutex::new(nearness::Nearness::new(&topology, contacted)),
             ticks,
             topology: Mutex::new(Arc::new(topology)),
             fetching: tokio::sync::Mutex::default(),
@@ -183,19 +191,32 @@ impl Core {
     }
 
     /// Returns the nodes to ask for a page of a scan, in order of preference.
-    pub(crate) fn route_to_page(&self, request: &ScanRequest) -> Vec<NodeId> {
+    pub(crate) fn route_to_page(
+        &self,
+        request: &ScanRequest,
+        consistency: Option<Consistency>,
+    ) -> Vec<NodeId> {
         let topology = self.topology();
-        let mut nodes = Route::of_page(request, &topology, self.next_turn()).nodes;
+        let route = Route::of_page(request, &topology, self.next_turn());
+        let (mut nodes, _) = self.near_first(route, &topology, consistency);
         self.arrange(&mut nodes, &topology, request.keyspace);
         nodes
     }
 
-    /// Returns the nodes to ask for an operation, in order of preference.
-    fn route(&self, operation: &Operation, topology: &Topology, turn: usize) -> Route {
-        let mut route = Route::of(operation, topology, turn);
-        self.arrange(&mut route.nodes, topology, operation.keyspace);
-        self.prefer_connected(&mut route.nodes);
-        route
+    /// Returns the nodes to ask for an operation in order of preference, and how many of them are
+    /// in the client's region.
+    fn route(
+        &self,
+        (operation, terms): (&Operation, Option<Terms>),
+        topology: &Topology,
+        turn: usize,
+    ) -> (Vec<NodeId>, usize) {
+        let route = Route::of(operation, topology, turn);
+        let (mut nodes, near) =
+            self.near_first(route, topology, terms.and_then(|it| it.consistency));
+        self.arrange(&mut nodes, topology, operation.keyspace);
+        self.prefer_connected(&mut nodes);
+        (nodes, near)
     }
 
     /// Puts the avoided nodes last and probes them. The node that the program prefers stays first.
@@ -235,18 +256,27 @@ impl Core {
     pub(crate) async fn operate(
         self: &Arc<Self>,
         operation: Operation,
+        terms: Option<Terms>,
         timeout: Duration,
     ) -> Ended {
         let Some(observer) = &self.options.observer else {
-            return self.carry_out(operation, timeout).await;
+            return self.carry_out(operation, terms, timeout).await;
         };
-        let number = observer.began(&operation);
-        let ended = self.carry_out(operation, timeout).await;
+        let number = match terms.and_then(|it| it.consistency) {
+            Some(consistency) => observer.began_at(&operation, consistency),
+            None => observer.began(&operation),
+        };
+        let ended = self.carry_out(operation, terms, timeout).await;
         observer.ended(number, ended.op_id, &ended.outcome);
         ended
     }
 
-    async fn carry_out(self: &Arc<Self>, mut operation: Operation, timeout: Duration) -> Ended {
+    async fn carry_out(
+        self: &Arc<Self>,
+        mut operation: Operation,
+        terms: Option<Terms>,
+        timeout: Duration,
+    ) -> Ended {
         let start = self.ticks.now();
         let deadline = start + timeout;
         let size = u32::try_from(OPERATION_BYTES + operation.byte_len()).unwrap_or(u32::MAX);
@@ -271,32 +301,33 @@ impl Core {
             return Ended {
                 outcome,
                 op_id: operation.op_id,
+                receipt: None,
             };
         };
 
         let turn = self.next_turn();
-        let route = self.route(&operation, &self.topology(), turn);
-        operation.epoch = route.epoch;
-        let mut attempts = Attempts::new(
-            operation,
-            timeout,
-            route.nodes,
-            start,
-            self.seed.fetch_add(1, Ordering::Relaxed),
-        );
+        let topology = self.topology();
+        let (nodes, near) = self.route((&operation, terms), &topology, turn);
+        operation.epoch = topology.epoch;
+        let seed = self.seed.fetch_add(1, Ordering::Relaxed);
+        let mut attempts = Attempts::new(operation, timeout, nodes, start, seed).with_near(near);
         let mut flights = Flights::default();
         loop {
             let now = self.ticks.now();
             let step = attempts.poll(now, &mut self.session());
             match step {
                 Step::Done(outcome) => {
+                    let receipt = flights
+                        .receipt
+                        .filter(|it| Some(it.receipt) == outcome.receipt);
                     return Ended {
                         outcome,
                         op_id: attempts.op_id(),
+                        receipt,
                     };
                 }
                 Step::Send { node, attempt } => {
-                    self.send(&mut attempts, &mut flights, node, attempt)
+                    self.send((&mut attempts, terms), &mut flights, node, attempt)
                 }
                 Step::Wait(until) => match flights.next(self.ticks.instant(until)).await {
                     Some((attempt, event)) => self.report(&mut attempts, attempt, event),
@@ -312,8 +343,8 @@ impl Core {
                         .refresh(attempts.operation().epoch, left.min(ANSWER_TIMEOUT * 2))
                         .await;
                     let topology = fetched.unwrap_or_else(|_| self.topology());
-                    let route = self.route(attempts.operation(), &topology, turn);
-                    attempts.refreshed(self.ticks.now(), route.epoch, route.nodes);
+                    let (nodes, _) = self.route((attempts.operation(), terms), &topology, turn);
+                    attempts.refreshed(self.ticks.now(), topology.epoch, nodes);
                 }
             }
         }
@@ -321,19 +352,27 @@ impl Core {
 
     fn send(
         self: &Arc<Self>,
-        attempts: &mut Attempts,
+        (attempts, terms): (&mut Attempts, Option<Terms>),
         flights: &mut Flights,
         node: NodeId,
         attempt: u32,
     ) {
         if let Some(connection) = self.pool.live(node) {
+            let consistency = terms.and_then(|it| it.consistency);
+            let has_terms = connection.version >= Version::REGIONS;
+            if consistency.is_some() && !has_terms {
+                return self.report(attempts, attempt, Event::Reply(too_old(&connection)));
+            }
             match connection.operate(
                 attempts.operation(),
+                terms.filter(|_| has_terms),
                 self.options.max_bytes_in_flight as usize,
             ) {
                 Ok(pending) => {
                     self.sent.fetch_add(1, Ordering::Relaxed);
-                    let shape = Shape::of(attempts.operation(), &self.topology());
+                    // The others may wait for far regions or not, whatever their node does.
+                    let is_even = |_: &Shape| consistency.is_none_or(Consistency::is_local);
+                    let shape = Shape::of(attempts.operation(), &self.topology()).filter(is_even);
                     let timing = shape.and_then(|shape| self.avoidance.time(node, shape));
                     flights.sent.push((attempt, pending, timing));
                 }
@@ -361,14 +400,6 @@ impl Core {
             ANSWER_TIMEOUT.max(timeout / 4).min(timeout)
         } else {
             timeout
-        }
-    }
-
-    /// Puts the nodes first to which there is a connection. Otherwise requests would wait for one
-    /// to a node that may be gone. It is made meanwhile, for later requests.
-    fn prefer_connected(&self, nodes: &mut [NodeId]) {
-        if let Some(displaced) = self.pool.prefer_connected(nodes) {
-            drop(self.dial(&self.pool, displaced));
         }
     }
 
@@ -509,6 +540,8 @@ pub(crate) fn decode_topology(bytes: &[u8]) -> Result<Topology, ProtocolError> {
 struct Flights {
     sent: Vec<(u32, PendingReply, Option<Timing>)>,
     connecting: Option<(u32, Dialing)>,
+    /// The receipt of the last reply that had one with regions.
+    receipt: Option<Box<RegionalReceipt>>,
 }
 
 type Dialing = Pin<Box<dyn Future<Output = Dialed> + Send>>;
@@ -520,6 +553,16 @@ impl Flights {
             for at in 0..self.sent.len() {
                 if let Poll::Ready(reply) = Pin::new(&mut self.sent[at].1).poll(context) {
                     let (attempt, _, timing) = self.sent.swap_remove(at);
+                    let reply = reply.map(|reply| match reply.body {
+                        ReplyBody::Receipted(outcome, receipt) => {
+                            self.receipt = Some(receipt);
+                            ClientReply {
+                                body: ReplyBody::Outcome(outcome),
+                                ..reply
+                            }
+                        }
+                        _ => reply,
+                    });
                     if let Some(timing) = timing {
                         timing.end(reply.as_ref().ok());
                     }

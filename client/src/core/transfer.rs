@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_protocol::message::{ClientReply, ReplyBody};
+use dunlin_protocol::{Consistency, Terms, Version};
 use dunlin_protocol::{NodeId, Operation, Outcome, Status};
 use tokio::sync::SemaphorePermit;
 use tokio::time::Instant;
@@ -49,7 +50,7 @@ impl Core {
     /// cluster does. If too few replicas are alive, this waits for them only if `is_patient`.
     pub(crate) async fn transfer<T>(
         &self,
-        mut operation: Operation,
+        (mut operation, consistency): (Operation, Option<Consistency>),
         timeout: Duration,
         is_patient: bool,
         mut judge: impl FnMut(NodeId, Outcome) -> Result<T, Outcome>,
@@ -60,11 +61,14 @@ impl Core {
         let (mut refusal, mut failure) = (None::<Outcome>, None::<Arc<ConnectError>>);
         let (mut pause, mut refusals) = (PAUSE, 0);
         loop {
-            let mut nodes = self.nearest(&operation);
+            let mut nodes = self.nearest(&operation, consistency);
             let first = refusals % nodes.len().max(1);
             nodes.rotate_left(first);
             for node in nodes {
-                match self.exchange(node, &operation, attempt_timeout).await {
+                match self
+                    .exchange(node, (&operation, consistency), attempt_timeout)
+                    .await
+                {
                     Ok(outcome) => {
                         if outcome.status != Status::NotReady {
                             // If the chunk has a later version than the node's clock can draw, the
@@ -114,9 +118,10 @@ impl Core {
     }
 
     /// Returns the nodes to ask for a chunk. Those that did not answer recently come last, and
-    /// before them those without a connection and the slow ones. The others are the replicas, near
+    /// before them those of other regions, those without a connection and the slow ones.
+    /// The others are the replicas, near
     /// ones first, and then nodes without a replica. Equally near ones take turns.
-    fn nearest(&self, operation: &Operation) -> Vec<NodeId> {
+    fn nearest(&self, operation: &Operation, consistency: Option<Consistency>) -> Vec<NodeId> {
         let topology = self.topology();
         let turn = self.next_turn();
         let route = Route::of(operation, &topology, turn);
@@ -126,7 +131,8 @@ impl Core {
             .iter()
             .filter_map(|node| round_trip(*node))
             .min();
-        let mut nodes = route.nodes.clone();
+        let (mut nodes, near) = self.near_first(route.clone(), &topology, consistency);
+        let near = nodes[..near].to_vec();
         self.prefer_connected(&mut nodes);
         let is_connected = |node| {
             let live = self.pool.live(node).or_else(|| self.bulk.live(node));
@@ -140,6 +146,7 @@ impl Core {
             let is_other = !route.nodes[..route.replicas].contains(node);
             (
                 is_avoided,
+                !near.contains(node) || self.bulk.has_failed(*node),
                 !is_connected(*node),
                 slow.contains(node),
                 is_other,
@@ -153,7 +160,7 @@ impl Core {
     async fn exchange(
         &self,
         node: NodeId,
-        operation: &Operation,
+        (operation, consistency): (&Operation, Option<Consistency>),
         attempt_timeout: Duration,
     ) -> Result<Outcome, Silence> {
         let mut silence = Silence {
@@ -172,9 +179,12 @@ impl Core {
                 }
                 Err(_) => return None,
             };
+            let terms = consistency
+                .filter(|_| connection.version >= Version::REGIONS)
+                .map(|it| Terms::of(Some(it)));
             let mut progress = connection.progress();
             let room = self.options.max_bytes_in_flight as usize;
-            let mut pending = connection.operate(operation, room).ok()?;
+            let mut pending = connection.operate(operation, terms, room).ok()?;
             loop {
                 let began = Instant::now();
                 let waited = tokio::time::timeout(attempt_timeout, &mut pending).await;

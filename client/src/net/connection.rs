@@ -12,6 +12,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use dunlin_protocol::Terms;
 use dunlin_protocol::frame::{Frame, FrameError, read_frame};
 use dunlin_protocol::message::{ClientReply, ClientRequest, Hello, Opcode, Welcome};
 use dunlin_protocol::{ClusterId, NodeId, Operation, Outgoing, Status, Version};
@@ -134,6 +135,7 @@ impl Connection {
     pub(crate) fn operate(
         &self,
         operation: &Operation,
+        terms: Option<Terms>,
         room: usize,
     ) -> Result<PendingReply, Closed> {
         self.queue(
@@ -144,9 +146,15 @@ impl Connection {
             },
             room,
             |out, id| {
-                dunlin_protocol::frame::write_frame(out, Opcode::ClientOperate, id, |out| {
-                    dunlin_protocol::codec::encode_body(out, operation);
-                })
+                use dunlin_protocol::{codec::encode_body, frame::write_frame};
+                match terms {
+                    Some(terms) => write_frame(out, Opcode::ClientOperateAt, id, |out| {
+                        encode_body(out, &(operation, terms))
+                    }),
+                    None => write_frame(out, Opcode::ClientOperate, id, |out| {
+                        encode_body(out, operation)
+                    }),
+                }
             },
         )
     }

@@ -56,6 +56,15 @@ impl Pool {
         slot.live.clone()
     }
 
+    /// Returns whether the last dial to a node has failed just now.
+    pub(crate) fn has_failed(&self, node: NodeId) -> bool {
+        let slots = self.slots();
+        let slot = slots.get(&node).filter(|slot| slot.failed > 0);
+        slot.is_some_and(|slot| {
+            slot.dialing.is_some() || slot.failed_at.is_some_and(|at| at.elapsed() < REST)
+        })
+    }
+
     /// Returns the maximum length of a value that all connected nodes take.
     pub(crate) fn max_value_len(&self) -> u64 {
         let slots = self.slots();

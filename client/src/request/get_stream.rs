@@ -4,6 +4,7 @@ use std::future::IntoFuture;
 use std::time::Duration;
 
 use dunlin_protocol::{Action, Level, OpId, Receipt, Status};
+use dunlin_protocol::{Consistency, RegionalReceipt};
 
 use super::{Draft, ResponseFuture};
 use crate::chunks::Download;
@@ -41,8 +42,13 @@ impl GetStream {
     }
 
     /// Sets the consistency. The default is that of the keyspace.
-    pub fn level(mut self, level: impl Into<Option<Level>>) -> Self {
-        self.draft.level = level.into();
+    pub fn level(self, level: impl Into<Option<Level>>) -> Self {
+        self.consistency(level.into().map(Consistency::from))
+    }
+
+    /// Like [`level`](Self::level), also for the levels that know of regions.
+    pub fn consistency(mut self, consistency: impl Into<Option<Consistency>>) -> Self {
+        self.draft.level = consistency.into();
         self
     }
 
@@ -55,7 +61,16 @@ impl GetStream {
     /// Sends the read, and also returns what the cluster did for it: how many replicas confirmed,
     /// and in how many round trips. There is no receipt if no node has decided the request.
     pub async fn with_receipt(mut self) -> (Result<Option<Download>, Error>, Option<Receipt>) {
-        let slot = self.draft.ask_for_receipt();
+        let slot = self.draft.ask_for_receipt(false);
+        let result = self.await;
+        (result, slot.take().map(|it| it.receipt))
+    }
+
+    /// Like [`with_receipt`](Self::with_receipt), and also says which regions answered how soon.
+    pub async fn with_regional_receipt(
+        mut self,
+    ) -> (Result<Option<Download>, Error>, Option<RegionalReceipt>) {
+        let slot = self.draft.ask_for_receipt(true);
         let result = self.await;
         (result, slot.take())
     }

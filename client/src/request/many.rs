@@ -6,6 +6,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use dunlin_protocol::Consistency;
 use dunlin_protocol::Level;
 use futures_core::Stream;
 
@@ -49,7 +50,7 @@ pub struct GetMany<'a> {
     gets: InOrder<'a, GetStream>,
     /// The next value, which is being put together.
     next: Option<ResponseFuture<Option<Found>>>,
-    level: Option<Level>,
+    level: Option<Consistency>,
     timeout: Duration,
 }
 
@@ -93,8 +94,13 @@ impl<'a> GetMany<'a> {
     }
 
     /// Sets the consistency. The default is that of the keyspace.
-    pub fn level(mut self, level: impl Into<Option<Level>>) -> Self {
-        self.level = level.into();
+    pub fn level(self, level: impl Into<Option<Level>>) -> Self {
+        self.consistency(level.into().map(Consistency::from))
+    }
+
+    /// Like [`level`](Self::level), also for the levels that know of regions.
+    pub fn consistency(mut self, consistency: impl Into<Option<Consistency>>) -> Self {
+        self.level = consistency.into();
         self
     }
 
@@ -134,7 +140,7 @@ impl Stream for GetMany<'_> {
                 self.next = None;
                 return Poll::Ready(Some(found));
             }
-            let configure = |get: GetStream| get.level(level).timeout(timeout);
+            let configure = |get: GetStream| get.consistency(level).timeout(timeout);
             match ready!(self.gets.poll_next(context, configure)) {
                 Some(Ok(Some(download))) => {
                     let found = async { download.into_found().await.map(Some) };

@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dunlin_protocol::{Action, Content, Key, KeyspaceId, Level, OpId, Outcome, Status};
+use dunlin_protocol::{Consistency, Operation, Terms, Times};
 
 use crate::attempts::Attempts;
 use crate::chunks::{Download, Origin};
@@ -47,7 +48,7 @@ struct Draft {
     /// The keyspace, if it is not that of the client.
     keyspace: Option<KeyspaceId>,
     key: Bytes,
-    level: Option<Level>,
+    level: Option<Consistency>,
     /// Whether what the request stores expires as its keyspace says.
     has_default_ttl: bool,
     timeout: Duration,
@@ -90,8 +91,8 @@ impl Draft {
     }
 
     /// Lets the request ask for a receipt. Returns the place where it will be.
-    fn ask_for_receipt(&mut self) -> Slot {
-        self.receipt.insert(Slot::default()).clone()
+    fn ask_for_receipt(&mut self, has_regions: bool) -> Slot {
+        self.receipt.insert(Slot::new(has_regions)).clone()
     }
 
     /// Notes a mistake, unless there was one before.
@@ -117,6 +118,36 @@ impl Draft {
         Ok((keyspace, key))
     }
 
+    /// Returns the terms of version 2, if the request needs them.
+    fn terms(&self, operation: &Operation) -> Option<Terms> {
+        let regional = self.level.filter(|it| it.level().is_none());
+        let mut terms = Terms::of(regional);
+        if regional == Some(Consistency::Session) {
+            self.client
+                .history()
+                .complete((operation.keyspace, &operation.key), &mut terms);
+        }
+        (regional.is_some() || self.receipt.as_ref().is_some_and(Slot::has_regions))
+            .then_some(terms)
+    }
+
+    /// Lets the session remember the version of a write, or of a read at its own level.
+    fn remember(&self, key: (KeyspaceId, &Key), is_write: bool, outcome: &Outcome) {
+        let is_answer = matches!(
+            outcome.status,
+            Status::Ok | Status::NotFound | Status::PreconditionFailed
+        );
+        let counts = is_write || self.level == Some(Consistency::Session);
+        if is_answer && counts && !outcome.version.is_zero() {
+            // A read may have met a write that is still under way.
+            let latest = outcome.version.wall() + Times::default().op_lifetime;
+            let now = self.client.cluster_time().filter(|_| is_write);
+            self.client
+                .history()
+                .note(key, outcome.version, now.unwrap_or(latest));
+        }
+    }
+
     async fn send(
         mut self,
         action: Action,
@@ -126,7 +157,11 @@ impl Draft {
         let is_named = self.keyspace.is_none();
         let (mut keyspace, key) = self.locate().await?;
         let core = &self.client.core;
-        let Ended { outcome, op_id } = loop {
+        let Ended {
+            outcome,
+            op_id,
+            receipt,
+        } = loop {
             let mut action = action.clone();
             if let Action::Write { mutation, .. } = &mut action
                 && self.has_default_ttl
@@ -140,11 +175,12 @@ impl Draft {
                 }
             }
             let mut operation = Attempts::operation_on(keyspace, key.clone(), action);
-            operation.level = self.level;
+            operation.level = self.level.map(|it| level_below(it, &operation.action));
             operation.op_id = op_id;
             operation.wants_current = wants_current;
             operation.wants_receipt = self.receipt.is_some();
-            let ended = core.operate(operation, self.timeout).await;
+            let terms = self.terms(&operation);
+            let ended = core.operate(operation, terms, self.timeout).await;
             if ended.outcome.status != Status::UnknownKeyspace || !is_named {
                 break ended;
             }
@@ -158,8 +194,9 @@ impl Draft {
             }
         };
         if let Some(slot) = &self.receipt {
-            slot.set(outcome.receipt);
+            slot.set(receipt.map(|it| *it).or(outcome.receipt.map(Into::into)));
         }
+        self.remember((keyspace, &key), action.is_write(), &outcome);
         Ok(Answer {
             outcome,
             op_id,
@@ -212,5 +249,15 @@ impl From<Answer> for Error {
             key,
             op_id,
         })
+    }
+}
+
+/// Returns a level that promises no more than a consistency does. Routes and observers go by it.
+fn level_below(consistency: Consistency, action: &Action) -> Level {
+    match consistency {
+        Consistency::Level(level) => level,
+        _ if action.is_conditional() => Level::Serial,
+        Consistency::EachQuorum => Level::Quorum,
+        _ => Level::One,
     }
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dunlin_protocol::{Condition, Level, OpId, Receipt, Stamp, UploadId};
+use dunlin_protocol::{Consistency, RegionalReceipt};
 use tokio::io::AsyncRead;
 
 use super::{Settled, Write, Written};
@@ -114,8 +115,13 @@ impl<'a> PutStream<'a> {
     }
 
     /// Sets the consistency, as [`Write::level`] does.
-    pub fn level(mut self, level: impl Into<Option<Level>>) -> Self {
-        self.write = self.write.level(level);
+    pub fn level(self, level: impl Into<Option<Level>>) -> Self {
+        self.consistency(level.into().map(Consistency::from))
+    }
+
+    /// Like [`level`](Self::level), also for the levels that know of regions.
+    pub fn consistency(mut self, consistency: impl Into<Option<Consistency>>) -> Self {
+        self.write = self.write.consistency(consistency);
         self
     }
 
@@ -175,7 +181,16 @@ impl<'a> PutStream<'a> {
     /// Stores the value, and also returns what the cluster did to make it visible, as
     /// [`Write::with_receipt`] does.
     pub async fn with_receipt(mut self) -> (Result<Uploaded, UploadError>, Option<Receipt>) {
-        let slot = self.write.draft.ask_for_receipt();
+        let slot = self.write.draft.ask_for_receipt(false);
+        let result = self.await;
+        (result, slot.take().map(|it| it.receipt))
+    }
+
+    /// Like [`with_receipt`](Self::with_receipt), and also says which regions answered how soon.
+    pub async fn with_regional_receipt(
+        mut self,
+    ) -> (Result<Uploaded, UploadError>, Option<RegionalReceipt>) {
+        let slot = self.write.draft.ask_for_receipt(true);
         let result = self.await;
         (result, slot.take())
     }

@@ -2,18 +2,36 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use dunlin_protocol::Receipt;
+use dunlin_protocol::RegionalReceipt;
 
 /// The place for the receipt of a request. All clones are the same place.
-#[derive(Clone, Default, Debug)]
-pub(super) struct Slot(Arc<Mutex<Option<Receipt>>>);
+#[derive(Clone, Debug)]
+pub(super) struct Slot {
+    receipt: Arc<Mutex<Option<RegionalReceipt>>>,
+    has_regions: bool,
+}
 
 impl Slot {
-    pub(super) fn set(&self, receipt: Option<Receipt>) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = receipt;
+    pub(super) fn new(has_regions: bool) -> Self {
+        Self {
+            receipt: Arc::default(),
+            has_regions,
+        }
     }
 
-    pub(super) fn take(&self) -> Option<Receipt> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
+    /// Whether the receipt shall name the regions that answered.
+    pub(super) fn has_regions(&self) -> bool {
+        self.has_regions
+    }
+
+    pub(super) fn set(&self, receipt: Option<RegionalReceipt>) {
+        *self.receipt.lock().unwrap_or_else(PoisonError::into_inner) = receipt;
+    }
+
+    pub(super) fn take(&self) -> Option<RegionalReceipt> {
+        self.receipt
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .take()
     }
 }

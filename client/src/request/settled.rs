@@ -98,6 +98,12 @@ impl Client {
                     let message = "the write was sent too long ago to ask about it".to_owned();
                     return unknown(Status::OutcomeUnknown, message);
                 }
+                Status::InvalidLevel => {
+                    let message =
+                        "a keyspace with `--serial off` cannot tell what became of a write"
+                            .to_owned();
+                    return unknown(Status::OutcomeUnknown, message);
+                }
                 Status::UnknownKeyspace => {
                     let message = "the keyspace was dropped after the write was sent".to_owned();
                     return unknown(Status::OutcomeUnknown, message);

@@ -6,6 +6,7 @@ use dunlin_protocol::{
     Attributes, Bound, Condition, Edit, Expiry, Level, Mutation, OpId, Receipt, Stamp, Status,
     WHOLE_LEN, number_in, parse_idempotency_key,
 };
+use dunlin_protocol::{Consistency, RegionalReceipt};
 
 use super::{Draft, Settled};
 use crate::client::Client;
@@ -135,8 +136,13 @@ impl Write {
 
     /// Sets the consistency. The default is that of the keyspace. Writes with a condition are
     /// always serial, and so are those that change the value that is there.
-    pub fn level(mut self, level: impl Into<Option<Level>>) -> Self {
-        self.draft.level = level.into();
+    pub fn level(self, level: impl Into<Option<Level>>) -> Self {
+        self.consistency(level.into().map(Consistency::from))
+    }
+
+    /// Like [`level`](Self::level), also for the levels that know of regions.
+    pub fn consistency(mut self, consistency: impl Into<Option<Consistency>>) -> Self {
+        self.draft.level = consistency.into();
         self
     }
 
@@ -375,7 +381,16 @@ impl Write {
     /// # }
     /// ```
     pub async fn with_receipt(mut self) -> (Result<Written, Error>, Option<Receipt>) {
-        let slot = self.draft.ask_for_receipt();
+        let slot = self.draft.ask_for_receipt(false);
+        let result = self.await;
+        (result, slot.take().map(|it| it.receipt))
+    }
+
+    /// Like [`with_receipt`](Self::with_receipt), and also says which regions answered how soon.
+    pub async fn with_regional_receipt(
+        mut self,
+    ) -> (Result<Written, Error>, Option<RegionalReceipt>) {
+        let slot = self.draft.ask_for_receipt(true);
         let result = self.await;
         (result, slot.take())
     }

@@ -170,6 +170,7 @@ fn topology(addresses: &[SocketAddr]) -> Topology {
         members,
         keyspaces: vec![Keyspace::new(KeyspaceId::DEFAULT, "default", 0)],
         assignments: vec![Assignment {
+            replication: Default::default(),
             factor: count as u8,
             partitions: places.collect(),
         }],

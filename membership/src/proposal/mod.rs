@@ -1,6 +1,7 @@
 //! [`propose`] proposes which members hold which partitions, and [`plan`] says what would move.
 //!
-//! A proposal starts from the present assignment. A [`Draft`] keeps what the rule for zones and
+//! `regions.rs` says how many replicas each region gets. Within a region, a proposal starts from
+//! the present assignment. A [`Draft`] keeps what the rule for zones and
 //! hosts (`spread.rs`) allows, and fills the free places in the order of the hash ring. Then
 //! `balance.rs` evens out how much each node holds, again by the ring where it has a choice. A
 //! proposal changes nothing by itself: members hold what the topology says.
@@ -8,8 +9,11 @@
 mod balance;
 mod draft;
 mod plan;
+mod regions;
 mod shares;
 mod spread;
+
+use std::collections::BTreeMap;
 
 use dunlin_protocol::{MAX_REPLICAS, Member, NodeId, Partitioning};
 
@@ -35,9 +39,9 @@ pub enum ProposalError {
 /// `present` is the assignment that the new one replaces. It may name nodes that are no members any
 /// more. For a first assignment it is empty.
 ///
-/// - A zone holds a second replica of a partition only if every zone with room holds one, a third
-///   only if every one holds two, and so on. Within this rule, the same is true of hosts. Zones of
-///   the same name in different regions are different, and so are hosts in different zones.
+/// - A region holds a second replica of a partition only if every region with room holds one, a
+///   third only if every one holds two, and so on. Within this rule, the same is true of a region's
+///   zones, and then of a zone's hosts.
 /// - Within these rules, each member holds its share by weight, rounded. And each is the primary,
 ///   the first in the list, of its part of what it holds.
 /// - As little moves as possible. A member that comes for one that goes gets its partitions.
@@ -51,6 +55,19 @@ pub fn propose(
     factor: u8,
     present: &[Vec<NodeId>],
 ) -> Result<Vec<Vec<NodeId>>, ProposalError> {
+    propose_in_regions(partitioning, members, factor, &BTreeMap::new(), present)
+}
+
+/// Like [`propose`], where `named` has the number of replicas for each region. A region gets fewer
+/// if it has fewer members with a weight. If no named region has one, `factor` replicas are spread
+/// over the others.
+pub fn propose_in_regions(
+    partitioning: Partitioning,
+    members: &[Member],
+    factor: u8,
+    named: &BTreeMap<String, u8>,
+    present: &[Vec<NodeId>],
+) -> Result<Vec<Vec<NodeId>>, ProposalError> {
     if factor == 0 || usize::from(factor) > MAX_REPLICAS {
         return Err(ProposalError::Factor(factor));
     }
@@ -61,7 +78,35 @@ pub fn propose(
     }
     let replicas = usize::from(factor).min(nodes.len());
     let partitions = partitioning.count() as usize;
-    let mut draft = Draft::new(&nodes, replicas, partitions, present);
+    let mut regions = regions::Regions::new();
+    for node in &nodes {
+        regions.entry(&node.region).or_default().push(node);
+    }
+    let wanted = |(name, nodes): (&&str, &Vec<&Member>)| {
+        usize::from(named.get(*name).copied().unwrap_or(0)).min(nodes.len())
+    };
+    let counts = match regions.iter().any(|region| wanted(region) > 0) {
+        true => regions
+            .iter()
+            .map(|it| vec![wanted(it); partitions])
+            .collect(),
+        false if regions.len() == 1 => {
+            return Ok(within_region(&nodes, replicas, partitions, present));
+        }
+        false => regions::even_counts(&regions, replicas, partitions, present),
+    };
+    Ok(regions::place(&regions, &counts, present))
+}
+
+/// Proposes `replicas` of these nodes for each partition, by zones and hosts. The nodes are in the
+/// order of their ids.
+fn within_region(
+    nodes: &[&Member],
+    replicas: usize,
+    partitions: usize,
+    present: &[Vec<NodeId>],
+) -> Vec<Vec<NodeId>> {
+    let mut draft = Draft::new(nodes, replicas, partitions, present);
     balance_loads(&mut draft);
     balance_primaries(&mut draft);
     debug_assert_eq!(draft.loads, draft.quotas, "every member holds its share");
@@ -76,7 +121,7 @@ pub fn propose(
         draft.spread.alternate_zones(&mut list);
         list.into_iter().map(|node| nodes[node].id).collect()
     });
-    Ok(lists.collect())
+    lists.collect()
 }
 
 #[cfg(test)]

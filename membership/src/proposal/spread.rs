@@ -185,12 +185,12 @@ impl Spread {
 }
 
 /// Returns how many replicas there are if each group holds `level`, or all it can.
-fn held(level: usize, sizes: &[usize]) -> usize {
+pub(super) fn held(level: usize, sizes: &[usize]) -> usize {
     sizes.iter().map(|size| level.min(*size)).sum()
 }
 
 /// Returns the highest level at which the groups hold at most this many replicas.
-fn level(replicas: usize, sizes: &[usize]) -> usize {
+pub(super) fn level(replicas: usize, sizes: &[usize]) -> usize {
     (0..=replicas)
         .rev()
         .find(|level| held(*level, sizes) <= replicas)

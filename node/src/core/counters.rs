@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use dunlin_protocol::Consistency;
 use dunlin_protocol::message::{ClientRequest, ScanRequest};
 use dunlin_protocol::{Action, Edit, Level, Mutation, Operation, Status, Topology};
 
@@ -13,6 +14,8 @@ pub struct RequestKind {
     pub operation: &'static str,
     /// The consistency level.
     pub level: Level,
+    /// The name of the level instead, if it is one that knows of regions.
+    pub regional: Option<&'static str>,
 }
 
 impl RequestKind {
@@ -21,7 +24,12 @@ impl RequestKind {
         match request {
             ClientRequest::Operate(operation) => Some(Self::of_operation(operation, topology)),
             ClientRequest::Scan(scan) => Some(Self::of_scan(scan, topology)),
-            ClientRequest::Topology { .. }
+            ClientRequest::OperateAt(operation, terms) => {
+                Some(Self::of_operation(operation, topology).at(terms.consistency))
+            }
+            ClientRequest::ScanAt(scan, at) => Some(Self::of_scan(scan, topology).at(Some(*at))),
+            ClientRequest::ChangeRegions { .. }
+            | ClientRequest::Topology { .. }
             | ClientRequest::Status
             | ClientRequest::RepairStatus
             | ClientRequest::ReplicaScan(_)
@@ -32,16 +40,29 @@ impl RequestKind {
         }
     }
 
-    pub(crate) fn of_scan(scan: &ScanRequest, topology: &Topology) -> Self {
+    /// The same kind at another level.
+    fn at(self, consistency: Option<Consistency>) -> Self {
+        let Some(consistency) = consistency else {
+            return self;
+        };
+        Self {
+            level: consistency.level().unwrap_or(Level::One),
+            regional: consistency.regional_name(),
+            ..self
+        }
+    }
+
+    fn of_scan(scan: &ScanRequest, topology: &Topology) -> Self {
         let keyspace = topology.keyspace(scan.keyspace);
         let default = keyspace.map_or(Level::Quorum, |keyspace| keyspace.read_level);
         Self {
             operation: "scan",
+            regional: None,
             level: scan.level.unwrap_or(default),
         }
     }
 
-    pub(crate) fn of_operation(operation: &Operation, topology: &Topology) -> Self {
+    fn of_operation(operation: &Operation, topology: &Topology) -> Self {
         let is_chunk = operation.keyspace.is_chunks();
         let name = match &operation.action {
             Action::Read { .. } if is_chunk => "get_chunk",
@@ -65,6 +86,7 @@ impl RequestKind {
         let keyspace = topology.keyspace(operation.keyspace);
         Self {
             operation: name,
+            regional: None,
             level: keyspace.map_or(Level::Quorum, |keyspace| operation.level_in(keyspace)),
         }
     }
@@ -172,6 +194,7 @@ mod tests {
     #[test]
     fn answers_are_counted_by_kind_and_status() {
         let kind = |operation| RequestKind {
+            regional: None,
             operation,
             level: Level::Quorum,
         };

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
+use dunlin_protocol::RegionalReceipt;
 use dunlin_protocol::message::{PeerReplyBody, RepairReply, ReplicaPage};
 use dunlin_protocol::{Answer, Outcome, PartitionId, Stamp, Status, Tick};
 
@@ -104,6 +105,8 @@ pub(crate) enum Reply {
     Answer(Answer),
     Page(ReplicaPage),
     Outcome(Box<Outcome>),
+    /// An outcome, and the regions that answered for it.
+    Receipted(Box<Outcome>, Box<RegionalReceipt>),
     Empty(Vec<PartitionId>),
     Repair(RepairReply),
     /// What another thread has done for a job.
@@ -116,6 +119,9 @@ impl From<PeerReplyBody> for Reply {
             PeerReplyBody::Register(reply) => Self::Answer(Answer::Reply(reply)),
             PeerReplyBody::Page(page) => Self::Page(page),
             PeerReplyBody::Outcome(outcome) => Self::Outcome(Box::new(outcome)),
+            PeerReplyBody::Receipted(outcome, receipt) => {
+                Self::Receipted(Box::new(outcome), receipt)
+            }
             PeerReplyBody::Empty(partitions) => Self::Empty(partitions),
             PeerReplyBody::Repair(reply) => Self::Repair(reply),
             PeerReplyBody::Refused { status, seen, .. } => {

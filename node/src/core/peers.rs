@@ -4,12 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use dunlin_protocol::{
-    BootNumber, Epoch, KeyspaceId, Level, NodeId, PreferenceList, ReplicaSet, Size, Tick, Topology,
+    BootNumber, Epoch, KeyspaceId, NodeId, PreferenceList, ReplicaSet, Size, Tick, Topology,
     Traffic,
 };
 use dunlin_quorum::Latency;
 
 use crate::core::avoidance::Avoidance;
+
+/// How much longer than its distance a node may take, where replicas are in several regions.
+const SLACK: Duration = Duration::from_millis(100);
 
 /// The other nodes as this one sees them.
 #[derive(Debug)]
@@ -193,10 +196,14 @@ impl Peers {
     }
 
     /// The order in which a read asks the replicas. Below a quorum it may hear only those that it
-    /// asks first, so these are not catching up, if there are such.
-    pub(crate) fn order_for_read(&self, list: &PreferenceList, level: Level) -> Vec<usize> {
+    /// asks first, so these are not catching up, if there are such. At a quorum, followers come last.
+    pub(crate) fn order_for_read(&self, list: &PreferenceList, is_quorum: bool) -> Vec<usize> {
         let mut order = self.order(list);
-        if !self.behind.is_empty() && !level.is_quorum(list.replicas) {
+        let followers = list.quorums.followers();
+        if is_quorum && !followers.is_empty() {
+            order.sort_by_key(|r| followers.contains(*r));
+        }
+        if !self.behind.is_empty() && !is_quorum {
             order.sort_by_key(|r| self.is_behind(list.nodes[*r]));
             list.quorums.arrange(&mut order);
         }
@@ -216,27 +223,42 @@ impl Peers {
         self.behind.contains(&node)
     }
 
-    /// How long a read waits for the nearest `need` replicas before it asks one more.
-    pub(crate) fn speculate_after(
-        &self,
-        list: &PreferenceList,
-        order: &[usize],
-        need: usize,
-    ) -> Duration {
-        self.hedge_after(order.iter().take(need).map(|r| list.nodes[*r]))
+    /// How long a read waits for the replicas that it asks first, before it asks more.
+    pub(crate) fn speculate_after(&self, list: &PreferenceList, first: &[usize]) -> Duration {
+        self.hedge_after(list, first.iter().map(|r| list.nodes[*r]))
+    }
+
+    /// The usual round trips to a quorum of the living replicas, and to the farthest of them.
+    pub(crate) fn round_trips(&self, list: &PreferenceList) -> (Duration, Duration) {
+        let alive = self.alive(list);
+        let of = |replica: usize| self.round_trip(list.nodes[replica]);
+        let is_enough = |time: &Duration| {
+            list.quorums
+                .is_quorum(alive.iter().filter(|it| of(*it) <= *time).collect())
+        };
+        let quorum = alive.iter().map(of).filter(is_enough).min();
+        (
+            quorum.unwrap_or_default(),
+            alive.iter().map(of).max().unwrap_or_default(),
+        )
     }
 
     /// How long a replica may be silent. The round trips of ejected ones do not count.
     fn patience(&self, list: &PreferenceList) -> Duration {
-        self.hedge_after(self.not_ejected(list))
+        self.hedge_after(list, self.not_ejected(list))
     }
 
     /// How long the node that has an operation may be silent.
     pub(crate) fn proposer_patience(&self, list: &PreferenceList, node: NodeId) -> Duration {
         let of_pings = self.avoidance.proposers.late_after(node, Traffic::Read);
-        match self.avoidance.replicas.is_ejected(node) {
-            true => self.patience(list).max(of_pings),
+        let patience = match list.quorums.spans_regions() {
+            // Far replicas say nothing about a near proposer.
+            true => self.hedge_after(list, [node].into_iter()).max(SLACK),
             false => self.patience(list),
+        };
+        match self.avoidance.replicas.is_ejected(node) {
+            true => patience.max(of_pings),
+            false => patience,
         }
     }
 
@@ -254,9 +276,16 @@ impl Peers {
         nodes.filter(|node| !self.avoidance.replicas.is_ejected(*node))
     }
 
-    /// Three times the p95 round trip of the slowest of these nodes, at least 20 ms.
-    fn hedge_after(&self, nodes: impl Iterator<Item = NodeId>) -> Duration {
-        (self.slowest(nodes) * 3).max(Latency::LEAST_HEDGE)
+    /// Three times the p95 round trip of the slowest of these nodes, at least 20 ms. Between regions
+    /// most of a round trip is distance, which does not vary. So less will do there.
+    fn hedge_after(&self, list: &PreferenceList, nodes: impl Iterator<Item = NodeId>) -> Duration {
+        let slowest = self.slowest(nodes);
+        let most = if list.quorums.spans_regions() {
+            slowest * 5 / 4 + SLACK
+        } else {
+            Duration::MAX
+        };
+        (slowest * 3).min(most).max(Latency::LEAST_HEDGE)
     }
 
     /// The p95 round trip of the slowest of these nodes.

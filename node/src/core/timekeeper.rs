@@ -6,11 +6,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use dunlin_protocol::Tick;
 use dunlin_protocol::{Millis, NodeId, Now, Times};
 
 /// The physical clock has jumped if it moved this much more or less than the monotonic one between
 /// two readings.
 const JUMP: Duration = Duration::from_millis(500);
+
+/// How long a node waits for a majority of all members before one of its region will do.
+const REGION_AFTER: Duration = Duration::from_secs(3);
 
 /// Compares this node's clock with those of its peers.
 #[derive(Debug)]
@@ -27,6 +31,10 @@ pub(crate) struct Timekeeper {
     last: Option<Now>,
     /// When the clock was last confirmed, with the cluster's time then.
     trusted: Option<Now>,
+    /// The other members of this node's region, or `None` if the cluster has one region.
+    region: Option<Vec<NodeId>>,
+    /// When the clock was first read, or last jumped.
+    since: Option<Tick>,
 }
 
 impl Timekeeper {
@@ -40,6 +48,8 @@ impl Timekeeper {
             correction: 0,
             last: None,
             trusted: None,
+            region: None,
+            since: None,
         };
         keeper.judge();
         keeper
@@ -52,6 +62,11 @@ impl Timekeeper {
         self.judge();
     }
 
+    /// Names the other members of this node's region, or `None` if the cluster has one region.
+    pub(crate) fn set_region(&mut self, region: Option<Vec<NodeId>>) {
+        self.region = region;
+    }
+
     /// Compares both clocks with their last readings. Returns `true` if the physical one jumped. It
     /// has to be confirmed again then.
     pub(crate) fn check_jump(&mut self, now: Now) -> bool {
@@ -61,6 +76,7 @@ impl Timekeeper {
             now.wall.since(expected).max(expected.since(now.wall)) > JUMP
         });
         self.last = Some(now);
+        self.since = self.since.filter(|_| !jumped).or(Some(now.tick));
         if jumped {
             self.offsets.clear();
             self.judge();
@@ -91,6 +107,26 @@ impl Timekeeper {
     /// Returns whether a majority of the members, this node included, agrees with its clock.
     pub(crate) fn confirmed(&self) -> bool {
         self.confirmed
+    }
+
+    /// Returns whether a majority of this node's region agrees with its clock, and the other
+    /// regions have had time to disagree, and have not.
+    pub(crate) fn confirmed_in_region(&self, now: Tick) -> bool {
+        let has_waited = self
+            .since
+            .is_some_and(|since| now.since(since) >= REGION_AFTER);
+        let Some(region) = self.region.as_ref().filter(|_| has_waited) else {
+            return false;
+        };
+        let (mut near, mut far) = (1, 0);
+        for (node, offset) in &self.offsets {
+            let agrees = u128::from(offset.unsigned_abs()) <= self.tolerance.as_millis();
+            match region.contains(node) {
+                true => near += usize::from(agrees),
+                false => far += if agrees { 1 } else { -1 },
+            }
+        }
+        2 * near > region.len() + 1 && far >= 0
     }
 
     fn judge(&mut self) {

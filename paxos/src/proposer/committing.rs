@@ -135,7 +135,8 @@ impl Proposer {
             if item.accept_round < round {
                 item.committed.insert(replica);
             }
-            item.committed.len() >= item.need(&self.quorums)
+            let (need, got) = item.count_commits(&self.quorums);
+            got >= need
         };
         let paid: Vec<Item> = self.owed.extract_if(.., is_paid).collect();
         for mut item in paid {
@@ -174,7 +175,7 @@ impl Proposer {
             self.send_commit(cx, replica, true);
         }
         if !late.is_empty() {
-            self.timer = cx.now.tick + self.config.round_timeout;
+            self.timer = cx.now.tick + self.round_timeout();
         } else if self.owed.is_empty() {
             self.state = State::Rest(None);
         } else {

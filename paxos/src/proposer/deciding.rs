@@ -59,6 +59,7 @@ impl Proposer {
     pub(super) fn go_on(&mut self, cx: &mut Context<'_>, next: Next) {
         Mark::OneRoundTrip.meet();
         self.ballot = next.ballot;
+        (self.has_prepared, self.is_outbid) = (false, false);
         self.promised = 0;
         let stable = false;
         #[cfg(test)]

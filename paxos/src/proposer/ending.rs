@@ -1,5 +1,6 @@
 //! The steps that end operations without a decision, and those after a round that failed.
 
+use dunlin_protocol::Stamp;
 use dunlin_protocol::{Failure, Status, Tick};
 
 use crate::config::Context;
@@ -40,7 +41,8 @@ impl Proposer {
         } else if let Some(at) = self.owed.iter().position(is_it) {
             let mut item = self.owed.remove(at);
             item.in_doubt = true;
-            let ending = timed_out(item.need(&self.quorums), item.committed.len(), true);
+            let (need, got) = item.count_commits(&self.quorums);
+            let ending = timed_out(need, got, true);
             self.finish(item, ending);
             if matches!(self.state, State::Rest(_))
                 && self.owed.is_empty()
@@ -59,6 +61,27 @@ impl Proposer {
         item.is_none_or(Item::is_tried)
     }
 
+    /// The versions that proposals gave an operation, each with its sum or length. Another proposer
+    /// that finds one of them chosen does not know that number.
+    pub fn numbers_of(&self, number: u64) -> Vec<(Stamp, i64)> {
+        let mut items = self
+            .batch
+            .iter()
+            .chain(&self.queue)
+            .chain(&self.winners)
+            .chain(&self.owed);
+        items
+            .find(|item| item.number == number)
+            .map(|item| item.numbers.clone())
+            .unwrap_or_default()
+    }
+
+    /// Whether it pauses because another proposer has outbid a round that began with a Prepare. So
+    /// both work on the key at this moment.
+    pub fn is_outbid(&self) -> bool {
+        self.is_outbid && matches!(self.state, State::BackOff)
+    }
+
     /// Ends a round in which no quorum can agree any more.
     pub(super) fn give_round_up(&mut self, cx: &mut Context<'_>) {
         let is_proposed = self.batch.iter().any(|item| item.is_proposed);
@@ -75,6 +98,7 @@ impl Proposer {
     /// others.
     pub(super) fn conclude(&mut self, cx: &mut Context<'_>) {
         self.leave_accept();
+        self.is_outbid = self.has_prepared && self.tally.is_rejected();
         let (need, got) = self.quorums.count_quorum(self.tally.yes());
         let blocked = self.tally.is_blocked(&self.quorums);
         match self.tally.status() {

@@ -52,11 +52,13 @@ impl Item {
         }
     }
 
-    /// The number of replicas that must commit its record, if a quorum is not enough.
-    pub(super) fn need(&self, quorums: &Quorums) -> usize {
+    /// Returns how many replicas must commit its record if a quorum is not enough, and how many of
+    /// these have.
+    pub(super) fn count_commits(&self, quorums: &Quorums) -> (usize, usize) {
         match self.attempt.need {
-            usize::MAX => quorums.all().len(),
-            need => need,
+            usize::MAX => (quorums.all().len(), self.committed.len()),
+            Attempt::EACH_REGION => quorums.in_each_region().count_quorum(self.committed),
+            need => (need, self.committed.len()),
         }
     }
 

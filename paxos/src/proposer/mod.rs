@@ -55,6 +55,12 @@ pub struct Proposer {
     config: Config,
     quorums: Quorums,
     nearest: usize,
+    /// The usual round trips to a quorum, and to the farthest replica.
+    round_trips: (Duration, Duration),
+    /// Whether the present ballot came from a Prepare, and not with the last decision.
+    has_prepared: bool,
+    /// Whether such a ballot was rejected, and no other one is drawn yet.
+    is_outbid: bool,
     backoff: Backoff,
     /// How many rounds timed out since the last decision. Each doubles the timeout of the next, or
     /// a proposer would never end if answers take longer than the timeout.
@@ -106,6 +112,9 @@ impl Proposer {
             config,
             quorums,
             nearest: 0,
+            round_trips: Default::default(),
+            has_prepared: false,
+            is_outbid: false,
             backoff: Backoff::new(backoff_seed),
             timeouts: 0,
             queue: VecDeque::new(),
@@ -148,6 +157,23 @@ impl Proposer {
     /// Sets the replica that is asked for values of any size. The default is replica 0.
     pub fn set_nearest(&mut self, replica: usize) {
         self.nearest = replica;
+    }
+
+    /// Sets the usual round trips to a quorum and to the farthest replica. Timeouts and pauses grow
+    /// with them.
+    pub fn set_round_trips(&mut self, quorum: Duration, farthest: Duration) {
+        self.round_trips = (quorum, farthest);
+    }
+
+    /// How long the present round waits for the answers that it needs.
+    fn round_timeout(&self) -> Duration {
+        let (quorum, farthest) = self.round_trips;
+        let usual = if matches!(self.state, State::Rest(_)) {
+            farthest
+        } else {
+            quorum
+        };
+        self.config.round_timeout.max(usual * 3)
     }
 
     /// Takes an operation. `number` names it in [`Effect::Finish`], which comes exactly once.
@@ -379,6 +405,7 @@ impl Proposer {
             Err(error) => return self.do_without_stamp(cx, error),
         };
         self.ballot = ballot;
+        (self.has_prepared, self.is_outbid) = (true, false);
         self.unreserved = None;
         self.begin_round(cx, State::Prepare { views: Vec::new() });
         let inline = Want {
@@ -416,7 +443,7 @@ impl Proposer {
             return self.begin(cx);
         }
         Mark::ProposerBacksOff.meet();
-        let delay: Duration = self.backoff.next();
+        let delay: Duration = self.backoff.next(self.round_trips.0);
         self.begin_round(cx, State::BackOff);
         self.timer = cx.now.tick + delay;
     }
@@ -433,7 +460,7 @@ impl Proposer {
             let items = self.batch.iter_mut();
             items.for_each(|item| item.round_trips += 1);
         }
-        self.timer = cx.now.tick + self.config.round_timeout * (1 << self.timeouts);
+        self.timer = cx.now.tick + self.round_timeout() * (1 << self.timeouts);
     }
 
     fn send(&mut self, replica: usize, request: RegisterRequest) {

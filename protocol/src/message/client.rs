@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::consistency::Consistency;
 use crate::id::{BootNumber, ClusterId, Epoch, KeyspaceId, NodeId, PartitionId};
 use crate::key::Key;
 use crate::level::Level;
@@ -10,11 +11,12 @@ use crate::message::joining::{Admission, Joining};
 use crate::message::peer::{ReplicaPage, ReplicaScan};
 use crate::message::repair::RepairStatus;
 use crate::message::upgrade::{Upgrade, Versions};
-use crate::operation::{Action, Operation, Outcome};
+use crate::operation::{Action, Operation, Outcome, Terms};
+use crate::receipt::RegionalReceipt;
 use crate::record::Content;
 use crate::rights::Right;
 use crate::time::{Millis, Stamp};
-use crate::topology::{Change, Size};
+use crate::topology::{Change, RegionSettings, Size};
 
 /// The place where a scan continues. Users do not look inside. It stays valid when the topology
 /// changes.
@@ -113,6 +115,19 @@ pub enum ClientRequest {
     /// Show a page of the node's own replica, or its digest. The node sets the deadline, and shows
     /// only the heads of records.
     ReplicaScan(ReplicaScan),
+    /// Carry out an operation on one key, with the terms of version 2.
+    OperateAt(Operation, Terms),
+    /// Show a page of keys at this consistency, which takes the place of the request's level.
+    ScanAt(ScanRequest, Consistency),
+    /// Create or alter a keyspace, and place it by region. Otherwise like [`Change`](Self::Change).
+    ChangeRegions {
+        /// [`Change::CreateKeyspace`] or [`Change::AlterKeyspace`].
+        change: Change,
+        /// The settings that a [`Change`] cannot name.
+        regions: RegionSettings,
+        /// The only epoch in which it may be made.
+        epoch: Option<Epoch>,
+    },
 }
 
 impl ClientRequest {
@@ -120,7 +135,7 @@ impl ClientRequest {
     /// cluster may send it, and for [`Join`](Self::Join), which needs all rights or none.
     pub fn needs(&self) -> Option<(KeyspaceId, Right)> {
         match self {
-            Self::Operate(operation) => {
+            Self::Operate(operation) | Self::OperateAt(operation, _) => {
                 let right = match operation.action {
                     Action::Read { .. } => Right::Read,
                     // The query keeps a write that was not applied from ever being applied.
@@ -128,11 +143,12 @@ impl ClientRequest {
                 };
                 Some((operation.keyspace.owner(), right))
             }
-            Self::Scan(scan) => Some((scan.keyspace.owner(), Right::Read)),
+            Self::Scan(scan) | Self::ScanAt(scan, _) => Some((scan.keyspace.owner(), Right::Read)),
             Self::Upgrade(Upgrade::Show) => None,
-            Self::Drain(_) | Self::Upgrade(_) | Self::ReplicaScan(_) => {
-                Some((KeyspaceId::SYSTEM, Right::Admin))
-            }
+            Self::Drain(_)
+            | Self::Upgrade(_)
+            | Self::ReplicaScan(_)
+            | Self::ChangeRegions { .. } => Some((KeyspaceId::SYSTEM, Right::Admin)),
             Self::Change { change, .. } => Some(change.needs()),
             Self::Topology { .. } | Self::Status | Self::RepairStatus | Self::Join(_) => None,
         }
@@ -235,6 +251,8 @@ pub enum ReplyBody {
     Repair(RepairStatus),
     /// The reply to [`ClientRequest::ReplicaScan`].
     ReplicaPage(ReplicaPage),
+    /// The reply to [`ClientRequest::OperateAt`] that has a receipt.
+    Receipted(Outcome, Box<RegionalReceipt>),
 }
 
 /// A node's reply to a client.

@@ -50,6 +50,7 @@ pub enum Opcode {
     PeerChange = 0x16,
     PeerFindEmpty = 0x17,
     PeerRepair = 0x18,
+    PeerOperateAt = 0x19,
     PeerReply = 0x1f,
     ClientOperate = 0x40,
     ClientScan = 0x41,
@@ -61,11 +62,14 @@ pub enum Opcode {
     ClientUpgrade = 0x47,
     ClientRepair = 0x48,
     ClientReplicaScan = 0x49,
+    ClientOperateAt = 0x4a,
+    ClientScanAt = 0x4b,
+    ClientChangeRegions = 0x4c,
     ClientReply = 0x4f,
 }
 
 impl Opcode {
-    const ALL: [Self; 23] = [
+    const ALL: [Self; 27] = [
         Self::Hello,
         Self::Welcome,
         Self::PeerRegister,
@@ -77,6 +81,7 @@ impl Opcode {
         Self::PeerChange,
         Self::PeerFindEmpty,
         Self::PeerRepair,
+        Self::PeerOperateAt,
         Self::PeerReply,
         Self::ClientOperate,
         Self::ClientScan,
@@ -88,6 +93,9 @@ impl Opcode {
         Self::ClientUpgrade,
         Self::ClientRepair,
         Self::ClientReplicaScan,
+        Self::ClientOperateAt,
+        Self::ClientScanAt,
+        Self::ClientChangeRegions,
         Self::ClientReply,
     ];
 
@@ -116,6 +124,10 @@ impl Opcode {
             Self::PeerRepair
             | Self::ClientUpgrade
             | Self::ClientRepair
+            | Self::PeerOperateAt
+            | Self::ClientOperateAt
+            | Self::ClientScanAt
+            | Self::ClientChangeRegions
             | Self::ClientReplicaScan => Version(2),
         }
     }

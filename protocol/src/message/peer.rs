@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 use crate::id::{DataId, Epoch, KeyspaceId, PartitionId};
 use crate::key::Key;
 use crate::message::repair::{RepairReply, RepairRequest};
-use crate::operation::{Operation, Outcome};
+use crate::operation::{Operation, Outcome, Terms};
+use crate::receipt::RegionalReceipt;
 use crate::register::{RegisterReply, RegisterRequest, View, Want};
 use crate::status::Status;
 use crate::time::{Millis, Stamp};
@@ -179,6 +180,8 @@ pub enum PeerRequest {
     },
     /// Take a step of catch-up or collection.
     Repair(RepairRequest),
+    /// Like [`Operate`](Self::Operate), with the terms of version 2.
+    OperateAt(Operation, Terms),
 }
 
 /// A node's reply to another node.
@@ -225,4 +228,6 @@ pub enum PeerReplyBody {
     },
     /// The reply to [`PeerRequest::Repair`].
     Repair(RepairReply),
+    /// The reply to [`PeerRequest::OperateAt`] that has a receipt.
+    Receipted(Outcome, Box<RegionalReceipt>),
 }

@@ -20,6 +20,7 @@ pub struct HybridClock {
     /// The mark of the node's last life.
     resumes_at: Millis,
     confirmed: bool,
+    confirmed_in_region: bool,
     max_skew: Duration,
 }
 
@@ -63,6 +64,7 @@ impl HybridClock {
             reserve,
             resumes_at: reserve,
             confirmed: false,
+            confirmed_in_region: false,
             max_skew: times.max_clock_skew,
         }
     }
@@ -106,6 +108,17 @@ impl HybridClock {
     /// Whether a majority of the members agrees with this node's time.
     pub fn is_confirmed(&self) -> bool {
         self.confirmed
+    }
+
+    /// Notes whether a majority of this node's region agrees with its time, while the other regions
+    /// cannot be reached.
+    pub fn confirm_in_region(&mut self, confirmed: bool) {
+        self.confirmed_in_region = confirmed;
+    }
+
+    /// Whether the time is good enough to coordinate plain operations (docs/protocol.md 2.7).
+    pub fn is_confirmed_in_region(&self) -> bool {
+        self.confirmed || self.confirmed_in_region
     }
 
     /// Learns a stamp that came from elsewhere. All later stamps of this clock are higher.

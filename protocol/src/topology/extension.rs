@@ -33,6 +33,20 @@ pub struct Extended {
     pub extension: Extension,
 }
 
+impl Extended {
+    /// Checks that nothing in it is newer than its version.
+    pub fn validate(&self) -> Result<(), NeedsFinish> {
+        if self.extension.version < Version::REGIONS
+            && self.topology.assignments.iter().any(|it| it.is_regional())
+        {
+            return self
+                .extension
+                .require(Version::REGIONS, "placing a keyspace by region");
+        }
+        self.extension.validate()
+    }
+}
+
 /// The error for a feature that the cluster's version does not have.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error(

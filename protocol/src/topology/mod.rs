@@ -3,12 +3,15 @@
 //!
 //! The types are in this crate because clients route by them. `dunlin-membership` computes them.
 
+mod assignment;
 mod change;
 mod dropping;
 mod extension;
 mod keyspace;
 mod quorums;
+mod replica_set;
 mod replicas;
+mod replication;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,12 +21,15 @@ use crate::id::{ClusterId, DataId, Epoch, KeyspaceId, NodeId, PartitionId};
 use crate::key::Partitioning;
 use crate::key_prefix::KeyPrefix;
 
+pub use self::assignment::Assignment;
 pub use self::change::{Change, MemberChange, Moving};
 pub use self::dropping::DropWait;
 pub use self::extension::{Extended, Extension, NeedsFinish};
 pub use self::keyspace::{Keyspace, KeyspaceNameError, Setting, Size};
-pub use self::quorums::{MAX_REPLICAS, Quorums, ReplicaSet};
+pub use self::quorums::Quorums;
+pub use self::replica_set::{MAX_REPLICAS, ReplicaSet};
 pub use self::replicas::{Holder, PreferenceList, Replicas};
+pub use self::replication::{RegionSettings, Replication, Serial};
 
 /// A member of the cluster.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
@@ -39,23 +45,14 @@ pub struct Member {
     /// The machine. Several nodes may run on one.
     #[serde(default)]
     pub host: String,
-    /// The member's share of the partitions follows its weight.
+    /// The member's share of the partitions follows its weight. With 0 it holds none, and may
+    /// still keep the topology.
     pub weight: u16,
     /// The data directory. A node with another one is not this member.
     pub data: DataId,
     /// Whether it leaves the cluster. It gets nothing new, and goes once it holds nothing any more.
     #[serde(default)]
     pub is_leaving: bool,
-}
-
-/// The replicas of all partitions, for one replication rule.
-#[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
-pub struct Assignment {
-    /// The number of replicas that each partition should have. It has fewer if there are fewer
-    /// members.
-    pub factor: u8,
-    /// The replicas of each partition, in order.
-    pub partitions: Vec<Replicas>,
 }
 
 /// The members of a cluster, its keyspaces, and the replicas of each partition. A topology never
@@ -205,6 +202,9 @@ impl Topology {
             if holders.is_empty() || nodes.len() != holders.len() {
                 return Some("a partition has no replica, or one twice");
             }
+            if holders.iter().all(|h| h.is_follower) {
+                return Some("a partition has only followers");
+            }
             if holders.iter().any(|h| h.since > replicas.number) {
                 return Some("a replica is newer than the last change of its partition");
             }
@@ -221,6 +221,31 @@ impl Topology {
         let place = self.keyspaces.binary_search_by_key(&id.owner(), |k| k.id);
         let keyspace = place.ok().map(|at| &self.keyspaces[at]);
         keyspace.filter(|keyspace| !self.is_dropping(keyspace))
+    }
+
+    /// Returns how a keyspace is placed by region, or `None` if there is no such keyspace.
+    pub fn replication(&self, id: KeyspaceId) -> Option<&Replication> {
+        Some(&self.assignments[usize::from(self.keyspace(id)?.assignment)].replication)
+    }
+
+    /// Whether a keyspace has no serial operations, and so takes writes that one region confirms.
+    pub fn is_serial_off(&self, id: KeyspaceId) -> bool {
+        self.replication(id)
+            .is_some_and(|it| it.serial == Serial::Off)
+    }
+
+    /// The names of the members' regions, in order.
+    pub fn regions(&self) -> Vec<&str> {
+        let names = self.members.iter().map(|member| &*member.region);
+        names.collect::<BTreeSet<_>>().into_iter().collect()
+    }
+
+    /// Numbers the regions, for [`PreferenceList::in_regions`]. Returns the number of each member's.
+    pub fn region_numbers(&self) -> BTreeMap<NodeId, u16> {
+        let regions = self.regions();
+        let number =
+            |member: &Member| regions.partition_point(|name| **name < *member.region) as u16;
+        self.members.iter().map(|it| (it.id, number(it))).collect()
     }
 
     /// Whether a keyspace may exist in a later topology. One that was dropped never comes back.

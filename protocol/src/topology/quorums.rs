@@ -1,79 +1,10 @@
-//! `Quorums`: which sets of replicas are quorums. A replica's number is its place in the preference
-//! list of its partition.
+//! `Quorums`: which sets of replicas are quorums.
 
-/// Maximum number of replicas of a partition. While they change, old and new ones count together.
-pub const MAX_REPLICAS: usize = 32;
+use super::replica_set::{MAX_REPLICAS, ReplicaSet};
 
-/// A set of replica numbers.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
-pub struct ReplicaSet(u32);
-
-impl ReplicaSet {
-    /// No replica.
-    pub const EMPTY: Self = Self(0);
-
-    /// The replicas 0 to `count - 1`.
-    pub fn first(count: usize) -> Self {
-        assert!(count <= MAX_REPLICAS, "at most {MAX_REPLICAS} replicas");
-        Self(((1u64 << count) - 1) as u32)
-    }
-
-    /// Adds a replica. Returns `false` if it was there already.
-    pub fn insert(&mut self, replica: usize) -> bool {
-        assert!(replica < MAX_REPLICAS, "at most {MAX_REPLICAS} replicas");
-        let before = self.0;
-        self.0 |= 1 << replica;
-        self.0 != before
-    }
-
-    /// Whether the set contains a replica.
-    pub fn contains(self, replica: usize) -> bool {
-        replica < MAX_REPLICAS && self.0 >> replica & 1 == 1
-    }
-
-    /// The number of replicas in the set.
-    pub fn len(self) -> usize {
-        self.0.count_ones() as usize
-    }
-
-    /// Whether the set is empty.
-    pub fn is_empty(self) -> bool {
-        self.0 == 0
-    }
-
-    /// The replicas that are in both sets.
-    pub fn and(self, other: Self) -> Self {
-        Self(self.0 & other.0)
-    }
-
-    /// The replicas that are in this set and not in the other.
-    pub fn without(self, other: Self) -> Self {
-        Self(self.0 & !other.0)
-    }
-
-    /// The replica numbers, in order.
-    pub fn iter(self) -> impl Iterator<Item = usize> {
-        let mut left = self.0;
-        std::iter::from_fn(move || {
-            let next = left.trailing_zeros();
-            left &= left.wrapping_sub(1);
-            (next < u32::BITS).then_some(next as usize)
-        })
-    }
-}
-
-impl FromIterator<usize> for ReplicaSet {
-    fn from_iter<I: IntoIterator<Item = usize>>(replicas: I) -> Self {
-        let mut set = Self::EMPTY;
-        for replica in replicas {
-            set.insert(replica);
-        }
-        set
-    }
-}
-
-/// The quorums of a partition. A quorum is a majority of its replicas. While the replicas change,
-/// it is a majority of the old and of the new ones (docs/protocol.md 1.9).
+/// The quorums of a partition. A quorum is a majority of its replicas, without those that only
+/// follow (docs/protocol.md 2.10). While the replicas change, it is a majority of the old and of
+/// the new ones (1.9).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Quorums {
     old: ReplicaSet,
@@ -81,7 +12,20 @@ pub struct Quorums {
     /// here.
     old_len: usize,
     new: ReplicaSet,
+    /// The old replicas that lost their data.
+    lost: ReplicaSet,
+    /// The old and the new replicas that count for no majority.
+    followers: [ReplicaSet; 2],
+    /// For each replica, the first one of its region.
+    regions: [u8; MAX_REPLICAS],
+    /// The replicas of the regions in which a quorum must have a part, too.
+    each: ReplicaSet,
+    /// Whether that part is a half, which meets every majority, instead of a majority.
+    is_half_enough: bool,
 }
+
+/// Some replicas, and how many of them must be there.
+type Side = (ReplicaSet, usize);
 
 impl Quorums {
     /// The majorities of the replicas 0 to `count - 1`.
@@ -93,34 +37,206 @@ impl Quorums {
     /// The sets that contain a majority of `old_len` replicas, all of them in `old`, and a majority
     /// of `new`.
     pub fn joint(old: ReplicaSet, old_len: usize, new: ReplicaSet) -> Self {
-        Self { old, old_len, new }
+        Self {
+            old,
+            old_len,
+            new,
+            lost: ReplicaSet::EMPTY,
+            followers: [ReplicaSet::EMPTY; 2],
+            regions: [0; MAX_REPLICAS],
+            each: ReplicaSet::EMPTY,
+            is_half_enough: false,
+        }
+    }
+
+    /// Names the old replicas that lost their data.
+    pub(super) fn with_lost(self, lost: ReplicaSet) -> Self {
+        Self { lost, ..self }
+    }
+
+    /// Lets these old and these new replicas count for no majority.
+    #[must_use]
+    pub fn with_followers(self, old: ReplicaSet, new: ReplicaSet) -> Self {
+        Self {
+            followers: [old, new],
+            ..self
+        }
+    }
+
+    /// Names the region of each replica, in their order.
+    #[must_use]
+    pub fn in_regions<T: PartialEq>(mut self, regions: &[T]) -> Self {
+        for (own, region) in self.regions.iter_mut().zip(regions) {
+            *own = regions.iter().position(|it| it == region).unwrap_or(0) as u8;
+        }
+        self
+    }
+
+    /// The quorums that also have a majority of every region.
+    #[must_use]
+    pub fn in_each_region(self) -> Self {
+        Self {
+            each: self.all(),
+            is_half_enough: false,
+            ..self
+        }
+    }
+
+    /// The quorums that also meet every majority of every region. They have all that one region
+    /// has confirmed by itself.
+    #[must_use]
+    pub fn meeting_each_region(self) -> Self {
+        Self {
+            each: self.all(),
+            is_half_enough: true,
+            ..self
+        }
+    }
+
+    /// The sets of old replicas from which a new one may copy (1.9, rule 6). If regions confirm
+    /// writes by themselves, these also meet every majority of each region whose replicas change.
+    #[must_use]
+    pub fn of_old(self, has_local_writes: bool) -> Self {
+        let [followers, _] = self.followers;
+        Self {
+            new: self.old,
+            followers: [followers; 2],
+            each: if has_local_writes {
+                self.changing()
+            } else {
+                ReplicaSet::EMPTY
+            },
+            is_half_enough: true,
+            ..self
+        }
+    }
+
+    /// The sets of new replicas that must have copied before the old ones may go (1.9, rule 5):
+    /// a majority, and one of each region whose replicas change.
+    #[must_use]
+    pub fn of_new(self) -> Self {
+        let [_, followers] = self.followers;
+        Self {
+            old: self.new,
+            old_len: self.new.len(),
+            lost: ReplicaSet::EMPTY,
+            followers: [followers; 2],
+            each: self.changing(),
+            is_half_enough: false,
+            ..self
+        }
+    }
+
+    /// The replicas of the regions in which the old and the new ones differ.
+    fn changing(&self) -> ReplicaSet {
+        let differs =
+            |it: &ReplicaSet| it.and(self.old) != it.and(self.new) || !it.and(self.lost).is_empty();
+        self.regions()
+            .filter(differs)
+            .fold(ReplicaSet::EMPTY, ReplicaSet::or)
+    }
+
+    /// The replicas of each region.
+    fn regions(&self) -> impl Iterator<Item = ReplicaSet> {
+        let known = self.all().or(self.lost).iter();
+        let firsts: ReplicaSet = known.map(|it| usize::from(self.regions[it])).collect();
+        firsts.iter().map(|first| self.region_of(first))
+    }
+
+    /// The replicas that are in one region with this one.
+    pub fn region_of(&self, replica: usize) -> ReplicaSet {
+        let known = self.all().or(self.lost).iter();
+        known
+            .filter(|it| self.regions[*it] == self.regions[replica])
+            .collect()
+    }
+
+    /// Whether the replicas are in several regions.
+    pub fn spans_regions(&self) -> bool {
+        self.regions != [0; MAX_REPLICAS]
+    }
+
+    /// The old and the new replicas that count for a majority, each with the size of that.
+    fn majorities(&self) -> [Side; 2] {
+        let [old, new] = self.followers;
+        let (old_len, new) = (self.old_len - old.len(), self.new.without(new));
+        [
+            (new, new.len() / 2 + 1),
+            (self.old.without(old), old_len / 2 + 1),
+        ]
+    }
+
+    /// The same within a region, in which followers count like others.
+    fn majorities_in(&self, region: ReplicaSet) -> [Side; 2] {
+        let (old, new) = (self.old.and(region), self.new.and(region));
+        [
+            (new, new.len() / 2 + 1),
+            (old, (old.len() + self.lost.and(region).len()) / 2 + 1),
+        ]
+    }
+
+    /// What a quorum needs of single regions. It never needs replicas that a region has lost, or
+    /// does not have yet.
+    fn parts(&self) -> impl Iterator<Item = Side> {
+        let regions = self.regions().filter(|it| !it.and(self.each).is_empty());
+        regions.flat_map(move |region| {
+            let old_len = self.old.or(self.lost).and(region).len();
+            let (old, new) = (self.old.and(region), self.new.and(region));
+            [(new, new.len()), (old, old_len)].map(|(side, len)| {
+                let need = if self.is_half_enough {
+                    len.div_ceil(2)
+                } else {
+                    len / 2 + 1
+                };
+                (side, need.min(side.len()))
+            })
+        })
     }
 
     /// Whether `set` contains a quorum.
     pub fn is_quorum(&self, set: ReplicaSet) -> bool {
-        self.has(set, usize::MAX)
+        let is_met = |(side, need): Side| set.and(side).len() >= need;
+        self.majorities().into_iter().all(is_met)
+            && (self.each.is_empty() || self.parts().all(is_met))
     }
 
     /// Whether `set` contains at least `count` of the old replicas and at least `count` of the new
-    /// ones. A majority is enough even if `count` is higher, so this is for levels below a quorum.
+    /// ones, followers included. A majority is enough even if `count` is higher, so this is for
+    /// levels below a quorum.
     pub fn has(&self, set: ReplicaSet, count: usize) -> bool {
-        let sets = [(self.old, self.old_len), (self.new, self.new.len())];
-        sets.iter()
-            .all(|(s, len)| set.and(*s).len() >= count.min(len / 2 + 1))
+        let (need, have) = self.count(set, count);
+        have >= need
     }
 
     /// Returns how many replicas [`has`](Self::has) needs, and how many of them `set` contains.
     /// While the replicas change, this counts the old or the new ones, whichever lack more.
     pub fn count(&self, set: ReplicaSet, count: usize) -> (usize, usize) {
         let sides = [(self.new, self.new.len()), (self.old, self.old_len)];
-        let sides = sides.map(|(side, len)| (count.min(len / 2 + 1), set.and(side).len()));
-        let lack = |(need, have): &(usize, usize)| *need as isize - *have as isize;
-        sides.into_iter().max_by_key(lack).expect("there are two")
+        most_lacking(sides.map(|(side, len)| (side, count.min(len / 2 + 1))), set)
     }
 
     /// Like [`count`](Self::count), for a quorum.
     pub fn count_quorum(&self, set: ReplicaSet) -> (usize, usize) {
-        self.count(set, usize::MAX)
+        let lacking = self
+            .parts()
+            .filter(|(side, need)| set.and(*side).len() < *need);
+        most_lacking(lacking.chain(self.majorities()), set)
+    }
+
+    /// Like [`count`](Self::count), for a majority of one region.
+    pub fn count_in(&self, region: ReplicaSet, set: ReplicaSet) -> (usize, usize) {
+        most_lacking(self.majorities_in(region), set)
+    }
+
+    /// Whether every majority of a region is a quorum.
+    pub fn is_decided_in(&self, region: ReplicaSet) -> bool {
+        let mut sides = self
+            .majorities()
+            .into_iter()
+            .zip(self.majorities_in(region));
+        sides.all(|((side, need), (local, have))| {
+            !local.is_empty() && have >= need + local.without(side).len()
+        })
     }
 
     /// Whether the replicas that are not in `lost` contain a quorum.
@@ -130,7 +246,29 @@ impl Quorums {
 
     /// All replicas, the old and the new ones.
     pub fn all(&self) -> ReplicaSet {
-        ReplicaSet(self.old.0 | self.new.0)
+        self.old.or(self.new)
+    }
+
+    /// The old replicas that have their data.
+    pub fn old(&self) -> ReplicaSet {
+        self.old
+    }
+
+    /// The new replicas, or the present ones if nothing changes.
+    pub fn target(&self) -> ReplicaSet {
+        self.new
+    }
+
+    /// The replicas that count for no majority, neither as old nor as new ones.
+    pub fn followers(&self) -> ReplicaSet {
+        let [(new, _), (old, _)] = self.majorities();
+        self.all().without(old.or(new))
+    }
+
+    /// Whether no replica comes, goes or changes its role.
+    pub(super) fn is_settled(&self) -> bool {
+        let [old, new] = self.followers;
+        self.old == self.new && self.old_len == self.new.len() && old == new
     }
 
     /// Reorders replicas so that the first ones are a quorum of as few as possible: those that are
@@ -156,8 +294,19 @@ impl Quorums {
 
     /// The number of replicas that a quorum needs, of the larger set while the replicas change.
     pub fn size(&self) -> usize {
-        self.old_len.max(self.new.len()) / 2 + 1
+        let [(_, new), (_, old)] = self.majorities();
+        old.max(new)
     }
+}
+
+/// Returns how many replicas the side needs that lacks most, and how many of them `set` contains.
+fn most_lacking(sides: impl IntoIterator<Item = Side>, set: ReplicaSet) -> (usize, usize) {
+    let counts = sides
+        .into_iter()
+        .map(|(side, need)| (need, set.and(side).len()));
+    counts
+        .max_by_key(|(need, have)| *need as isize - *have as isize)
+        .expect("there are two sides")
 }
 
 #[cfg(test)]

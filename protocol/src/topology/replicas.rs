@@ -1,10 +1,12 @@
 //! `Replicas`: who holds a partition, and who shall hold it (docs/protocol.md 1.9).
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use crate::id::{Epoch, NodeId};
 use crate::mark::Mark;
-use crate::topology::quorums::{Quorums, ReplicaSet};
+use crate::topology::{Quorums, ReplicaSet};
 
 /// A replica of a partition: a member, and the epoch since which it has held the partition without
 /// a break. A node that comes back gets a later epoch. So no replica ever comes back.
@@ -16,6 +18,9 @@ pub struct Holder {
     /// The epoch that made it a replica. 0 if it has forgotten what it held. It then still counts
     /// for the size of a majority.
     pub since: Epoch,
+    /// Whether it gets every request and counts for no quorum, because the keyspace has its home
+    /// in another region. The [`Assignment`](crate::Assignment) encodes this.
+    pub is_follower: bool,
 }
 
 /// Stands for the epoch of a replica that holds nothing any more.
@@ -23,7 +28,11 @@ const NEVER: Epoch = Epoch(0);
 
 impl From<(NodeId, Epoch)> for Holder {
     fn from((node, since): (NodeId, Epoch)) -> Self {
-        Self { node, since }
+        Self {
+            node,
+            since,
+            is_follower: false,
+        }
     }
 }
 
@@ -67,7 +76,7 @@ impl From<Replicas> for Encoded {
 impl Replicas {
     /// Creates replicas that all hold the partition since this epoch.
     pub fn founded(epoch: Epoch, nodes: impl IntoIterator<Item = NodeId>) -> Self {
-        let holder = |node| Holder { node, since: epoch };
+        let holder = |node| Holder::from((node, epoch));
         Self {
             number: epoch,
             old: nodes.into_iter().map(holder).collect(),
@@ -100,11 +109,41 @@ impl Replicas {
         holders.find(|h| h.node == node).map(|h| h.since)
     }
 
+    /// The nodes of the [target](Self::target) that are followers.
+    pub fn followers(&self) -> Vec<NodeId> {
+        let followers = self.target().iter().filter(|holder| holder.is_follower);
+        followers.map(|holder| holder.node).collect()
+    }
+
+    /// Returns how many of the old replicas that are no followers hold the partition and are there,
+    /// and how many such replicas count for the size of a majority.
+    fn count_deciding(&self, is_there: impl Fn(NodeId) -> bool) -> (usize, usize) {
+        let there = self
+            .voters()
+            .filter(|it| !it.is_follower && is_there(it.node));
+        (
+            there.count(),
+            self.old.iter().filter(|it| !it.is_follower).count(),
+        )
+    }
+
     /// Names the nodes that shall hold the partition. Nodes that hold it, or were about to, go on
     /// with what they have. Those in `forgetful` have lost it, and begin anew.
     pub fn retarget(&mut self, epoch: Epoch, nodes: &[NodeId], forgetful: &[NodeId]) {
+        self.retarget_with(epoch, nodes, &[], forgetful);
+    }
+
+    /// Like [`retarget`](Self::retarget), where some of the nodes are followers.
+    pub fn retarget_with(
+        &mut self,
+        epoch: Epoch,
+        nodes: &[NodeId],
+        followers: &[NodeId],
+        forgetful: &[NodeId],
+    ) {
         let holder = |node: &NodeId| Holder {
             node: *node,
+            is_follower: followers.contains(node),
             since: match self.since(*node) {
                 Some(since) if !forgetful.contains(node) => since,
                 _ => epoch,
@@ -146,15 +185,17 @@ impl Replicas {
     /// Whether these nodes have a part in every quorum, and so have all that a quorum confirmed.
     /// Half of the old replicas are enough for that.
     pub fn meets_every_quorum(&self, is_there: impl Fn(NodeId) -> bool) -> bool {
-        2 * self.voters().filter(|holder| is_there(holder.node)).count() >= self.old.len()
+        let (there, all) = self.count_deciding(is_there);
+        2 * there >= all
     }
 
     /// Lets nodes begin anew that may have lost something. If the others are no majority of the
     /// old replicas, they go on alone. If there are no others, the partition begins empty.
     pub fn renew(&mut self, epoch: Epoch, nodes: &[NodeId]) {
         let target: Vec<NodeId> = self.target().iter().map(|holder| holder.node).collect();
+        let followers = self.followers();
         self.give_up(epoch, nodes);
-        self.retarget(epoch, &target, nodes);
+        self.retarget_with(epoch, &target, &followers, nodes);
         if self.old.is_empty() {
             self.finish(epoch);
         }
@@ -175,15 +216,21 @@ impl Replicas {
         if !self.nodes().any(|node| gone.contains(&node)) {
             return;
         }
-        let left = self.voters().filter(|h| !gone.contains(&h.node));
-        if left.count() > self.old.len() / 2 {
+        let (left, all) = self.count_deciding(|node| !gone.contains(&node));
+        if left > all / 2 {
             self.number = epoch;
             return self.silence(gone);
         }
         // One that lost its data has nothing as an old replica.
         let has_data = |h: &Holder| self.since(h.node) == Some(h.since) && !gone.contains(&h.node);
         let left = |holders: &[Holder]| -> Vec<Holder> {
-            holders.iter().copied().filter(has_data).collect()
+            let mut left: Vec<Holder> = holders.iter().copied().filter(has_data).collect();
+            // Followers take the place of a home that is lost.
+            if left.iter().all(|holder| holder.is_follower) {
+                left.iter_mut()
+                    .for_each(|holder| holder.is_follower = false);
+            }
+            left
         };
         let mut old = left(&self.old);
         let mut new = self.new.as_deref().map(left).filter(|new| !new.is_empty());
@@ -229,12 +276,28 @@ impl PreferenceList {
         let place = |holder: &Holder| nodes.iter().position(|node| *node == holder.node);
         let old: ReplicaSet = replicas.voters().filter_map(place).collect();
         let new: ReplicaSet = replicas.target().iter().filter_map(place).collect();
+        let among = |holders: &[Holder], is_it: fn(&&Holder) -> bool| -> ReplicaSet {
+            holders.iter().filter(is_it).filter_map(place).collect()
+        };
+        let followers = |holders| among(holders, |holder| holder.is_follower);
+        let quorums = Quorums::joint(old, replicas.old.len(), new)
+            .with_lost(among(&replicas.old, |holder| holder.since == NEVER))
+            .with_followers(followers(&replicas.old), followers(replicas.target()));
         Self {
-            quorums: Quorums::joint(old, replicas.old.len(), new),
+            quorums,
             replicas: replicas.old.len().max(new.len()),
             number: replicas.number,
             nodes,
         }
+    }
+
+    /// Tells the quorums which replicas share a region. `regions` has a number for each member's
+    /// ([`Topology::region_numbers`](crate::Topology::region_numbers)).
+    #[must_use]
+    pub fn in_regions(mut self, regions: &BTreeMap<NodeId, u16>) -> Self {
+        let regions: Vec<_> = self.nodes.iter().map(|node| regions.get(node)).collect();
+        self.quorums = self.quorums.in_regions(&regions);
+        self
     }
 
     /// Returns a list of one node of this partition, to ask it alone.
@@ -250,12 +313,16 @@ impl PreferenceList {
     /// Whether the same sets of nodes are quorums of both lists. Lists that change are compared
     /// strictly: the order of their nodes must be the same, too.
     pub fn has_quorums_of(&self, other: &Self) -> bool {
-        let is_same = self.quorums == other.quorums && self.replicas == other.replicas;
-        let is_settled = self.quorums == Quorums::majority(self.nodes.len());
-        let mut nodes = self.nodes.iter();
-        is_same
-            && (self.nodes == other.nodes
-                || is_settled && nodes.all(|node| other.nodes.contains(node)))
+        let (own, theirs) = (self.quorums.followers(), other.quorums.followers());
+        let is_alike = |(replica, node): (usize, &NodeId)| {
+            other
+                .number_of(*node)
+                .is_some_and(|it| theirs.contains(it) == own.contains(replica))
+        };
+        let is_settled = self.quorums.is_settled() && other.quorums.is_settled();
+        self.replicas == other.replicas
+            && (self.quorums == other.quorums && self.nodes == other.nodes
+                || is_settled && self.nodes.iter().enumerate().all(is_alike))
     }
 
     /// Returns the number of the replica on a node, or `None` if the node has none.

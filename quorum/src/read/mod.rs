@@ -148,7 +148,7 @@ impl Read {
     /// Takes a replica's answer. Late and repeated answers are ignored.
     pub fn handle(&mut self, now: Tick, replica: usize, answer: Answer) {
         if let Phase::WritingBack(write_back) = &mut self.phase {
-            if write_back.take(replica, &answer, &self.candidates.target().quorums) {
+            if write_back.take(replica, &answer, self.candidates.target()) {
                 self.judge_write_back(now);
             }
             return;
@@ -272,8 +272,9 @@ impl Read {
     fn hedge(&mut self, now: Tick) -> bool {
         match self.phase {
             Phase::Asking => {
-                let replica = self.candidates.next_alive();
-                replica.inspect(|replica| self.ask_one(*replica)).is_some()
+                let spares = self.candidates.spares();
+                spares.iter().for_each(|replica| self.ask_one(*replica));
+                !spares.is_empty()
             }
             Phase::Fetching { .. } => self.fetch_next() || self.replace_holders(now),
             Phase::WritingBack(_) | Phase::Repairing { .. } | Phase::Over => false,

@@ -1,14 +1,17 @@
 //! `WriteBack`: the record that a read writes to all replicas before it answers.
 
 use dunlin_protocol::register::RegisterReply;
-use dunlin_protocol::{Answer, Quorums, Record, ReplicaSet, Status};
+use dunlin_protocol::{Answer, Record, ReplicaSet, Status};
+
+use crate::target::Target;
 
 /// A record on its way to all replicas, because those of a plain key differed (docs/protocol.md
 /// 1.6).
 #[derive(Debug)]
 pub(super) struct WriteBack {
     pub(super) record: Record,
-    /// Replicas that hold exactly this record, as a plain one.
+    /// Replicas that hold exactly this record, as a plain one. In a keyspace without serial
+    /// operations, also those that hold a later one.
     pub(super) equal: ReplicaSet,
     /// Replicas that will not confirm it.
     pub(super) lost: ReplicaSet,
@@ -31,12 +34,13 @@ impl WriteBack {
     }
 
     /// Takes a replica's answer. Returns `false` if it says nothing new.
-    pub(super) fn take(&mut self, replica: usize, answer: &Answer, quorums: &Quorums) -> bool {
+    pub(super) fn take(&mut self, replica: usize, answer: &Answer, target: &Target) -> bool {
         debug_assert!(
             self.equal.and(self.lost).is_empty(),
             "a replica counts once"
         );
-        if !quorums
+        if !target
+            .quorums
             .all()
             .without(self.equal)
             .without(self.lost)
@@ -45,12 +49,15 @@ impl WriteBack {
             return false;
         }
         match answer {
-            Answer::Reply(RegisterReply::Written { stamp }) if *stamp == self.record.stamp => {
+            Answer::Reply(RegisterReply::Written { stamp })
+                if *stamp == self.record.stamp
+                    || *stamp > self.record.stamp && target.is_serial_off =>
+            {
                 self.equal.insert(replica);
                 return true;
             }
             // A higher stamp does not count: the record may have been overwritten before its own
-            // write began.
+            // write began. Only where no proposer could end the read, it has to count.
             Answer::Reply(RegisterReply::Written { .. } | RegisterReply::Refused { .. }) => {
                 self.contended = true
             }

@@ -132,6 +132,8 @@ impl<'a> Model<'a> {
 
     fn target(&self, level: Level, deadline: Tick) -> Target {
         Target {
+            scope: Default::default(),
+            is_serial_off: false,
             quorums: self.quorums,
             replicas: self.replicas(),
             alive: self.quorums.all(),

@@ -371,6 +371,8 @@ fn a_holder_that_hangs_is_replaced() {
 #[test]
 fn too_few_alive() {
     let target = Target {
+        scope: Default::default(),
+        is_serial_off: false,
         quorums: Quorums::majority(3),
         replicas: 3,
         alive: of(&[2]),

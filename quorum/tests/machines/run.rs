@@ -40,6 +40,8 @@ impl Run {
         let replicas = cluster.registers.len();
         let level: Level = level.parse().expect(level);
         let target = Target {
+            scope: Default::default(),
+            is_serial_off: false,
             quorums: Quorums::majority(replicas),
             replicas,
             alive: ReplicaSet::first(replicas),

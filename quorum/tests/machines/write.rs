@@ -40,6 +40,8 @@ impl Does {
 fn write(quorums: Quorums, replicas: usize, alive: ReplicaSet, level: &str, resend: bool) -> Write {
     let level: Level = level.parse().expect(level);
     let target = Target {
+        scope: Default::default(),
+        is_serial_off: false,
         quorums,
         replicas,
         alive,

@@ -6,7 +6,9 @@ use dunlin_protocol::{
     Action, Attributes, ChunkKey, Condition, Edit, Keyspace, KeyspaceId, Level, Manifest, Mark,
     Millis, Mutation, OpId, Operation, Outcome, Partitioning, Stamp, Status, Topology, system,
 };
+use dunlin_protocol::{Consistency, Version};
 
+use super::aim::{level_of, serial_is_off};
 use super::quotas::least_value_len;
 use super::reply::undecided;
 use super::{Context, Coordinator, Requester};
@@ -22,6 +24,7 @@ impl Coordinator {
         &mut self,
         requester: Requester,
         mut operation: Operation,
+        consistency: Option<Consistency>,
         cx: &mut Context<'_>,
     ) -> Result<(Operation, Duration), Outcome> {
         self.check_room(&operation)?;
@@ -45,8 +48,17 @@ impl Coordinator {
         if keyspace.max_value_len > 0 && !operation.keyspace.is_chunks() {
             check_len(keyspace, &mut operation.action, is_retry)?;
         }
+        if let Some(consistency) = consistency {
+            check_version(consistency, cx)?;
+            operation.level = Some(level_of(consistency, operation.action.is_conditional()));
+        }
         let level = operation.level_in(keyspace);
         operation.level = Some(level);
+        let is_serial_off = topology.is_serial_off(operation.keyspace);
+        if is_serial_off && (level == Level::Serial || operation.action.is_conditional()) {
+            return Err(serial_is_off(operation.keyspace, cx));
+        }
+
         let replicas = replicas_of(topology, keyspace);
         if level.need(replicas) > replicas {
             let message =
@@ -54,6 +66,7 @@ impl Coordinator {
             return Err(Outcome::because(Status::InvalidLevel, message));
         }
         if operation.action.is_conditional() && level != Level::Serial {
+            let level = consistency.unwrap_or(level.into());
             let message =
                 format!("a conditional operation is always serial, it cannot run at level {level}");
             return Err(Outcome::because(Status::InvalidLevel, message));
@@ -66,6 +79,9 @@ impl Coordinator {
         let brought = operation.op_id;
         self.check_op_id(&mut operation, cx)?;
         self.observe(brought, cx)?;
+        if is_serial_off && operation.is_foreign {
+            make_plain(&mut operation);
+        }
         // What the nodes need themselves has no quota.
         if matches!(requester, Requester::Client(_)) {
             self.check_quotas(&operation, cx)?;
@@ -127,7 +143,7 @@ impl Coordinator {
     /// Draws the id of a read by a client that has seen `seen`.
     pub(super) fn draw_read_id(&self, seen: Stamp, cx: &mut Context<'_>) -> Result<OpId, Outcome> {
         self.observe(seen, cx)?;
-        if !cx.clock.is_confirmed() {
+        if !cx.clock.is_confirmed_in_region() {
             let message = "this node's time is not confirmed by a majority yet";
             return Err(Outcome::because(Status::NotReady, message));
         }
@@ -229,7 +245,7 @@ impl Coordinator {
             let drawn = cx.clock.draw(wall);
             operation.op_id =
                 drawn.map_err(|error| Outcome::because(Status::NotReady, error.to_string()))?;
-        } else if !cx.clock.is_confirmed() {
+        } else if !cx.clock.is_confirmed_in_region() {
             return Err(Outcome::because(
                 Status::NotReady,
                 "this node's time is not confirmed by a majority yet",
@@ -255,6 +271,32 @@ impl Coordinator {
         }
         Ok(())
     }
+}
+
+/// Checks that all members know a level.
+pub(super) fn check_version(consistency: Consistency, cx: &Context<'_>) -> Result<(), Outcome> {
+    let Some(extension) = cx
+        .placement
+        .extension()
+        .filter(|_| consistency.level().is_none())
+    else {
+        return Ok(());
+    };
+    let known = extension.require(Version::REGIONS, "a level that knows of regions");
+    known.map_err(|error| Outcome::because(Status::InvalidLevel, error.to_string()))
+}
+
+/// Lets a write whose id the application chose go the plain way. Its stamp then depends on what it
+/// writes. So the same write has the same stamp again, and no stamp names two records.
+fn make_plain(operation: &mut Operation) {
+    let write = rmp_serde::to_vec(&(operation.op_id, &operation.action)).expect("memory takes it");
+    let origin = blake3::hash(&write)
+        .as_bytes()
+        .first_chunk()
+        .copied()
+        .map_or(0, u64::from_le_bytes);
+    operation.op_id = Stamp::from_hlc(operation.op_id.hlc(), origin);
+    operation.is_foreign = false;
 }
 
 /// Checks the length of a value by the limit of its keyspace. An append keeps to it when it is

@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
+use dunlin_protocol::message::{PeerReplyBody, ReplyBody};
 use dunlin_protocol::register::{RegisterReply, RegisterRequest};
 use dunlin_protocol::{
     Action, Answer, ChunkKey, Millis, NodeId, Operation, Outcome, Stamp, Status,
 };
+use dunlin_quorum::Scope;
 use dunlin_quorum::{ReadEnding, WriteEnding};
 
 use super::flight::{Flight, Requester};
@@ -103,6 +105,9 @@ impl Coordinator {
         if !matches!(answer, Answer::Refused { .. }) {
             if let Some(requests) = self.requests_mut(number) {
                 requests.note_answer(replica, bytes);
+                if let (Some(node), Answer::Reply(_)) = (node, &answer) {
+                    requests.note_time(node, cx.now.tick.since(sent.at));
+                }
             }
             self.in_flight_bytes = self.in_flight_bytes - before + bytes;
         }
@@ -167,6 +172,9 @@ impl Coordinator {
             return;
         };
         match ending {
+            Ending::Read(ending) if flight.aim.near.is_some_and(|near| !near.accepts(&ending)) => {
+                self.read_surely(number, cx)
+            }
             Ending::Write(WriteEnding::GoSerial { tried }) => {
                 self.go_serial(number, tried, cx);
             }
@@ -215,8 +223,20 @@ impl Coordinator {
             .seen
             .max(outcome.version)
             .max(flight.operation.op_id);
+        if outcome.status == Status::Ok && outcome.number.is_none() {
+            let mut numbers = flight.serial.numbers.iter();
+            outcome.number = numbers.find(|it| it.0 == outcome.version).map(|it| it.1);
+        }
         let list = &flight.requests.list;
         let alive = match cx.peers.alive(list) {
+            // The level has counted those of one region.
+            _ if outcome.status == Status::Unavailable
+                && flight.aim.scope != Scope::All
+                && outcome.counts.alive < outcome.counts.need =>
+            {
+                outcome.counts.alive.into()
+            }
+
             // While the replicas change, only the old or only the new ones may be too few.
             alive if outcome.status == Status::Unavailable && !list.quorums.is_quorum(alive) => {
                 list.quorums.count_quorum(alive).1
@@ -234,14 +254,26 @@ impl Coordinator {
             // It sent nothing, so no reply can be late.
             flight.deadline = cx.now.tick;
         }
-        self.deliver(requester, outcome, cx);
+        if flight.demand.is_none() || !flight.operation.wants_receipt {
+            return self.deliver(requester, outcome, cx);
+        }
+        let receipt = Box::new(flight.regional_receipt(receipt, cx.placement.topology()));
+        match requester {
+            Requester::Client(caller) => {
+                reply::send_body(caller, ReplyBody::Receipted(outcome, receipt), cx)
+            }
+            Requester::Peer(to) => {
+                reply::send_peer(to, PeerReplyBody::Receipted(outcome, receipt), cx)
+            }
+            Requester::Scan { .. } | Requester::Job(..) => self.deliver(requester, outcome, cx),
+        }
     }
 
     /// Gives an outcome to the client, the scan or the job that asked for it.
     pub(super) fn deliver(&mut self, requester: Requester, outcome: Outcome, cx: &mut Context<'_>) {
         match requester {
             Requester::Client(caller) => reply::send(caller, outcome, cx),
-            Requester::Peer(to) => reply::send_peer(to, outcome, cx),
+            Requester::Peer(to) => reply::send_peer(to, PeerReplyBody::Outcome(outcome), cx),
             Requester::Scan { number, row } => self.scan_row(number, row, outcome, cx),
             Requester::Job(id, _) => cx.dispatch.push_outcome(id, outcome),
         }

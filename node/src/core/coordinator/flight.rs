@@ -1,8 +1,11 @@
 //! [`Flight`]: one operation under way, with its machine and the requests that were sent for it.
 
 use dunlin_protocol::{Ballot, Level, Operation, Outcome, Receipt, ReplicaSet, Tick};
+use dunlin_protocol::{RegionAnswers, RegionalReceipt, Stamp, Topology};
+use dunlin_quorum::Scope;
 
 use super::Caller;
+use super::aim::{Aim, Asked, Demand, Near};
 use super::machine::Machine;
 use super::own::Route;
 use super::requests::Requests;
@@ -26,6 +29,9 @@ pub(crate) enum Requester {
 pub(super) struct Flight {
     pub(super) requester: Requester,
     pub(super) operation: Operation,
+    /// The terms of version 2, if the operation came with them.
+    pub(super) demand: Option<Demand>,
+    pub(super) aim: Aim,
     pub(super) requests: Requests,
     pub(super) machine: Machine,
     /// When the operation times out. Once it is answered: when it stops waiting for late replies.
@@ -41,6 +47,19 @@ pub(super) struct Flight {
     pub(super) serial_round_trips: u32,
     /// Whether replicas differed, and had to be made equal.
     pub(super) repaired: bool,
+    /// What the operation keeps from a proposer, or gets from one.
+    pub(super) serial: SerialNotes,
+}
+
+/// What an operation knows of the proposers that it has met.
+#[derive(Default)]
+pub(super) struct SerialNotes {
+    /// Whether a node of this region has handed it over. It may then go on to another region.
+    pub(super) is_from_region: bool,
+    /// The versions that proposals here gave it, each with its sum or length.
+    pub(super) numbers: Vec<(Stamp, i64)>,
+    /// The regions that answered the proposer that decided it.
+    pub(super) regions: Option<Vec<RegionAnswers>>,
 }
 
 impl Flight {
@@ -51,21 +70,25 @@ impl Flight {
     /// value again. On a serial key, other reads have to, unless their level is below the majority
     /// and promises less.
     pub(super) fn decides_expiry(&self, ballot: Ballot) -> bool {
-        let level = self.operation.level;
-        level == Some(Level::Serial)
-            || !ballot.is_zero()
-                && level.is_some_and(|level| level.is_quorum(self.requests.list.replicas))
+        let (level, replicas) = (self.aim.level, self.requests.list.replicas);
+        let is_quorum = level.is_quorum(replicas) && !matches!(self.aim.scope, Scope::Within(_));
+        level == Level::Serial || !ballot.is_zero() && is_quorum
     }
 
     /// Returns what was done for an operation that ends with `outcome`. If another node decided it,
     /// the outcome has the receipt of that node.
     pub(super) fn receipt(&self, outcome: &Outcome) -> Receipt {
         let is_serial = matches!(self.machine, Machine::Proposed(_) | Machine::Handed(_));
-        let level = self.operation.level.filter(|_| !is_serial);
+        let level = match self.aim.scope {
+            _ if is_serial => Level::Serial,
+            // A majority of one region promises no more than that to those who know no regions.
+            Scope::Within(_) => Level::One,
+            _ => self.aim.level,
+        };
         let other = outcome.receipt;
         let replicas = u8::try_from(self.requests.list.replicas);
         Receipt {
-            level: level.unwrap_or(Level::Serial),
+            level,
             confirmed: outcome.counts.got,
             replicas: replicas.unwrap_or(u8::MAX),
             round_trips: self.requests.round_trips
@@ -76,6 +99,29 @@ impl Flight {
         }
     }
 
+    /// Adds the regions that answered to a receipt.
+    pub(super) fn regional_receipt(
+        &mut self,
+        receipt: Receipt,
+        topology: &Topology,
+    ) -> RegionalReceipt {
+        let mut regional = RegionalReceipt::from(receipt);
+        if receipt.level != Level::Serial || self.aim.scope == Scope::EachRegion {
+            regional.consistency = self.aim.name;
+        }
+        regional.regions =
+            (self.serial.regions.take()).unwrap_or_else(|| self.requests.regions(topology));
+        if let Some(Near::Fresh(age)) = self.aim.near {
+            regional.age = Some(age);
+        }
+        regional
+    }
+
+    /// The operation, as far as its aim depends on it.
+    pub(super) fn asked(&self) -> Asked {
+        asked(&self.operation, self.demand)
+    }
+
     /// Whether the operation must be decided here, although its record may be decided already.
     pub(super) fn settles(&self) -> bool {
         matches!(self.requester, Requester::Job(_, Route::Settle))
@@ -84,5 +130,15 @@ impl Flight {
     /// Size of the operation and of the replicas' last answers.
     pub(super) fn byte_len(&self) -> usize {
         self.operation.byte_len() + self.requests.byte_len()
+    }
+}
+
+/// An admitted operation, as far as its aim depends on it.
+pub(super) fn asked(operation: &Operation, demand: Option<Demand>) -> Asked {
+    Asked {
+        keyspace: operation.keyspace,
+        level: operation.level.unwrap_or(Level::Serial),
+        is_write: operation.action.is_write(),
+        demand,
     }
 }

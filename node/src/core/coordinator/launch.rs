@@ -12,7 +12,9 @@ use dunlin_storage::{Found, KeyRef, ReadError};
 use crate::core::replica::Work;
 
 use super::admission::no_keyspace;
+use super::aim::{Aim, Demand};
 use super::flight::{Flight, Requester};
+use super::flight::{SerialNotes, asked};
 use super::machine::{Machine, is_serial, plain_machine};
 use super::requests::Requests;
 use super::{Context, Coordinator, Owner, Route};
@@ -29,12 +31,14 @@ impl Coordinator {
         &mut self,
         requester: Requester,
         operation: Operation,
+        demand: Option<Demand>,
         cx: &mut Context<'_>,
     ) {
-        match self.admit(requester, operation, cx) {
+        let consistency = demand.and_then(|it| it.terms.consistency);
+        match self.admit(requester, operation, consistency, cx) {
             Ok((operation, timeout)) => {
                 let deadline = cx.now.tick + timeout;
-                self.launch(requester, operation, deadline, cx);
+                self.launch(requester, (operation, demand), deadline, cx);
             }
             Err(refused) => self.deliver(requester, refused, cx),
         }
@@ -44,7 +48,7 @@ impl Coordinator {
     pub(super) fn launch(
         &mut self,
         requester: Requester,
-        operation: Operation,
+        (operation, demand): (Operation, Option<Demand>),
         deadline: Tick,
         cx: &mut Context<'_>,
     ) {
@@ -56,26 +60,37 @@ impl Coordinator {
             let outcome = no_keyspace(operation.keyspace, cx.placement.topology());
             return self.deliver(requester, outcome, cx);
         };
+        let aim = match Aim::first(asked(&operation, demand), &list, cx) {
+            Ok(aim) => aim,
+            Err(refused) => return self.deliver(requester, refused, cx),
+        };
         let number = cx.dispatch.draw(Owner::Operation);
         let must_propose = matches!(requester, Requester::Job(_, Route::Settle));
         let machine = match self.superseded_before(&operation, partition, &list, None, cx) {
             Ok(Some(newer)) => return self.deliver(requester, superseded(newer), cx),
             Ok(None) if must_propose => None,
-            Ok(None) => plain_machine(&operation, &list, deadline, operation.tried, cx),
+            Ok(None) => plain_machine(&operation, (&aim, &list), deadline, operation.tried, cx),
             // Each write would wait for the check in vain.
             Err(Cold) if cx.peers.avoidance.reads_slowly() => {
-                plain_machine(&operation, &list, deadline, operation.tried, cx)
+                plain_machine(&operation, (&aim, &list), deadline, operation.tried, cx)
             }
             Err(Cold) => match cx.replica.defer(check_of(number, partition, &operation)) {
                 Ok(()) => Some(Machine::Checking {
                     until: cx.now.tick + CHECK_TIMEOUT,
                 }),
                 // This node's disk hangs. The other replicas may still take the write.
-                Err(_) => plain_machine(&operation, &list, deadline, operation.tried, cx),
+                Err(_) => plain_machine(&operation, (&aim, &list), deadline, operation.tried, cx),
             },
         };
         let tried = operation.tried;
-        self.take_off(number, requester, operation, list, deadline, cx);
+        self.take_off(
+            number,
+            requester,
+            (operation, demand),
+            (aim, list),
+            deadline,
+            cx,
+        );
         self.go_with(number, machine, tried, cx);
         self.drive(number, cx);
     }
@@ -85,17 +100,23 @@ impl Coordinator {
         &mut self,
         number: u64,
         requester: Requester,
-        operation: Operation,
-        list: PreferenceList,
+        (operation, demand): (Operation, Option<Demand>),
+        (aim, list): (Aim, PreferenceList),
         deadline: Tick,
         cx: &Context<'_>,
     ) {
         let (keyspace, key) = (operation.keyspace, operation.key.clone());
         let partition = cx.placement.partition_of(keyspace, &key);
-        let requests = Requests::new(keyspace, key, partition, list);
+        let mut requests = Requests::new(keyspace, key, partition, list);
+        if demand.is_some() && operation.wants_receipt {
+            requests.time_answers();
+        }
         let flight = Flight {
             requester,
             operation,
+            demand,
+            aim,
+            serial: SerialNotes::default(),
             requests,
             machine: Machine::Checking { until: deadline },
             deadline,
@@ -163,8 +184,23 @@ impl Coordinator {
         };
         let list = &flight.requests.list;
         let tried = flight.operation.tried;
-        let machine = plain_machine(&flight.operation, list, flight.deadline, tried, cx);
+        let machine = plain_machine(
+            &flight.operation,
+            (&flight.aim, list),
+            flight.deadline,
+            tried,
+            cx,
+        );
         self.go_with(number, machine, tried, cx);
+    }
+
+    /// Reads again at a level that needs no luck, after the near replicas have not done.
+    pub(super) fn read_surely(&mut self, number: u64, cx: &mut Context<'_>) {
+        if let Some(flight) = self.flights.get_mut(&number) {
+            flight.aim = Aim::sure(flight.operation.keyspace, cx);
+            flight.requests.end_round_trip();
+            self.begin(number, cx);
+        }
     }
 
     /// Returns the stamp of a version that beats this plain write although it was stored before the

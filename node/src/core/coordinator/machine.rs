@@ -1,10 +1,11 @@
 //! [`Machine`]: the state machine that carries out one operation, whichever kind it is.
 
+use crate::core::coordinator::aim::{Aim, plan_read};
 use dunlin_protocol::register::RegisterRequest;
 use dunlin_protocol::{
     Action, Content, Level, Millis, Mutation, Operation, PreferenceList, Record, Stamp, Tick,
 };
-use dunlin_quorum::{Read, ReadEnding, Target, Write, WriteEnding};
+use dunlin_quorum::{Read, ReadEnding, Write, WriteEnding};
 
 use super::Context;
 use super::serial::HandOver;
@@ -86,7 +87,7 @@ pub(super) fn is_serial(operation: &Operation) -> bool {
 /// sent before. Returns `None` if the operation takes the serial path.
 pub(super) fn plain_machine(
     operation: &Operation,
-    list: &PreferenceList,
+    (aim, list): (&Aim, &PreferenceList),
     deadline: Tick,
     tried: bool,
     cx: &Context<'_>,
@@ -94,14 +95,7 @@ pub(super) fn plain_machine(
     if is_serial(operation) {
         return None;
     }
-    let level = operation.level?;
-    let target = Target {
-        quorums: list.quorums,
-        replicas: list.replicas,
-        alive: cx.peers.alive(list),
-        level,
-        deadline,
-    };
+    let target = aim.target(operation.keyspace, list, deadline, cx);
     // However slow a replica has been, enough time must be left to do without it.
     let hurry = deadline.since(cx.now.tick) / 4;
     match &operation.action {
@@ -113,11 +107,7 @@ pub(super) fn plain_machine(
             Some(Machine::Write(write))
         }
         Action::Read { value } => {
-            let order = cx.peers.order_for_read(list, level);
-            let speculate_after = cx
-                .peers
-                .speculate_after(list, &order, level.need(target.replicas))
-                .min(hurry);
+            let (order, speculate_after) = plan_read(&target, list, cx);
             let mut read = Read::new(target, &order, *value, speculate_after);
             read.start(cx.now.tick);
             Some(Machine::Read(read))

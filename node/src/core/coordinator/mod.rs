@@ -7,6 +7,7 @@
 //! out here, too ([`own`]).
 
 mod admission;
+mod aim;
 mod drive;
 mod flight;
 mod launch;
@@ -19,6 +20,7 @@ mod requests;
 mod scan;
 mod serial;
 
+pub(crate) use aim::Demand;
 pub(crate) use flight::Requester;
 pub(crate) use own::{OwnOperation, Route};
 pub(crate) use quotas::own_sizes;
@@ -50,7 +52,7 @@ pub struct CoordinatorConfig {
     pub max_in_flight_bytes: usize,
     /// How long an answered operation stays for late replies.
     pub straggle: Duration,
-    /// How long a Paxos round waits for a quorum before the next one starts.
+    /// How long a Paxos round waits for a quorum before the next one starts, at least.
     pub round_timeout: Duration,
     /// Minimum number of earlier operations that a serial record remembers.
     pub lineage: usize,
@@ -109,6 +111,7 @@ pub(crate) struct Coordinator {
     /// Size of the keys and values in all flights and scans.
     in_flight_bytes: usize,
     serial: SerialKeys,
+    contention: serial::Contention,
     quotas: Quotas,
 }
 
@@ -124,6 +127,7 @@ impl Coordinator {
             finished: 0,
             in_flight_bytes: 0,
             serial: SerialKeys::default(),
+            contention: serial::Contention::default(),
             quotas: Quotas::default(),
         }
     }

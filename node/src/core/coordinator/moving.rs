@@ -3,6 +3,7 @@
 use dunlin_protocol::{Mark, Outcome, ReplicaSet, Status};
 
 use super::admission::no_keyspace;
+use super::aim::{Aim, Demand};
 use super::flight::Requester;
 use super::launch::list_for;
 use super::machine::{Machine, plain_machine};
@@ -26,12 +27,7 @@ impl Coordinator {
         let proposers = self.serial.iter().filter(|(_, key)| is_over(&key.requests));
         let proposers: Vec<u64> = proposers.map(|(number, _)| number).collect();
         for number in proposers {
-            if let Some(mut key) = self.serial.remove(number) {
-                self.in_flight_bytes -= key.requests.forget_answers();
-                if let Some(timer) = key.timer {
-                    cx.dispatch.cancel_timer(timer, number);
-                }
-            }
+            self.drop_proposer(number, cx);
         }
         for (number, tried) in flights {
             self.move_flight(number, tried, cx);
@@ -42,8 +38,18 @@ impl Coordinator {
         }
     }
 
+    /// Forgets a proposer, as if this node had crashed.
+    pub(super) fn drop_proposer(&mut self, number: u64, cx: &mut Context<'_>) {
+        if let Some(mut key) = self.serial.remove(number) {
+            self.in_flight_bytes -= key.requests.forget_answers();
+            if let Some(timer) = key.timer {
+                cx.dispatch.cancel_timer(timer, number);
+            }
+        }
+    }
+
     /// Whether an operation may have been tried by now.
-    fn has_tried(&self, number: u64) -> bool {
+    pub(super) fn has_tried(&self, number: u64) -> bool {
         let Some(flight) = self.flights.get(&number) else {
             return false;
         };
@@ -84,10 +90,26 @@ impl Coordinator {
             self.answer(number, outcome, cx);
             return self.remove_flight(number, cx);
         };
+        // The watermark was that of a replica that this node may no longer be.
+        flight.demand = flight.demand.map(|it| Demand { fresh: None, ..it });
+        flight.aim = match Aim::first(flight.asked(), &list, cx) {
+            Ok(aim) => aim,
+            Err(refused) => {
+                let outcome = reply::undecided(refused.status, refused.message, tried);
+                self.answer(number, outcome, cx);
+                return self.remove_flight(number, cx);
+            }
+        };
         Mark::ReplicasChanged.meet();
         self.in_flight_bytes -= flight.byte_len();
         let is_plain = matches!(flight.machine, Machine::Write(_) | Machine::Read(_));
-        let machine = plain_machine(&flight.operation, &list, flight.deadline, tried, cx);
+        let machine = plain_machine(
+            &flight.operation,
+            (&flight.aim, &list),
+            flight.deadline,
+            tried,
+            cx,
+        );
         flight.requests = flight.requests.moved_to(list);
         flight.handed_to = ReplicaSet::EMPTY;
         flight.in_doubt |= tried && !flight.operation.tried;

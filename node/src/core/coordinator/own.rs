@@ -46,7 +46,7 @@ impl Coordinator {
         );
         if let Route::Only(_) = own.route {
             operation.level = Some(Level::One);
-            return self.operate(requester, operation, cx);
+            return self.operate(requester, operation, None, cx);
         }
         if operation.op_id.is_zero() {
             match self.draw_read_id(Stamp::ZERO, cx) {
@@ -54,7 +54,7 @@ impl Coordinator {
                 Err(refused) => return self.deliver(requester, refused, cx),
             }
         }
-        self.launch(requester, operation, cx.now.tick + timeout, cx);
+        self.launch(requester, (operation, None), cx.now.tick + timeout, cx);
     }
 }
 

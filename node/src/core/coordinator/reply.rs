@@ -42,11 +42,11 @@ pub(crate) fn tell(to: ReplyTo, outcome: Outcome, cx: &mut Context<'_>) {
 }
 
 /// Sends an outcome to the node that handed the operation over.
-pub(super) fn send_peer(to: ReplyTo, outcome: Outcome, cx: &mut Context<'_>) {
+pub(super) fn send_peer(to: ReplyTo, body: PeerReplyBody, cx: &mut Context<'_>) {
     let reply = PeerReply {
         now: cx.now.wall,
         epoch: cx.placement.epoch(),
-        body: PeerReplyBody::Outcome(outcome),
+        body,
     };
     cx.out.reply_peer(to, &reply);
 }
@@ -55,7 +55,7 @@ pub(super) fn send_peer(to: ReplyTo, outcome: Outcome, cx: &mut Context<'_>) {
 pub(super) fn send_body(caller: Caller, body: ReplyBody, cx: &mut Context<'_>) {
     let held = cx.now.tick.since(caller.since);
     let status = match &body {
-        ReplyBody::Outcome(outcome) => outcome.status,
+        ReplyBody::Outcome(outcome) | ReplyBody::Receipted(outcome, _) => outcome.status,
         _ => Status::Ok,
     };
     cx.counters.answered(caller.kind, status, held);

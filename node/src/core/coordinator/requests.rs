@@ -1,5 +1,6 @@
 //! [`Requests`]: the requests about one key that wait for the answers of its replicas.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use dunlin_protocol::message::{PeerRequest, RegisterCall};
@@ -7,6 +8,7 @@ use dunlin_protocol::register::RegisterRequest;
 use dunlin_protocol::{
     Key, KeyspaceId, Millis, NodeId, PartitionId, PreferenceList, ReplicaSet, Tick,
 };
+use dunlin_protocol::{RegionAnswers, Topology};
 
 use super::RequestId;
 
@@ -30,6 +32,9 @@ pub(super) struct Requests {
     pub(super) round_trips: u32,
     /// Size of each replica's last answer. The machine has forgotten the earlier ones.
     answer_bytes: Vec<usize>,
+    /// The nodes that have answered, and how long each took the last time. Only a receipt needs
+    /// that.
+    took: Option<Vec<(NodeId, Duration)>>,
 }
 
 /// A request that waits for its answer.
@@ -77,6 +82,7 @@ impl Requests {
             asked: ReplicaSet::EMPTY,
             round_trips: 0,
             answer_bytes: vec![0; list.nodes.len()],
+            took: None,
             list,
         }
     }
@@ -87,6 +93,7 @@ impl Requests {
         Self {
             sequence: self.sequence,
             round_trips: self.round_trips,
+            took: self.took.as_ref().map(|_| Vec::new()),
             ..Self::new(self.keyspace, self.key.clone(), self.partition, list)
         }
     }
@@ -184,10 +191,40 @@ impl Requests {
         }
     }
 
+    /// Lets the answers be timed from now on.
+    pub(super) fn time_answers(&mut self) {
+        self.took.get_or_insert_default();
+    }
+
+    /// Notes how long a node took for its last answer.
+    pub(super) fn note_time(&mut self, node: NodeId, time: Duration) {
+        if let Some(took) = &mut self.took {
+            took.retain(|(other, _)| *other != node);
+            took.push((node, time));
+        }
+    }
+
+    /// The regions whose replicas have answered, the nearest first.
+    pub(super) fn regions(&self, topology: &Topology) -> Vec<RegionAnswers> {
+        let mut regions = BTreeMap::<&str, RegionAnswers>::new();
+        for (node, time) in self.took.iter().flatten() {
+            let name = topology.member(*node).map_or("", |member| &member.region);
+            let answers = regions
+                .entry(name)
+                .or_insert_with(|| RegionAnswers::none(name));
+            answers.replicas += 1;
+            answers.round_trip = answers.round_trip.max(*time);
+        }
+        let mut regions = Vec::from_iter(regions.into_values());
+        regions.sort_by_key(|answers| answers.round_trip);
+        regions
+    }
+
     /// Notes that the machine has forgotten all answers. Returns their size.
     pub(super) fn forget_answers(&mut self) -> usize {
         let bytes = self.byte_len();
         self.answer_bytes.fill(0);
+        self.took = None;
         bytes
     }
 

@@ -114,7 +114,8 @@ impl Gossip {
         let members = members(&placement);
         let mut swim = Swim::new(me, life.boot, seed, SwimConfig::default());
         swim.set_members(&members);
-        let timekeeper = Timekeeper::new(clocks(me, &placement).len(), times);
+        let mut timekeeper = Timekeeper::new(clocks(me, &placement).len(), times);
+        timekeeper.set_region(near_clocks(me, &placement));
         let mut gossip = Self {
             me,
             data,
@@ -315,6 +316,8 @@ impl Gossip {
         self.swim.announce_epoch(self.placement.epoch());
         self.timekeeper
             .set_members(&clocks(self.me, &self.placement));
+        self.timekeeper
+            .set_region(near_clocks(self.me, &self.placement));
     }
 
     /// Takes the next step of the founding, if it is due.
@@ -565,6 +568,13 @@ fn clocks(me: NodeId, placement: &Placement) -> Vec<NodeId> {
     let staying = placement.topology().staying().map(|member| member.id);
     let others = staying.filter(|node| *node != me);
     others.chain([me]).collect()
+}
+
+/// The others of these in this node's region, or `None` if all are there.
+fn near_clocks(me: NodeId, placement: &Placement) -> Option<Vec<NodeId>> {
+    let others = clocks(me, placement).into_iter().filter(|node| *node != me);
+    let (near, far): (Vec<_>, Vec<_>) = others.partition(|node| placement.share_region(*node, me));
+    (!far.is_empty()).then_some(near)
 }
 
 fn members(placement: &Placement) -> Vec<NodeId> {

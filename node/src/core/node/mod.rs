@@ -162,9 +162,13 @@ impl Node {
     }
 
     /// Returns whether the node coordinates operations. Its cluster must be founded, and a majority
-    /// must have confirmed its clock.
+    /// must have confirmed its clock. In a region that is cut off, a majority of that will do.
     pub fn is_ready(&self) -> bool {
-        self.gossip.is_founded() && self.clock.is_confirmed() && self.reserve_asked.is_some()
+        let has_time = match self.clock.is_confirmed() {
+            true => self.reserve_asked.is_some(),
+            false => self.clock.is_confirmed_in_region(),
+        };
+        self.gossip.is_founded() && has_time
     }
 
     /// The node's present life, as it tells its peers.
@@ -419,6 +423,10 @@ impl Node {
         let time = self.time(now);
         let confirmed = self.gossip.timekeeper().confirmed() && !self.clock.is_resuming(time);
         self.clock.confirm(confirmed);
+        let in_region = !confirmed
+            && self.gossip.timekeeper().confirmed_in_region(now.tick)
+            && !self.clock.is_resuming(time);
+        self.clock.confirm_in_region(in_region);
         self.replica.set_time(now.tick, confirmed);
     }
 

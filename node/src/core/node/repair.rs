@@ -1,5 +1,6 @@
 //! What a node tells of catch-up and collection.
 
+use dunlin_protocol::Operation;
 use dunlin_protocol::message::{RepairStatus, Unit};
 use dunlin_protocol::{NodeId, Now, Tick};
 
@@ -29,6 +30,20 @@ impl Node {
             .map(|it| (it.name.to_owned(), it.running as u64, it.waiting as u64))
             .collect();
         status
+    }
+
+    /// The watermark `fresh` for the key of an operation.
+    pub(super) fn fresh_for(&self, operation: &Operation) -> Option<Tick> {
+        let keyspace = operation.keyspace;
+        let partition = self
+            .gossip
+            .placement()
+            .partition_of(keyspace, &operation.key);
+        self.watermarks(Unit {
+            keyspace,
+            partition,
+        })
+        .0
     }
 
     /// The watermarks `fresh` and `complete` of a unit, by the node's monotonic clock. The node

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use dunlin_protocol::Terms;
 use dunlin_protocol::message::{
     ClientReply, ClientRequest, PeerReply, PeerReplyBody, PeerRequest, RepairRequest, ReplyBody,
 };
@@ -11,6 +12,7 @@ use dunlin_protocol::{
     Change, Epoch, KeyspaceId, NodeId, Now, Operation, Outcome, Rights, Status, Version,
 };
 
+use crate::core::coordinator::Demand;
 use crate::core::coordinator::{Caller, Requester};
 use crate::core::counters::RequestKind;
 use crate::core::dispatch::{Reply, RequestId};
@@ -60,7 +62,10 @@ impl Node {
         }
         let answered = match request {
             PeerRequest::Operate(operation) => {
-                return self.serve_handed(judging, to, operation, out);
+                return self.serve_handed(judging, (from, to), operation, None, out);
+            }
+            PeerRequest::OperateAt(operation, terms) => {
+                return self.serve_handed(judging, (from, to), operation, Some(terms), out);
             }
             PeerRequest::Register(_)
             | PeerRequest::Scan(_)
@@ -116,11 +121,18 @@ impl Node {
     }
 
     /// Hands an operation of another node's client to the coordinator.
-    fn serve_handed(&mut self, now: Now, to: ReplyTo, operation: Operation, out: &mut dyn Outbox) {
+    fn serve_handed(
+        &mut self,
+        now: Now,
+        (from, to): (NodeId, ReplyTo),
+        operation: Operation,
+        terms: Option<Terms>,
+        out: &mut dyn Outbox,
+    ) {
         let status = match self.gossip.is_founded() {
             true if !self.is_stopping && !self.is_drained => {
                 return self.with_coordinator(now, out, |coordinator, cx| {
-                    coordinator.serve(to, operation, cx)
+                    coordinator.serve((from, to), operation, terms, cx)
                 });
             }
             true => Status::ShuttingDown,
@@ -139,7 +151,11 @@ impl Node {
         out: &mut dyn Outbox,
     ) {
         let is_work = match &request {
-            ClientRequest::Operate(_) | ClientRequest::Scan(_) => true,
+            ClientRequest::Operate(_)
+            | ClientRequest::OperateAt(..)
+            | ClientRequest::Scan(_)
+            | ClientRequest::ScanAt(..)
+            | ClientRequest::ChangeRegions { .. } => true,
             // There may be no other node that could do a recovery.
             ClientRequest::Change { change, .. } => !matches!(change, Change::Recover { .. }),
             _ => false,
@@ -160,22 +176,35 @@ impl Node {
             let outcome = Outcome::because(status, why);
             return self.reply_client(now, to, ReplyBody::Outcome(outcome), out);
         }
-        let caller = |kind| Caller {
+        let kind = RequestKind::of(&request, self.gossip.placement().topology());
+        let caller = || Caller {
             to,
             since: now.tick,
-            kind,
+            kind: kind.expect("requests for keys have a kind"),
+        };
+        let waiter = |epoch| Waiter {
+            to,
+            since: now.tick,
+            epoch,
+            raise: None,
         };
         match request {
             ClientRequest::Operate(operation) => {
-                let topology = self.gossip.placement().topology();
-                let requester =
-                    Requester::Client(caller(RequestKind::of_operation(&operation, topology)));
-                self.with_coordinator(now, out, |c, cx| c.operate(requester, operation, cx));
+                let requester = Requester::Client(caller());
+                self.with_coordinator(now, out, |c, cx| c.operate(requester, operation, None, cx));
+            }
+            ClientRequest::OperateAt(operation, terms) => {
+                let (requester, fresh) = (Requester::Client(caller()), self.fresh_for(&operation));
+                let demand = Some(Demand { terms, fresh });
+                self.with_coordinator(now, out, |c, cx| {
+                    c.operate(requester, operation, demand, cx)
+                });
             }
             ClientRequest::Scan(scan) => {
-                let topology = self.gossip.placement().topology();
-                let caller = caller(RequestKind::of_scan(&scan, topology));
-                self.with_coordinator(now, out, |c, cx| c.scan(caller, scan, cx))
+                self.with_coordinator(now, out, |c, cx| c.scan(caller(), scan, None, cx))
+            }
+            ClientRequest::ScanAt(scan, at) => {
+                self.with_coordinator(now, out, |c, cx| c.scan(caller(), scan, Some(at), cx))
             }
             ClientRequest::Topology { epoch } => {
                 let newer = self.gossip.placement().epoch() > epoch;
@@ -186,18 +215,17 @@ impl Node {
                 };
                 self.reply_client(now, to, ReplyBody::Topology(topology), out);
             }
-            ClientRequest::Change { change, epoch } => {
-                let since = now.tick;
-                let client = Some(Waiter {
-                    to,
-                    since,
-                    epoch,
-                    raise: None,
-                });
-                self.with_jobs(now, out, |jobs, cx| {
-                    jobs.topology.want_change(change, client, cx)
-                });
-            }
+            ClientRequest::Change { change, epoch } => self.with_jobs(now, out, |jobs, cx| {
+                jobs.topology.want_change(change, Some(waiter(epoch)), cx)
+            }),
+            ClientRequest::ChangeRegions {
+                change,
+                regions,
+                epoch,
+            } => self.with_jobs(now, out, |jobs, cx| {
+                jobs.topology
+                    .want_keyspace(change, regions, waiter(epoch), cx)
+            }),
             ClientRequest::Upgrade(step) => self.upgrade(now, to, step, out),
             ClientRequest::Drain(is_drained) => {
                 self.is_drained = is_drained;

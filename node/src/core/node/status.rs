@@ -208,6 +208,10 @@ impl Node {
                 return (Health::Suspect, reason);
             }
         }
+        if !self.clock.is_confirmed() {
+            let reason = "only its own region has confirmed its clock, so it decides no serial operations: check the connections to the other regions";
+            return (Health::Lagging, reason.to_owned());
+        }
         match self.backlog.age(now.tick) {
             age if age >= LAGGING_AFTER => {
                 let reason = format!(

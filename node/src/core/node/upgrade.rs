@@ -66,8 +66,10 @@ impl Node {
         request: &ClientRequest,
     ) -> Option<(Status, String)> {
         let keyspace = match request {
-            ClientRequest::Operate(operation) => operation.keyspace,
-            ClientRequest::Scan(scan) => scan.keyspace,
+            ClientRequest::Operate(operation) | ClientRequest::OperateAt(operation, _) => {
+                operation.keyspace
+            }
+            ClientRequest::Scan(scan) | ClientRequest::ScanAt(scan, _) => scan.keyspace,
             _ => return None,
         };
         let placement = self.gossip.placement();

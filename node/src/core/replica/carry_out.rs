@@ -182,6 +182,14 @@ impl Replica {
         if call.number != number {
             return Err(other_number(call.partition, call.number, number));
         }
+        if let RegisterRequest::Prepare { .. } = call.request
+            && placement.topology().is_serial_off(call.keyspace)
+        {
+            return Err(refuse(
+                Status::InvalidLevel,
+                "the keyspace has no serial operations",
+            ));
+        }
         let suspects = self.store.engine.suspect_partitions();
         let may_vote = !suspects.contains(call.partition);
         let stores = stores_only(&call.request) && !self.renewed.contains(&call.partition);

@@ -232,6 +232,7 @@ impl Replica {
             | PeerRequest::Found { .. }
             | PeerRequest::Ping
             | PeerRequest::Change(_)
+            | PeerRequest::OperateAt(..)
             | PeerRequest::Operate(_) => None,
         }
     }

@@ -113,7 +113,7 @@ impl Task {
     /// The keyspace that the task drops, if it does.
     pub(super) fn drops(&self) -> Option<KeyspaceId> {
         match self {
-            Self::Change(Change::DropKeyspace(keyspace)) => Some(*keyspace),
+            Self::Change(Change::DropKeyspace(keyspace), _) => Some(*keyspace),
             _ => None,
         }
     }

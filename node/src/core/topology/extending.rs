@@ -33,7 +33,7 @@ pub(super) fn extend(
 
 /// Encodes a proposal. Refuses one that no node would decode.
 pub(super) fn encode(next: &Extended) -> Result<Bytes, Outcome> {
-    if let Err(error) = next.extension.validate() {
+    if let Err(error) = next.validate() {
         return Err(Outcome::because(
             Status::PreconditionFailed,
             error.to_string(),

@@ -16,7 +16,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem::discriminant;
 use std::time::Duration;
 
-use dunlin_membership::{Chore, Losses, decode_extended, is_void, next_topology};
+use dunlin_membership::{Chore, Losses, decode_extended, is_void, next_topology_with};
+use dunlin_protocol::RegionSettings;
 use dunlin_protocol::{
     Action, Attributes, Change, Condition, Content, Epoch, Extended, Key, KeyspaceId, Mark, Moving,
     Mutation, NodeId, OpId, Outcome, Status, Tick, Topology, Version,
@@ -45,14 +46,14 @@ struct Wanted {
 
 /// What makes the next topology.
 enum Task {
-    Change(Change),
+    Change(Change, RegionSettings),
     Chore(Chore),
 }
 
 impl From<Change> for Wanted {
     /// A change for which nobody waits.
     fn from(change: Change) -> Self {
-        let task = Task::Change(change);
+        let task = Task::Change(change, RegionSettings::default());
         Self { task, to: None }
     }
 }
@@ -138,17 +139,44 @@ impl Reconfigurer {
         {
             return answer(to, outcome, cx);
         }
-        if self.wanted.len() >= MAX_WANTED {
-            let message = "too many changes of the topology wait";
-            return answer(to, Outcome::because(Status::Overloaded, message), cx);
-        }
+
         let task = match change {
             Change::Recover { gone, .. } if gone.is_empty() => {
                 let damaged = self.soundness().stuck(cx.me, cx.placement.topology());
                 Task::Chore(Chore::GiveUpDamaged(damaged))
             }
-            change => Task::Change(change),
+            change => Task::Change(change, RegionSettings::default()),
         };
+        self.want(task, to, cx);
+    }
+
+    /// Takes a change of a keyspace that has settings for regions.
+    pub(crate) fn want_keyspace(
+        &mut self,
+        change: Change,
+        regions: RegionSettings,
+        to: Waiter,
+        cx: &mut JobContext<'_, '_>,
+    ) {
+        if !matches!(
+            change,
+            Change::CreateKeyspace { .. } | Change::AlterKeyspace { .. }
+        ) {
+            let message = "only a keyspace has settings for regions";
+            return answer(
+                Some(to),
+                Outcome::because(Status::InvalidArgument, message),
+                cx,
+            );
+        }
+        self.want(Task::Change(change, regions), Some(to), cx);
+    }
+
+    fn want(&mut self, task: Task, to: Option<Waiter>, cx: &mut JobContext<'_, '_>) {
+        if self.wanted.len() >= MAX_WANTED {
+            let message = "too many changes of the topology wait";
+            return answer(to, Outcome::because(Status::Overloaded, message), cx);
+        }
         self.wanted.push_back(Wanted { task, to });
         self.next_change(cx);
     }
@@ -332,12 +360,12 @@ impl Reconfigurer {
             let message = "the change had to wait for too long, and was not made";
             return self.end_change(Outcome::because(Status::Timeout, message), cx);
         }
-        if let Task::Change(Change::Recover { gone, epoch }) = &wanted.task
+        if let Task::Change(Change::Recover { gone, epoch }, _) = &wanted.task
             && let Some(refusal) = refuse_recovery(present, gone, *epoch, cx)
         {
             return self.end_change(refusal, cx);
         }
-        if let Task::Change(Change::CreateKeyspace { name, .. }) = &wanted.task
+        if let Task::Change(Change::CreateKeyspace { name, .. }, _) = &wanted.task
             && let Some(old) = present.dropping_keyspaces().find(|k| k.name == *name)
         {
             let knows = |node, epoch| cx.peers.has_epoch(node, epoch);
@@ -346,7 +374,7 @@ impl Reconfigurer {
             let outcome = Outcome::because(Status::PreconditionFailed, wait.unwrap_or_else(soon));
             return self.end_change(outcome, cx);
         }
-        let is_alter = matches!(wanted.task, Task::Change(Change::AlterKeyspace { .. }));
+        let is_alter = matches!(wanted.task, Task::Change(Change::AlterKeyspace { .. }, _));
         let epoch = wanted.to.and_then(|waiter| waiter.epoch);
         let peers = &*cx.peers;
         let missing = |topology: &Topology| {
@@ -354,7 +382,7 @@ impl Reconfigurer {
         };
         let raise = wanted.to.and_then(|waiter| waiter.raise);
         let next = match &wanted.task {
-            Task::Change(change) => next_topology(present, change),
+            Task::Change(change, regions) => next_topology_with(present, change, regions),
             Task::Chore(chore) => chore.next_topology(present),
         };
         match next.map(|next| extending::extend(whole, next, raise)) {

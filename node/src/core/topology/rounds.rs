@@ -85,7 +85,7 @@ impl Reconfigurer {
             self.wanted.push_back(change.into());
             self.next_change(cx);
         }
-        if let Some(chore) = self.soundness().do_without(topology, now) {
+        if let Some(chore) = self.soundness().do_without(cx.placement, now) {
             self.want_chore(chore, cx);
         }
     }
@@ -154,7 +154,11 @@ impl Reconfigurer {
                 new.iter().partition(|holder| nodes.contains(&holder.node));
             // Without a new replica that has not started yet, there would be a copy too few for
             // ever.
-            missing.retain(|holder| cx.peers.is_alive(holder.node) || !old.contains(holder));
+            let is_old = |new: &Holder| {
+                old.iter()
+                    .any(|it| (it.node, it.since) == (new.node, new.since))
+            };
+            missing.retain(|holder| cx.peers.is_alive(holder.node) || !is_old(holder));
             // A damaged one cannot copy, or has lost what it had copied. It begins anew.
             let soundness = &self.soundness;
             let is_sound = |it: &&Holder| !soundness.is_damaged(it.node, **moving, replicas);
@@ -163,7 +167,11 @@ impl Reconfigurer {
             // One that died since may never come back with its copy, and the old replicas forget
             // theirs.
             copied.retain(|holder| cx.peers.is_alive(holder.node));
-            copied.len() > new.len() / 2 && missing.is_empty()
+            let list = cx.placement.list_of(replicas);
+            let copied = copied
+                .iter()
+                .filter_map(|holder| list.number_of(holder.node));
+            missing.is_empty() && list.quorums.of_new().is_quorum(copied.collect())
         };
         let copied = self.copied.iter().filter(is_finished);
         copied.map(|(moving, _)| *moving).collect()

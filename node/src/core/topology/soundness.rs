@@ -4,7 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use dunlin_membership::Placement;
 use dunlin_membership::{Chore, can_do_without};
+use dunlin_protocol::Serial;
 use dunlin_protocol::{Moving, NodeId, PartitionId, Replicas, Tick, Topology};
 
 use crate::core::peers::Peers;
@@ -157,8 +159,10 @@ impl Soundness {
     }
 
     /// Returns the chore that gives partitions a quorum again which lack it only because members
-    /// that leave are down, if there are any.
-    pub(super) fn do_without(&self, topology: &Topology, now: Tick) -> Option<Chore> {
+    /// that leave are down, if there are any. Where regions confirm writes by themselves, it also
+    /// frees the copies that would wait for such members for ever.
+    pub(super) fn do_without(&self, placement: &Placement, now: Tick) -> Option<Chore> {
+        let topology = placement.topology();
         let leaving = topology.members.iter().filter(|member| member.is_leaving);
         let mut gone: Vec<NodeId> = leaving.map(|member| member.id).collect();
         gone.retain(|node| self.has_been(*node, false, GONE_AFTER, now));
@@ -177,9 +181,14 @@ impl Soundness {
                     self.has_been(node, true, REPORTED_WITHIN, now)
                         && !self.is_damaged(node, moving, replicas)
                 };
-                if !replicas.has_quorum(|node| !gone.contains(&node))
-                    && can_do_without(replicas, &gone, is_there)
-                {
+                let lacks_sources = || {
+                    let list = placement.list_of(replicas);
+                    let left = (0..list.nodes.len()).filter(|it| !gone.contains(&list.nodes[*it]));
+                    !list.quorums.of_old(true).is_quorum(left.collect())
+                };
+                let is_stuck = !replicas.has_quorum(|node| !gone.contains(&node))
+                    || of.replication.serial == Serial::Off && lacks_sources();
+                if is_stuck && can_do_without(replicas, &gone, is_there) {
                     partitions.push(moving);
                 }
             }

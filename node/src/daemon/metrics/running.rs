@@ -134,7 +134,11 @@ fn write_requests(page: &mut Page, node: &NodeMetrics) {
 fn labels_of(kind: &RequestKind) -> Labels {
     vec![
         ("operation", kind.operation.to_owned()),
-        ("level", kind.level.to_string()),
+        (
+            "level",
+            kind.regional
+                .map_or_else(|| kind.level.to_string(), str::to_owned),
+        ),
     ]
 }
 

@@ -120,7 +120,7 @@ impl ClientStream {
 /// Returns whether a reply only carries data. The client may then hear that nothing was done.
 fn is_dispensable(reply: &ClientReply) -> bool {
     match &reply.body {
-        ReplyBody::Outcome(outcome) => outcome.content.is_some(),
+        ReplyBody::Outcome(outcome) | ReplyBody::Receipted(outcome, _) => outcome.content.is_some(),
         ReplyBody::Page(_)
         | ReplyBody::ReplicaPage(_)
         | ReplyBody::Topology(_)

@@ -170,6 +170,8 @@ impl Coordinator {
         let (quorums, all) = (terms.quorums, terms.quorums.all());
         let tick = Tick(0);
         let target = |level| Target {
+            scope: Default::default(),
+            is_serial_off: false,
             quorums,
             replicas: all.len(),
             alive: all,

@@ -7,6 +7,7 @@ use dunlin_protocol::{
 use dunlin_quorum::Scan;
 
 use crate::core::coordinator::Caller;
+use crate::core::coordinator::Demand;
 use crate::core::dispatch::RequestId;
 
 /// Size in bytes at which a page is full. A page must fit a frame.
@@ -22,6 +23,7 @@ pub(in super::super) struct ScanFlight {
     pub(super) op_id: OpId,
     pub(super) request: ScanRequest,
     pub(super) level: Level,
+    pub(super) demand: Option<Demand>,
     pub(super) deadline: Tick,
     /// From this time on nothing new is begun for a page that has advanced. The client goes on from
     /// its cursor.

@@ -13,9 +13,12 @@ use std::time::Duration;
 
 use dunlin_protocol::message::{EntryView, ReplyBody, ScanCursor, ScanRequest};
 use dunlin_protocol::{Answer, Content, Outcome, PartitionId, Status};
+use dunlin_protocol::{Consistency, Terms};
 use dunlin_quorum::ScanEffect;
 
+use super::admission::check_version;
 use super::admission::{LONGEST_TIMEOUT, no_keyspace, replicas_of};
+use super::aim::{Aim, Demand, level_of};
 use super::requests::replica_of;
 use super::{Caller, Context, Coordinator, Owner, Reply, RequestId, reply};
 use flight::RowState;
@@ -25,7 +28,13 @@ const PAGE_ENTRIES: u32 = 4096;
 
 impl Coordinator {
     /// Checks a client's scan and starts it.
-    pub(crate) fn scan(&mut self, caller: Caller, mut request: ScanRequest, cx: &mut Context<'_>) {
+    pub(crate) fn scan(
+        &mut self,
+        caller: Caller,
+        mut request: ScanRequest,
+        consistency: Option<Consistency>,
+        cx: &mut Context<'_>,
+    ) {
         let refuse = |outcome: Outcome, cx: &mut Context<'_>| reply::send(caller, outcome, cx);
         if self.in_flight() >= self.config.max_in_flight {
             return refuse(Outcome::of(Status::Overloaded), cx);
@@ -55,7 +64,20 @@ impl Coordinator {
             partition: first,
             after: None,
         });
-        let level = reply::scan_level(request.level.unwrap_or(keyspace.read_level));
+        if let Some(Err(refused)) = consistency.map(|it| check_version(it, cx)) {
+            return refuse(refused, cx);
+        }
+        let level = consistency.map(|it| level_of(it, false)).or(request.level);
+        let level = reply::scan_level(level.unwrap_or(keyspace.read_level));
+        // A page has many keys, and many replicas. So no session or watermark vouches for it.
+        let consistency = consistency.map(|it| match it {
+            Consistency::Session | Consistency::Bounded(_) => Aim::sure(request.keyspace, cx).name,
+            other => other,
+        });
+        let demand = consistency.map(|it| Demand {
+            terms: Terms::of(Some(it)),
+            fresh: None,
+        });
         let replicas = replicas_of(topology, keyspace);
         if level.need(replicas) > replicas {
             let message =
@@ -76,6 +98,7 @@ impl Coordinator {
             caller,
             op_id,
             level,
+            demand,
             deadline: cx.now.tick + timeout,
             good_enough: cx.now.tick + timeout / 2,
             last_call: cx.now.tick + timeout * 3 / 4,

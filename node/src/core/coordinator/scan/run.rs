@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use dunlin_protocol::message::{EntryView, PeerRequest, ReplicaScan, ScanCursor};
 use dunlin_protocol::{Action, Key, Mark, Outcome, PartitionId, Status};
-use dunlin_quorum::{PageRequest, Scan, ScanEnding, ScanItem, ScanPlan, Target};
+use dunlin_quorum::{PageRequest, Scan, ScanEnding, ScanItem, ScanPlan};
 
 use super::PAGE_ENTRIES;
 use super::flight::{PAGE_BYTES, Row, RowState, Run};
+use crate::core::coordinator::aim::{Aim, Asked, plan_read};
 use crate::core::coordinator::own::own_operation;
 use crate::core::coordinator::requests::request_id;
 use crate::core::coordinator::{Context, Coordinator, Requester, reply};
@@ -41,26 +42,23 @@ impl Coordinator {
             };
             (last, highest) = (partition, highest.max(next.number));
         }
-        let (order, alive) = (
-            cx.peers.order_for_read(&list, scan.level),
-            cx.peers.alive(&list),
-        );
+        let asked = Asked {
+            keyspace,
+            level: scan.level,
+            is_write: false,
+            demand: scan.demand,
+        };
+        let target = match Aim::first(asked, &list, cx) {
+            Ok(aim) => aim.target(keyspace, &list, scan.deadline, cx),
+            Err(refused) => return scan.failed = Some(refused),
+        };
+        let (order, speculate_after) = plan_read(&target, &list, cx);
         let limit = scan.stride.max(scan.request.limit - scan.found as u32);
         let from = at.clone();
         let after = at.after.map(|key| (at.partition, key));
-        let target = Target {
-            quorums: list.quorums,
-            replicas: list.replicas,
-            alive,
-            level: scan.level,
-            deadline: scan.deadline,
-        };
         let plan = ScanPlan {
             target,
-            speculate_after: cx
-                .peers
-                .speculate_after(&list, &order, scan.level.need(list.replicas))
-                .min(scan.deadline.since(cx.now.tick) / 4),
+            speculate_after,
             order,
             want_value: !scan.request.keys_only,
             wall: scan.op_id.wall(),
@@ -218,7 +216,7 @@ impl Coordinator {
         let action = Action::Read { value: true };
         let timeout = Duration::from_millis(u64::from(scan.request.timeout_millis));
         let operation = own_operation(keyspace, key, level, op_id, action, timeout, cx);
-        let deadline = scan.deadline;
-        self.launch(requester, operation, deadline, cx);
+        let (demand, deadline) = (scan.demand, scan.deadline);
+        self.launch(requester, (operation, demand), deadline, cx);
     }
 }

@@ -4,10 +4,14 @@ use std::time::Duration;
 
 use dunlin_protocol::message::PeerRequest;
 use dunlin_protocol::{Answer, Mark, Operation, Outcome, Status, Tick};
+use dunlin_protocol::{Consistency, NodeId, Terms, Version};
 use dunlin_quorum::Latency;
+use dunlin_quorum::Scope;
 
 use crate::core::coordinator::admission::no_keyspace;
+use crate::core::coordinator::aim::{Aim, Demand};
 use crate::core::coordinator::flight::Requester;
+use crate::core::coordinator::flight::asked;
 use crate::core::coordinator::machine::Machine;
 use crate::core::coordinator::{Context, Coordinator, Owner, Reply, reply};
 use crate::core::reply_to::ReplyTo;
@@ -54,11 +58,16 @@ impl Coordinator {
         // Enough time must be left for another node.
         let list = &flight.requests.list;
         let patience = cx.peers.proposer_patience(list, to).min(left / 4);
+        // A far node is called at once, or finding it dead would take two waits.
+        let is_called = !cx.placement.share_region(to, self.me);
+        if is_called {
+            cx.tell(to, &PeerRequest::Ping);
+        }
         flight.machine = Machine::Handed(HandOver {
             replica,
             tried,
             since: now,
-            is_called: false,
+            is_called,
             patience,
             until: now + patience,
         });
@@ -69,12 +78,32 @@ impl Coordinator {
             timeout_millis: u32::try_from((left - travel).as_millis()).unwrap_or(u32::MAX),
             ..flight.operation.clone()
         };
-        cx.send(to, id, &PeerRequest::Operate(operation));
+        let has_terms = cx
+            .placement
+            .extension()
+            .is_some_and(|it| it.version >= Version::REGIONS);
+        let request = match flight.demand.filter(|_| has_terms) {
+            // Only `each-quorum` asks more of a proposer than the operation's level says.
+            Some(_) => PeerRequest::OperateAt(
+                operation,
+                Terms::of(
+                    (flight.aim.scope == Scope::EachRegion).then_some(Consistency::EachQuorum),
+                ),
+            ),
+            None => PeerRequest::Operate(operation),
+        };
+        cx.send(to, id, &request);
         self.set_timer(number, cx);
     }
 
     /// Decides an operation that another node has handed over.
-    pub(crate) fn serve(&mut self, to: ReplyTo, operation: Operation, cx: &mut Context<'_>) {
+    pub(crate) fn serve(
+        &mut self,
+        (from, to): (NodeId, ReplyTo),
+        operation: Operation,
+        terms: Option<Terms>,
+        cx: &mut Context<'_>,
+    ) {
         let requester = Requester::Peer(to);
         let timeout = match self.admit_handed(&operation, cx) {
             Ok(_) if cx.peers.avoidance.steps_down() => {
@@ -100,7 +129,22 @@ impl Coordinator {
         };
         let (number, tried) = (cx.dispatch.draw(Owner::Operation), operation.tried);
         let deadline = cx.now.tick + timeout;
-        self.take_off(number, requester, operation, list, deadline, cx);
+        let demand = terms.map(|terms| Demand { terms, fresh: None });
+        let aim = match Aim::first(asked(&operation, demand), &list, cx) {
+            Ok(aim) => aim,
+            Err(refused) => return self.deliver(requester, refused, cx),
+        };
+        self.take_off(
+            number,
+            requester,
+            (operation, demand),
+            (aim, list),
+            deadline,
+            cx,
+        );
+        if let Some(flight) = self.flights.get_mut(&number) {
+            flight.serial.is_from_region = cx.placement.share_region(from, self.me);
+        }
         self.go_serial(number, tried, cx);
     }
 
@@ -112,11 +156,18 @@ impl Coordinator {
         reply: Reply,
         cx: &mut Context<'_>,
     ) {
-        let Some(flight) = self.flights.get(&number) else {
+        let Some(flight) = self.flights.get_mut(&number) else {
             return;
         };
         let Machine::Handed(handed) = flight.machine else {
             return;
+        };
+        let reply = match reply {
+            Reply::Receipted(outcome, receipt) => {
+                flight.serial.regions = Some(receipt.regions);
+                Reply::Outcome(outcome)
+            }
+            reply => reply,
         };
         if handed.replica != replica {
             return self.answered_late(number, reply, cx);

@@ -2,18 +2,27 @@
 //!
 //! All serial operations on a key should meet at one proposer, which decides them together. This is
 //! the key's first live replica. [`hand_over`] gives an operation to that node and [`proposing`] to
-//! the proposer of this one.
+//! the proposer of this one. Where the replicas are in several regions, each region has a proposer
+//! of its own, unless there is [`contention`].
 
+mod contention;
 mod hand_over;
 mod key;
 mod proposing;
 
+pub(super) use contention::Contention;
 pub(super) use hand_over::{HandOver, is_answer};
 pub(super) use key::SerialKeys;
 
 use dunlin_protocol::{Failure, Mark, Outliers};
+use dunlin_protocol::{Outcome, ReplicaSet};
+use dunlin_quorum::Scope;
 
+use super::aim::serial_is_off;
+use super::flight::Flight;
 use super::flight::Requester;
+use super::machine::Machine;
+use super::requests::Requests;
 use super::{Context, Coordinator, reply};
 
 /// How many nodes get an operation before this one decides it.
@@ -25,14 +34,30 @@ impl Coordinator {
         let Some(flight) = self.flights.get(&number) else {
             return;
         };
+        let keyspace = flight.operation.keyspace;
+        if cx.placement.topology().is_serial_off(keyspace) {
+            let outcome = match flight.requester {
+                Requester::Job(..) => serial_is_off(keyspace, cx),
+                _ => Outcome::because(
+                    reply::timeout(flight.operation.action.is_write()),
+                    "the key changes faster than it can be read",
+                ),
+            };
+            self.answer(number, outcome, cx);
+            return self.set_timer(number, cx);
+        }
         let list = &flight.requests.list;
         let alive = cx.peers.alive(list);
         // Another node may not know yet which members keep the topology that a job has read.
         let is_own = matches!(flight.requester, Requester::Peer(_) | Requester::Job(..));
-        if (!tried || is_own) && !list.quorums.is_quorum(alive) {
+        let quorums = match flight.aim.scope {
+            Scope::EachRegion if !tried => list.quorums.in_each_region(),
+            _ => list.quorums,
+        };
+        if (!tried || is_own) && !quorums.is_quorum(alive) {
             // Without a quorum a promise would achieve nothing, but turn the key serial. If another
             // node has handed the operation over, it knows whether that was tried, and goes on.
-            let (need, alive) = list.quorums.count_quorum(alive);
+            let (need, alive) = quorums.count_quorum(alive);
             let failure = Failure::Unavailable { need, alive };
             let outcome = reply::of_failure(failure, flight.operation.action.is_write());
             self.answer(number, outcome, cx);
@@ -42,15 +67,85 @@ impl Coordinator {
         if list.nodes.iter().any(|node| proposers.is_avoided(*node)) {
             cx.ping(&list.nodes, Outliers::PROBE_GAP);
         }
-        let handed_to = flight.handed_to;
-        let mut others = (0..list.nodes.len()).filter(|r| !handed_to.contains(*r));
-        let first = others.find(|r| cx.peers.is_responsive(list.nodes[*r]));
-        match first.filter(|replica| list.nodes[*replica] != self.me) {
-            Some(replica) if !is_own && handed_to.len() < MOST_HAND_OVERS => {
+        match self.other_proposer(flight, cx) {
+            Some(replica) => {
                 Mark::HandedOver.meet();
                 self.hand_over(number, replica, tried, cx);
             }
-            _ => self.propose(number, tried, cx),
+            None => self.propose(number, tried, cx),
+        }
+    }
+
+    /// Returns the replica whose node should decide an operation, or `None` for this node.
+    fn other_proposer(&self, flight: &Flight, cx: &Context<'_>) -> Option<usize> {
+        let Requests {
+            keyspace,
+            key,
+            list,
+            ..
+        } = &flight.requests;
+        let (followers, near) = (list.quorums.followers(), || {
+            cx.placement.near(list, self.me)
+        });
+        let is_local = list.quorums.spans_regions()
+            && followers.is_empty()
+            && !self.contention.has(*keyspace, key, cx.now.tick);
+        let open = if is_local {
+            near()
+        } else {
+            ReplicaSet::first(list.nodes.len())
+        };
+        let mut others = open.without(followers).without(flight.handed_to).iter();
+        let first = others.find(|replica| cx.peers.is_responsive(list.nodes[*replica]))?;
+        let may_leave = match flight.requester {
+            Requester::Client(_) | Requester::Scan { .. } => true,
+            // It stays in the region to which it goes, and so never comes back.
+            Requester::Peer(_) => flight.serial.is_from_region && !near().contains(first),
+            Requester::Job(..) => false,
+        };
+        (may_leave && list.nodes[first] != self.me && flight.handed_to.len() < MOST_HAND_OVERS)
+            .then_some(first)
+    }
+
+    /// Hands the operations of a proposer that was outbid to the key's first replica, if the other
+    /// proposer may be in another region. Across an ocean, two would hinder each other for long.
+    fn yield_key(&mut self, key: u64, cx: &mut Context<'_>) {
+        let Some(serial) = self.serial.get(key) else {
+            return;
+        };
+        let requests = &serial.requests;
+        let (quorums, first) = (requests.list.quorums, requests.list.nodes[0]);
+        if !serial.proposer.is_outbid()
+            || !quorums.spans_regions()
+            || !quorums.followers().is_empty()
+            || first == self.me
+        {
+            return;
+        }
+        self.contention
+            .note(requests.keyspace, &requests.key, cx.now.tick);
+        let is_its = |flight: &Flight| {
+            !flight.answered && matches!(flight.machine, Machine::Proposed(its) if its == key)
+        };
+        let flights = || self.flights.iter().filter(|(_, flight)| is_its(flight));
+        if flights().any(|(_, flight)| self.other_proposer(flight, cx).is_none()) {
+            return;
+        }
+        let state = |(number, _): (&u64, _)| {
+            (
+                *number,
+                self.has_tried(*number),
+                serial.proposer.numbers_of(*number),
+            )
+        };
+        let left: Vec<_> = flights().map(state).collect();
+        self.drop_proposer(key, cx);
+        for (number, tried, numbers) in left {
+            if let Some(flight) = self.flights.get_mut(&number) {
+                flight.in_doubt |= tried && !flight.operation.tried;
+                flight.serial.numbers.extend(numbers);
+            }
+            self.go_serial(number, tried, cx);
         }
     }
 }

@@ -3,6 +3,7 @@
 use dunlin_paxos::{Attempt, Config, Effect, Ending, Proposer};
 use dunlin_protocol::register::RegisterRequest;
 use dunlin_protocol::{Answer, Level};
+use dunlin_quorum::Scope;
 
 use super::key::SerialKey;
 use crate::core::coordinator::drive::SOONEST;
@@ -37,8 +38,10 @@ impl Coordinator {
         let replicas = serial.requests.list.replicas;
         let need = match operation.level.filter(|_| operation.action.is_write()) {
             _ if flight.settles() => usize::MAX,
+            Some(_) if flight.aim.scope == Scope::EachRegion => Attempt::EACH_REGION,
             Some(Level::All) if replicas > 1 => usize::MAX,
-            level => level.map_or(0, |level| level.need(replicas)),
+            Some(Level::Count(count)) => count.get().into(),
+            _ => 0,
         };
         let attempt = Attempt {
             action: operation.action.clone(),
@@ -48,9 +51,14 @@ impl Coordinator {
             wants_current: operation.wants_current,
         };
         let list = &serial.requests.list;
-        let mut order = cx.peers.order(list).into_iter();
+        let mut order = cx.peers.order_for_read(list, true).into_iter();
         let nearest = order.find(|r| cx.peers.is_alive(list.nodes[*r]));
         serial.proposer.set_nearest(nearest.unwrap_or(0));
+        let (quorum, farthest) = cx.peers.round_trips(list);
+        serial.proposer.set_round_trips(quorum, farthest);
+        if flight.demand.is_some() && operation.wants_receipt {
+            serial.requests.time_answers();
+        }
         flight.machine = Machine::Proposed(key);
         self.set_timer(number, cx);
         self.serial.wake(key);
@@ -174,6 +182,10 @@ impl Coordinator {
                     if let Some(flight) = self.flights.get_mut(&number) {
                         flight.serial_round_trips += round_trips;
                         flight.repaired |= repaired;
+                        if flight.demand.is_some() && flight.operation.wants_receipt {
+                            flight.serial.regions =
+                                Some(serial.requests.regions(cx.placement.topology()));
+                        }
                     }
                     endings.push((number, ending, in_doubt, confirmed));
                 }
@@ -184,6 +196,7 @@ impl Coordinator {
             self.end_serial(number, key, ending, in_doubt, confirmed, cx);
         }
         self.set_serial_timer(key, cx);
+        self.yield_key(key, cx);
     }
 
     /// Answers an operation that its proposer has ended.

@@ -5,6 +5,7 @@ use std::time::Duration;
 use dunlin_membership::Placement;
 use dunlin_protocol::message::{KeyspaceRepair, Unit};
 use dunlin_protocol::{Canary, NodeId, ReplicaSet, Tick};
+use dunlin_protocol::{PreferenceList, Quorums};
 
 use super::CatchUp;
 use super::cursors::UnitState;
@@ -25,9 +26,10 @@ impl UnitState {
             true => own,
             false => self.cursor(node)?.covered,
         };
+        let quorums = vouching(unit, list, cx);
         let is_fresh = |time: &Tick| {
             let replicas = (0..list.nodes.len()).filter(|r| covered(list.nodes[*r]) >= Some(*time));
-            list.quorums.is_quorum(replicas.collect::<ReplicaSet>())
+            quorums.is_quorum(replicas.collect::<ReplicaSet>())
                 || Canary::FreshWithoutQuorum.is_planted()
         };
         let times = || self.peers.iter().map(|it| it.covered).chain([own]);
@@ -45,12 +47,24 @@ impl UnitState {
         let can_help =
             |node| cx.peers.is_alive(node) && !self.cursor(node).is_some_and(|it| it.is_withheld);
         is_old && {
-            let replicas = cx
-                .placement
-                .topology()
-                .replicas(unit.keyspace, unit.partition);
-            replicas.is_some_and(|it| it.new.is_none() && it.has_quorum(can_help))
+            let topology = cx.placement.topology();
+            let replicas = topology.replicas(unit.keyspace, unit.partition);
+            let list = cx.placement.preference_list(unit.keyspace, unit.partition);
+            replicas.is_some_and(|it| it.new.is_none())
+                && list.is_some_and(|list| {
+                    let helping = (0..list.nodes.len()).filter(|it| can_help(list.nodes[*it]));
+                    vouching(unit, list, cx).is_quorum(helping.collect())
+                })
         }
+    }
+}
+
+/// The sets of replicas that together have every write for which `fresh` vouches. A majority of all
+/// replicas can miss a write that one region has confirmed.
+fn vouching(unit: Unit, list: &PreferenceList, cx: &Context<'_>) -> Quorums {
+    match cx.placement.topology().is_serial_off(unit.keyspace) {
+        true => list.quorums.meeting_each_region(),
+        false => list.quorums,
     }
 }
 

@@ -159,11 +159,13 @@ impl Transfers {
             let Some(replicas) = replicas.filter(|r| r.number == moving.number) else {
                 continue;
             };
+            let list = cx.placement.list_of(replicas);
             let is_empty = |keyspace: &KeyspaceId| {
                 let nodes = search.empty.get(&(partition, *keyspace));
                 nodes.is_some_and(|nodes| {
-                    let old = replicas.voters().filter(|h| nodes.contains(&h.node));
-                    old.count() > replicas.old.len() / 2
+                    let empty = nodes.iter().filter_map(|node| list.number_of(*node));
+                    let old = list.quorums.of_old(topology.is_serial_off(*keyspace));
+                    old.is_quorum(empty.collect())
                 })
             };
             let mut filled = search.keyspaces.clone();

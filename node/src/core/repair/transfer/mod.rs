@@ -14,8 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use dunlin_protocol::{
-    Change, Key, KeyspaceId, Mark, Moving, NodeId, Outcome, PreferenceList, Quorums, ReplicaSet,
-    Tick, Topology,
+    Change, Key, KeyspaceId, Mark, Moving, NodeId, Outcome, PreferenceList, Quorums, Tick, Topology,
 };
 use dunlin_quorum::{CopyEffect, PartitionCopy};
 
@@ -267,17 +266,13 @@ impl Transfers {
             let list = keyspaces
                 .first()
                 .and_then(|keyspace| cx.placement.preference_list(*keyspace, moving.partition));
-            let replicas = keyspaces.first().and_then(|keyspace| {
-                let topology = cx.placement.topology();
-                topology.replicas(*keyspace, moving.partition)
-            });
-            let (Some(list), Some(replicas)) = (list.cloned(), replicas) else {
+            let Some(list) = list.cloned() else {
                 self.done.insert(moving, Safety::Written);
                 continue;
             };
-            let voters = replicas.voters().filter_map(|h| list.number_of(h.node));
-            let voters: ReplicaSet = voters.collect();
-            let old = Quorums::joint(voters, replicas.old.len(), voters);
+            let old = list
+                .quorums
+                .of_old(cx.placement.topology().is_serial_off(keyspaces[0]));
             let number = cx.dispatch.draw(OWNER);
             let mut flight = Transfer {
                 copy: PartitionCopy::new(old, None),
@@ -343,7 +338,8 @@ fn resume(flight: &mut Transfer, silent: &BTreeSet<NodeId>, cx: &Context<'_>) {
     let order = cx.peers.order(&flight.list).into_iter();
     let order = order.filter(|r| old.contains(*r) && cx.peers.is_alive(nodes[*r]));
     let mut order: Vec<usize> = order.collect();
-    order.sort_by_key(|r| silent.contains(&nodes[*r]));
+    let followers = flight.old.followers();
+    order.sort_by_key(|r| (followers.contains(*r), silent.contains(&nodes[*r])));
     // Otherwise the first replica that is busy would void the answers of the others again.
     flight.busy_since = None;
     flight.copy.resume(order);

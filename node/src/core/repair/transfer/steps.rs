@@ -200,7 +200,9 @@ impl Transfers {
             return;
         };
         if !matches!(outcome.status, Status::Ok | Status::NotFound) {
-            if !flight.list.quorums.is_quorum(cx.peers.alive(&flight.list)) {
+            // Where no proposer can be asked, the copy reads the key again.
+            let is_off = cx.placement.topology().is_serial_off(flight.keyspace());
+            if is_off || !flight.list.quorums.is_quorum(cx.peers.alive(&flight.list)) {
                 // This may last, and other partitions need its place.
                 flight.copy.interrupt();
                 return self.drive_copy(number, cx);

@@ -71,6 +71,8 @@ impl World {
         let task = self.begin(node, format_args!("{does:?} of key {key} at {level}"));
         let (placement, began) = (self.tasks[task].placement, self.now);
         let target = Target {
+            scope: Default::default(),
+            is_serial_off: false,
             quorums: placement.quorums(),
             replicas: REPLICAS,
             alive: placement.members(),

@@ -1,0 +1,174 @@
+//! `Nearness`: in which region a client is, and how far the others are.
+
+use std::collections::BTreeMap;
+use std::sync::{MutexGuard, PoisonError};
+use std::time::Duration;
+
+use dunlin_protocol::{Consistency, NodeId, Topology};
+use tokio::task::JoinSet;
+
+use super::Core;
+use crate::route::Route;
+
+/// A node is in the client's region for certain if its round trip is shorter. And another region
+/// is nearer only if it is so by this much.
+const NEAR: Duration = Duration::from_millis(5);
+/// How many nodes of a region are dialled to measure it. Some may be down.
+const PROBED: usize = 2;
+
+/// The regions, as a client sees them.
+#[derive(Debug)]
+pub(super) struct Nearness {
+    own: String,
+    /// The shortest round trip that was seen to each region.
+    round_trips: BTreeMap<String, Duration>,
+}
+
+impl Nearness {
+    pub(super) fn new(topology: &Topology, contacted: NodeId) -> Self {
+        let own = topology.member(contacted).map(|it| it.region.clone());
+        Self {
+            own: own.unwrap_or_default(),
+            round_trips: BTreeMap::new(),
+        }
+    }
+
+    fn is_near(&self, topology: &Topology, node: NodeId) -> bool {
+        topology
+            .member(node)
+            .is_some_and(|it| it.region == self.own)
+    }
+}
+
+impl Core {
+    fn nearness(&self) -> MutexGuard<'_, Nearness> {
+        self.nearness.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn region(&self) -> String {
+        self.nearness().own.clone()
+    }
+
+    pub(crate) fn set_region(&self, region: &str) {
+        region.clone_into(&mut self.nearness().own);
+    }
+
+    /// Finds the nearest region, if the contact point is far away. A nearer node connects in less
+    /// time than that one has taken, so this waits no longer.
+    pub(crate) async fn find_region(&self) {
+        let topology = self.topology();
+        let far = self.pool.live(self.contacted).map(|it| it.round_trip());
+        let Some(far) = far.filter(|it| *it > NEAR && has_regions(&topology)) else {
+            return;
+        };
+        let (own, mut dials) = (self.region(), JoinSet::new());
+        for region in topology.regions().into_iter().filter(|it| **it != own) {
+            let members = topology
+                .members
+                .iter()
+                .filter(|it| it.region == region && it.weight > 0);
+            for dial in members
+                .take(PROBED)
+                .filter_map(|it| self.dial(&self.pool, it.id))
+            {
+                dials.spawn(dial);
+            }
+        }
+        let nearer = async {
+            while let Some(dialed) = dials.join_next().await {
+                if let Ok(Ok(connection)) = dialed
+                    && connection.round_trip() + NEAR < far
+                {
+                    return topology.member(connection.node);
+                }
+            }
+            None
+        };
+        if let Ok(Some(member)) = tokio::time::timeout(3 * far, nearer).await {
+            self.set_region(&member.region);
+        }
+    }
+
+    /// Lets a route begin with the nodes of the client's region, and go on with the nearest other
+    /// ones. Returns the nodes, and how many of them are in the region. That is 0 in a cluster of
+    /// one region.
+    pub(super) fn near_first(
+        &self,
+        route: Route,
+        topology: &Topology,
+        consistency: Option<Consistency>,
+    ) -> (Vec<NodeId>, usize) {
+        if !has_regions(topology) {
+            return (route.nodes, 0);
+        }
+        let mut nearness = self.nearness();
+        let (replicas, others) = route.nodes.split_at(route.replicas);
+        let (mut near, mut far): (Vec<_>, Vec<_>) = replicas
+            .iter()
+            .partition(|it| nearness.is_near(topology, **it));
+        // Only a replica has a watermark. For all else, a node nearby is as fast as a far replica.
+        let needs_replica = matches!(
+            consistency,
+            Some(Consistency::Session | Consistency::Bounded(_))
+        );
+        if !(needs_replica && near.is_empty()) {
+            let members = topology.members.iter().map(|it| it.id);
+            for node in others.iter().copied().chain(members) {
+                if near.len() < PROBED && nearness.is_near(topology, node) && !near.contains(&node)
+                {
+                    near.push(node);
+                }
+            }
+        }
+        if consistency.is_some_and(Consistency::is_local) {
+            let count = near.len();
+            return (near, count);
+        }
+        for member in far.iter().filter_map(|node| topology.member(*node)) {
+            if !nearness.round_trips.contains_key(&member.region)
+                && let Some(connection) = self.pool.live(member.id)
+            {
+                nearness
+                    .round_trips
+                    .insert(member.region.clone(), connection.round_trip());
+            }
+        }
+        // A region that was never measured comes first, and so gets a connection.
+        let distance = |node: &NodeId| nearness.round_trips.get(&topology.member(*node)?.region);
+        far.sort_by_key(distance);
+        let count = near.len();
+        let others = others.iter().filter(|node| !near.contains(node));
+        far.extend(others);
+        near.append(&mut far);
+        (near, count)
+    }
+
+    /// Puts the nodes first to which there is a connection. Otherwise requests would wait for one
+    /// to a node that may be gone. It is made meanwhile, for later requests. But a new connection
+    /// within the region is made sooner than a far node answers, unless that has failed.
+    pub(super) fn prefer_connected(&self, nodes: &mut [NodeId]) {
+        let topology = self.topology();
+        let mut near = 0;
+        if has_regions(&topology) {
+            let nearness = self.nearness();
+            let is_near =
+                |node: &NodeId| nearness.is_near(&topology, *node) && !self.pool.has_failed(*node);
+            nodes.sort_by_cached_key(|node| !is_near(node));
+            near = nodes.iter().take_while(|node| is_near(node)).count();
+        }
+        let (near, far) = nodes.split_at_mut(near);
+        let displaced = self.pool.prefer_connected(near);
+        let displaced_far = self.pool.prefer_connected(far).filter(|_| near.is_empty());
+        if let Some(displaced) = displaced.or(displaced_far) {
+            drop(self.dial(&self.pool, displaced));
+        }
+    }
+}
+
+fn has_regions(topology: &Topology) -> bool {
+    let first = &topology.members[0].region;
+    topology
+        .members
+        .iter()
+        .any(|member| member.region != *first)
+}

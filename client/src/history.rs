@@ -1,0 +1,148 @@
+//! `History`: what a session has written and read, for the level `session` (docs/protocol.md 2.10).
+
+use std::collections::BTreeMap;
+
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use dunlin_protocol::{Key, KeyspaceId, Millis, Stamp, Terms};
+
+/// Maximum number of keys that a session remembers.
+const MAX_KEYS: usize = 16_384;
+/// Maximum number of keys in a token. It has to fit into a header or a cookie.
+const TOKEN_KEYS: usize = 24;
+/// Maximum length of a token.
+const MAX_TOKEN_LEN: usize = 2048;
+/// The first byte of a token.
+const FORMAT: u8 = 1;
+
+/// The latest version that a session knows of its keys.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct History {
+    /// By a hash of keyspace and key: when the version was acknowledged at the latest, and the
+    /// version. Keys with one hash only make each other's reads slower.
+    keys: BTreeMap<u64, (Millis, Stamp)>,
+    /// When the versions of all forgotten keys were acknowledged at the latest.
+    forgotten: Millis,
+}
+
+impl History {
+    /// Notes a version of a key, which was acknowledged by this time if it ever is.
+    pub(crate) fn note(&mut self, (keyspace, key): (KeyspaceId, &Key), version: Stamp, by: Millis) {
+        let known = self
+            .keys
+            .entry(hash(keyspace, key))
+            .or_insert((by, version));
+        if version > known.1 {
+            *known = (by.max(known.0), version);
+        }
+        if self.keys.len() > MAX_KEYS {
+            self.keep(MAX_KEYS / 2);
+        }
+    }
+
+    /// Adds what the session knows of a key to the terms of a read.
+    pub(crate) fn complete(&self, (keyspace, key): (KeyspaceId, &Key), terms: &mut Terms) {
+        let known = self.keys.get(&hash(keyspace, key)).copied();
+        (terms.acknowledged_by, terms.version) = known.unwrap_or((self.forgotten, Stamp::ZERO));
+        terms.acknowledged_by = terms.acknowledged_by.max(self.forgotten);
+    }
+
+    /// Forgets all keys but those that were acknowledged last. Replicas know soonest that they have
+    /// the others.
+    fn keep(&mut self, most: usize) {
+        let mut order: Vec<(Millis, u64)> =
+            self.keys.iter().map(|(hash, it)| (it.0, *hash)).collect();
+        order.sort_unstable();
+        for (by, hash) in &order[..order.len().saturating_sub(most)] {
+            self.keys.remove(hash);
+            self.forgotten = self.forgotten.max(*by);
+        }
+    }
+
+    /// Returns a text from which [`from_token`](Self::from_token) makes a session that promises as
+    /// much.
+    pub(crate) fn to_token(&self) -> String {
+        let mut short = self.clone();
+        short.keep(TOKEN_KEYS);
+        let mut bytes = vec![FORMAT];
+        bytes.extend(short.forgotten.0.to_be_bytes());
+        for (hash, (by, version)) in short.keys {
+            bytes.extend(hash.to_be_bytes());
+            bytes.extend(by.0.to_be_bytes());
+            bytes.extend(version.to_bits().to_be_bytes());
+        }
+        bytes.extend(checksum(&bytes));
+        URL_SAFE_NO_PAD.encode(bytes)
+    }
+
+    /// Returns `None` if the text is no whole token.
+    pub(crate) fn from_token(token: &str) -> Option<Self> {
+        let token = Some(token.trim()).filter(|token| token.len() <= MAX_TOKEN_LEN)?;
+        let bytes = URL_SAFE_NO_PAD.decode(token).ok()?;
+        let (bytes, _) = bytes
+            .split_last_chunk()
+            .filter(|(it, sum)| checksum(it) == **sum)?;
+        let (forgotten, rest) = bytes.strip_prefix(&[FORMAT])?.split_first_chunk()?;
+        let entry = |bytes: &[u8]| {
+            let (hash, rest) = bytes.split_first_chunk()?;
+            let (by, version) = rest.split_first_chunk()?;
+            let version = Stamp::from_bits(u128::from_be_bytes(version.try_into().ok()?));
+            Some((
+                u64::from_be_bytes(*hash),
+                (Millis(u64::from_be_bytes(*by)), version),
+            ))
+        };
+        Some(Self {
+            keys: rest.chunks(32).map(entry).collect::<Option<_>>()?,
+            forgotten: Millis(u64::from_be_bytes(*forgotten)),
+        })
+    }
+}
+
+fn hash(keyspace: KeyspaceId, key: &Key) -> u64 {
+    twox_hash::XxHash3_64::oneshot_with_seed(keyspace.0.into(), key.as_bytes())
+}
+
+/// A token that was cut short would promise less without saying so.
+fn checksum(bytes: &[u8]) -> [u8; 4] {
+    (twox_hash::XxHash3_64::oneshot(bytes) as u32).to_be_bytes()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn key(number: u64) -> Key {
+        Key::new(number.to_string().into_bytes()).expect("it is short")
+    }
+
+    fn terms(history: &History, number: u64) -> (Stamp, Millis) {
+        let mut terms = Terms::default();
+        history.complete((KeyspaceId::DEFAULT, &key(number)), &mut terms);
+        (terms.version, terms.acknowledged_by)
+    }
+
+    #[test]
+    fn every_key_is_remembered_or_covered_by_a_time() {
+        let (mut history, count) = (History::default(), 2 * MAX_KEYS as u64);
+        assert_eq!(terms(&history, 1), (Stamp::ZERO, Millis::NONE));
+        for number in 1..=count {
+            let version = Stamp::from_hlc(number, 1);
+            history.note((KeyspaceId::DEFAULT, &key(number)), version, Millis(number));
+        }
+        let token = history.to_token();
+        let resumed = History::from_token(&token).expect("it is a token");
+        assert!(history.keys.len() <= MAX_KEYS && token.len() <= MAX_TOKEN_LEN);
+        for session in [&history, &resumed] {
+            for number in 1..=count {
+                let (version, by) = terms(session, number);
+                assert!(version.is_zero() || version == Stamp::from_hlc(number, 1));
+                assert!(by >= Millis(number));
+            }
+            assert_eq!(terms(session, count).0, Stamp::from_hlc(count, 1));
+        }
+        for len in 0..token.len() {
+            assert_eq!(History::from_token(&token[..len]), None);
+        }
+    }
+}

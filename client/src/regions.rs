@@ -1,0 +1,85 @@
+//! The region of a client, and its session.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use dunlin_protocol::Status;
+
+use crate::client::Client;
+use crate::error::Error;
+use crate::history::History;
+
+/// Regions and sessions. docs/regions.md says what each level promises.
+impl Client {
+    /// Returns the region in which this client is: the one that answered soonest when it connected,
+    /// unless [another one was set](Self::set_region).
+    pub fn region(&self) -> String {
+        self.core.region()
+    }
+
+    /// Lets this client and all its clones be in a region. They ask its nodes first, and only these
+    /// at the local levels.
+    ///
+    /// # Errors
+    /// Fails with `INVALID_ARGUMENT` if no member is in this region.
+    pub fn set_region(&self, region: &str) -> Result<(), Error> {
+        let topology = self.topology();
+        let known = topology.regions();
+        if !known.contains(&region) {
+            let message = format!("no node is in the region {region:?}: use one of {known:?}");
+            return Err(Error::refused(Status::InvalidArgument, message));
+        }
+        self.core.set_region(region);
+        Ok(())
+    }
+
+    /// Returns a client with a session of its own, which has seen nothing yet. It shares the
+    /// connections of this one.
+    ///
+    /// A read at [`Consistency::Session`](crate::Consistency::Session) sees what its session has
+    /// written, and what it has read at that level. Clones of a client share its session.
+    #[must_use]
+    pub fn new_session(&self) -> Self {
+        self.with_history(History::default())
+    }
+
+    /// Returns the session as a short text, for [`resume_session`](Self::resume_session) in another
+    /// process or region. It holds no keys or values, and gives no rights.
+    pub fn session_token(&self) -> String {
+        self.history().to_token()
+    }
+
+    /// Returns a client that goes on with the session of a [token](Self::session_token).
+    ///
+    /// ```no_run
+    /// # use dunlin_client::{Client, Consistency, Error};
+    /// # async fn example(client: Client) -> Result<(), Error> {
+    /// let visitor = client.new_session();
+    /// visitor.put("cart:7", "3 pens").consistency(Consistency::Session).await?;
+    /// let cookie = visitor.session_token();
+    ///
+    /// let visitor = client.resume_session(&cookie)?;
+    /// let cart = visitor.get("cart:7").consistency(Consistency::Session).text().await?;
+    /// assert_eq!(cart.as_deref(), Some("3 pens"));
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// Fails with `INVALID_ARGUMENT` if the text is no whole token.
+    pub fn resume_session(&self, token: &str) -> Result<Self, Error> {
+        let message = "the session token is damaged: pass it on unchanged, or begin without one";
+        let history = History::from_token(token);
+        let history = history.ok_or_else(|| Error::refused(Status::InvalidArgument, message))?;
+        Ok(self.with_history(history))
+    }
+
+    fn with_history(&self, history: History) -> Self {
+        let mut client = self.clone();
+        client.history = Arc::new(Mutex::new(history));
+        client
+    }
+
+    pub(crate) fn history(&self) -> MutexGuard<'_, History> {
+        self.history.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
