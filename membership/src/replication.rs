@@ -134,3 +134,6 @@ pub(crate) fn check_new_region(topology: &Topology, node: NodeId) -> Result<(), 
         None => Ok(()),
     }
 }
+
+#[cfg(test)]
+mod tests;

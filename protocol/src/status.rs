@@ -77,7 +77,7 @@ statuses! {
     18 NotReplica "NOT_REPLICA" http 421 exit 5 definite "This node has no replica of the key. Fetch the topology and ask a node that has one."
     19 Suspect "SUSPECT" http 503 exit 5 definite "This node may have lost data of this partition, and does not answer for it. Ask another replica."
     20 Overloaded "OVERLOADED" http 503 exit 7 definite "The node has too much work. Nothing was done. Try again more slowly."
-    21 DiskFull "DISK_FULL" http 507 exit 7 definite "The node's disk is full. Delete keys, or make room on the disk. Reads and deletes still work."
+    21 DiskFull "DISK_FULL" http 507 exit 7 definite "The node's disk is full. Make room on the disk, or delete keys. Reads still work, and deletes as long as the disk's reserve lasts."
     22 StorageFailed "STORAGE_FAILED" http 500 exit 1 definite "The node's storage has failed and accepts no writes. `dunlin status` says why, and what to do."
     23 Corruption "CORRUPTION" http 500 exit 8 definite "Stored data is damaged. Run `dunlin verify` on the node that the message names."
     24 MissingChunks "MISSING_CHUNKS" http 409 exit 1 definite "The replica does not have all chunks of the value. Send them first."

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use dunlin_membership::{TopologyError, decode_extended, encode_extended};
+use dunlin_protocol::Assignment;
 use dunlin_protocol::{
     Epoch, Extension, KeyspaceId, NodeId, PartitionId, Replicas, Topology, Version,
 };
@@ -299,7 +300,11 @@ pub struct Standing {
 
 impl Standing {
     /// The standing of a node that holds nothing yet, in the terms of version 1.
-    pub fn new(me: NodeId, topology: Topology) -> Self {
+    pub fn new(me: NodeId, mut topology: Topology) -> Self {
+        topology
+            .assignments
+            .iter_mut()
+            .for_each(Assignment::forget_regions);
         Self {
             holdings: Holdings::default().under(me, &topology).into(),
             extension: Extension::of(Version::OLDEST),

@@ -196,7 +196,8 @@ impl Peers {
     }
 
     /// The order in which a read asks the replicas. Below a quorum it may hear only those that it
-    /// asks first, so these are not catching up, if there are such. At a quorum, followers come last.
+    /// asks first, so these are not catching up, if there are such. At a quorum, followers come
+    /// last.
     pub(crate) fn order_for_read(&self, list: &PreferenceList, is_quorum: bool) -> Vec<usize> {
         let mut order = self.order(list);
         let followers = list.quorums.followers();
@@ -276,8 +277,8 @@ impl Peers {
         nodes.filter(|node| !self.avoidance.replicas.is_ejected(*node))
     }
 
-    /// Three times the p95 round trip of the slowest of these nodes, at least 20 ms. Between regions
-    /// most of a round trip is distance, which does not vary. So less will do there.
+    /// Three times the p95 round trip of the slowest of these nodes, at least 20 ms. Between
+    /// regions most of a round trip is distance, which does not vary. So less will do there.
     fn hedge_after(&self, list: &PreferenceList, nodes: impl Iterator<Item = NodeId>) -> Duration {
         let slowest = self.slowest(nodes);
         let most = if list.quorums.spans_regions() {

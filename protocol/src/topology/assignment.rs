@@ -40,6 +40,19 @@ impl Assignment {
         }
     }
 
+    /// Leaves out what version 1 lacks, as its clients do. No node may count quorums by the rest.
+    pub fn forget_regions(&mut self) {
+        self.replication = Replication::default();
+        let lists = self
+            .partitions
+            .iter_mut()
+            .flat_map(|it| [Some(&mut it.old), it.new.as_mut()]);
+        lists
+            .flatten()
+            .flatten()
+            .for_each(|holder| holder.is_follower = false);
+    }
+
     /// Whether it has something that version 1 lacks.
     pub fn is_regional(&self) -> bool {
         let mut holders = self

@@ -240,7 +240,8 @@ impl Topology {
         names.collect::<BTreeSet<_>>().into_iter().collect()
     }
 
-    /// Numbers the regions, for [`PreferenceList::in_regions`]. Returns the number of each member's.
+    /// Numbers the regions, for [`PreferenceList::in_regions`]. Returns the number of each
+    /// member's.
     pub fn region_numbers(&self) -> BTreeMap<NodeId, u16> {
         let regions = self.regions();
         let number =

@@ -26,7 +26,7 @@ const FLOORS: &[(&str, &[&str])] = &[
     (
         "membership/src",
         &[
-            "changing first_format founding keyspaces push_pull roll_call",
+            "changing first_format founding keyspaces push_pull replication roll_call",
             "placement proposal swim topology_codec",
         ],
     ),
@@ -81,7 +81,7 @@ const FLOORS: &[(&str, &[&str])] = &[
         "client/src",
         &[
             "deprecated load",
-            "client comparison keyspaces repair request scan upgrade",
+            "client comparison keyspaces regions repair request scan upgrade",
             "chunks",
             "connecting",
             "core",

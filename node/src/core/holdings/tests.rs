@@ -154,3 +154,14 @@ fn dropped_keyspace_is_stale_with_its_chunks() {
     assert!(!expected.is_empty());
     assert_eq!(holdings.stale(), expected);
 }
+
+#[test]
+fn first_topology_of_a_new_member_opens_again_although_it_names_regions() {
+    let off = dunlin_protocol::RegionSettings::default().serial("off".into());
+    let next = dunlin_membership::next_topology_with(&founded(), &create("off", 3), &off);
+    let standing = Standing::new(ME, next.expect("possible").expect("it changes"));
+    assert_eq!(
+        Standing::decode(&standing.encode()).expect("valid"),
+        standing
+    );
+}

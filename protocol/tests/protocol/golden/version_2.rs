@@ -1,5 +1,7 @@
 //! The bytes of what wire version 2 adds, in `compat/snapshots/wire-2.txt`.
 
+use std::time::Duration;
+
 use dunlin_protocol::message::*;
 use dunlin_protocol::register::Survey;
 use dunlin_protocol::*;
@@ -17,6 +19,114 @@ const CUT: Cut = Cut {
     stored_at: Millis(3),
     position: 4,
 };
+
+/// An operation at each consistency.
+fn at_all_levels() -> Vec<(Operation, Terms)> {
+    use Consistency::{Bounded, EachQuorum, LocalOne, LocalQuorum, Session};
+    let regional = [
+        LocalOne,
+        LocalQuorum,
+        EachQuorum,
+        Session,
+        Bounded(Duration::from_millis(1500)),
+    ];
+    let all = regional
+        .map(Some)
+        .into_iter()
+        .chain([Level::All.into(), None]);
+    let with = |consistency| {
+        let mut terms = Terms::of(consistency);
+        (terms.version, terms.acknowledged_by) = (stamp(22), Millis(23));
+        (super::operations().remove(0), terms)
+    };
+    all.map(with).collect()
+}
+
+fn regional_receipt() -> Box<RegionalReceipt> {
+    let mut receipt = RegionalReceipt::from(Receipt {
+        level: Level::One,
+        confirmed: 1,
+        replicas: 2,
+        round_trips: 3,
+        repaired: true,
+        version: stamp(4),
+    });
+    let mut answers = RegionAnswers::none("eu");
+    (answers.replicas, answers.round_trip) = (5, Duration::from_micros(6));
+    (receipt.regions, receipt.age) = (vec![answers], Some(Duration::from_secs(7)));
+    Box::new(receipt)
+}
+
+#[test]
+fn requests_that_know_of_regions_are_what_they_were() {
+    let (operation, terms) = at_all_levels().remove(2);
+    let handed = [PeerRequest::OperateAt(operation, terms)];
+    check(
+        (GOLDEN, "PeerOperateAt"),
+        &handed,
+        PeerRequest::write,
+        PeerRequest::read,
+    );
+
+    let operate = |(operation, terms)| ClientRequest::OperateAt(operation, terms);
+    let mut all = Vec::from_iter(at_all_levels().into_iter().map(operate));
+    all.extend(
+        super::client_requests()
+            .into_iter()
+            .find_map(|request| match request {
+                ClientRequest::Scan(scan) => {
+                    Some(ClientRequest::ScanAt(scan, Consistency::LocalOne))
+                }
+                _ => None,
+            }),
+    );
+    all.extend(
+        [Serial::Global, Serial::Off, Serial::Home("eu".into())].map(|serial| {
+            ClientRequest::ChangeRegions {
+                change: Change::AlterKeyspace {
+                    keyspace: KeyspaceId(1),
+                    settings: Vec::new(),
+                },
+                regions: RegionSettings::default()
+                    .replicas_in("eu", 2)
+                    .serial(serial),
+                epoch: Some(Epoch(3)),
+            }
+        }),
+    );
+    check(
+        (GOLDEN, "ClientRegions"),
+        &all,
+        ClientRequest::write,
+        ClientRequest::read,
+    );
+}
+
+#[test]
+fn receipts_with_regions_are_what_they_were() {
+    let (now, epoch) = (Millis(1), Epoch(2));
+    let body = PeerReplyBody::Receipted(Outcome::of(Status::Ok), regional_receipt());
+    check(
+        (GOLDEN, "PeerReceipted"),
+        &[PeerReply { now, epoch, body }],
+        PeerReply::write,
+        PeerReply::read,
+    );
+    let body = ReplyBody::Receipted(Outcome::of(Status::Ok), regional_receipt());
+    let reply = ClientReply {
+        now,
+        held_micros: 3,
+        quorum_micros: 4,
+        epoch,
+        body,
+    };
+    check(
+        (GOLDEN, "ClientReceipted"),
+        &[reply],
+        ClientReply::write,
+        ClientReply::read,
+    );
+}
 
 #[test]
 fn peer_requests_are_what_they_were() {
