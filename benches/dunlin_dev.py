@@ -31,15 +31,16 @@ class Processes:
 
 
 class Cluster:
-    """Three nodes of Dunlin, with their data below a folder."""
+    """Three nodes of Dunlin, with their data below a folder. `options` are for `dunlin dev`."""
 
-    def __init__(self, program, folder, processes):
+    def __init__(self, program, folder, processes, options=()):
         self.program, self.processes = os.path.realpath(program), processes
         self.data = f"{folder}/nodes"
         # Keeps the cluster apart from those of the user.
         self.environment = {**os.environ, "HOME": folder, "XDG_RUNTIME_DIR": folder}
         self.environment.pop("DUNLIN_CONTEXT", None)
-        told = self.start("dev", "--json", "--port", "auto", "--data", self.data).stdout.readline()
+        dev = self.start("dev", "--json", "--port", "auto", "--data", self.data, *options)
+        told = dev.stdout.readline()
         if json.loads(told or "{}").get("code") != "OK":
             sys.exit(f"the cluster does not start: {told}")
 

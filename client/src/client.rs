@@ -305,6 +305,13 @@ impl Client {
         self.core.prefer_contacted();
     }
 
+    /// Returns the measured round trip of a request that needs a majority: to the nearest node, and
+    /// from there to other regions. It is zero if the cluster is near and has one region. Add a few
+    /// of them to a short time limit, so that it also suits a cluster that spans oceans.
+    pub fn distance(&self) -> Duration {
+        self.core.distance()
+    }
+
     /// Returns the newest topology that this client knows.
     pub fn topology(&self) -> Arc<Topology> {
         self.core.topology()

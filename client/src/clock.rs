@@ -112,6 +112,11 @@ impl ClusterClock {
             .map_or(Duration::ZERO, |s| s.round_trip)
     }
 
+    /// Returns the round trip from `node` to a quorum, or zero if it is unknown.
+    pub(crate) fn quorum_round_trip(&self, node: NodeId) -> Duration {
+        self.sample(node).map_or(Duration::ZERO, |s| s.quorum)
+    }
+
     /// Forgets all nodes that are no longer members.
     pub(crate) fn retain(&mut self, is_member: impl Fn(NodeId) -> bool) {
         self.samples.retain(|node, _| is_member(*node));

@@ -13,7 +13,7 @@ use crate::ticks::end_of;
 
 /// Pause between two looks at the topology.
 const PAUSE: Duration = Duration::from_millis(20);
-/// How long a node may take to say what it holds.
+/// How long a near node may take to say what it holds.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// The length from which an upload first asks all nodes how much its keyspace holds.
 const ASKS_FROM: u64 = 4 << 20;
@@ -201,7 +201,7 @@ impl Client {
         }
         // The nodes refuse a smaller value after a few chunks, which costs less than asking all.
         if (ASKS_FROM..=most).contains(&bytes) {
-            for status in self.ask_living(STATUS_TIMEOUT).await? {
+            for status in self.ask_living(self.status_timeout()).await? {
                 let sizes = status.await.map(|status| status.keyspaces);
                 let sizes = sizes.unwrap_or_default().into_iter();
                 let own = sizes.filter(|(id, _)| *id == keyspace.id);
@@ -216,6 +216,11 @@ impl Client {
             }
         };
         Err(Error::refused(Status::KeyspaceFull, message))
+    }
+
+    /// How long any node may take to say what it holds. It may have to be connected first.
+    fn status_timeout(&self) -> Duration {
+        STATUS_TIMEOUT + self.distance() * 4
     }
 
     /// Returns the keyspace that has this name now.
@@ -258,7 +263,7 @@ impl Client {
         let members = self.status().await.map(|status| status.members);
         let alive = members.unwrap_or_default();
         for member in alive.into_iter().filter(|member| member.alive) {
-            while let Ok(status) = self.status_of(member.node, STATUS_TIMEOUT).await
+            while let Ok(status) = self.status_of(member.node, self.status_timeout()).await
                 && status.epoch < epoch
                 && Instant::now() < deadline
             {

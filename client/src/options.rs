@@ -43,6 +43,7 @@ pub struct Options {
     /// time limit of the write itself.
     pub settle_timeout: Duration,
     /// Time limit of the first attempt to connect to a node. Meanwhile, operations use other nodes.
+    /// A far node that answers in this time gets five round trips to finish.
     pub connect_timeout: Duration,
     /// Largest UDP payload to try, at least 1,200 bytes. More than 1,452 helps only on loopback,
     /// and connections stall above 6,500.

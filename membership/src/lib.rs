@@ -6,6 +6,7 @@
 //!   [`HashRing`], and [`plan`] says what would move.
 //! - [`exchange`] compares two nodes' topologies, so that the newest one spreads.
 //! - [`Swim`] says which members are alive.
+//! - A [`Provider`] knows how far its regions are from each other.
 //!
 //! The crate does no I/O and owns no clock. Whether a member is alive never decides who holds data.
 //! That is what the [`Topology`](dunlin_protocol::Topology) says.
@@ -22,6 +23,7 @@ mod keyspaces;
 mod losses;
 mod placement;
 mod proposal;
+mod providers;
 mod push_pull;
 mod rebuilders;
 mod replication;
@@ -41,6 +43,7 @@ pub use keyspaces::{KeyspaceError, MAX_KEYSPACES};
 pub use losses::Losses;
 pub use placement::Placement;
 pub use proposal::{Move, ProposalError, plan, propose, propose_in_regions};
+pub use providers::Provider;
 pub use push_pull::{Exchange, ExchangeError, exchange, exchange_extended};
 pub use rebuilders::rebuilders;
 pub use ring::HashRing;

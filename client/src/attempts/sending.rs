@@ -12,6 +12,8 @@ const SHORTEST: Duration = Duration::from_millis(250);
 /// The slowest link, in bytes per second, over which the first attempt with a large value arrives
 /// in time.
 const SLOWEST_LINK: u32 = 1 << 20;
+/// The bytes that a new connection carries in its first round trip. Each further one doubles them.
+const FIRST_WINDOW: usize = 12_000;
 
 impl Attempts {
     /// Returns the index of the node to ask now: the first one from `next` on that did not fail to
@@ -40,8 +42,10 @@ impl Attempts {
         let doubled = 1 << (self.counted + self.too_short).min(10);
         let transfer = Duration::from_secs(1)
             .mul_f64(self.operation.byte_len() as f64 / f64::from(SLOWEST_LINK));
-        let mut attempt_timeout =
-            SHORTEST.max(session.clock().usual_duration(node)) * doubled + transfer;
+        let slow_start = (round_trip + session.clock().quorum_round_trip(node))
+            * (self.operation.byte_len() / FIRST_WINDOW + 1).ilog2();
+        let usual = session.clock().usual_duration(node) + slow_start;
+        let mut attempt_timeout = SHORTEST.max(usual) * doubled + transfer;
         match self.kind {
             Kind::Write(Drawn::ByCoordinator) => {
                 Mark::CoordinatorDraws.meet();

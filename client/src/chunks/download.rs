@@ -18,7 +18,7 @@ use dunlin_protocol::{
 use futures_core::Stream;
 use tokio::io::{AsyncRead, ReadBuf};
 
-use super::{AHEAD, operation_on};
+use super::{AHEAD, MOST_AHEAD, ahead_for, operation_on};
 use crate::attempts::Attempts;
 use crate::core::Core;
 use crate::error::Error;
@@ -29,7 +29,8 @@ use crate::task::Task;
 /// it.
 ///
 /// It is a `Stream` of `Bytes`, and an [`AsyncRead`]. Each piece is checked before it is returned.
-/// At most four pieces of 1 MiB are held in memory, however slow the reader is.
+/// At most four pieces of 1 MiB are held in memory, however slow the reader is, and up to 16 if the
+/// nearest replica is far away.
 ///
 /// After an error there is nothing more to read. The status is `REPLACED` if the value was replaced
 /// or deleted so long ago that the cluster no longer has it.
@@ -86,6 +87,10 @@ impl Download {
                 (Body::Chunks(origin, manifest), hash, len, attributes)
             }
         };
+        let most_ahead = match &body {
+            Body::Whole(_) => AHEAD,
+            Body::Chunks(origin, _) => ahead_for(origin.distance()),
+        };
         Some(Self {
             len,
             hash,
@@ -95,7 +100,7 @@ impl Download {
             body,
             rest: 0..len,
             ahead: VecDeque::new(),
-            most_ahead: AHEAD,
+            most_ahead,
             left: Bytes::new(),
         })
     }
@@ -129,11 +134,11 @@ impl Download {
         self
     }
 
-    /// Fetches at most this many pieces at the same time, from 1 to the default of 4. Fewer take
-    /// less memory, and more time on a long line.
+    /// Fetches at most this many pieces at the same time, from 1 to 16. Fewer take less memory,
+    /// and more time on a long line. The default is 4, and grows with the distance.
     #[must_use]
     pub fn read_ahead(mut self, pieces: usize) -> Self {
-        self.most_ahead = pieces.clamp(1, AHEAD);
+        self.most_ahead = pieces.clamp(1, MOST_AHEAD);
         self
     }
 
@@ -267,6 +272,15 @@ impl fmt::Debug for Download {
 }
 
 impl Origin {
+    /// Returns the round trip to the nearest replica, or zero if that is near.
+    fn distance(&self) -> Duration {
+        let topology = self.core.topology();
+        let partition = topology.partition_of(self.keyspace, self.key.as_bytes());
+        let replicas = topology.holders(self.keyspace, partition);
+        self.core
+            .distance_to(replicas.into_iter().flatten().map(|member| member.id))
+    }
+
     /// Reads a chunk, or finds out why no replica has it.
     async fn fetch(&self, manifest: &Manifest, index: u32, version: Stamp) -> Result<Bytes, Error> {
         loop {

@@ -8,6 +8,8 @@ mod download;
 mod source;
 mod upload;
 
+use std::time::Duration;
+
 use dunlin_protocol::{Action, Attributes, ChunkKey, KeyspaceId, Level, Mutation, Operation};
 
 use crate::attempts::Attempts;
@@ -17,8 +19,17 @@ pub(crate) use download::Origin;
 pub(crate) use source::{Length, Source};
 pub(crate) use upload::{Cut, Upload};
 
-/// Maximum number of chunks that an upload or a download holds in memory.
+/// Maximum number of chunks that an upload or a download holds in memory if the nodes are near.
 const AHEAD: usize = 4;
+/// The same on the longest line.
+const MOST_AHEAD: usize = 16;
+/// Each chunk under way bridges this much of a round trip, which makes 100 MB/s.
+const BRIDGED: Duration = Duration::from_millis(10);
+
+/// Returns how many chunks have to be under way on a line with this round trip.
+fn ahead_for(distance: Duration) -> usize {
+    (distance.div_duration_f32(BRIDGED) as usize).clamp(AHEAD, MOST_AHEAD)
+}
 
 /// Returns the operation that stores or reads a chunk of a value in `keyspace`.
 fn operation_on(keyspace: KeyspaceId, chunk: ChunkKey, level: Level, action: Action) -> Operation {

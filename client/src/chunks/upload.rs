@@ -13,8 +13,9 @@ use dunlin_protocol::{
     Action, ChunkKey, KeyspaceId, Level, Manifest, Outcome, PartitionId, Status, UploadId,
     WHOLE_LEN,
 };
+use tokio::time::Instant;
 
-use super::{AHEAD, Length, Source, operation_on, put_of};
+use super::{AHEAD, Length, Source, ahead_for, operation_on, put_of};
 use crate::core::Core;
 use crate::error::Error;
 
@@ -46,8 +47,47 @@ pub(crate) enum Cut {
     Chunks(Manifest),
 }
 
-/// Chunks that are being stored.
-type UnderWay = Vec<Pin<Box<dyn Future<Output = Result<(), Error>> + Send>>>;
+/// Stores a chunk, and returns how long that took.
+type Storing = Pin<Box<dyn Future<Output = Result<Duration, Error>> + Send>>;
+
+/// The chunks that are being stored.
+struct UnderWay {
+    chunks: Vec<Storing>,
+    /// How many there may be. It grows up to `most` while chunks are stored within `quick`, and
+    /// shrinks otherwise. So a long line is filled, and no chunk times out on a narrow one.
+    ahead: usize,
+    most: usize,
+    quick: Duration,
+}
+
+impl UnderWay {
+    fn new(upload: &Upload) -> Self {
+        Self {
+            chunks: Vec::new(),
+            ahead: AHEAD,
+            most: ahead_for(upload.core.chunk_distance()),
+            quick: upload.core.chunk_timeouts(upload.timeout).0 / 3,
+        }
+    }
+
+    /// Goes on with all chunks, and returns how many are still under way.
+    fn poll(&mut self, context: &mut Context<'_>) -> Result<usize, Error> {
+        let mut at = 0;
+        while let Some(stored) = self.chunks.get_mut(at) {
+            match stored.as_mut().poll(context) {
+                Poll::Ready(took) => {
+                    self.ahead = match took? < self.quick {
+                        true => self.most.min(self.ahead + 1),
+                        false => AHEAD.max(self.ahead - 1),
+                    };
+                    drop(self.chunks.swap_remove(at));
+                }
+                Poll::Pending => at += 1,
+            }
+        }
+        Ok(self.chunks.len())
+    }
+}
 
 impl Upload {
     /// Returns whether a value is sent whole. If it comes from a reader, it has less than one
@@ -78,12 +118,15 @@ impl Upload {
             _ => Ok(()),
         };
         check(0, false)?;
-        let (mut under_way, mut hashes) = (UnderWay::new(), Vec::new());
+        let (mut under_way, mut hashes) = (UnderWay::new(self), Vec::new());
         let (mut total, mut whole) = (0, blake3::Hasher::new());
         loop {
             let piece = poll_fn(|context| {
                 // A failure ends the upload even while the source has nothing.
-                let has_room = poll_stored(&mut under_way, context)? < AHEAD;
+                let count = under_way.poll(context)?;
+                // What all uploads hold beyond the usual is bounded together.
+                let has_room =
+                    count < AHEAD || count < under_way.ahead && self.core.has_spare_chunk_room();
                 if !has_room {
                     return Poll::Pending;
                 }
@@ -110,15 +153,17 @@ impl Upload {
                 let is_patient = hashes.len() > AHEAD;
                 hashes.push(hash);
                 let upload = self.clone();
-                under_way.push(Box::pin(async move {
-                    upload.store(chunk, piece, is_patient).await
+                under_way.chunks.push(Box::pin(async move {
+                    let began = Instant::now();
+                    upload.store(chunk, piece, is_patient).await?;
+                    Ok(began.elapsed())
                 }));
             }
             if is_end {
                 break;
             }
         }
-        poll_fn(|context| match poll_stored(&mut under_way, context)? {
+        poll_fn(|context| match under_way.poll(context)? {
             0 => Poll::Ready(Ok::<_, Error>(())),
             _ => Poll::Pending,
         })
@@ -170,21 +215,6 @@ impl Upload {
             .transfer((operation, None), self.timeout, is_patient, judge)
             .await
     }
-}
-
-/// Goes on with all chunks that are under way, and returns how many still are.
-fn poll_stored(under_way: &mut UnderWay, context: &mut Context<'_>) -> Result<usize, Error> {
-    let mut at = 0;
-    while let Some(stored) = under_way.get_mut(at) {
-        match stored.as_mut().poll(context) {
-            Poll::Ready(stored) => {
-                stored?;
-                drop(under_way.swap_remove(at));
-            }
-            Poll::Pending => at += 1,
-        }
-    }
-    Ok(under_way.len())
 }
 
 fn unreadable(error: &io::Error) -> Error {

@@ -16,6 +16,9 @@ use crate::net::connection::Connection;
 
 /// The shortest time after which a second node is asked for a page.
 const LEAST_HEDGE: Duration = Duration::from_millis(200);
+/// How many round trips more a far node has to answer. It may have to be connected first, and a
+/// change of the topology is decided by other regions.
+const ANSWER_TRIPS: u32 = 8;
 
 impl Core {
     /// Asks for a page of a scan. If the first node is late with it, asks the others as well.
@@ -81,7 +84,8 @@ impl Core {
                 if left.is_zero() {
                     break;
                 }
-                let attempt_timeout = left.min(Self::attempt_timeout(timeout, nodes.len()));
+                let near = Self::attempt_timeout(timeout, nodes.len());
+                let attempt_timeout = left.min(near + self.distance() * ANSWER_TRIPS);
                 let now = self.ticks.now();
                 self.session().tries(node, now, now + attempt_timeout);
                 let mut is_sent = false;

@@ -2,6 +2,7 @@
 
 mod asking;
 mod avoiding;
+mod distance;
 mod nearness;
 mod transfer;
 

@@ -3,6 +3,7 @@
 //! Storing a chunk twice does no harm, so a transfer needs no operation id.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use dunlin_protocol::message::{ClientReply, ReplyBody};
@@ -16,8 +17,13 @@ use crate::error::{ConnectError, Error};
 use crate::route::Route;
 use crate::ticks::end_of;
 
-/// Maximum difference between the round trips to two nodes that count as equally near.
+/// A node is as near as the nearest one if its round trip is at most twice as long, and this much
+/// more.
 const NEAR: Duration = Duration::from_millis(1);
+
+/// How many round trips a chunk may take beyond the time limit. A connection needs ten to reach
+/// its speed, and lost packets cost some more.
+const CHUNK_TRIPS: u32 = 24;
 
 /// Maximum pause while a keyspace has used up its requests.
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
@@ -43,6 +49,18 @@ impl Core {
         self.chunk_bytes.acquire_many(permits).await.ok()
     }
 
+    /// Returns whether less than half of the room for chunks is taken.
+    pub(crate) fn has_spare_chunk_room(&self) -> bool {
+        self.chunk_bytes.available_permits() > self.options.max_bytes_in_flight as usize / 2
+    }
+
+    /// Returns how long one node may take for a chunk, and how long all may take together.
+    pub(crate) fn chunk_timeouts(&self, timeout: Duration) -> (Duration, Duration) {
+        let way = self.chunk_distance() * CHUNK_TRIPS;
+        let attempt = ANSWER_TIMEOUT.max(timeout / 2).min(timeout);
+        (attempt.saturating_add(way), timeout.saturating_add(way * 2))
+    }
+
     /// Sends an operation on a chunk to one node after the other, until `judge` accepts an answer.
     /// If `judge` returns the outcome instead, the next node is asked.
     ///
@@ -55,7 +73,7 @@ impl Core {
         is_patient: bool,
         mut judge: impl FnMut(NodeId, Outcome) -> Result<T, Outcome>,
     ) -> Result<T, Error> {
-        let attempt_timeout = ANSWER_TIMEOUT.max(timeout / 2).min(timeout);
+        let (attempt_timeout, timeout) = self.chunk_timeouts(timeout);
         operation.timeout_millis = u32::try_from(attempt_timeout.as_millis()).unwrap_or(u32::MAX);
         let mut deadline = end_of(timeout);
         let (mut refusal, mut failure) = (None::<Outcome>, None::<Arc<ConnectError>>);
@@ -139,6 +157,9 @@ impl Core {
             live.is_some()
         };
         let slow = self.avoidance.ejected();
+        // A replica sends what it has, but any node can store a chunk.
+        let preferred =
+            self.prefers_contacted.load(Ordering::Relaxed) && operation.action.is_write();
         let (now, session) = (self.ticks.now(), self.session());
         nodes.sort_by_cached_key(|node| {
             let far = round_trip(*node).filter(|it| *it > least.unwrap_or_default() * 2 + NEAR);
@@ -146,6 +167,7 @@ impl Core {
             let is_other = !route.nodes[..route.replicas].contains(node);
             (
                 is_avoided,
+                preferred && *node != self.contacted,
                 !near.contains(node) || self.bulk.has_failed(*node),
                 !is_connected(*node),
                 slow.contains(node),

@@ -126,6 +126,11 @@ impl Connection {
         self.quic.rtt()
     }
 
+    /// Returns the round trip without any queue.
+    pub(crate) fn shortest_round_trip(&self) -> Duration {
+        self.quic.min_rtt()
+    }
+
     /// Returns whether the connection is lost or closed.
     pub(crate) fn is_closed(&self) -> bool {
         self.quic.close_reason().is_some()

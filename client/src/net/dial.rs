@@ -12,7 +12,7 @@ use quinn::{
 };
 use rustls::AlertDescription;
 use socket2::SockRef;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use super::connection::{Connection, GreetError};
 use super::race::race;
@@ -24,9 +24,11 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
 const KEEP_ALIVE: Duration = Duration::from_secs(1);
 /// Maximum number of reply bytes on the way, for each connection.
 const RECEIVE_WINDOW: u32 = 16 << 20;
-const STREAM_WINDOW: u32 = 8 << 20;
-const SEND_WINDOW: u64 = 8 << 20;
+const STREAM_WINDOW: u32 = 16 << 20;
+const SEND_WINDOW: u64 = 16 << 20;
 const SOCKET_BUFFER: usize = 4 << 20;
+/// How many round trips a node has at least to answer the hello. A lost packet takes three.
+const GREETING_TRIPS: u32 = 5;
 /// How long [`Dialer::drain`] waits.
 const DRAIN_TIME: Duration = Duration::from_millis(5);
 
@@ -94,44 +96,37 @@ impl Dialer {
         end: Instant,
     ) -> Result<Connection, ConnectError> {
         let within = end.saturating_duration_since(Instant::now());
-        let dialing = async {
-            let endpoint = self.endpoint(target).map_err(ConnectError::Socket)?;
-            let connecting = endpoint
-                .connect_with(self.config.clone(), target, ANY_NODE)
-                .map_err(|error| ConnectError::Address {
-                    address: address.to_owned(),
-                    source: io::Error::new(io::ErrorKind::InvalidInput, error),
-                })?;
-            let quic = connecting.await.map_err(|e| lost(address, &e))?;
-            let connection =
-                Connection::greet(quic, cluster)
-                    .await
-                    .map_err(|error| match error {
-                        GreetError::Lost(error) => lost(address, &error),
-                        GreetError::Protocol(source) => ConnectError::Protocol {
-                            address: address.to_owned(),
-                            source,
-                        },
-                    })?;
-            match node {
-                Some(node) if connection.node != node => Err(ConnectError::OtherNode {
-                    address: address.to_owned(),
-                }),
-                _ => Ok(connection),
-            }
+        let silent = |_| ConnectError::Unreachable {
+            address: address.to_owned(),
+            reason: format!(
+                "it said nothing over UDP for {} ms",
+                within.as_micros().div_ceil(1_000)
+            ),
         };
-        match tokio::time::timeout_at(end, dialing).await {
-            Ok(dialed) => dialed,
-            Err(_) => {
-                let reason = format!(
-                    "it said nothing over UDP for {} ms",
-                    within.as_micros().div_ceil(1_000)
-                );
-                Err(ConnectError::Unreachable {
-                    address: address.to_owned(),
-                    reason,
-                })
-            }
+        let endpoint = self.endpoint(target).map_err(ConnectError::Socket)?;
+        let connecting = endpoint
+            .connect_with(self.config.clone(), target, ANY_NODE)
+            .map_err(|error| ConnectError::Address {
+                address: address.to_owned(),
+                source: io::Error::new(io::ErrorKind::InvalidInput, error),
+            })?;
+        let quic = timeout_at(end, connecting).await.map_err(silent)?;
+        let quic = quic.map_err(|e| lost(address, &e))?;
+        // The node is there, and has shown how far away it is.
+        let end = end.max(Instant::now() + quic.min_rtt().min(within) * GREETING_TRIPS);
+        let greeted = timeout_at(end, Connection::greet(quic, cluster)).await;
+        let connection = greeted.map_err(silent)?.map_err(|error| match error {
+            GreetError::Lost(error) => lost(address, &error),
+            GreetError::Protocol(source) => ConnectError::Protocol {
+                address: address.to_owned(),
+                source,
+            },
+        })?;
+        match node {
+            Some(node) if connection.node != node => Err(ConnectError::OtherNode {
+                address: address.to_owned(),
+            }),
+            _ => Ok(connection),
         }
     }
 

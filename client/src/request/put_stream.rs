@@ -19,7 +19,7 @@ use crate::value::IntoBytes;
 /// value, or [`settle`](Self::settle) it.
 ///
 /// The value appears at once when all of it is stored, or not at all. The client holds at most four
-/// pieces of 1 MiB in memory, however large the value is.
+/// pieces of 1 MiB in memory, however large the value is, and up to 16 if they have far to go.
 ///
 /// ```no_run
 /// # async fn example(client: dunlin_client::Client) -> Result<(), Box<dyn std::error::Error>> {

@@ -23,7 +23,7 @@ use crate::problem::{Problem, etag};
 use crate::request::{Selected, allow_range, attributes, select};
 
 /// Memory for a large value on its way: four chunks that are stored or fetched, and one that is
-/// received or sent.
+/// received or sent. Uploads to far regions hold more, which the client bounds for all together.
 pub(super) const STREAM_BYTES: usize = 5 * CHUNK_LEN as usize;
 /// Memory for a download that fetches one chunk at a time.
 const LEAN_BYTES: usize = 2 * CHUNK_LEN as usize;
@@ -149,7 +149,7 @@ async fn body_of(
         return Ok(reserved.hold(part).into());
     }
     let (found, bytes) = match budget.is_ample() {
-        true => (found, STREAM_BYTES),
+        true => (found.read_ahead(4), STREAM_BYTES),
         false => (found.read_ahead(1), LEAN_BYTES),
     };
     send(found, budget.reserve_for_transfer(len.min(bytes)).await?).await

@@ -7,6 +7,7 @@ use foca::PeriodicParams;
 
 /// The times and sizes of failure detection. All nodes of a cluster use the same. With the
 /// defaults, which are meant for a local network, all nodes notice a crash within 4 to 6 seconds.
+/// [`Swim::set_round_trip`](super::Swim::set_round_trip) stretches the probes for far members.
 ///
 /// Some of them grow with the cluster, because news takes longer to reach everybody. The values
 /// here are those for up to [`SwimConfig::SMALL_CLUSTER`] members.

@@ -26,6 +26,9 @@ pub(super) struct Driver {
     /// the library relies on.
     pub(super) timers: BTreeMap<(Tick, u64), Timer<Identity>>,
     pub(super) timers_set: u64,
+    /// How many times as long as configured a probe may take. The library cannot change these times
+    /// while it runs.
+    pub(super) stretch: f64,
 }
 
 impl Driver {
@@ -40,6 +43,7 @@ impl Driver {
             effects: VecDeque::new(),
             timers: BTreeMap::new(),
             timers_set: 0,
+            stretch: 1.0,
         }
     }
 
@@ -104,6 +108,12 @@ impl Runtime<Identity> for Driver {
     }
 
     fn submit_after(&mut self, event: Timer<Identity>, after: Duration) {
+        let after = match event {
+            Timer::ProbeRandomMember(_) | Timer::SendIndirectProbe { .. } => {
+                after.mul_f64(self.stretch)
+            }
+            _ => after,
+        };
         self.timers_set += 1;
         self.timers
             .insert((self.now + after, self.timers_set), event);

@@ -153,6 +153,14 @@ impl Swim {
         }
     }
 
+    /// Lets probes take longer if members are so far away that they need it. What remains of a
+    /// period after the first probe must hold the two round trips of an indirect one.
+    pub fn set_round_trip(&mut self, farthest: Duration) {
+        let rest = self.config.probe_period - self.config.probe_reply;
+        let needed = 2.5 * farthest.div_duration_f64(rest.min(self.config.probe_reply));
+        self.driver.stretch = needed.clamp(1.0, MOST_STRETCH);
+    }
+
     /// Calls these members now. Absent members are called in turn anyway, so this only saves time.
     pub fn join(&mut self, peers: &[NodeId]) {
         for peer in peers {
@@ -342,6 +350,9 @@ impl Swim {
         self.announce_at = self.announce_at.min(now + self.announce_period());
     }
 }
+
+/// How many times as long as configured a probe may take at most.
+const MOST_STRETCH: f64 = 4.0;
 
 /// How soon a node with a new generation calls absent members.
 const RENEWED_ANNOUNCE_DELAY: Duration = Duration::from_millis(50);

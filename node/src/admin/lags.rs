@@ -6,7 +6,7 @@ use std::time::Duration;
 use dunlin_client::{Client, Keyspace, KeyspaceRepair, NodeId, RepairStatus, Topology};
 use tokio::task::JoinSet;
 
-/// How long each member has to answer at most.
+/// How long each member has to answer at most, beside four round trips.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What the members that answer say of catch-up and collection.
@@ -33,7 +33,8 @@ pub struct KeyspaceLag {
 impl Lags {
     /// Asks these members at once. Those that do not answer in time are left out.
     pub async fn ask(client: &Client, nodes: Vec<NodeId>, timeout: Duration) -> Self {
-        let (mut asked, timeout) = (JoinSet::new(), ANSWER_TIMEOUT.min(timeout));
+        let timeout = timeout.min(ANSWER_TIMEOUT + client.distance() * 4);
+        let mut asked = JoinSet::new();
         for node in nodes {
             let client = client.clone();
             asked.spawn(

@@ -8,8 +8,10 @@ use tokio::task::JoinSet;
 
 use super::AdminError;
 
-/// How long each member has to answer.
+/// How long a near member has to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+/// How many round trips more it has: two to connect, one to answer, and one for a lost packet.
+const TRIPS: u32 = 4;
 
 /// The state of the cluster as one node sees it, and as each member does.
 #[derive(Debug)]
@@ -22,16 +24,17 @@ pub struct Statuses {
 }
 
 impl Statuses {
-    /// Asks all members that `seen` names at once. Each has a second to answer, or `timeout` if
-    /// that is shorter.
+    /// Asks all members that `seen` names at once. Each has a second and four round trips to
+    /// answer, or `timeout` if that is shorter.
     pub async fn ask(
         client: &Client,
         seen: ClusterStatus,
         timeout: Duration,
     ) -> Result<Self, AdminError> {
-        let timeout = ANSWER_TIMEOUT.min(timeout);
         let mut asked = JoinSet::new();
         for member in &seen.members {
+            let onward = Duration::from_micros(member.round_trip_micros.into());
+            let timeout = timeout.min(ANSWER_TIMEOUT + (client.distance() + onward) * TRIPS);
             let (client, node) = (client.clone(), member.node);
             asked.spawn(async move { (node, client.status_of(node, timeout).await) });
         }

@@ -206,11 +206,16 @@ Examples:
 /// With --data the cluster keeps its data: run the same command again to continue with it. The
 /// folder has the context file for clients, DIR/context.toml, and a folder for each node: DIR/n1,
 /// DIR/n2 and so on. That is where a node's configuration, its data and its log are.
+///
+/// With --wan the regions are as far apart as real ones, with up to 2% of jitter. It needs no root.
+/// Only packets between nodes are delayed: a client is in the region of the node that it talks to.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
   dunlin dev
-  dunlin dev --nodes 5 --data ./cluster --port auto --zones a,b,c")]
+  dunlin dev --nodes 5 --data ./cluster --port auto --zones a,b,c
+  dunlin dev --nodes 9 --regions eu-west-1,us-west-1,ap-southeast-1 --wan aws
+  dunlin dev --regions a,b,c --wan 200ms --wan-loss 0.1%")]
 pub(crate) struct RawDev {
     /// Number of nodes, from 1 to 32 [default: 3, or as many as the cluster in DIR has]
     #[arg(long, value_name = "N")]
@@ -232,9 +237,13 @@ pub(crate) struct RawDev {
     /// Zones to assign to the nodes in turn, separated by commas [default: one zone per node]
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     pub(crate) zones: Vec<String>,
-    /// Delay between regions
-    #[arg(long, value_name = "TIME", hide = true)]
+    /// Delay the packets between regions, for this run: `aws` or `gcp` for the distances of that
+    /// provider, or one round trip between any two regions, such as 200ms
+    #[arg(long, value_name = "DISTANCES")]
     pub(crate) wan: Option<String>,
+    /// Share of the packets between regions that are lost, such as 0.1%
+    #[arg(long, value_name = "PERCENT", requires = "wan")]
+    pub(crate) wan_loss: Option<String>,
 }
 
 /// Run a node until SIGTERM or Ctrl-C
@@ -266,6 +275,7 @@ their own files. These settings are optional:
   [http]     listen, tls, open_to_everybody, max_connections,
              max_connections_per_address, memory_bytes, stall_timeout_millis,
              idle_timeout_millis
+  [wan]      round_trips, loss
 Sizes and times may have units, in quotes: cache_bytes = \"1GiB\",
 keep_alive_millis = \"1.5s\".
 

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use dunlin_client::{Client, named_file};
-use dunlin_node::config::{check_public_address, ip_of, listen_address};
+use dunlin_node::config::{Wan, check_public_address, ip_of, listen_address};
 use dunlin_protocol::forms::{is_word, parse_integer, parse_size, trim, unquote};
 use dunlin_protocol::{Key, Level, OpId, Stamp, Status, UploadId, parse_duration, parse_ttl};
 
@@ -91,6 +91,7 @@ pub(crate) struct Dev {
     pub(crate) name: Option<String>,
     pub(crate) regions: Vec<String>,
     pub(crate) zones: Vec<String>,
+    pub(crate) wan: Option<Wan>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -248,9 +249,11 @@ impl TryFrom<RawDev> for Dev {
     type Error = Failure;
 
     fn try_from(raw: RawDev) -> Result<Self, Failure> {
-        if raw.wan.is_some() {
-            return Err(Failure::usage("--wan is not available yet: leave it out"));
-        }
+        let wrong = |flag: &str, why: String| Failure::usage(format!("{flag}: {why}"));
+        let round_trips = raw.wan.as_deref().map(str::parse).transpose();
+        let round_trips = round_trips.map_err(|why| wrong("--wan", why))?;
+        let loss = raw.wan_loss.as_deref().map(str::parse).transpose();
+        let loss = loss.map_err(|why| wrong("--wan-loss", why))?;
         if raw.nodes.is_some_and(|n| n == 0 || n > MAX_NODES) {
             return Err(Failure::usage(format!(
                 "--nodes must be between 1 and {MAX_NODES}"
@@ -305,6 +308,7 @@ impl TryFrom<RawDev> for Dev {
             name,
             regions: raw.regions,
             zones: raw.zones,
+            wan: round_trips.map(|it| Wan::new(it, loss.unwrap_or_default())),
         })
     }
 }

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Config, ConfigProblem, HttpSection, Ids, NetworkSection, StorageSection, ValuesSection,
-    host_of, in_range, loopback,
+    WanSection, host_of, in_range, loopback,
 };
 use crate::config::ids::path_of;
 
@@ -54,6 +54,9 @@ pub struct ConfigFile {
     /// The HTTP interface. Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub http: Option<HttpSection>,
+    /// Emulated distances between regions. Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub wan: Option<WanSection>,
 }
 
 /// The cluster as it was founded. The section is the same on every founder. `name`,
@@ -182,6 +185,8 @@ impl ConfigFile {
         let (storage, scrub) = self.storage.check(nodes.len() as u64)?;
         let (mut coordinator, replica) = self.values.check()?;
         coordinator.copy_rate = self.network.copy_rate;
+        let mut network = self.network.check(nodes.len())?;
+        network.wan = self.wan.as_ref().map(WanSection::check).transpose()?;
         let own = founders.members.iter().find(|m| m.id == id);
         let own = own.map(|own| own.address.as_str());
         let listen = match self.listen {
@@ -217,7 +222,7 @@ impl ConfigFile {
             },
             storage,
             scrub,
-            network: self.network.check(nodes.len())?,
+            network,
             http: self.http.clone().map(HttpSection::check).transpose()?,
             shutdown: Duration::from_millis(self.network.shutdown_millis),
             coordinator,

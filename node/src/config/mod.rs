@@ -16,6 +16,7 @@ mod tests;
 #[cfg(feature = "daemon")]
 mod text;
 mod values;
+mod wan;
 
 pub use address::{check_public_address, host_of, ip_of, listen_address, wildcard_for};
 pub use error::{ConfigError, ConfigProblem};
@@ -25,6 +26,7 @@ pub use ids::Ids;
 pub use network::{ETHERNET_MTU, LARGEST_MTU, NetworkSection, TransportSettings};
 pub use storage::{ScrubPeriod, ScrubSettings, StorageSection, SyncSection};
 pub use values::ValuesSection;
+pub use wan::{Loss, RoundTrips, Wan, WanSection};
 
 use std::net::SocketAddr;
 use std::path::PathBuf;

@@ -6,7 +6,7 @@ use dunlin_protocol::Version;
 use dunlin_protocol::forms::field;
 use serde::{Deserialize, Serialize};
 
-use super::{ConfigProblem, in_range};
+use super::{ConfigProblem, Wan, in_range};
 use crate::core::CoordinatorConfig;
 
 /// Maximum of [`TransportSettings::max_mtu`].
@@ -28,7 +28,8 @@ pub struct TransportSettings {
     /// Largest UDP payload to try, 1,200 to [`LARGEST_MTU`]. More than [`ETHERNET_MTU`] only helps
     /// on loopback.
     pub max_mtu: u16,
-    /// Timeout of the first attempts to connect to a peer. Later attempts wait twice as long.
+    /// Timeout of the first attempts to connect to a peer. Later attempts, and all attempts to
+    /// another region, wait twice as long.
     pub connect_attempt: Duration,
     /// Maximum number of client connections. A new one replaces an idle one, or is refused.
     pub max_clients: usize,
@@ -48,6 +49,8 @@ pub struct TransportSettings {
     pub rng_seed: Option<[u8; 32]>,
     /// The newest version that the node knows. Only simulations lower it, to play older programs.
     pub newest_version: Version,
+    /// The distances between regions that the node emulates, if any.
+    pub wan: Option<Wan>,
 }
 
 impl Default for TransportSettings {
@@ -65,6 +68,7 @@ impl Default for TransportSettings {
             patience: Duration::from_secs(30),
             rng_seed: None,
             newest_version: Version::NEWEST,
+            wan: None,
         }
     }
 }
@@ -80,8 +84,9 @@ pub struct NetworkSection {
     /// Default: 1,000.
     #[serde(deserialize_with = "field::millis")]
     pub keep_alive_millis: u64,
-    /// Timeout of the first attempts to connect to a peer, 50 to 10,000. Must be well above the
-    /// round trip. Default: 500.
+    /// Timeout of the first attempts to connect to a peer, 50 to 10,000. Later attempts, and all
+    /// attempts to another region, wait twice as long. That must be well above the round trip.
+    /// Default: 500.
     #[serde(deserialize_with = "field::millis")]
     pub connect_attempt_millis: u64,
     /// Largest UDP payload in bytes, 1,200 to 6,500. Use more than 1,452 only if the whole path can

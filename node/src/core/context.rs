@@ -10,6 +10,7 @@ use dunlin_storage::Found;
 use crate::core::avoidance::shape_of;
 use crate::core::counters::Counters;
 use crate::core::dispatch::{Dispatch, Owner, Reply, RequestId};
+use crate::core::distance::{Distance, are_apart};
 use crate::core::outbox::Outbox;
 use crate::core::peers::Peers;
 use crate::core::replica::{Asker, Replica};
@@ -29,6 +30,16 @@ pub(crate) struct Context<'a> {
 }
 
 impl Context<'_> {
+    /// Returns the distance to the farthest of these nodes.
+    pub(crate) fn distance(&self, nodes: impl IntoIterator<Item = NodeId>) -> Distance {
+        Distance::of(nodes, self.me, self.placement.topology(), self.peers)
+    }
+
+    /// Returns whether a node is in another region.
+    pub(crate) fn is_remote(&self, node: NodeId) -> bool {
+        are_apart(self.me, node, self.placement.topology())
+    }
+
     /// Sends a request: through the outbox to a peer, by a direct call to this node's own replica.
     /// Either way the reply comes through the [`Dispatch`].
     pub(crate) fn send(&mut self, to: NodeId, id: RequestId, request: &PeerRequest) {

@@ -162,7 +162,7 @@ pub struct Durations {
 
 impl Durations {
     /// The upper bounds of the buckets.
-    pub const BOUNDS: [Duration; 16] = [
+    pub const BOUNDS: [Duration; 22] = [
         Duration::from_micros(100),
         Duration::from_micros(250),
         Duration::from_micros(500),
@@ -173,9 +173,15 @@ impl Durations {
         Duration::from_millis(25),
         Duration::from_millis(50),
         Duration::from_millis(100),
+        Duration::from_millis(150),
+        Duration::from_millis(200),
         Duration::from_millis(250),
+        Duration::from_millis(300),
+        Duration::from_millis(400),
         Duration::from_millis(500),
+        Duration::from_millis(750),
         Duration::from_secs(1),
+        Duration::from_millis(1_500),
         Duration::from_millis(2_500),
         Duration::from_secs(5),
         Duration::from_secs(10),
@@ -214,7 +220,7 @@ mod tests {
         };
         assert_eq!(gets.statuses, [(Status::Ok, 2), (Status::NotFound, 1)]);
         let buckets = &gets.durations.buckets;
-        assert_eq!((buckets[0], buckets[16], buckets.iter().sum()), (2, 1, 3));
+        assert_eq!((buckets[0], buckets[22], buckets.iter().sum()), (2, 1, 3));
         assert_eq!(gets.durations.sum, Duration::from_micros(10_000_101));
         assert_eq!((puts.durations.buckets[1], puts.round_trips), (1, 2));
     }

@@ -9,6 +9,7 @@ mod context;
 mod coordinator;
 mod counters;
 mod dispatch;
+mod distance;
 mod gossip;
 mod holdings;
 mod input;

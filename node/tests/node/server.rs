@@ -114,6 +114,7 @@ impl Cluster {
                 ..Default::default()
             },
             http: None,
+            wan: None,
         };
         let nodes = file.check(Path::new("/nowhere"));
         nodes.expect("valid").remove(0)

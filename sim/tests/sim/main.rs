@@ -3,6 +3,7 @@
 mod client;
 mod cluster;
 mod examples;
+mod far;
 mod large;
 mod local;
 mod overlap;

@@ -338,3 +338,24 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn probes_wait_for_far_members_and_still_find_a_crash() {
+    let datagrams = |round_trip: Duration| {
+        let mut net = settled(1);
+        net.delay = Duration::from_millis(400);
+        for id in ALL {
+            net.act(node(id), |swim, _| swim.set_round_trip(round_trip));
+        }
+        net.run(seconds(20));
+        let before = net.sent;
+        net.run(seconds(40));
+        (net.sent - before, net)
+    };
+    // Each node sends a probe and an answer in 4 s. A suspicion would cost far more.
+    let (sent, mut net) = datagrams(Duration::from_millis(1_200));
+    assert!(sent <= 105 && !was_down(&net, Tick(0)), "{sent}");
+    assert!(datagrams(Duration::ZERO).0 > 10 * sent);
+    net.crash(node(3));
+    net.run_until_all_see(&[1, 2, 4, 5], seconds(30));
+}

@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 use dunlin_client::Context;
 use dunlin_node::config::{
     ClusterSection, ConfigFile, FounderSection, HttpSection, Ids, NetworkSection, StorageSection,
-    TlsSection, ValuesSection, host_of, ip_of,
+    TlsSection, ValuesSection, WanSection, host_of, ip_of,
 };
 use dunlin_node::transport::LARGEST_MTU;
 use dunlin_node::transport::tls::{CertifiedKey, ClusterCa, TlsError, hosts_of};
@@ -33,6 +33,7 @@ use serde::{Deserialize, Serialize};
 
 use super::joined::joined;
 use super::ports::{self, Probe};
+use super::wan;
 use crate::cli::command::{Dev, MAX_NODES, Port};
 use crate::cli::failure::Failure;
 use crate::cli::values::replace;
@@ -50,6 +51,7 @@ pub(super) struct Layout {
     pub(super) nodes: Vec<Node>,
     pub(super) founders: usize,
     pub(super) context: PathBuf,
+    pub(super) has_wan: bool,
 }
 
 /// The files and the address of one node.
@@ -86,6 +88,7 @@ impl Layout {
     pub(super) fn prepare(dev: &Dev, root: &Path, probe: Probe) -> Result<Self, Failure> {
         let begun = Begun::of(dev, root, probe)?;
         let mut nodes: Vec<_> = (1..=begun.nodes).map(|i| begun.node(i, root)).collect();
+        wan::check(dev.wan, &nodes)?;
         let ca = authority(root)?;
         certify(
             &ca,
@@ -109,13 +112,16 @@ impl Layout {
         };
         let mut id = None;
         for node in &nodes {
-            let config = node.prepare(&ca, &cluster, dev.name.as_deref())?;
+            let config = node.prepare(&ca, &cluster, dev)?;
             let checked = config
                 .check(&node.folder)
                 .map_err(|e| Failure::new(Status::InvalidConfig, e.to_string()))?;
             id = Some(checked[0].founders.cluster());
         }
-        nodes.extend(joined(root, begun.nodes, begun.address)?);
+        for node in joined(root, begun.nodes, begun.address)? {
+            wan::set(dev.wan, &node.config)?;
+            nodes.push(node);
+        }
         let context = Context {
             cluster: id,
             ca: "ca.pem".to_owned(),
@@ -136,6 +142,7 @@ impl Layout {
             nodes,
             founders: begun.nodes.into(),
             context: file,
+            has_wan: dev.wan.is_some(),
         })
     }
 }
@@ -267,7 +274,7 @@ impl Node {
         &self,
         ca: &ClusterCa,
         cluster: &ClusterSection,
-        name: Option<&str>,
+        dev: &Dev,
     ) -> Result<ConfigFile, Failure> {
         fs::create_dir_all(&self.folder).map_err(|e| cannot("create", &self.folder, &e))?;
         let listen: SocketAddr = self
@@ -278,6 +285,7 @@ impl Node {
         let hosts: Vec<String> = match is_local {
             true => Vec::new(),
             false => {
+                let name = dev.name.as_ref();
                 let name = name.map(|name| name.trim_end_matches('.').to_owned());
                 name.into_iter().chain([listen.ip().to_string()]).collect()
             }
@@ -294,8 +302,8 @@ impl Node {
         // A node that was killed leaves its pid file.
         remove(&self.pid)?;
         let mut network = NetworkSection::default();
-        if is_local {
-            // It carries large packets.
+        if is_local && dev.wan.is_none() {
+            // Loopback carries large packets, and the lines between regions do not.
             network.max_mtu = LARGEST_MTU;
         }
         let config = ConfigFile {
@@ -317,6 +325,7 @@ impl Node {
                 open_to_everybody: is_local,
                 ..HttpSection::new(listen)
             }),
+            wan: dev.wan.map(WanSection::from),
         };
         store_toml(&self.config, &config)?;
         Ok(config)
@@ -384,7 +393,7 @@ fn store(file: &Path, bytes: &[u8]) -> Result<(), Failure> {
     replace(file, bytes).map_err(|e| cannot("write", file, &e))
 }
 
-fn store_toml<T: Serialize>(file: &Path, value: &T) -> Result<(), Failure> {
+pub(super) fn store_toml<T: Serialize>(file: &Path, value: &T) -> Result<(), Failure> {
     let text = toml::to_string(value).map_err(|e| Failure::local(e.to_string()))?;
     store(file, text.as_bytes())
 }
@@ -453,6 +462,7 @@ mod tests {
             name: None,
             regions: Vec::new(),
             zones,
+            wan: None,
         }
     }
 

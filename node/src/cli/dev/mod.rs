@@ -4,6 +4,7 @@ mod joined;
 mod layout;
 mod ports;
 mod processes;
+mod wan;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -130,7 +131,8 @@ async fn ready(layout: &Layout) -> Result<Client, Failure> {
         keyspace: "default".to_owned(),
         context: None,
         at: None,
-        timeout: Duration::from_secs(2),
+        // An emulated round trip may take 800 ms.
+        timeout: Duration::from_secs(if layout.has_wan { 10 } else { 2 }),
         own_timeout: false,
         json: false,
         at_prompt: false,

@@ -13,7 +13,8 @@ use super::link::Link;
 use super::words;
 use crate::cli::args::Args;
 
-/// How long the prompt looks for keys. It shows those that it has found until then.
+/// How long the prompt looks for keys, beside two round trips. It shows those that it has found
+/// until then.
 const SEARCH_TIMEOUT: Duration = Duration::from_millis(400);
 /// Maximum number of keys to offer.
 const MAX_KEYS: u64 = 100;
@@ -66,7 +67,8 @@ impl Completer {
         let keyspace = keyspace.unwrap_or_else(|| self.link.common().keyspace.clone());
         let client = client.in_keyspace(&keyspace);
         let scan = client.scan().prefix(prefix.to_owned()).keys_only();
-        let mut pages = scan.limit(MAX_KEYS).timeout(SEARCH_TIMEOUT).pages();
+        let timeout = SEARCH_TIMEOUT + client.distance() * 2;
+        let mut pages = scan.limit(MAX_KEYS).timeout(timeout).pages();
         let mut keys = Vec::new();
         let search = async {
             while let Ok(Some(entries)) = pages.next().await {
@@ -79,7 +81,7 @@ impl Completer {
         // If the time is over, the keys found so far are still useful.
         let _ = self
             .runtime
-            .block_on(async { tokio::time::timeout(SEARCH_TIMEOUT, search).await });
+            .block_on(async { tokio::time::timeout(timeout, search).await });
         keys.sort_unstable();
         keys
     }

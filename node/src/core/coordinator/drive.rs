@@ -80,7 +80,9 @@ impl Coordinator {
         let Some(sent) = requests.take(id) else {
             return;
         };
-        let node = requests.asked(replica);
+        // On a far link, a chunk's time is mostly that of the chunks before it.
+        let is_timed = |node: &NodeId| !requests.keyspace.is_chunks() || !cx.is_remote(*node);
+        let node = requests.asked(replica).filter(is_timed);
         if let Reply::Answer(Answer::Refused {
             status: Status::StaleEpoch,
             ..

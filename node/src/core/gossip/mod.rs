@@ -22,6 +22,7 @@ use dunlin_protocol::{
 
 use self::encoded::Encoded;
 use crate::core::dispatch::{Owner, RequestId};
+use crate::core::distance::Distance;
 use crate::core::holdings::{Holdings, Standing};
 use crate::core::lives::Lives;
 use crate::core::outbox::Outbox;
@@ -416,6 +417,9 @@ impl Gossip {
                 .into_iter()
                 .filter(|n| *n != self.me)
                 .collect();
+            let topology = self.placement.topology();
+            let farthest = Distance::of(others.iter().copied(), self.me, topology, peers);
+            self.swim.set_round_trip(farthest.0);
             let has_news = std::mem::take(&mut self.has_news);
             // The answers also say how much keyspaces with a quota hold.
             let mut keyspaces = self.placement.topology().keyspaces.iter();

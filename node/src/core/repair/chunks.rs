@@ -15,9 +15,13 @@ use crate::core::dispatch::{JobKind, Owner, RequestId};
 use crate::core::job::{Job, JobContext, JobStatus};
 
 /// Maximum number of chunks that are fetched at the same time. Each may take 1 MiB of memory.
-const MAX_FETCHES: usize = 4;
+const MAX_FETCHES: usize = 16;
+/// The same while all come from this node's region.
+const NEAR_FETCHES: usize = 4;
 /// How long one replica has to send a chunk.
 const TIMEOUT: Duration = Duration::from_secs(10);
+/// How many round trips more a replica in another region has. The connection may start slowly.
+const TIMEOUT_TRIPS: u32 = 32;
 
 /// The chunks on their way to this node's replica.
 #[derive(Default)]
@@ -31,6 +35,8 @@ struct Fetch {
     /// The keyspace of the value.
     keyspace: KeyspaceId,
     chunk: ChunkKey,
+    /// The replica that is being asked.
+    from: NodeId,
     /// The replicas that were not asked yet, the nearest one last.
     others: Vec<NodeId>,
 }
@@ -40,7 +46,10 @@ impl ChunkFetcher {
     /// none, or no room. A chunk that no replica sends is forgotten: whoever sends its manifest
     /// again has it fetched again.
     pub(crate) fn fetch_next(&mut self, cx: &mut JobContext<'_, '_>) -> bool {
-        while self.fetches.len() < MAX_FETCHES
+        let factor = cx
+            .distance(self.fetches.values().map(|it| it.from))
+            .factor();
+        while self.fetches.len() < MAX_FETCHES.min(NEAR_FETCHES * factor as usize)
             && let Some((keyspace, chunk)) = cx.replica.next_missing()
         {
             let is_same = |fetch: &Fetch| (fetch.keyspace, fetch.chunk) == (keyspace, chunk);
@@ -55,6 +64,7 @@ impl ChunkFetcher {
             let fetch = Fetch {
                 keyspace,
                 chunk,
+                from: cx.me,
                 others: others.collect(),
             };
             self.fetch_from_next(fetch, cx);
@@ -69,12 +79,13 @@ impl ChunkFetcher {
             tracing::debug!(chunk = ?fetch.chunk, "no replica has this chunk");
             return;
         };
+        fetch.from = from;
         let operation = OwnOperation {
             keyspace: fetch.keyspace.chunks(),
             key: fetch.chunk.to_key(),
             action: Action::Read { value: true },
             op_id: Stamp::ZERO,
-            timeout: TIMEOUT,
+            timeout: TIMEOUT + cx.distance([from]).0 * TIMEOUT_TRIPS,
             route: Route::Only(from),
         };
         let id = RequestId::new(cx.dispatch.draw(Owner::Job(JobKind::Chunks)), 0);

@@ -44,6 +44,12 @@ pub(super) fn write(page: &mut Page, node: &NodeMetrics, transport: &TransportMe
     );
     write_requests(page, node);
     write_peers(page, node);
+    let regions = transport.region_bytes.iter();
+    page.counters(
+        "dunlin_peer_region_sent_bytes",
+        "Packets that this node sent to the nodes of another region, without the headers of IP and UDP",
+        regions.map(|(region, bytes)| (vec![("region", region.clone())], *bytes as f64)),
+    );
     page.gauge(
         "dunlin_data_bytes",
         "Disk space that the data directory takes",

@@ -24,6 +24,9 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long it then waits for its connections to close. Lost packets are repeated meanwhile.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
 
+/// Both waits are longer by so many round trips of the farthest connection.
+const STOP_TRIPS: u32 = 2;
+
 /// A node and everything that drives it. All of this runs on one thread.
 pub(super) struct Driver {
     pub(super) node: RefCell<Node>,
@@ -163,7 +166,8 @@ impl Driver {
             () = self.run_parts() => {}
         }
         self.take_in(self.writer.stop());
-        let clients_know = timeout(REPLY_TIMEOUT, self.transport.finish_clients())
+        let far = self.transport.farthest() * STOP_TRIPS;
+        let clients_know = timeout(REPLY_TIMEOUT + far, self.transport.finish_clients())
             .await
             .is_ok();
         let (status, why) = match &*self.disowned.borrow() {
@@ -173,7 +177,7 @@ impl Driver {
             }
             _ => (Status::ShuttingDown, "the node stops"),
         };
-        let all_heard = timeout(CLOSE_TIMEOUT, self.transport.close(status, why))
+        let all_heard = timeout(CLOSE_TIMEOUT + far, self.transport.close(status, why))
             .await
             .is_ok();
         tracing::info!(clients_know, all_heard, "stopped");
@@ -247,6 +251,7 @@ impl Outbox for &Driver {
             (member.id, addresses.collect())
         };
         let wanted: Vec<_> = members.iter().map(addresses).collect();
+        self.transport.set_regions(members);
         self.transport.want_peers(&wanted);
     }
 

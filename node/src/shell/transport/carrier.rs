@@ -19,9 +19,11 @@ use tokio::task::spawn_local;
 use tokio::time::timeout;
 
 use super::connection_limits::{ConnectionLimits, Handshake, TransportMetrics};
+use super::emulation::Emulation;
 use super::endpoint::{self, OtherFamily};
 use super::frames::close;
 use super::peer::{Dialer, PeerLink};
+use super::regions::Regions;
 use super::socket::Socket;
 use super::table::{Change, Stream, Table};
 use super::tls::{ALPN_CLIENT, ALPN_PEER, NodeTls};
@@ -90,6 +92,8 @@ pub struct Transport {
 pub(super) struct Shared {
     pub(super) endpoint: Endpoint,
     pub(super) other_family: OtherFamily,
+    pub(super) emulation: Option<Emulation>,
+    pub(super) regions: RefCell<Regions>,
     pub(super) local: Local,
     pub(super) settings: TransportSettings,
     pub(super) dial_config: RefCell<quinn::ClientConfig>,
@@ -116,12 +120,15 @@ impl Transport {
         local: Local,
         settings: TransportSettings,
     ) -> io::Result<Self> {
-        let endpoint = endpoint::open(socket, tls, local.life.boot, &settings)?;
+        let emulation = settings.wan.map(|wan| Emulation::new(wan, local.node));
+        let endpoint = endpoint::open(socket, tls, local.life.boot, &settings, emulation.as_ref())?;
         let dial_config = endpoint::dial_config(tls, &settings)?;
         let limits = Rc::new(ConnectionLimits::new(&settings));
         let shared = Shared {
             endpoint,
             other_family: OtherFamily::default(),
+            emulation,
+            regions: RefCell::default(),
             local,
             settings,
             dial_config: RefCell::new(dial_config),
@@ -253,6 +260,7 @@ impl Transport {
     pub fn metrics(&self) -> TransportMetrics {
         TransportMetrics {
             certificate_end: self.shared.tls.borrow().expiry().at(),
+            region_bytes: self.sent_to_regions(),
             ..self.shared.limits.metrics()
         }
     }
@@ -457,6 +465,9 @@ impl Shared {
         if let Err(why) = self.check_peer(link.node, link.version) {
             return link.close(Status::VersionMismatch, &why);
         }
+        if let Some(emulation) = &self.emulation {
+            emulation.note(link.node, link.connection.remote_address());
+        }
         link.widen();
         let changes = {
             let mut table = self.table.borrow_mut();
@@ -476,6 +487,7 @@ impl Shared {
 
     /// Removes a peer's lost connection.
     pub(super) fn forget(&self, link: &Rc<PeerLink>) {
+        self.regions.borrow_mut().count(link);
         let changes = {
             let mut table = self.table.borrow_mut();
             table.streams.remove(&link.number);

@@ -35,7 +35,7 @@ pub(super) struct ConnectionLimits {
 }
 
 /// The connections of a node at one moment, for those who watch over it.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TransportMetrics {
     /// When the certificate for new connections ends.
     pub certificate_end: Millis,
@@ -45,6 +45,8 @@ pub struct TransportMetrics {
     pub client_bytes: usize,
     /// Number of clients that were refused, because there were too many.
     pub refused_clients: u64,
+    /// The bytes of all packets to the peers of each other region.
+    pub region_bytes: BTreeMap<String, u64>,
 }
 
 /// The clients and handshakes of one address.
@@ -105,13 +107,14 @@ impl ConnectionLimits {
         }
     }
 
-    /// Returns what is worth watching. The certificate is not known here.
+    /// Returns what is worth watching. The certificate and the peers are not known here.
     pub(super) fn metrics(&self) -> TransportMetrics {
         TransportMetrics {
             certificate_end: Millis::NONE,
             clients: self.clients.borrow().len(),
             client_bytes: self.budget.used(),
             refused_clients: self.refused.get(),
+            region_bytes: BTreeMap::new(),
         }
     }
 

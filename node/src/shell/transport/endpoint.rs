@@ -15,18 +15,23 @@ use quinn::{
     MtuDiscoveryConfig, Runtime, TokioRuntime, TransportConfig, VarInt,
 };
 
+use super::congestion::CongestionFactory;
+use super::emulation::Emulation;
 use super::socket::{Socket, bind};
 use super::tls::NodeTls;
 use crate::config::{LARGEST_MTU, TransportSettings};
 
-/// Receive window in bytes of one stream.
-const STREAM_WINDOW: u32 = 4 << 20;
-/// Maximum of both windows of a peer's connection.
-pub(super) const PEER_WINDOW: u32 = 16 << 20;
+/// Receive window in bytes of one stream. The windows of the connection bound the memory.
+const STREAM_WINDOW: u32 = 16 << 20;
+/// Maximum of both windows of a connection whose round trip is long only while it is busy.
+const NEAR_WINDOW: u32 = 4 << 20;
+/// Both windows of a connection to a distant peer. Large frames cannot fill them, so small ones
+/// need not wait while a lost packet is repeated.
+const DISTANT_WINDOW: u32 = STREAM_WINDOW + (8 << 20);
 /// Both windows of a connection before its handshake, and of an idle client.
 pub(super) const NARROW_WINDOW: u32 = 32 << 10;
 /// Both windows of an active client. It gets the first one for which enough memory is free.
-pub(super) const CLIENT_WINDOWS: [u32; 3] = [4 << 20, 1 << 20, 256 << 10];
+pub(super) const CLIENT_WINDOWS: [u32; 4] = [STREAM_WINDOW, NEAR_WINDOW, 1 << 20, 256 << 10];
 /// The windows of a connection without any delay.
 const SMALLEST_WINDOW: u64 = 512 << 10;
 /// The bytes that a connection may carry in a microsecond, whatever its delay.
@@ -40,6 +45,7 @@ pub(super) fn open(
     tls: &NodeTls,
     boot: BootNumber,
     settings: &TransportSettings,
+    emulation: Option<&Emulation>,
 ) -> io::Result<Endpoint> {
     let mut config = EndpointConfig::new(Arc::new(ResetKey(blake3::derive_key(
         "dunlin reset key",
@@ -55,12 +61,23 @@ pub(super) fn open(
     set_payload_size(&mut config, settings)?;
 
     let server = server_config(tls, settings)?;
-    match socket {
-        Socket::Std(socket) => Endpoint::new(config, Some(server), socket, Arc::new(LocalRuntime)),
-        Socket::Abstract(socket) => {
-            Endpoint::new_with_abstract_socket(config, Some(server), socket, Arc::new(LocalRuntime))
-        }
+    create(config, Some(server), socket, emulation)
+}
+
+fn create(
+    config: EndpointConfig,
+    server: Option<quinn::ServerConfig>,
+    socket: Socket,
+    emulation: Option<&Emulation>,
+) -> io::Result<Endpoint> {
+    let mut socket = match socket {
+        Socket::Std(socket) => LocalRuntime.wrap_udp_socket(socket)?,
+        Socket::Abstract(socket) => socket,
+    };
+    if let Some(emulation) = emulation {
+        socket = emulation.wrap(socket);
     }
+    Endpoint::new_with_abstract_socket(config, server, socket, Arc::new(LocalRuntime))
 }
 
 fn set_payload_size(config: &mut EndpointConfig, settings: &TransportSettings) -> io::Result<()> {
@@ -80,6 +97,7 @@ impl OtherFamily {
         own: &'a Endpoint,
         target: SocketAddr,
         settings: &TransportSettings,
+        emulation: Option<&Emulation>,
     ) -> io::Result<&'a Endpoint> {
         let local = own.local_addr()?.ip();
         if local.is_ipv6() == target.is_ipv6() || local == Ipv6Addr::UNSPECIFIED {
@@ -94,7 +112,7 @@ impl OtherFamily {
         })?;
         let mut config = EndpointConfig::default();
         set_payload_size(&mut config, settings)?;
-        let endpoint = Endpoint::new(config, None, socket, Arc::new(LocalRuntime))?;
+        let endpoint = create(config, None, Socket::Std(socket), emulation)?;
         Ok(self.0.get_or_init(|| endpoint))
     }
 
@@ -136,8 +154,17 @@ pub(super) fn dial_config(
 /// Returns the window that a connection needs for its delay, at most `max`. More would only wait in
 /// the socket at the other end, and small requests behind it.
 pub(super) fn window(connection: &quinn::Connection, max: u32) -> u32 {
-    let on_line = connection.rtt().as_micros() as u64 * BYTES_PER_MICRO;
-    (SMALLEST_WINDOW + on_line).min(max.into()) as u32
+    let needed = |time: Duration| SMALLEST_WINDOW + time.as_micros() as u64 * BYTES_PER_MICRO;
+    let for_queues = needed(connection.rtt()).min(NEAR_WINDOW.into());
+    for_queues.max(needed(connection.min_rtt())).min(max.into()) as u32
+}
+
+/// Returns the window that a connection to a peer needs.
+pub(super) fn peer_window(connection: &quinn::Connection) -> u32 {
+    match window(connection, DISTANT_WINDOW) {
+        near @ ..=NEAR_WINDOW => near,
+        _ => DISTANT_WINDOW,
+    }
 }
 
 /// Sets both windows of a connection.
@@ -155,6 +182,7 @@ fn transport(settings: &TransportSettings) -> io::Result<TransportConfig> {
             settings.idle_timeout.try_into().map_err(io::Error::other)?,
         ))
         .initial_rtt(Duration::from_millis(100))
+        .congestion_controller_factory(Arc::new(CongestionFactory))
         .mtu_discovery_config(Some(mtu))
         .max_concurrent_bidi_streams(VarInt::from_u32(MAX_STREAMS))
         .max_concurrent_uni_streams(VarInt::from_u32(0))

@@ -15,11 +15,14 @@
 mod budget;
 mod carrier;
 mod client;
+mod congestion;
 mod connection_limits;
+mod emulation;
 mod ending;
 mod endpoint;
 mod frames;
 mod peer;
+mod regions;
 mod socket;
 mod table;
 pub mod tls;

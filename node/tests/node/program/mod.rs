@@ -7,6 +7,7 @@ mod contention;
 mod copying;
 mod crashes;
 mod downloads;
+mod far;
 mod few_replicas;
 mod files;
 mod forms;
@@ -188,6 +189,10 @@ impl Home {
     }
 
     pub(crate) fn dev_in(&self, folder: &str, nodes: usize) -> Dev {
+        self.dev_with(folder, nodes, &[])
+    }
+
+    fn dev_with(&self, folder: &str, nodes: usize, options: &[&str]) -> Dev {
         let _one_at_a_time = STARTING.lock().unwrap_or_else(PoisonError::into_inner);
         // Another program may take a port after it was found free.
         for _ in 0..5 {
@@ -203,6 +208,7 @@ impl Home {
                     "--nodes",
                     &nodes.to_string(),
                 ])
+                .args(options)
                 .stdout(Stdio::piped())
                 .stderr(Stdio::piped())
                 .spawn()

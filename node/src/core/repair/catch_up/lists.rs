@@ -25,7 +25,8 @@ const MAX_LISTS: usize = 16;
 /// No list asks for its next page while so many keys are being installed or asked for. They wait
 /// for the same threads as the reads of clients.
 const MAX_OPEN_KEYS: usize = 256;
-/// How many keys a page that was asked for counts as, if the last one was full.
+/// How many keys a page that was asked for counts as, if the last one was full. One from another
+/// region counts as less, because it is on its way for most of the time.
 const EXPECTED_KEYS: usize = 128;
 /// The number of keys in a digest.
 const DIGEST_KEYS: u32 = 512;
@@ -215,7 +216,9 @@ impl CatchUp {
         let now = cx.now.tick;
         loop {
             let load = |list: &List| match list.step {
-                Step::Listing { .. } if list.after.is_some() => EXPECTED_KEYS,
+                Step::Listing { .. } if list.after.is_some() => {
+                    EXPECTED_KEYS / cx.distance([list.peer]).factor() as usize
+                }
                 _ => list.open.len(),
             };
             let is_ready = |list: &List| {

@@ -16,7 +16,7 @@ use crate::core::job::JobContext;
 /// Approximate size of a page in bytes.
 const PAGE_BYTES: u32 = 64 << 10;
 /// Maximum number of keys in a page. The node stores all of them in one go, and clients wait for
-/// that.
+/// that. From another region, pages are larger by the factor of its distance.
 const PAGE_ENTRIES: u32 = 64;
 /// What each key in a digest counts for the rate.
 const HASHED_KEY_BYTES: usize = LISTED_KEY_BYTES as usize / 2;
@@ -121,6 +121,11 @@ impl Transfers {
         else {
             return;
         };
+        // Digests are equal only if all replicas got the same limits, and distances change.
+        let (pages, factor) = match *digest_only {
+            true => (PAGES_IN_DIGEST, 1),
+            false => (1, cx.distance(flight.list.nodes.iter().copied()).factor()),
+        };
         let scan = ReplicaScan {
             keyspace: flight.keyspace(),
             epoch: cx.placement.epoch(),
@@ -132,8 +137,8 @@ impl Transfers {
             prefix: Default::default(),
             start: Default::default(),
             end: Default::default(),
-            limit: PAGE_ENTRIES * if *digest_only { PAGES_IN_DIGEST } else { 1 },
-            limit_bytes: PAGE_BYTES,
+            limit: PAGE_ENTRIES * pages * factor,
+            limit_bytes: PAGE_BYTES * factor,
             want: *want,
             digest_only: *digest_only,
         };

@@ -64,8 +64,9 @@ async fn keep_dialling(
             continue;
         }
         // Several short attempts find a healed network sooner than a long one, which repeats its
-        // packets more and more rarely.
-        let attempt = shared.settings.connect_attempt * if failures < 4 { 1 } else { 2 };
+        // packets more and more rarely. Across an ocean, a short one has no time for a lost packet.
+        let is_short = failures < 4 && !shared.regions.borrow().is_remote(node);
+        let attempt = shared.settings.connect_attempt * if is_short { 1 } else { 2 };
         let next = Instant::now() + attempt;
         let Some(address) = addresses.get(failures % addresses.len().max(1)) else {
             return;
@@ -156,9 +157,13 @@ async fn connect_at(
     target: SocketAddr,
     time: Duration,
 ) -> Result<Connection, HandshakeError> {
+    let emulation = shared.emulation.as_ref();
+    if let Some(emulation) = emulation {
+        emulation.note(node, target);
+    }
     let endpoint = shared
         .other_family
-        .or(&shared.endpoint, target, &shared.settings);
+        .or(&shared.endpoint, target, &shared.settings, emulation);
     let connecting = endpoint.map_err(HandshakeError::Socket)?.connect_with(
         shared.dial_config.borrow().clone(),
         target,

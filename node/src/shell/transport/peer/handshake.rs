@@ -40,6 +40,7 @@ impl Connected {
             small: Rc::default(),
             bulk: Rc::default(),
             window: Cell::new(0),
+            counted_bytes: Cell::new(0),
             closed: Cell::new(false),
         };
         (link, [self.small, self.bulk])
@@ -52,6 +53,7 @@ pub(in super::super) async fn accept(
     connection: &Connection,
 ) -> Result<Connected, HandshakeError> {
     let (small, (node, life, version)) = accept_lane(shared, connection).await?;
+    prefer(&small.0)?;
     let (bulk, again) = accept_lane(shared, connection).await?;
     if again != (node, life, version) {
         return Err(HandshakeError::Refuse(
@@ -68,6 +70,12 @@ pub(in super::super) async fn accept(
         small,
         bulk,
     })
+}
+
+/// Lets the frames of this stream overtake those of the other one. Each side decides that for what
+/// it sends.
+fn prefer(stream: &SendStream) -> Result<(), ReadError> {
+    stream.set_priority(1).map_err(|_| ReadError::Truncated)
 }
 
 /// Accepts one stream: checks the peer's hello and answers it.
@@ -143,7 +151,7 @@ async fn greet(
 ) -> Result<Connected, HandshakeError> {
     let small = open_lane(shared, connection).await?;
     let bulk = open_lane(shared, connection).await?;
-    small.0.set_priority(1).map_err(|_| ReadError::Truncated)?;
+    prefer(&small.0)?;
     let (small, Welcome { life, version, .. }) = hear_welcome(shared, node, small).await?;
     let (bulk, _) = hear_welcome(shared, node, bulk).await?;
     Ok(Connected {

@@ -28,7 +28,7 @@ use tokio::time::timeout;
 
 use super::carrier::Shared;
 use super::ending::{CertificateEnd, refusal};
-use super::endpoint::{PEER_WINDOW, set_windows, window};
+use super::endpoint::{peer_window, set_windows};
 use super::frames::{FrameReader, ReadError, SendError, SendQueue, close};
 use crate::core::{Input, ReplyTo};
 use handshake::Lane;
@@ -61,6 +61,8 @@ pub(super) struct PeerLink {
     bulk: Rc<SendQueue>,
     /// Both windows of the connection.
     window: Cell<u32>,
+    /// How many of the bytes that it has sent are counted.
+    counted_bytes: Cell<u64>,
     /// Set when the connection is closed. Frames that still arrive are dropped.
     closed: Cell<bool>,
 }
@@ -73,11 +75,17 @@ impl PeerLink {
 
     /// Enlarges the connection's windows if its delay needs it.
     pub(super) fn widen(&self) {
-        let window = window(&self.connection, PEER_WINDOW);
+        let window = peer_window(&self.connection);
         if window > self.window.get() {
             self.window.set(window);
             set_windows(&self.connection, window);
         }
+    }
+
+    /// Returns the bytes of the packets that were sent since the last call.
+    pub(super) fn take_sent_bytes(&self) -> u64 {
+        let sent = self.connection.stats().udp_tx.bytes;
+        sent - self.counted_bytes.replace(sent)
     }
 
     pub(super) fn is_closed(&self) -> bool {

@@ -28,6 +28,7 @@ const LABELS: &[(&str, &str)] = &[
         "Kind of request, such as `get`, `put`, `cas`, `scan` or `put_chunk`",
     ),
     ("peer", "Id of another node"),
+    ("region", "Region of other nodes"),
     (
         "state",
         "A state as `dunlin status` names it, such as `ready`",
@@ -38,7 +39,10 @@ const LABELS: &[(&str, &str)] = &[
 ];
 
 /// The labels of metrics that have no sample in a new cluster.
-const LATE: &[(&str, &[&str])] = &[("dunlin_storage_level_bytes", &["node", "level"])];
+const LATE: &[(&str, &[&str])] = &[
+    ("dunlin_storage_level_bytes", &["node", "level"]),
+    ("dunlin_peer_region_sent_bytes_total", &["node", "region"]),
+];
 
 /// The headings, and how the names below them begin. The first that fits counts.
 const GROUPS: &[(&str, &[&str])] = &[

@@ -1,12 +1,8 @@
-//! `Regions`: how far the regions of cloud providers are from each other.
-//!
-//! The tables have average round trips in milliseconds between virtual machines. They were
-//! published by the fantoch project for AWS (June 2020) and Google Cloud, under the MIT and the
-//! Apache 2.0 licence.
+//! `Regions`: the regions of a simulated cluster, which are those of a cloud provider.
 
 use std::time::Duration;
 
-const TABLES: [&str; 2] = [include_str!("aws.csv"), include_str!("gcp.csv")];
+use dunlin_membership::Provider;
 
 /// Why regions cannot be used.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -35,34 +31,16 @@ pub(crate) struct Regions {
 impl Regions {
     /// Looks up regions by their names.
     pub(crate) fn new(names: &[&str]) -> Result<Self, RegionError> {
-        let columns = |table: &str| -> Vec<String> {
-            let names = table.lines().next().unwrap_or_default().split(',').skip(1);
-            names.map(str::to_owned).collect()
-        };
-        let known: Vec<Vec<String>> = TABLES.iter().map(|table| columns(table)).collect();
-        if let Some(name) = names
-            .iter()
-            .find(|name| !known.iter().flatten().any(|known| known == *name))
-        {
+        let known = || Provider::ALL.iter().flat_map(|it| it.regions());
+        if let Some(name) = names.iter().find(|name| !known().any(|it| it == **name)) {
             return Err(RegionError::Unknown {
                 name: (*name).to_owned(),
-                known: known.concat(),
+                known: known().map(str::to_owned).collect(),
             });
         }
         let round_trip = |from: &&str, to: &&str| {
-            for (table, columns) in TABLES.iter().zip(&known) {
-                let column = columns.iter().position(|name| name == to);
-                let row = table
-                    .lines()
-                    .find(|line| line.split(',').next() == Some(from));
-                if let (Some(column), Some(row)) = (column, row)
-                    && let Some(millis) = row.split(',').nth(column + 1)
-                    && let Ok(millis) = millis.parse::<f64>()
-                {
-                    return Ok(Duration::from_secs_f64(millis / 1e3));
-                }
-            }
-            Err(RegionError::Apart((*from).to_owned(), (*to).to_owned()))
+            let found = Provider::ALL.iter().find_map(|it| it.round_trip(from, to));
+            found.ok_or_else(|| RegionError::Apart((*from).to_owned(), (*to).to_owned()))
         };
         let row = |from: &&str| names.iter().map(|to| round_trip(from, to)).collect();
         Ok(Self {

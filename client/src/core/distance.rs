@@ -1,0 +1,48 @@
+//! How far the cluster is from this client, and its regions from each other. Time limits and the
+//! number of chunks under way follow that.
+
+use std::time::Duration;
+
+use dunlin_protocol::NodeId;
+
+use super::Core;
+
+/// The fixed time limits are enough for round trips below this.
+const FAR: Duration = Duration::from_millis(60);
+/// The least that a chunk's way between regions counts as. Nodes tell only their round trip to a
+/// majority, and a level may need more than that.
+const LEAST_CROSSING: Duration = Duration::from_millis(100);
+
+impl Core {
+    /// Returns the round trip to the nearest of these nodes that has a connection, or zero if that
+    /// is near.
+    pub(crate) fn distance_to(&self, nodes: impl IntoIterator<Item = NodeId>) -> Duration {
+        let live = nodes.into_iter().filter_map(|node| self.pool.live(node));
+        let least = live.map(|live| live.shortest_round_trip()).min();
+        least.filter(|it| *it >= FAR).unwrap_or_default()
+    }
+
+    /// Returns the round trip to the nearest node, plus that from there to a majority if the
+    /// cluster has several regions. It is zero if all are near.
+    pub(crate) fn distance(&self) -> Duration {
+        let to_cluster = self.distance_to(self.topology().members.iter().map(|it| it.id));
+        match self.has_regions() {
+            true => to_cluster + self.session().clock().quorum_round_trip(self.contacted),
+            false => to_cluster,
+        }
+    }
+
+    /// Returns the round trip that a chunk makes until it is stored.
+    pub(crate) fn chunk_distance(&self) -> Duration {
+        match self.has_regions() {
+            true => self.distance().max(LEAST_CROSSING),
+            false => self.distance(),
+        }
+    }
+
+    fn has_regions(&self) -> bool {
+        let topology = self.topology();
+        let mut pairs = topology.members.windows(2);
+        pairs.any(|pair| pair[0].region != pair[1].region)
+    }
+}

@@ -1,0 +1,38 @@
+//! `--wan`: the emulated distances between the regions of a dev cluster. Each node reads them from
+//! its configuration, so one that is started by hand or joins has them, too.
+
+use std::fs::File;
+use std::path::Path;
+
+use dunlin_node::config::{ConfigFile, Wan, WanSection};
+use dunlin_protocol::Status;
+use dunlin_protocol::forms::read_text;
+
+use super::layout::{Node, cannot, store_toml};
+use crate::cli::failure::Failure;
+
+/// Checks that the founders have regions whose distances are known.
+pub(super) fn check(wan: Option<Wan>, founders: &[Node]) -> Result<(), Failure> {
+    let Some(wan) = wan else {
+        return Ok(());
+    };
+    if founders.iter().all(|node| node.region.is_empty()) {
+        let message = "--wan delays packets between regions: name some with --regions";
+        return Err(Failure::usage(message));
+    }
+    let checked = founders
+        .iter()
+        .try_for_each(|node| wan.round_trips.check(&node.region));
+    checked.map_err(|why| Failure::usage(format!("--wan {why}")))
+}
+
+/// Gives a node that has joined the distances of this run. Leaves its file alone if it has them.
+pub(super) fn set(wan: Option<Wan>, file: &Path) -> Result<(), Failure> {
+    let text = File::open(file).and_then(read_text);
+    let config: ConfigFile = toml::from_str(&text.map_err(|e| cannot("read", file, &e))?)
+        .map_err(|e| Failure::new(Status::InvalidConfig, format!("{}: {e}", file.display())))?;
+    match wan.map(WanSection::from) {
+        wan if wan == config.wan => Ok(()),
+        wan => store_toml(file, &ConfigFile { wan, ..config }),
+    }
+}

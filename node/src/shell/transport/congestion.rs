@@ -1,0 +1,152 @@
+//! [`Congestion`]: Cubic, which on a far link does not take every lost packet for congestion
+//! (docs/decisions/far-links-tolerate-loss.md).
+
+use std::any::Any;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use quinn::congestion::{Controller, ControllerFactory, ControllerMetrics, CubicConfig};
+use quinn_proto::RttEstimator;
+
+/// A link is far if its shortest round trip is at least this long.
+pub(super) const FAR: Duration = Duration::from_millis(60);
+/// The share of lost bytes, in percent, above which a far link counts as congested.
+const TOLERATED_PERCENT: u64 = 3;
+/// The share is that of at least so many bytes. Among a few packets, any loss is a large share.
+const LEAST_SAMPLE_BYTES: u64 = 1 << 20;
+
+/// Builds the [`Congestion`] of each connection.
+pub(super) struct CongestionFactory;
+
+impl ControllerFactory for CongestionFactory {
+    fn build(self: Arc<Self>, now: Instant, mtu: u16) -> Box<dyn Controller> {
+        Box::new(Congestion {
+            cubic: Arc::new(CubicConfig::default()).build(now, mtu),
+            signs: Signs::default(),
+        })
+    }
+}
+
+/// The congestion control of one connection.
+struct Congestion {
+    cubic: Box<dyn Controller>,
+    signs: Signs,
+}
+
+/// What tells congestion from the losses of a long line.
+#[derive(Clone, Copy, Default)]
+struct Signs {
+    shortest_round_trip: Duration,
+    round_trip: Duration,
+    /// The bytes that were sent lately, and those of them that were lost.
+    sent_bytes: u64,
+    lost_bytes: u64,
+}
+
+impl Signs {
+    fn note_sent(&mut self, bytes: u64, window: u64) {
+        self.sent_bytes += bytes;
+        if self.sent_bytes > 2 * window.max(LEAST_SAMPLE_BYTES) {
+            self.sent_bytes /= 2;
+            self.lost_bytes /= 2;
+        }
+    }
+
+    /// Notes a loss, and returns whether it means congestion. On a far link it does if a queue has
+    /// built up, or if much is lost, which is all that a short queue shows.
+    fn note_lost(&mut self, bytes: u64) -> bool {
+        self.lost_bytes += bytes;
+        let sample = self.sent_bytes.max(LEAST_SAMPLE_BYTES);
+        let is_heavy = self.lost_bytes * 100 > sample * TOLERATED_PERCENT;
+        if is_heavy {
+            // The smaller window is judged by its own losses.
+            self.lost_bytes = 0;
+        }
+        let shortest = self.shortest_round_trip;
+        shortest < FAR || is_heavy || self.round_trip > shortest + shortest / 2
+    }
+}
+
+impl Controller for Congestion {
+    fn on_sent(&mut self, now: Instant, bytes: u64, last_packet: u64) {
+        self.signs.note_sent(bytes, self.cubic.window());
+        self.cubic.on_sent(now, bytes, last_packet);
+    }
+
+    fn on_ack(
+        &mut self,
+        now: Instant,
+        sent: Instant,
+        bytes: u64,
+        app_limited: bool,
+        rtt: &RttEstimator,
+    ) {
+        // The estimator begins with a guess, and learns of this packet only afterwards.
+        self.signs.shortest_round_trip = rtt.min().min(now.saturating_duration_since(sent));
+        self.signs.round_trip = rtt.get();
+        self.cubic.on_ack(now, sent, bytes, app_limited, rtt);
+    }
+
+    fn on_end_acks(&mut self, now: Instant, in_flight: u64, limited: bool, largest: Option<u64>) {
+        self.cubic.on_end_acks(now, in_flight, limited, largest);
+    }
+
+    fn on_congestion_event(&mut self, now: Instant, sent: Instant, persistent: bool, lost: u64) {
+        // Without a loss, a router has marked a packet (ECN).
+        if self.signs.note_lost(lost) || persistent || lost == 0 {
+            self.cubic.on_congestion_event(now, sent, persistent, lost);
+        }
+    }
+
+    fn on_mtu_update(&mut self, mtu: u16) {
+        self.cubic.on_mtu_update(mtu);
+    }
+
+    fn window(&self) -> u64 {
+        self.cubic.window()
+    }
+
+    fn metrics(&self) -> ControllerMetrics {
+        self.cubic.metrics()
+    }
+
+    fn clone_box(&self) -> Box<dyn Controller> {
+        let (cubic, signs) = (self.cubic.clone_box(), self.signs);
+        Box::new(Self { cubic, signs })
+    }
+
+    fn initial_window(&self) -> u64 {
+        self.cubic.initial_window()
+    }
+
+    fn into_any(self: Box<Self>) -> Box<dyn Any> {
+        self
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Sends 10,000 packets and loses each `nth`. Returns how often that means congestion.
+    fn events(shortest_millis: u64, millis: u64, nth: usize) -> usize {
+        let mut signs = Signs {
+            shortest_round_trip: Duration::from_millis(shortest_millis),
+            round_trip: Duration::from_millis(millis),
+            ..Signs::default()
+        };
+        let sent = (1..=10_000).filter(|packet| {
+            signs.note_sent(1_452, 1 << 20);
+            packet % nth == 0 && signs.note_lost(1_452)
+        });
+        sent.count()
+    }
+
+    #[test]
+    fn only_light_loss_on_a_far_link_without_a_queue_is_tolerated() {
+        assert_eq!(events(200, 210, 100), 0);
+        assert_eq!(events(1, 1, 100), 100, "the link is near");
+        assert_eq!(events(200, 310, 100), 100, "a queue has built up");
+        assert!(events(200, 210, 20) > 5, "5 % are lost");
+    }
+}

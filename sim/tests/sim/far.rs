@@ -1,0 +1,27 @@
+//! Links that cross an ocean, and lose packets.
+
+use std::time::Duration;
+
+use dunlin_client::Level;
+use dunlin_sim::{Cluster, Fault, Noise};
+
+#[test]
+fn a_large_value_gets_through_340_ms_with_loss() {
+    let regions = ["sa-east-1", "ap-southeast-1"];
+    let cluster = Cluster::new(2).regions(regions).seeds(0..1);
+    cluster.run(async |net| {
+        let client = net.client().await?;
+        net.sleep(Duration::from_secs(3)).await;
+        let loss = Noise {
+            loss: 0.01,
+            ..Noise::default()
+        };
+        net.inject(Fault::noise(loss).lasting(Duration::from_secs(600)));
+        let (value, start) = (vec![7; 5 << 20], net.elapsed());
+        client.put("large", value).level(Level::All).await?;
+        // Plain Cubic would need a minute.
+        let took = net.elapsed() - start;
+        assert!(took < Duration::from_secs(15), "{took:?}");
+        Ok(())
+    });
+}
