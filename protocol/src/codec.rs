@@ -139,6 +139,7 @@ impl PeerRequest {
             Self::Found { .. } => Opcode::PeerFound,
             Self::Repair(_) => Opcode::PeerRepair,
             Self::OperateAt(..) => Opcode::PeerOperateAt,
+            Self::Relay(_) => Opcode::PeerRelay,
         }
     }
 
@@ -158,6 +159,7 @@ impl PeerRequest {
             Self::FindEmpty(partitions) => encode_body(out, partitions),
             Self::Found { data, pledge } => encode_body(out, &(data, pledge)),
             Self::Repair(request) => encode_body(out, request),
+            Self::Relay(relay) => encode_body(out, relay),
             Self::OperateAt(operation, terms) => encode_body(out, &(operation, terms)),
         })
     }
@@ -180,6 +182,7 @@ impl PeerRequest {
             Opcode::PeerChange => decode_body(opcode, &frame.body).map(Self::Change),
             Opcode::PeerFindEmpty => decode_body(opcode, &frame.body).map(Self::FindEmpty),
             Opcode::PeerRepair => decode_body(opcode, &frame.body).map(Self::Repair),
+            Opcode::PeerRelay => decode_body(opcode, &frame.body).map(Self::Relay),
             Opcode::PeerOperateAt => decode_body(opcode, &frame.body)
                 .map(|(operation, terms)| Self::OperateAt(operation, terms)),
             Opcode::PeerFound => {

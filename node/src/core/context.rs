@@ -4,12 +4,13 @@ use std::time::Duration;
 
 use dunlin_membership::Placement;
 use dunlin_protocol::message::{PeerRequest, RegisterCall};
-use dunlin_protocol::{Answer, HybridClock, NodeId, Now, Outliers, Times, Traffic};
+use dunlin_protocol::register::RegisterRequest;
+use dunlin_protocol::{Answer, HybridClock, NodeId, Now, Outliers, Times, Traffic, Version};
 use dunlin_storage::Found;
 
 use crate::core::avoidance::shape_of;
 use crate::core::counters::Counters;
-use crate::core::dispatch::{Dispatch, Owner, Reply, RequestId};
+use crate::core::dispatch::{Crossing, Dispatch, Owner, Reply, RequestId};
 use crate::core::distance::{Distance, are_apart};
 use crate::core::outbox::Outbox;
 use crate::core::peers::Peers;
@@ -74,6 +75,12 @@ impl Context<'_> {
     /// Sends a request of the coordinator to a replica, which is judged by its answer. A read also
     /// goes to the ejected replicas for which a probe is due.
     pub(crate) fn ask(&mut self, to: NodeId, id: RequestId, request: &PeerRequest) {
+        if let PeerRequest::Register(call) = request
+            && self.may_be_relayed(to, call)
+        {
+            let call = call.clone();
+            return self.dispatch.crossings.push(Crossing { to, id, call });
+        }
         let now = self.now.tick;
         self.peers.avoidance.sent(to, id.0, request, now);
         self.send(to, id, request);
@@ -94,6 +101,14 @@ impl Context<'_> {
                 self.probe(node, request);
             }
         }
+    }
+
+    /// Whether a call takes a chunk to another region, and all members know relays.
+    fn may_be_relayed(&self, to: NodeId, call: &RegisterCall) -> bool {
+        call.keyspace.is_chunks()
+            && matches!(call.request, RegisterRequest::Write { .. })
+            && self.is_remote(to)
+            && (self.placement.extension()).is_some_and(|it| it.version >= Version::REGIONS)
     }
 
     /// Pings the nodes whose last ping is answered and `gap` old, to compare them as proposers.

@@ -6,8 +6,8 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use dunlin_protocol::RegionalReceipt;
-use dunlin_protocol::message::{PeerReplyBody, RepairReply, ReplicaPage};
-use dunlin_protocol::{Answer, Outcome, PartitionId, Stamp, Status, Tick};
+use dunlin_protocol::message::{PeerReplyBody, RegisterCall, RepairReply, ReplicaPage};
+use dunlin_protocol::{Answer, NodeId, Outcome, PartitionId, Stamp, Status, Tick};
 
 use crate::core::replica::JobRead;
 
@@ -40,6 +40,7 @@ pub(crate) enum JobKind {
     CatchUp,
     Settling,
     Tombstones,
+    Relay,
 }
 
 impl Owner {
@@ -56,6 +57,7 @@ impl Owner {
         Self::Job(JobKind::CatchUp),
         Self::Job(JobKind::Settling),
         Self::Job(JobKind::Tombstones),
+        Self::Job(JobKind::Relay),
     ];
 
     /// The owner of a number. A peer may name one that nobody has.
@@ -135,6 +137,14 @@ impl From<PeerReplyBody> for Reply {
     }
 }
 
+/// The write of a chunk to a replica in another region. It waits until the coordinator has asked
+/// all replicas, so that those of one region can share it.
+pub(crate) struct Crossing {
+    pub(crate) to: NodeId,
+    pub(crate) id: RequestId,
+    pub(crate) call: RegisterCall,
+}
+
 /// The numbers, timers and unhandled replies of a node.
 ///
 /// Replies wait here until the node hands them to their owners, one after another. So state
@@ -147,6 +157,7 @@ pub(crate) struct Dispatch {
     replies: VecDeque<(RequestId, Reply)>,
     /// The outcomes of operations that jobs have started.
     outcomes: VecDeque<(RequestId, Box<Outcome>)>,
+    pub(crate) crossings: Vec<Crossing>,
 }
 
 impl Dispatch {
@@ -193,7 +204,7 @@ impl Dispatch {
 
     /// Whether every reply and outcome was handed to its owner.
     pub(crate) fn is_drained(&self) -> bool {
-        self.replies.is_empty() && self.outcomes.is_empty()
+        self.replies.is_empty() && self.outcomes.is_empty() && self.crossings.is_empty()
     }
 }
 

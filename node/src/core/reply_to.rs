@@ -8,3 +8,10 @@ pub struct ReplyTo {
     /// The sender's id of the request.
     pub request_id: u64,
 }
+
+impl ReplyTo {
+    /// Names another request that came in the same frame.
+    pub(crate) fn beside(self, request_id: u64) -> Self {
+        Self { request_id, ..self }
+    }
+}

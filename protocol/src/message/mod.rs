@@ -23,7 +23,7 @@ pub use client::{
 pub use hello::{Hello, Life, Welcome};
 pub use joining::{Admission, Joining};
 pub use peer::{
-    PageDigest, PageEntry, Partitions, PeerReply, PeerReplyBody, PeerRequest, RegisterCall,
+    PageDigest, PageEntry, Partitions, PeerReply, PeerReplyBody, PeerRequest, RegisterCall, Relay,
     ReplicaPage, ReplicaScan,
 };
 pub use repair::{
@@ -51,6 +51,7 @@ pub enum Opcode {
     PeerFindEmpty = 0x17,
     PeerRepair = 0x18,
     PeerOperateAt = 0x19,
+    PeerRelay = 0x1a,
     PeerReply = 0x1f,
     ClientOperate = 0x40,
     ClientScan = 0x41,
@@ -69,7 +70,7 @@ pub enum Opcode {
 }
 
 impl Opcode {
-    const ALL: [Self; 27] = [
+    const ALL: [Self; 28] = [
         Self::Hello,
         Self::Welcome,
         Self::PeerRegister,
@@ -82,6 +83,7 @@ impl Opcode {
         Self::PeerFindEmpty,
         Self::PeerRepair,
         Self::PeerOperateAt,
+        Self::PeerRelay,
         Self::PeerReply,
         Self::ClientOperate,
         Self::ClientScan,
@@ -125,6 +127,7 @@ impl Opcode {
             | Self::ClientUpgrade
             | Self::ClientRepair
             | Self::PeerOperateAt
+            | Self::PeerRelay
             | Self::ClientOperateAt
             | Self::ClientScanAt
             | Self::ClientChangeRegions

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::id::{DataId, Epoch, KeyspaceId, PartitionId};
+use crate::id::{DataId, Epoch, KeyspaceId, NodeId, PartitionId};
 use crate::key::Key;
 use crate::message::repair::{RepairReply, RepairRequest};
 use crate::operation::{Operation, Outcome, Terms};
@@ -30,6 +30,18 @@ pub struct RegisterCall {
     pub deadline: Millis,
     /// What the replica should do.
     pub request: RegisterRequest,
+}
+
+/// A chunk for all replicas of a far region (docs/protocol.md 2.9).
+///
+/// It stands for a [`PeerRequest::Register`] to each of them, and gets a reply for each. That of the
+/// receiver has the id of the frame. [`Status::Unavailable`] means that a replica did not answer.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Relay {
+    /// The write of the chunk.
+    pub call: RegisterCall,
+    /// The other replicas, each with the request id under which its answer is returned.
+    pub others: Vec<(NodeId, u64)>,
 }
 
 /// A request to a replica for a page of keys from a range of partitions.
@@ -182,6 +194,8 @@ pub enum PeerRequest {
     Repair(RepairRequest),
     /// Like [`Operate`](Self::Operate), with the terms of version 2.
     OperateAt(Operation, Terms),
+    /// Store a chunk, and pass it on within the region.
+    Relay(Relay),
 }
 
 /// A node's reply to another node.

@@ -9,7 +9,7 @@ use crate::core::context::Context;
 use crate::core::coordinator::{Coordinator, CoordinatorConfig};
 use crate::core::dispatch::{JobKind, Owner, Reply, RequestId};
 use crate::core::job::{Job, JobContext, JobStatus};
-use crate::core::repair::{CatchUp, ChunkFetcher, Settler, TombstoneCollector, Transfers};
+use crate::core::repair::{CatchUp, ChunkFetcher, Relays, Settler, TombstoneCollector, Transfers};
 use crate::core::throttle::Throttle;
 use crate::core::topology::Reconfigurer;
 
@@ -29,6 +29,7 @@ pub(super) struct Jobs {
     pub(super) catch_up: CatchUp,
     pub(super) settling: Settler,
     pub(super) tombstones: TombstoneCollector,
+    pub(super) relays: Relays,
 }
 
 impl Jobs {
@@ -40,6 +41,7 @@ impl Jobs {
             &self.catch_up,
             &self.settling,
             &self.tombstones,
+            &self.relays,
         ];
         all.into_iter()
     }
@@ -52,6 +54,7 @@ impl Jobs {
             JobKind::CatchUp => &mut self.catch_up,
             JobKind::Settling => &mut self.settling,
             JobKind::Tombstones => &mut self.tombstones,
+            JobKind::Relay => &mut self.relays,
         }
     }
 
@@ -146,6 +149,7 @@ impl Machines {
         }
     }
 
+    /// Gives the jobs what the coordinator has left for them: outcomes, and chunks for far regions.
     fn drain_outcomes(&mut self, cx: &mut Context<'_>) {
         while let Some((id, outcome)) = cx.dispatch.pop_outcome() {
             if let Owner::Job(kind) = id.owner() {
@@ -153,6 +157,10 @@ impl Machines {
                     jobs.get(kind).handle_outcome(id, *outcome, cx)
                 });
             }
+        }
+        if !cx.dispatch.crossings.is_empty() {
+            let crossings = std::mem::take(&mut cx.dispatch.crossings);
+            self.jobs.relays.send(crossings, cx);
         }
     }
 

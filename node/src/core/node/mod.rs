@@ -220,7 +220,7 @@ impl Node {
     /// Handles one event. Everything that follows from it goes to the outbox before this returns.
     pub fn handle(&mut self, now: Now, input: Input, out: &mut dyn Outbox) {
         self.route(now, input, out);
-        if self.replica.lacks_chunks() {
+        if self.replica.lacks_chunks() || self.machines.jobs.chunks.is_wanted() {
             let wall = self.time(now);
             while self.with_jobs(Now { wall, ..now }, out, |jobs, cx| {
                 jobs.chunks.fetch_next(cx)

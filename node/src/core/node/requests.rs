@@ -17,6 +17,7 @@ use crate::core::coordinator::{Caller, Requester};
 use crate::core::counters::RequestKind;
 use crate::core::dispatch::{Reply, RequestId};
 use crate::core::outbox::Outbox;
+use crate::core::repair::ChunkFetcher;
 use crate::core::replica::{Answered, Asker, Done, ReadDone, refuse};
 use crate::core::reply_to::ReplyTo;
 use crate::core::topology::Waiter;
@@ -61,6 +62,11 @@ impl Node {
             return;
         }
         let answered = match request {
+            PeerRequest::Relay(relay) => {
+                self.with_jobs(judging, out, |jobs, cx| jobs.relays.pass_on(to, &relay, cx));
+                let own = PeerRequest::Register(relay.call);
+                return self.serve_peer(now, judging, from, to, own, out);
+            }
             PeerRequest::Operate(operation) => {
                 return self.serve_handed(judging, (from, to), operation, None, out);
             }
@@ -86,6 +92,9 @@ impl Node {
                 if let PeerRequest::Register(call) = &request {
                     let is_repair = matches!(call.request, RegisterRequest::Install { .. });
                     self.counters.repairs += u64::from(is_repair);
+                    if ChunkFetcher::learns_from(call) {
+                        self.with_jobs(judging, out, |it, cx| it.chunks.note_call(from, call, cx));
+                    }
                 }
                 self.replica
                     .serve(judging.wall, &placement, &mut self.clock, asker, &request)

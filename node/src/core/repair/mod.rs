@@ -7,6 +7,7 @@
 //! | [`TombstoneCollector`] | drops tombstones, stubs and old promises from all replicas |
 //! | [`Transfers`] | copies the partitions that this node gets when the members change |
 //! | [`ChunkFetcher`] | brings the chunks of large values that this node lacks |
+//! | [`Relays`] | sends a chunk to each other region once, where it is passed on |
 //! | [`Healing`] | reports damaged partitions, and gives back the space of forgotten ones |
 //!
 //! Catch-up, transfers and sweeps share one [`Throttle`](crate::core::throttle::Throttle). Fetches
@@ -15,6 +16,8 @@
 mod catch_up;
 mod chunks;
 mod healing;
+mod neighbours;
+mod relay;
 mod requests;
 mod settling;
 mod tombstones;
@@ -23,6 +26,7 @@ mod transfer;
 pub(crate) use catch_up::CatchUp;
 pub(crate) use chunks::ChunkFetcher;
 pub(crate) use healing::Healing;
+pub(crate) use relay::Relays;
 pub(crate) use settling::Settler;
 pub(crate) use tombstones::TombstoneCollector;
 pub use transfer::LISTED_KEY_BYTES;

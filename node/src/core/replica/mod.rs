@@ -233,6 +233,7 @@ impl Replica {
             | PeerRequest::Ping
             | PeerRequest::Change(_)
             | PeerRequest::OperateAt(..)
+            | PeerRequest::Relay(_)
             | PeerRequest::Operate(_) => None,
         }
     }

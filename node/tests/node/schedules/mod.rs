@@ -22,6 +22,7 @@ mod members;
 mod memory;
 mod moving;
 mod net;
+mod oceans;
 mod plain;
 mod promises;
 mod recovery;

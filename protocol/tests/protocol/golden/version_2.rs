@@ -253,3 +253,25 @@ fn client_replies_are_what_they_were() {
         ClientReply::read,
     );
 }
+
+#[test]
+fn relays_are_what_they_were() {
+    let call = RegisterCall {
+        keyspace: KeyspaceId(1),
+        partition: PartitionId(2),
+        key: key(),
+        number: Epoch(3),
+        deadline: Millis(4),
+        request: register::RegisterRequest::Write {
+            record: record(value()),
+        },
+    };
+    let others = vec![(NodeId(5), 6)];
+    let all = [PeerRequest::Relay(Relay { call, others })];
+    check(
+        (GOLDEN, "Relay"),
+        &all,
+        PeerRequest::write,
+        PeerRequest::read,
+    );
+}

@@ -45,6 +45,16 @@ pub(super) struct Cursor {
     /// The number of lists that have failed in a row, and when the next one may begin.
     pub(super) failures: u32,
     pub(super) retry_at: Tick,
+    /// Set while the roots differ, and another replica of the region may list this far peer.
+    pub(super) wait: Option<Wait>,
+}
+
+/// How long a list has waited for its turn.
+#[derive(Clone, Copy)]
+pub(super) struct Wait {
+    pub(super) began: Tick,
+    /// When an earlier replica of the region last seemed to be at work on the unit.
+    pub(super) busy_at: Tick,
 }
 
 /// This node has all that a peer held at a cut.
@@ -105,6 +115,7 @@ impl Cursors {
                         is_withheld: false,
                         failures: 0,
                         retry_at: Tick::default(),
+                        wait: None,
                     })
                 };
                 state.peers = others.filter_map(cursor).collect();
@@ -132,7 +143,7 @@ impl Cursors {
         let before = cursor.cut.map(|cut| cut.position);
         cursor.cut = cursor.cut.max(Some(cover.cut));
         cursor.covered = cursor.covered.max(cover.time);
-        cursor.moved_at = Some(now);
+        (cursor.moved_at, cursor.wait) = (Some(now), None);
         self.has_changed |= cursor.cut.map(|cut| cut.position) != before;
     }
 

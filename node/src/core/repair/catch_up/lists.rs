@@ -15,6 +15,7 @@ use dunlin_protocol::{Ballot, Canary, Epoch, Key, Mark, Millis, NodeId, Record, 
 
 use super::cursors::Cover;
 use super::keys::OpenKey;
+use super::turns::Turn;
 use super::{CatchUp, Purpose};
 use crate::core::context::Context;
 use crate::core::dispatch::{JobKind, Owner};
@@ -109,12 +110,19 @@ impl CatchUp {
         let limit = LONG_AFTER + self.slack();
         let is_young = |at: Option<Tick>| at.is_some_and(|at| now.since(at) < limit);
         let is_fresh = is_young(self.watermarks(unit).and_then(|(fresh, _)| fresh));
+        let cursor = self.cursors.get_mut(unit, peer, epoch);
+        let is_recent = is_young(cursor.and_then(|it| it.moved_at));
+        let is_for_region = match self.turn((unit, peer, epoch), is_recent, cx) {
+            Turn::Usual => false,
+            Turn::Now => true,
+            Turn::Later => return,
+        };
         let Some(cursor) = self.cursors.get_mut(unit, peer, epoch) else {
             return;
         };
-        let is_recent = is_young(cursor.moved_at);
         let differs_since = *cursor.differs_since.get_or_insert(now);
-        let reason = match is_recent {
+        // The others of the region see a long list, and wait for it.
+        let reason = match is_recent && !is_for_region {
             // A new replica gets a partition by a transfer.
             _ if now < cursor.retry_at || is_moving && cursor.cut.is_none() => return,
             true if now.since(differs_since) >= cx.times.grace / 3 => {
@@ -124,7 +132,7 @@ impl CatchUp {
             true => Reason::Short,
             false if cx.replica.is_withheld(unit, asked_at) => return,
             // The peer was away, and not this node.
-            false if is_fresh => Reason::Short,
+            false if is_fresh && !is_for_region => Reason::Short,
             false => Reason::Long,
         };
         self.want_list(unit, peer, reason, cx);

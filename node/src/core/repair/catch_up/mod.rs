@@ -2,12 +2,14 @@
 //!
 //! Every second it compares roots with each peer ([`round`]). Where they differ, it lists what the
 //! peer has changed ([`lists`]) since its cursor ([`cursors`]), and installs it ([`keys`]). How far
-//! it has got with a majority, and with all, are its [`watermarks`].
+//! it has got with a majority, and with all, are its [`watermarks`]. The replicas of a region take
+//! [`turns`] with far peers.
 
 mod cursors;
 mod keys;
 mod lists;
 mod round;
+mod turns;
 mod watermarks;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -42,6 +44,8 @@ pub(crate) struct CatchUp {
     epoch: Option<Epoch>,
     file: File,
     rounds: BTreeMap<NodeId, Rounds>,
+    /// When each peer last connected.
+    connected_at: BTreeMap<NodeId, Tick>,
     /// The seconds that have passed.
     seconds: usize,
     /// Whether somebody waits for the watermarks, so that no round is left out at rest.
@@ -65,6 +69,8 @@ pub(crate) struct CatchUp {
     behind: BTreeSet<Unit>,
     /// Whether the disk was full a second ago.
     was_full: bool,
+    /// When waiting for another replica of the region last spared this node a list.
+    spared_at: Tick,
 }
 
 /// The state of the file with the cursors.
@@ -102,6 +108,7 @@ impl Default for CatchUp {
             epoch: None,
             file: File::Unread,
             rounds: BTreeMap::new(),
+            connected_at: BTreeMap::new(),
             seconds: 0,
             is_hurried: false,
             checked_hour: None,
@@ -115,6 +122,7 @@ impl Default for CatchUp {
             own: (Vec::new(), None),
             behind: BTreeSet::new(),
             was_full: false,
+            spared_at: Tick::default(),
         }
     }
 }
@@ -131,6 +139,8 @@ impl CatchUp {
         let now = before.map(|_| cx.now.tick);
         self.cursors.follow(me, &units, placement.topology(), now);
         self.rounds
+            .retain(|node, _| placement.topology().member(*node).is_some());
+        self.connected_at
             .retain(|node, _| placement.topology().member(*node).is_some());
         let has_changed = |list: &List| {
             let state = self.cursors.units.get(&list.unit);
@@ -176,6 +186,7 @@ impl CatchUp {
     /// Tells a peer that has connected whether this node is behind, and begins to compare.
     pub(crate) fn handle_connected(&mut self, peer: NodeId, cx: &mut JobContext<'_, '_>) {
         self.handle_placement(cx);
+        self.connected_at.insert(peer, cx.now.tick);
         self.raise_watermarks(cx);
         if !matches!(self.file, File::Unread | File::Loading) {
             self.begin_round(peer, cx);

@@ -202,6 +202,9 @@ impl CatchUp {
                 for unit in span {
                     if let Some(cursor) = self.cursors.get_mut(*unit, peer, cut.epoch) {
                         (cursor.differs_since, cursor.is_withheld) = (None, false);
+                        if cursor.wait.take().is_some() {
+                            self.spared_at = cx.now.tick;
+                        }
                         covers.push(cut.cover(*unit));
                     }
                 }
@@ -212,6 +215,8 @@ impl CatchUp {
                 && let Some(cursor) = self.cursors.get_mut(*unit, peer, cut.epoch)
             {
                 cursor.is_withheld = theirs.is_none();
+                // The earlier replicas cannot list it either.
+                cursor.wait.take_if(|_| theirs.is_none());
             }
             match span {
                 _ if !is_ripe => {}
