@@ -9,7 +9,7 @@ use dunlin_protocol::{Ballot, Failure, Key, Millis, PartitionId, Status, Tick};
 
 use crate::candidates::Candidates;
 use crate::effect::Effect;
-use crate::settled::{content_in, newest_settled};
+use crate::settled::{content_in, needs_proposer, newest_settled};
 use crate::target::Target;
 
 /// A place in the order of a scan.
@@ -293,6 +293,9 @@ impl Scan {
         let quorums = &self.plan.target.quorums;
         let by_quorum = self.plan.target.is_quorum();
         let current = match by_quorum {
+            false if needs_proposer(views, &self.plan.target) => {
+                return Some(ScanItem::Unsettled { partition, key });
+            }
             false => newest_settled(views, quorums),
             true => match judge_read(views, quorums) {
                 ReadJudgement::Answer(current) => current,

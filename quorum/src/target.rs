@@ -45,6 +45,14 @@ impl Target {
         }
     }
 
+    /// Returns the replicas of the region, if the level needs a majority of one.
+    pub(crate) fn local_majority(&self) -> Option<ReplicaSet> {
+        match (self.scope, self.level) {
+            (Scope::Within(region), Level::Quorum) => Some(region),
+            _ => None,
+        }
+    }
+
     /// The living replicas that a read asks first, if it takes them in this order.
     pub fn first_asked(&self, order: &[usize]) -> Vec<usize> {
         let (open, mut asked) = (self.readable().and(self.alive), ReplicaSet::EMPTY);

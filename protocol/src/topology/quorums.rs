@@ -112,16 +112,19 @@ impl Quorums {
     }
 
     /// The sets of new replicas that must have copied before the old ones may go (1.9, rule 5):
-    /// a majority, and one of each region whose replicas change.
+    /// a majority, and one of each region whose replicas change or that stops deciding alone.
     #[must_use]
     pub fn of_new(self) -> Self {
         let [_, followers] = self.followers;
+        // Such a region may have writes only as pendings, which its reads leave out from now on.
+        let stops = |region: &ReplicaSet| self.decided_in(*region) == [false, true];
+        let stopping = self.regions().filter(stops);
         Self {
             old: self.new,
             old_len: self.new.len(),
             lost: ReplicaSet::EMPTY,
             followers: [followers; 2],
-            each: self.changing(),
+            each: stopping.fold(self.changing(), ReplicaSet::or),
             is_half_enough: false,
             ..self
         }
@@ -156,7 +159,7 @@ impl Quorums {
         self.regions != [0; MAX_REPLICAS]
     }
 
-    /// The old and the new replicas that count for a majority, each with the size of that.
+    /// The new and the old replicas that count for a majority, each with the size of that.
     fn majorities(&self) -> [Side; 2] {
         let [old, new] = self.followers;
         let (old_len, new) = (self.old_len - old.len(), self.new.without(new));
@@ -230,11 +233,19 @@ impl Quorums {
 
     /// Whether every majority of a region is a quorum.
     pub fn is_decided_in(&self, region: ReplicaSet) -> bool {
-        let mut sides = self
-            .majorities()
-            .into_iter()
-            .zip(self.majorities_in(region));
-        sides.all(|((side, need), (local, have))| {
+        self.decided_in(region) == [true; 2]
+    }
+
+    /// Whether that was so before the change. If nothing changes, this is the same.
+    pub fn was_decided_in(&self, region: ReplicaSet) -> bool {
+        self.decided_in(region)[1]
+    }
+
+    /// Whether every majority of a region has a majority of the new replicas, and of the old ones.
+    fn decided_in(&self, region: ReplicaSet) -> [bool; 2] {
+        let (all, near) = (self.majorities(), self.majorities_in(region));
+        std::array::from_fn(|at| {
+            let ((side, need), (local, have)) = (all[at], near[at]);
             !local.is_empty() && have >= need + local.without(side).len()
         })
     }

@@ -104,11 +104,12 @@ impl Read {
 
     /// Gives up fetching, because the key changes faster than its values can be fetched.
     fn stop_fetching(&mut self, now: Tick) {
-        if self.candidates.target().is_quorum() {
+        let target = self.candidates.target();
+        if target.is_quorum() || target.local_majority().is_some() {
             self.greedy = true;
             return self.try_again(now);
         }
-        // Below a quorum, any settled record will do.
+        // The other levels promise nothing, so any settled record will do.
         let whole: Vec<(usize, View)> = self
             .views
             .iter()

@@ -19,7 +19,7 @@ use dunlin_protocol::{Answer, Ballot, Failure, Mark, Record, ReplicaSet, Stamp, 
 use crate::candidates::Candidates;
 use crate::effect::Effect;
 use crate::repair::{RepairStep, next_step, note_installed};
-use crate::settled::{content_in, newest_settled, value_at, whole_in};
+use crate::settled::{content_in, needs_proposer, newest_settled, value_at, whole_in};
 use crate::target::Target;
 
 use self::write_back::WriteBack;
@@ -353,6 +353,9 @@ impl Read {
         }
         debug_assert!(self.has_enough_views(), "{:?}", self.candidates);
         let quorums = self.candidates.target().quorums;
+        if needs_proposer(&self.views, self.candidates.target()) {
+            return self.try_again(now);
+        }
         if !self.candidates.target().is_quorum() {
             return self.answer_or_fetch(now, newest_settled(&self.views, &quorums));
         }

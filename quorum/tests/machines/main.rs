@@ -6,6 +6,7 @@ mod copy;
 mod model;
 mod proposer;
 mod read;
+mod regions;
 mod run;
 mod scan;
 mod stubs;
