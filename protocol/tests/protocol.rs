@@ -9,5 +9,6 @@ mod protocol {
     mod generate;
     mod golden;
     mod joining;
+    mod quorums;
     mod scans;
 }

@@ -7,7 +7,7 @@ use dunlin_paxos::{Config, Ending as SerialEnding, Proposer};
 use dunlin_protocol::register::{RegisterReply, RegisterRequest};
 use dunlin_protocol::{
     Action, Answer as Reply, Attributes, Condition, Content, Level, Millis, Mutation, OpId,
-    Quorums, Record, Tick,
+    Quorums, Record, ReplicaSet, Tick,
 };
 use dunlin_quorum::{Read, ReadEffect, ReadEnding, Target, Write, WriteEffect, WriteEnding};
 
@@ -97,6 +97,20 @@ pub(crate) struct Terms {
     /// Whether plain writes wait for a quorum rather than for one replica.
     pub(crate) plain_at_quorum: bool,
     pub(crate) broken: Break,
+}
+
+impl Terms {
+    /// Returns the terms by which one client goes. They differ only if a rule is broken.
+    pub(crate) fn of_client(self, client: usize) -> Self {
+        let nobody = ReplicaSet::EMPTY;
+        let quorums = match (self.broken, client % 2) {
+            (Break::CountFollowers, 0) => self.quorums.with_followers(nobody, nobody),
+            (Break::CountOneHome, 0) => self.quorums.of_old(false),
+            (Break::CountOneHome, _) => self.quorums.of_new(),
+            _ => self.quorums,
+        };
+        Self { quorums, ..self }
+    }
 }
 
 /// How an attempt ended. Without an answer, the outcome is unknown.

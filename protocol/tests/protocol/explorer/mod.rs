@@ -21,9 +21,9 @@ mod scenario;
 mod schedule;
 mod world;
 
-use linearizability::Status;
-use scenario::Mode;
-use schedule::run;
+use linearizability::{Entry, Status};
+use scenario::{Mode, Roles};
+use schedule::{run, run_with};
 
 /// A rule that is broken on purpose.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -58,6 +58,10 @@ pub(crate) enum Break {
     SurveyQuorum,
     /// 1.10: Drop ignores the age.
     DropYoung,
+    /// 2.10: some coordinators count the votes of followers.
+    CountFollowers,
+    /// 2.10: while the home moves, some coordinators count only the old one, and some the new one.
+    CountOneHome,
 }
 
 const MODES: [Mode; 7] = [
@@ -93,7 +97,7 @@ fn every_history_has_a_legal_order() {
         for seed in first..first + count {
             let outcome = run(seed, mode, Break::Nothing, false);
             if !outcome.is_legal {
-                report(seed, mode);
+                report(seed, mode, Roles::Equal);
             }
             answered += outcome
                 .history
@@ -118,8 +122,43 @@ fn every_history_has_a_legal_order() {
     }
 }
 
-fn report(seed: u64, mode: Mode) -> ! {
-    let outcome = run(seed, mode, Break::Nothing, true);
+#[test]
+fn every_history_with_followers_has_a_legal_order() {
+    let first = variable("DUNLIN_EXPLORE_SEED").unwrap_or(1);
+    let count = variable("DUNLIN_EXPLORE_SEEDS").unwrap_or(SEEDS / 15);
+    for roles in [Roles::Home, Roles::HomeOfOne, Roles::MovingHome] {
+        let (mut answered, mut asked) = (0, 0);
+        for (seed, mode) in (first..first + count).flat_map(|seed| MODES.map(|it| (seed, it))) {
+            let outcome = run_with(seed, mode, roles, Break::Nothing, false);
+            if !outcome.is_legal {
+                report(seed, mode, roles);
+            }
+            let is_done = |entry: &&Entry| matches!(entry.status, Status::Done(_));
+            answered += outcome.history.iter().filter(is_done).count();
+            asked += outcome.history.len();
+        }
+        assert!(
+            count < 100 || answered * 3 > asked,
+            "{roles:?}: {answered} of {asked} operations were answered"
+        );
+    }
+}
+
+#[test]
+fn broken_rules_of_followers_are_caught() {
+    for (broken, roles) in [
+        (Break::CountFollowers, Roles::Home),
+        (Break::CountOneHome, Roles::MovingHome),
+    ] {
+        let is_caught = |seed: &u64| !run_with(*seed, Mode::Serial, roles, broken, false).is_legal;
+        let caught = (1..=SEEDS_UNTIL_CAUGHT).find(is_caught);
+        println!("{broken:?}: caught by seed {caught:?}");
+        assert!(caught.is_some(), "{broken:?} was not caught");
+    }
+}
+
+fn report(seed: u64, mode: Mode, roles: Roles) -> ! {
+    let outcome = run_with(seed, mode, roles, Break::Nothing, true);
     for line in &outcome.trace {
         println!("{line}");
     }
@@ -127,7 +166,7 @@ fn report(seed: u64, mode: Mode) -> ! {
         println!("op{i} {entry:?}");
     }
     panic!(
-        "{mode:?}, seed {seed}: the history has no legal order. Repeat it with\n    \
+        "{mode:?}, {roles:?}, seed {seed}: the history has no legal order. Repeat it with\n    \
          DUNLIN_EXPLORE_SEED={seed} DUNLIN_EXPLORE_SEEDS=1 cargo test -p dunlin-protocol --test protocol explorer"
     );
 }

@@ -1,6 +1,8 @@
 //! `Scenario`: what is drawn before a schedule begins, such as replicas, clients, their operations
 //! and their clocks.
 
+use dunlin_protocol::{Quorums, ReplicaSet};
+
 use super::coordinator::Task;
 use super::rng::Rng;
 
@@ -23,6 +25,20 @@ pub(crate) enum Mode {
     Mix,
 }
 
+/// Which replicas count for a quorum (docs/protocol.md 2.10). Followers have the lowest numbers, so
+/// that reads ask them, too.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Roles {
+    /// All of them.
+    Equal,
+    /// Three, and two follow.
+    Home,
+    /// One, and two follow.
+    HomeOfOne,
+    /// Three old ones and three new ones, which follow each other.
+    MovingHome,
+}
+
 /// One step of a client.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Step {
@@ -43,6 +59,7 @@ pub(crate) struct Client {
 /// All that is fixed before a schedule begins.
 #[derive(Clone, Debug)]
 pub(crate) struct Scenario {
+    pub(crate) quorums: Quorums,
     pub(crate) replica_offsets: Vec<i64>,
     pub(crate) clients: Vec<Client>,
     pub(crate) tasks: Vec<Task>,
@@ -71,7 +88,7 @@ pub(crate) struct Scenario {
 const MOST_OPS: usize = 10;
 
 impl Scenario {
-    pub(crate) fn draw(rng: &mut Rng, mode: Mode) -> Self {
+    pub(crate) fn draw(rng: &mut Rng, mode: Mode, roles: Roles) -> Self {
         let is = |m: Mode| mode == m;
         let mix = is(Mode::Mix);
         let asks_again = is(Mode::Retry) || is(Mode::Collect) && rng.chance(50) || mix;
@@ -137,8 +154,16 @@ impl Scenario {
         draft.add(|_, _| Task::Read, rng);
         draft.add(|_, _| Task::Read, rng);
 
-        let replicas = if rng.chance(12) { 5 } else { 3 };
+        let (first, all) = (ReplicaSet::first, Quorums::majority);
+        let quorums = match roles {
+            Roles::Equal => all(if rng.chance(12) { 5 } else { 3 }),
+            Roles::Home => all(5).with_followers(first(2), first(2)),
+            Roles::HomeOfOne => all(3).with_followers(first(2), first(2)),
+            Roles::MovingHome => all(6).with_followers(first(3), first(6).without(first(3))),
+        };
+        let replicas = quorums.all().len();
         Self {
+            quorums,
             replica_offsets: (0..replicas).map(|_| rng.below(60) as i64 - 30).collect(),
             clients: draft.clients,
             tasks: draft.tasks,

@@ -8,7 +8,7 @@ use super::Break;
 use super::coordinator::Task;
 use super::linearizability::{Entry, is_legal};
 use super::rng::Rng;
-use super::scenario::{Mode, Scenario};
+use super::scenario::{Mode, Roles, Scenario};
 use super::world::{TIMES, World};
 
 /// The result of a schedule.
@@ -36,8 +36,19 @@ struct Weather {
 
 /// Runs the schedule of a seed.
 pub(crate) fn run(seed: u64, mode: Mode, broken: Break, traced: bool) -> Outcome {
+    run_with(seed, mode, Roles::Equal, broken, traced)
+}
+
+/// Like [`run`], where some replicas may be followers.
+pub(crate) fn run_with(
+    seed: u64,
+    mode: Mode,
+    roles: Roles,
+    broken: Break,
+    traced: bool,
+) -> Outcome {
     let mut rng = Rng::new(seed);
-    let scenario = Scenario::draw(&mut rng, mode);
+    let scenario = Scenario::draw(&mut rng, mode, roles);
     let mut world = World::new(&scenario, broken, traced);
     let mut weather = Weather {
         slow: rng.pick(&[10, 25, 40, 60]),

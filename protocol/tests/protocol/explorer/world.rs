@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use dunlin_protocol::register::{RegisterReply, RegisterRequest};
-use dunlin_protocol::{Millis, Quorums, ReplicaSet, Stamp, Times};
+use dunlin_protocol::{Millis, ReplicaSet, Stamp, Times};
 
 use super::Break;
 use super::clock::Clock;
@@ -109,7 +109,7 @@ impl<'a> World<'a> {
             on_serial_key: false,
         };
         let terms = Terms {
-            quorums: Quorums::majority(replicas.len()),
+            quorums: scenario.quorums,
             lineage_limit: scenario.lineage_limit,
             plain_at_quorum: scenario.plain_at_quorum,
             broken,
@@ -235,7 +235,8 @@ impl<'a> World<'a> {
         if actor.clock.wall(self.now) > deadline {
             return self.finish(client, step, attempt_number, None, false);
         }
-        let coordinator = Coordinator::start(attempt, self.terms, &mut actor.clock, self.now);
+        let terms = self.terms.of_client(client);
+        let coordinator = Coordinator::start(attempt, terms, &mut actor.clock, self.now);
         let base = actor.requests;
         actor.work = Some(Work {
             coordinator,

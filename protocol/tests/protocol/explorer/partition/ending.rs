@@ -1,21 +1,21 @@
 //! The end of a schedule: all faults stop, and the background jobs have to do the rest.
 
-use dunlin_protocol::Level;
 use dunlin_protocol::register::Register;
+use dunlin_protocol::{Consistency, Level};
 
 use super::super::world::TIMES;
 use super::operations::Does;
 use super::world::World;
-use super::{KEYS, NODES, Violation};
+use super::{KEYS, Violation};
 
 impl World {
     /// Checks that the replicas become equal without any read, and then forget what has no value.
     pub(super) fn end(&mut self) {
         self.log(format_args!("all faults stop"));
-        (0..NODES).for_each(|node| self.confirm(node, 0));
+        (0..self.nodes.len()).for_each(|node| self.confirm(node, 0));
         self.flow(|_| true);
         self.pass(TIMES.op_lifetime);
-        while self.placement.is_changing() {
+        while self.placement.is_changing {
             for node in self.placement.new.iter() {
                 self.copy(node);
                 self.calm();
@@ -25,8 +25,12 @@ impl World {
         self.spread();
         self.become_equal();
         self.forget_all();
+        let level = match self.placement.is_off {
+            true => Consistency::EachQuorum,
+            false => Level::Serial.into(),
+        };
         for key in 0..KEYS {
-            self.start(0, key, Does::Get, Level::Serial);
+            self.start(0, key, Does::Get, level);
             self.calm();
         }
     }

@@ -1,9 +1,11 @@
 //! `History`: what clients wrote and read, and what a key may hold after that.
 
-use dunlin_protocol::{Ballot, Millis, OpId, RecordHead, Stamp};
+use dunlin_protocol::{Ballot, Consistency, Level, Millis, OpId, RecordHead, ReplicaSet, Stamp};
 
 use super::super::world::TIMES;
 use super::node::Cut;
+use super::placement::Placement;
+use super::regions::nodes_in;
 use super::{KEYS, Violation};
 
 /// A put or a delete. All times here are true ones.
@@ -14,15 +16,31 @@ pub(super) struct Written {
     pub(super) began: Millis,
     pub(super) acknowledged: Option<Millis>,
     pub(super) is_at_quorum: bool,
+    pub(super) consistency: Consistency,
+    /// The region of its coordinator.
+    pub(super) region: usize,
+    /// Whether its keyspace has no serial operations.
+    pub(super) is_off: bool,
     /// The number of the placement under which it was sent.
     pub(super) number: usize,
+    /// The members of Old in that placement.
+    pub(super) old: ReplicaSet,
     /// From when on it leaves the key without a value, or `None` if never.
     pub(super) ends: Option<Millis>,
 }
 
 impl Written {
+    /// Whether `fresh` vouches for it.
+    pub(super) fn is_covered(&self) -> bool {
+        self.is_at_quorum || self.consistency == Consistency::LocalQuorum
+    }
+
     /// The time after which no other write can come before it.
     fn is_over_at(&self) -> Millis {
+        if self.is_off {
+            // Stamps alone order the writes, and follow the true time.
+            return self.began;
+        }
         let deadline = self.began + TIMES.op_lifetime + TIMES.max_clock_skew;
         let acknowledged = self.acknowledged.filter(|_| self.is_at_quorum);
         acknowledged.unwrap_or(deadline)
@@ -34,13 +52,15 @@ impl Written {
     }
 }
 
-/// A read at a quorum that was answered.
+/// A read that was answered.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Seen {
     pub(super) key: usize,
     pub(super) began: Millis,
     pub(super) answered: Millis,
     pub(super) is_serial: bool,
+    /// Whether it was made at `each-quorum`.
+    pub(super) is_everywhere: bool,
     /// The write whose value it returned.
     pub(super) value_of: Option<OpId>,
 }
@@ -96,10 +116,32 @@ impl History {
         self.require(holds, Violation::Cursor);
     }
 
-    /// Checks a read that found this record.
+    /// Checks a read at `local-quorum` by R1.
+    pub(super) fn read_locally(
+        &mut self,
+        seen: Seen,
+        head: &RecordHead,
+        region: usize,
+        under: &Placement,
+    ) {
+        let near = |nodes: ReplicaSet| nodes.and(nodes_in(region));
+        let counts = |write: &Written| {
+            let is_local = write.consistency == Consistency::LocalQuorum && write.region == region;
+            // Only in `off` does a copy tell a region that its replicas are being replaced.
+            let is_known =
+                write.is_off || write.number <= under.number || near(write.old) == near(under.old);
+            is_known && (is_local || write.consistency == Consistency::EachQuorum)
+        };
+        let is_new = self.allows(seen.key, head, (seen.began, seen.answered), counts);
+        self.require(is_new, Violation::LocalRead);
+    }
+
+    /// Checks a read at a quorum or above that found this record.
     pub(super) fn read(&mut self, seen: Seen, head: &RecordHead) {
         let times = (seen.began, seen.answered);
-        let is_new = self.allows(seen.key, head, times, |write| write.is_at_quorum);
+        let counts =
+            |write: &Written| write.is_at_quorum || seen.is_everywhere && write.is_covered();
+        let is_new = self.allows(seen.key, head, times, counts);
         let is_read = |write: &&Written| Some(write.op_id) == seen.value_of && write.is_at_quorum;
         let came_back = self.writes.iter().find(is_read).is_some_and(|write| {
             self.reads.iter().any(|earlier| {
@@ -113,5 +155,15 @@ impl History {
         });
         self.require(is_new && !came_back, Violation::Read);
         self.reads.push(seen);
+        // No later read goes back behind this one, whatever became of the write.
+        let is_found = |write: &&Written| write.is_off && write.op_id == head.op_id;
+        if let Some(write) = self.writes.iter().find(is_found) {
+            self.writes.push(Written {
+                acknowledged: Some(seen.answered),
+                is_at_quorum: true,
+                consistency: Level::Quorum.into(),
+                ..*write
+            });
+        }
     }
 }

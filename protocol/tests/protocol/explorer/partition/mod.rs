@@ -3,29 +3,33 @@
 //!
 //! Registers, proposers, reads, writes, copies, [`covers`](dunlin_protocol::register::covers) and
 //! [`may_collect`](dunlin_protocol::register::may_collect) are the real ones. Cuts, roots, cursors,
-//! watermarks and placements are a model.
+//! watermarks and the placements of one region are a model. `regions.rs` has those of several.
 //!
 //! Messages are lost and delayed, nodes are away for longer than `grace`, restart with clocks that
 //! are far off, and are replaced. At every step no read and no watermark may show what was
 //! overwritten, and no value may end before its time. At the end the replicas must become equal
 //! without any read, and must forget every key that has no value.
 //!
-//! `schedule.rs` draws random schedules. `needed.rs` has, for each [`Rule`], a schedule that goes
-//! wrong without it.
+//! `schedule.rs` draws random schedules. `needed.rs` and `needed_in_regions.rs` have, for each
+//! [`Rule`], a schedule that goes wrong without it.
 
 mod catch_up;
 mod ending;
 mod history;
 mod needed;
+mod needed_in_regions;
 mod node;
 mod operations;
 mod placement;
+mod regions;
 mod schedule;
 mod upkeep;
 mod world;
 
 use super::variable;
+use world::{Case, World};
 
+/// The number of nodes in a cluster of one region.
 const NODES: usize = 5;
 const KEYS: usize = 2;
 
@@ -74,6 +78,28 @@ enum Rule {
     CursorsEndWithReplica,
     /// The read that settles a key proposes even if a quorum agrees.
     SettleProposes,
+    /// Only a keyspace without serial operations takes writes that one region confirms.
+    LocalWritesNeedOff,
+    /// No coordinator counts a follower for a quorum.
+    FollowersHaveNoVote,
+    /// While the home moves, a quorum has a majority of the old one, too.
+    HomeMovesJointly,
+    /// `each-quorum` needs a majority of every region.
+    EachRegionCounts,
+    /// On a serial key, `each-quorum` counts Commits and no Accepts.
+    EachRegionCommits,
+    /// In `off`, a write-back counts higher stamps.
+    HigherStampsCount,
+    /// In `off`, a copy asks half of each region whose replicas change.
+    CopyAsksRegions,
+    /// In `off`, `fresh` covers half of each region.
+    FreshCoversRegions,
+    /// FINISH needs a majority of each region whose replicas change, or that stops deciding alone.
+    FinishNeedsRegions,
+    /// While a region stops deciding alone, its local reads leave no pending out.
+    LocalReadsHeedPendings,
+    /// A key that is settled for a copy counts as copied once the copier has committed it.
+    CopierCommits,
 }
 
 /// What went wrong in a schedule.
@@ -91,20 +117,61 @@ enum Violation {
     Unequal,
     /// A tombstone, an expired value or a promise was never collected.
     Uncollected,
+    /// A read at `local-quorum` missed a write that R1 promises.
+    LocalRead,
+    /// An operation needed a proposer in a keyspace without serial operations.
+    Proposer,
 }
 
 /// How many schedules a plain `cargo test` runs.
 const SEEDS: u64 = 300;
 
+/// The same for each kind of keyspace in regions, whose schedules take longer.
+const SEEDS_IN_REGIONS: u64 = 30;
+
 #[test]
 fn nothing_comes_back_no_watermark_lies_and_all_is_collected() {
+    explore(SEEDS, &Case::IN_ONE_REGION, 5, schedule::run);
+}
+
+#[test]
+fn regions_with_serial_operations_keep_their_promises() {
+    let cases = [
+        Case::Dropped,
+        Case::HomeMoved,
+        Case::RegionCame,
+        Case::RegionWent,
+        Case::LocalRead,
+        Case::EachRegionCommitted,
+    ];
+    explore(SEEDS_IN_REGIONS, &cases, 2, |seed, broken, is_traced| {
+        schedule::run_in_regions(seed, false, broken, is_traced)
+    });
+}
+
+#[test]
+fn regions_without_serial_operations_keep_their_promises() {
+    let cases = [
+        Case::Dropped,
+        Case::RegionCame,
+        Case::RegionWent,
+        Case::LocalRead,
+        Case::LocalWrite,
+    ];
+    explore(SEEDS_IN_REGIONS, &cases, 2, |seed, broken, is_traced| {
+        schedule::run_in_regions(seed, true, broken, is_traced)
+    });
+}
+
+/// Runs schedules, which together must meet each case more than `times` times.
+fn explore(seeds: u64, cases: &[Case], times: u64, run: impl Fn(u64, Option<Rule>, bool) -> World) {
     let first = variable("DUNLIN_EXPLORE_SEED").unwrap_or(1);
-    let count = variable("DUNLIN_EXPLORE_SEEDS").unwrap_or(SEEDS);
+    let count = variable("DUNLIN_EXPLORE_SEEDS").unwrap_or(seeds);
     let mut met = world::Cases::new();
     for seed in first..first + count {
-        let world = schedule::run(seed, None, false);
+        let world = run(seed, None, false);
         if let Some(violation) = world.history.violation {
-            schedule::run(seed, None, true);
+            run(seed, None, true);
             panic!(
                 "seed {seed}: {violation:?}. Repeat it with\n    DUNLIN_EXPLORE_SEED={seed} \
                  DUNLIN_EXPLORE_SEEDS=1 cargo test -p dunlin-protocol --test protocol partition"
@@ -116,8 +183,8 @@ fn nothing_comes_back_no_watermark_lies_and_all_is_collected() {
     }
     println!("{met:?}");
     // Schedules in which these never happen would prove nothing.
-    for case in world::Case::ALL.iter().filter(|_| count >= SEEDS) {
-        assert!(met.get(case) > Some(&5), "{case:?} in {met:?}");
+    for case in cases.iter().filter(|_| count >= seeds) {
+        assert!(met.get(case) > Some(&times), "{case:?} in {met:?}");
     }
 }
 
@@ -137,6 +204,28 @@ fn random_schedules_catch_broken_rules() {
     ] {
         let is_caught = |seed: &u64| {
             let world = schedule::run(*seed, Some(rule), false);
+            world.history.violation.is_some()
+        };
+        let caught = (from..from + 10 * SEEDS).find(is_caught);
+        println!("{rule:?}: caught by seed {caught:?}");
+        assert!(caught.is_some(), "{rule:?} was not caught");
+    }
+}
+
+/// The same in regions.
+#[test]
+fn random_schedules_catch_broken_rules_of_regions() {
+    for (rule, is_off, from) in [
+        (Rule::LocalWritesNeedOff, false, 45),
+        (Rule::FollowersHaveNoVote, false, 575),
+        (Rule::HomeMovesJointly, false, 12),
+        (Rule::EachRegionCounts, true, 23),
+        (Rule::EachRegionCommits, false, 56),
+        (Rule::CopyAsksRegions, true, 467),
+        (Rule::FreshCoversRegions, true, 8),
+    ] {
+        let is_caught = |seed: &u64| {
+            let world = schedule::run_in_regions(*seed, is_off, Some(rule), false);
             world.history.violation.is_some()
         };
         let caught = (from..from + 10 * SEEDS).find(is_caught);

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use dunlin_protocol::Level;
 use dunlin_protocol::register::RegisterRequest;
+use dunlin_protocol::{Consistency, Level};
 
 use super::operations::Does::{self, Delete, Get, Lease, Put};
 use super::world::{Message, Request, World};
@@ -14,7 +14,7 @@ const B: usize = 1;
 const C: usize = 2;
 const D: usize = 3;
 const ALL: &[usize] = &[A, B, C, D];
-const KEY: usize = 0;
+pub(super) const KEY: usize = 0;
 /// Longer than `grace`.
 const LONG: Duration = Duration::from_secs(90);
 const LONG_MILLIS: i64 = LONG.as_millis() as i64;
@@ -29,14 +29,14 @@ fn check(rule: Rule, expected: Violation, schedule: impl Fn(&mut World)) {
     }
 }
 
-fn request(message: &Message) -> Option<&RegisterRequest> {
+pub(super) fn request(message: &Message) -> Option<&RegisterRequest> {
     match &message.request {
         Request::Register { request, .. } => Some(request),
         _ => None,
     }
 }
 
-fn is_commit(message: &Message) -> bool {
+pub(super) fn is_commit(message: &Message) -> bool {
     matches!(request(message), Some(RegisterRequest::Commit { .. }))
 }
 
@@ -46,23 +46,23 @@ fn is_prepare(message: &Message) -> bool {
 
 impl World {
     /// Lets a task talk to these replicas. Its other messages stay under way.
-    fn talk(&mut self, task: usize, replicas: &[usize]) {
+    pub(super) fn talk(&mut self, task: usize, replicas: &[usize]) {
         self.flow(|it| it.task == task && replicas.contains(&it.replica));
     }
 
     /// Lets a task talk to these replicas, and loses its other messages.
-    fn only(&mut self, task: usize, replicas: &[usize]) {
+    pub(super) fn only(&mut self, task: usize, replicas: &[usize]) {
         self.talk(task, replicas);
         self.crash(task);
     }
 
-    fn crash(&mut self, task: usize) {
+    pub(super) fn crash(&mut self, task: usize) {
         self.messages.retain(|it| it.task != task);
         self.tasks[task].work = None;
     }
 
     /// Runs an operation that reaches only these replicas. The first of them coordinates.
-    fn run(&mut self, does: Does, level: Level, replicas: &[usize]) {
+    pub(super) fn run(&mut self, does: Does, level: impl Into<Consistency>, replicas: &[usize]) {
         let task = self.start(replicas[0], KEY, does, level);
         self.only(task, replicas);
     }
@@ -87,9 +87,9 @@ impl World {
         }
     }
 
-    fn round(&mut self, node: usize, peer: usize) {
+    pub(super) fn round(&mut self, node: usize, peer: usize) {
         let task = self.catch_up(node, peer, false);
-        self.only(task, ALL);
+        self.only(task, &[node, peer]);
     }
 
     /// Lets a replica cover itself and one peer, which is a quorum.

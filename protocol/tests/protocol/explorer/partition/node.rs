@@ -7,12 +7,12 @@ use std::time::Duration;
 use dunlin_protocol::register::{
     Change, Held, PendingView, RecordView, Register, RegisterReply, RegisterRequest, Survey, View,
 };
-use dunlin_protocol::{Ballot, HybridClock, Millis, NodeId, Record, Stamp};
+use dunlin_protocol::{Ballot, HybridClock, Millis, NodeId, Record, ReplicaSet, Stamp};
 
 use super::super::replica::record_of;
 use super::super::world::TIMES;
 use super::placement::Placement;
-use super::{KEYS, NODES, Rule};
+use super::{KEYS, Rule};
 
 /// How far the durable mark lies ahead of a confirmed clock.
 const RESERVE: Duration = Duration::from_millis(300);
@@ -72,18 +72,18 @@ pub(super) struct Node {
     /// The highest second that was noted in `undo`.
     second: u64,
     undecided: Vec<Undecided>,
-    pub(super) peers: [Peer; NODES],
+    pub(super) peers: Vec<Peer>,
 }
 
 impl Node {
-    pub(super) fn new(me: usize, broken: Option<Rule>) -> Self {
+    pub(super) fn new(me: usize, nodes: usize, placement: Placement, broken: Option<Rule>) -> Self {
         let mut clock = HybridClock::new(NodeId(me as u64 + 1), Millis(0), &TIMES);
         clock.confirm(true);
         clock.set_reserve(Millis::MAX);
         Self {
             broken,
             me,
-            placement: Placement::first(),
+            placement,
             offset: 0,
             confirmed: Some(Millis(1)),
             clock,
@@ -94,7 +94,7 @@ impl Node {
             undo: Vec::new(),
             second: 0,
             undecided: Vec::new(),
-            peers: Default::default(),
+            peers: vec![Peer::default(); nodes],
         }
     }
 
@@ -322,15 +322,22 @@ impl Node {
         keys.map(|key| (key, self.view(key))).collect()
     }
 
-    /// The latest time at which this replica covers a quorum.
+    /// The latest time at which this replica covers a quorum and, in `off`, half of each region.
     pub(super) fn fresh(&self) -> Option<Millis> {
-        let quorums = self.placement.quorums();
-        let times = self.peers.iter().filter_map(|peer| peer.covered);
-        let is_covered = |at: &Millis| {
-            let covered = (0..NODES).filter(|node| self.peers[*node].covered >= Some(*at));
-            quorums.is_quorum(covered.collect())
+        let placement = &self.placement;
+        let quorums = match placement.is_off && self.keeps(Rule::FreshCoversRegions) {
+            true => placement.quorums.meeting_each_region(),
+            false => placement.quorums,
         };
-        times.filter(is_covered).max()
+        let time = |replica| Some((self.peers[placement.node_of(replica)].covered?, replica));
+        let mut times: Vec<_> = quorums.all().iter().filter_map(time).collect();
+        times.sort_unstable();
+        let mut covered = ReplicaSet::EMPTY;
+        let is_enough = |(_, replica): &(Millis, usize)| {
+            covered.insert(*replica);
+            quorums.is_quorum(covered)
+        };
+        times.into_iter().rfind(is_enough).map(|(at, _)| at)
     }
 
     /// The latest time at which this replica covers all replicas.

@@ -3,18 +3,18 @@
 use std::time::Duration;
 
 use dunlin_paxos::{Attempt, Config, Context, Ending, Proposer};
-use dunlin_protocol::register::RegisterRequest;
+use dunlin_protocol::register::{RegisterReply, RegisterRequest};
 use dunlin_protocol::{
-    Action, Answer, Attributes, Content, Level, Millis, Mutation, Now, OpId, Record, RecordHead,
-    Stamp, Tick,
+    Action, Answer, Attributes, Consistency, Content, Level, Millis, Mutation, Now, OpId, Quorums,
+    Record, RecordHead, ReplicaSet, Stamp, Tick,
 };
-use dunlin_quorum::{Effect, Read, ReadEnding, Target, Write, WriteEnding};
+use dunlin_quorum::{Effect, Read, ReadEnding, Scope, Target, Write, WriteEnding};
 
 use super::super::world::TIMES;
 use super::history::{Seen, Written};
-use super::placement::REPLICAS;
+use super::regions::{MAX_NODES, region_of};
 use super::world::{Case, Message, Reply, Request, Task, Work, World};
-use super::{NODES, Rule};
+use super::{Rule, Violation};
 
 /// How long an operation tries, by the ticks that its timeouts let pass.
 const PATIENCE: Tick = Tick(2_000_000_000);
@@ -56,26 +56,39 @@ enum Machine {
 pub(super) struct Operation {
     key: usize,
     does: Does,
-    level: Level,
+    consistency: Consistency,
+    target: Target,
     op_id: OpId,
     began: Millis,
     tick: Tick,
     machine: Machine,
     /// The number of the latest request to each replica, and the machine's round then.
-    latest: [(u32, u32); NODES],
+    latest: [(u32, u32); MAX_NODES],
+    /// The copy that goes on when the replica of this node has committed.
+    copy: Option<usize>,
 }
 
 impl World {
     /// Starts an operation at a node whose clock is confirmed. Returns its task.
-    pub(super) fn start(&mut self, node: usize, key: usize, does: Does, level: Level) -> usize {
-        let task = self.begin(node, format_args!("{does:?} of key {key} at {level}"));
+    pub(super) fn start(
+        &mut self,
+        node: usize,
+        key: usize,
+        does: Does,
+        consistency: impl Into<Consistency>,
+    ) -> usize {
+        let consistency = consistency.into();
+        let task = self.begin(node, format_args!("{does:?} of key {key} at {consistency}"));
         let (placement, began) = (self.tasks[task].placement, self.now);
+        let Some((level, scope)) = self.aim(node, consistency, does.mutation().is_some()) else {
+            return task;
+        };
         let target = Target {
-            scope: Default::default(),
-            is_serial_off: false,
-            quorums: placement.quorums(),
-            replicas: REPLICAS,
-            alive: placement.members(),
+            scope,
+            is_serial_off: placement.is_off && self.keeps(Rule::HigherStampsCount),
+            quorums: self.quorums_at(node),
+            replicas: placement.replicas,
+            alive: placement.quorums.all(),
             level,
             deadline: PATIENCE,
         };
@@ -92,7 +105,11 @@ impl World {
                     op_id,
                     began,
                     acknowledged: None,
-                    is_at_quorum: level.is_quorum(REPLICAS),
+                    is_at_quorum: target.is_quorum(),
+                    consistency,
+                    region: region_of(node),
+                    is_off: placement.is_off,
+                    old: placement.old,
                     number: placement.number,
                     ends: expiry.or((does == Does::Delete).then_some(began)),
                 });
@@ -102,7 +119,7 @@ impl World {
                 Machine::Write(write)
             }
             None => {
-                let order: Vec<usize> = (node..NODES).chain(0..node).collect();
+                let order = placement.order(node);
                 let mut read = Read::new(target, &order, true, Duration::from_millis(20));
                 read.start(Tick(0));
                 Machine::Read(read)
@@ -111,18 +128,35 @@ impl World {
         let mut it = Box::new(Operation {
             key,
             does,
-            level,
+            consistency,
+            target,
             op_id,
             began,
             tick: Tick(0),
             machine,
             latest: Default::default(),
+            copy: None,
         });
         if level == Level::Serial && does != Does::Get {
             self.go_serial(task, &mut it, false);
         }
         self.tasks[task].work = self.drive(task, it);
         task
+    }
+
+    /// Returns the quorums that a node counts.
+    fn quorums_at(&self, node: usize) -> Quorums {
+        let (placement, nobody) = (&self.nodes[node].placement, ReplicaSet::EMPTY);
+        let quorums = placement.quorums;
+        let follows = |own| quorums.followers().contains(own);
+        if !self.keeps(Rule::FollowersHaveNoVote) && placement.replica_of(node).is_some_and(follows)
+        {
+            quorums.with_followers(nobody, nobody)
+        } else if !self.keeps(Rule::HomeMovesJointly) {
+            quorums.in_regions(&[(); MAX_NODES]).of_new()
+        } else {
+            quorums
+        }
     }
 
     pub(super) fn settle(&mut self, node: usize, key: usize, for_task: Option<usize>) -> usize {
@@ -137,10 +171,20 @@ impl World {
         message: &Message,
         reply: Reply,
     ) -> Option<Work> {
-        let (replica, tick) = (message.replica, it.tick);
+        let (replica, tick) = (
+            self.tasks[task].placement.replica_of(message.replica)?,
+            it.tick,
+        );
         let (latest, round) = it.latest[replica];
         if let (Reply::Register(_, reply), true) = (reply, latest == message.round) {
-            let answer = Answer::Reply(reply);
+            let is_own = message.replica == self.tasks[task].node;
+            if let Some(copy) = it
+                .copy
+                .take_if(|_| is_own && reply == RegisterReply::Committed)
+            {
+                self.take_settled(copy, it.key);
+            }
+            let answer = Answer::Reply(self.bend(&it, reply));
             match &mut it.machine {
                 Machine::Write(write) => write.handle(tick, replica, answer),
                 Machine::Read(read) => read.handle(tick, replica, answer),
@@ -150,6 +194,16 @@ impl World {
             }
         }
         self.drive(task, it)
+    }
+
+    /// Returns what a machine sees of a reply.
+    fn bend(&self, it: &Operation, mut reply: RegisterReply) -> RegisterReply {
+        if let (RegisterReply::View(view), Scope::Within(_)) = (&mut reply, it.target.scope)
+            && !self.keeps(Rule::LocalReadsHeedPendings)
+        {
+            view.pending = None;
+        }
+        reply
     }
 
     /// Fires the next timer of an operation. Other tasks have none.
@@ -188,24 +242,31 @@ impl World {
 
     fn go_serial(&mut self, task: usize, it: &mut Operation, tried: bool) {
         self.history.was_serial[it.key] = true;
+        self.history
+            .require(!self.placement.is_off, Violation::Proposer);
         let write = |mutation| Action::Write {
             conditions: Vec::new(),
             mutation,
         };
         let read = Action::Read { value: true };
         let proposes = matches!(it.does, Does::Settle(_)) && self.keeps(Rule::SettleProposes);
+        let need = match it.target.scope {
+            _ if proposes => usize::MAX,
+            Scope::EachRegion if it.does != Does::Get => Attempt::EACH_REGION,
+            _ => 0,
+        };
         let attempt = Attempt {
             action: it.does.mutation().map_or(read, write),
             op_id: it.op_id,
             tried,
-            need: if proposes { usize::MAX } else { 0 },
+            need,
             wants_current: false,
         };
         let config = Config {
             times: TIMES,
             ..Config::default()
         };
-        let mut proposer = Proposer::new(config, self.tasks[task].placement.quorums(), task as u64);
+        let mut proposer = Proposer::new(config, it.target.quorums, task as u64);
         proposer.submit(&mut self.context(task, it.tick), 0, attempt);
         it.machine = Machine::Propose(Box::new(proposer));
     }
@@ -240,7 +301,7 @@ impl World {
                         request,
                     }) => (replica, round, request),
                     Some(Serial::Finish { ending, .. }) => {
-                        self.end_serial(&it, &ending);
+                        self.end_serial(task, &mut it, &ending);
                         continue;
                     }
                     None if proposer.is_idle() => return None,
@@ -252,6 +313,14 @@ impl World {
                 true => self.wall(task),
                 false => it.op_id.wall(),
             };
+            // Only a replica that has accepted gets a Commit without the record.
+            if let (Machine::Propose(proposer), RegisterRequest::Commit { record: None, .. }) =
+                (&mut it.machine, &request)
+                && !self.keeps(Rule::EachRegionCommits)
+            {
+                let answer = Answer::Reply(RegisterReply::Committed);
+                proposer.handle(&mut self.context(task, it.tick), replica, round, answer);
+            }
             let number = it.latest[replica].0 + 1;
             it.latest[replica] = (number, round);
             let request = Request::Register {
@@ -259,7 +328,8 @@ impl World {
                 request,
                 deadline: from + TIMES.op_lifetime,
             };
-            self.send(task, replica, number, request);
+            let to = self.tasks[task].placement.node_of(replica);
+            self.send(task, to, number, request);
         }
         Some(Work::Operation(it))
     }
@@ -279,10 +349,11 @@ impl World {
                 if head.is_stub() {
                     self.meet(Case::ReadOfStub);
                 }
-                let decides_expiry = it.level == Level::Serial || !ballot.is_zero();
+                let decides_expiry =
+                    it.target.level == Level::Serial || !ballot.is_zero() && it.target.is_quorum();
                 match head.is_expired(at) && decides_expiry {
                     true => self.go_serial(task, it, false),
-                    false => self.answer(it, head, head.is_live(at)),
+                    false => self.answer(task, it, head, head.is_live(at)),
                 }
             }
             ReadEnding::GoSerial => self.go_serial(task, it, false),
@@ -290,11 +361,23 @@ impl World {
         }
     }
 
-    fn end_serial(&mut self, it: &Operation, ending: &Ending) {
+    fn end_serial(&mut self, task: usize, it: &mut Operation, ending: &Ending) {
+        // Only R1 needs that: quorums look at pendings.
+        let awaits_commit = self.replicas.is_some() && self.keeps(Rule::CopierCommits);
         match (ending, it.does) {
-            (Ending::Applied { .. }, _) => self.acknowledge(it),
+            (Ending::Applied { .. }, _) => {
+                if it.target.scope == Scope::EachRegion {
+                    self.meet(Case::EachRegionCommitted);
+                }
+                self.acknowledge(it);
+            }
+            (Ending::Read { .. }, Does::Settle(Some(copy))) if awaits_commit => {
+                it.copy = Some(copy)
+            }
             (Ending::Read { .. }, Does::Settle(Some(copy))) => self.take_settled(copy, it.key),
-            (Ending::Read { record }, _) => self.answer(it, &record.head, !record.head.tombstone),
+            (Ending::Read { record }, _) => {
+                self.answer(task, it, &record.head, !record.head.tombstone)
+            }
             (Ending::Reused, _) => panic!("no operation id was reused"),
             _ => {}
         }
@@ -302,20 +385,34 @@ impl World {
 
     fn acknowledge(&mut self, it: &Operation) {
         self.log(format_args!("{:?} is acknowledged", it.op_id));
+        if let Scope::Within(_) = it.target.scope {
+            self.meet(Case::LocalWrite);
+        }
         let mut writes = self.history.writes.iter_mut();
         let write = writes.find(|write| write.op_id == it.op_id);
         write.expect("it was noted").acknowledged = Some(self.now);
     }
 
-    fn answer(&mut self, it: &Operation, head: &RecordHead, is_live: bool) {
+    fn answer(&mut self, task: usize, it: &Operation, head: &RecordHead, is_live: bool) {
         let seen = Seen {
             key: it.key,
             began: it.began,
             answered: self.now,
-            is_serial: it.level == Level::Serial,
+            is_serial: it.target.level == Level::Serial,
+            is_everywhere: it.consistency == Consistency::EachQuorum,
             value_of: is_live.then_some(head.op_id),
         };
         self.log(format_args!("{seen:?} of {head:?}"));
-        self.history.read(seen, head);
+        match it.target.scope {
+            Scope::Within(_) => self.meet(Case::LocalRead),
+            _ => self.history.read(seen, head),
+        }
+        if it.consistency == Consistency::LocalQuorum {
+            let Task {
+                node, placement, ..
+            } = &self.tasks[task];
+            self.history
+                .read_locally(seen, head, region_of(*node), placement);
+        }
     }
 }

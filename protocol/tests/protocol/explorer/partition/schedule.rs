@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use dunlin_protocol::{Level, ReplicaSet};
+use dunlin_protocol::{Consistency, Level, NodeId, ReplicaSet};
 
 use super::super::rng::Rng;
 use super::super::world::TIMES;
 use super::operations::Does;
 use super::placement::REPLICAS;
+use super::regions::{NODES_IN_REGION, REGIONS, Serial, nodes_in, region_of};
 use super::world::{Message, World};
 use super::{KEYS, NODES, Rule};
 
@@ -27,34 +28,61 @@ struct Schedule {
     leaps: usize,
     /// The nodes that are frozen or cut off. Their messages wait.
     away: ReplicaSet,
+    /// The nodes that reach only each other. Their other messages are lost.
+    island: ReplicaSet,
 }
 
 pub(super) fn run(seed: u64, broken: Option<Rule>, is_traced: bool) -> World {
-    let mut rng = Rng::new(seed);
-    let mut schedule = Schedule {
-        lost: rng.pick(&[2, 10, 20]),
-        slow: rng.pick(&[0, 5, 15]),
-        serial: rng.pick(&[0, 0, 15, 60]),
-        changes: rng.pick(&[0, 0, 6, 16]),
-        restarts: rng.pick(&[0, 1, 3]),
-        leaps: rng.pick(&[0, 4, 10]),
-        away: ReplicaSet::EMPTY,
-        rng,
-    };
-    let mut world = World::new(broken, is_traced);
-    world.history.checks_cursors = true;
-    (0..NODES).for_each(|node| world.confirm(node, schedule.skew()));
-    for _ in 0..STEPS {
-        world.pass(Duration::from_millis(schedule.rng.below(8) as u64));
-        if schedule.rng.chance(10) || !schedule.deliver(&mut world) {
-            schedule.begin(&mut world);
-        }
-    }
-    world.end();
-    world
+    Schedule::new(seed).run(World::new(broken, is_traced), STEPS)
+}
+
+/// Runs a schedule in three regions. `is_off` says that the keyspace has no serial operations.
+pub(super) fn run_in_regions(
+    seed: u64,
+    is_off: bool,
+    broken: Option<Rule>,
+    is_traced: bool,
+) -> World {
+    let mut schedule = Schedule::new(seed);
+    // Operations and changes need more messages here.
+    schedule.lost /= 3;
+    schedule.leaps /= 2;
+    schedule.slow /= 3;
+    schedule.changes = 3 * schedule.changes.max(4);
+    schedule.serial = if is_off { 0 } else { schedule.serial.max(5) };
+    let first = schedule.draw_replicas(ReplicaSet::EMPTY, is_off);
+    schedule.run(World::in_regions(first, broken, is_traced), 2 * STEPS)
 }
 
 impl Schedule {
+    fn new(seed: u64) -> Self {
+        let mut rng = Rng::new(seed);
+        Self {
+            lost: rng.pick(&[2, 10, 20]),
+            slow: rng.pick(&[0, 5, 15]),
+            serial: rng.pick(&[0, 0, 15, 60]),
+            changes: rng.pick(&[0, 0, 6, 16]),
+            restarts: rng.pick(&[0, 1, 3]),
+            leaps: rng.pick(&[0, 4, 10]),
+            away: ReplicaSet::EMPTY,
+            island: ReplicaSet::EMPTY,
+            rng,
+        }
+    }
+
+    fn run(mut self, mut world: World, steps: usize) -> World {
+        world.history.checks_cursors = true;
+        (0..world.nodes.len()).for_each(|node| world.confirm(node, self.skew()));
+        for _ in 0..steps {
+            world.pass(Duration::from_millis(self.rng.below(8) as u64));
+            if self.rng.chance(10) || !self.deliver(&mut world) {
+                self.begin(&mut world);
+            }
+        }
+        world.end();
+        world
+    }
+
     /// Draws the error of a confirmed clock.
     fn skew(&mut self) -> i64 {
         self.rng.below(400) as i64 - 200
@@ -84,7 +112,9 @@ impl Schedule {
             return false;
         }
         let at = self.rng.pick(&ready);
-        match self.rng.chance(self.lost) {
+        let message = &world.messages[at];
+        let [from, to] = [world.tasks[message.task].node, message.replica];
+        match self.rng.chance(self.lost) || self.island.contains(from) != self.island.contains(to) {
             true => drop(world.messages.remove(at)),
             false => world.deliver(at),
         }
@@ -96,7 +126,7 @@ impl Schedule {
         let members: Vec<usize> = world.placement.members().iter().collect();
         let node = match self.rng.chance(90) {
             true => self.rng.pick(&members),
-            false => self.rng.below(NODES),
+            false => self.rng.below(world.nodes.len()),
         };
         let key = if self.rng.chance(50) {
             0
@@ -105,9 +135,10 @@ impl Schedule {
         };
         let known = world.nodes[node].placement.members();
         let can_work = world.nodes[node].confirmed.is_some() && !self.away.contains(node);
+        let has_regions = world.replicas.is_some();
         let weights = [
-            10,
-            10,
+            if has_regions { 20 } else { 10 },
+            if has_regions { 30 } else { 10 },
             30,
             20,
             6,
@@ -121,11 +152,20 @@ impl Schedule {
         let is_hit = |weight: &usize| dice.checked_sub(*weight).map(|left| dice = left).is_none();
         match weights.iter().position(is_hit) {
             Some(0) if can_work => self.write(world, node, key),
+            Some(1) if can_work && has_regions => {
+                let level = self.regional_level(world.placement.is_off, Level::Serial);
+                world.start(node, key, Does::Get, level);
+            }
             Some(1) if can_work => {
                 let level = self
                     .rng
                     .pick(&[Level::Quorum, Level::Quorum, Level::Serial]);
                 world.start(node, key, Does::Get, level);
+            }
+            Some(2) if can_work && known.contains(node) && has_regions && self.rng.chance(20) => {
+                for peer in known.iter() {
+                    world.catch_up(node, peer, false);
+                }
             }
             Some(2) if can_work && known.contains(node) => {
                 let peer = self.rng.pick(&known.iter().collect::<Vec<_>>());
@@ -138,12 +178,14 @@ impl Schedule {
                 world.nodes[node].learn(world.placement);
                 world.nodes[node].forget_undo(world.now.0 / 1000 - self.rng.below(9) as u64);
             }
+            Some(6) if has_regions && self.rng.chance(70) => self.cut_off(node),
             Some(6) => self.away = self.rng.chance(50).then_some(node).into_iter().collect(),
             Some(7) => world.pass(self.rng.pick(&[TIMES.op_lifetime, 3 * TIMES.grace / 2])),
             Some(8) => {
                 let far = 2 * TIMES.grace.as_millis() as i64;
                 world.restart(node, self.rng.pick(&[-far, -900, 0, far]));
             }
+            Some(9) if has_regions => self.change_regions(world, node, can_work),
             Some(9) => self.change(world, node, can_work),
             _ => {}
         }
@@ -153,22 +195,97 @@ impl Schedule {
         let ttl = self.rng.pick(&[Duration::from_millis(200), TIMES.grace]);
         let does = self.rng.pick(&[Does::Put, Does::Lease(ttl), Does::Delete]);
         let level = match self.rng.chance(self.serial) {
-            true => Level::Serial,
-            false => self.rng.pick(&[Level::Quorum, Level::Quorum, Level::One]),
+            true => Level::Serial.into(),
+            false if world.replicas.is_some() => self.regional_level(false, Level::One),
+            false => self
+                .rng
+                .pick(&[Level::Quorum, Level::Quorum, Level::One])
+                .into(),
         };
         world.start(node, key, does, level);
+    }
+
+    /// Cuts off the region of a node or most of it, or heals the network.
+    fn cut_off(&mut self, node: usize) {
+        let percent = self.rng.pick(&[0, 70, 100]);
+        let near = nodes_in(region_of(node)).iter();
+        self.island = near.filter(|_| self.rng.chance(percent)).collect();
+    }
+
+    /// Draws a level that knows of regions, a quorum, or `other` unless that is `refused`.
+    fn regional_level(&mut self, refused: bool, other: Level) -> Consistency {
+        match self.rng.below(8) {
+            0 if !refused => other.into(),
+            0 | 1 => Level::Quorum.into(),
+            2 | 3 => Consistency::EachQuorum,
+            _ => Consistency::LocalQuorum,
+        }
+    }
+
+    /// Draws replicas and their roles. Each region may keep those that it has in `present`.
+    fn draw_replicas(&mut self, present: ReplicaSet, is_off: bool) -> (ReplicaSet, Serial) {
+        let mut nodes = ReplicaSet::EMPTY;
+        for region in 0..REGIONS {
+            if !present.is_empty() && self.rng.chance(55) {
+                nodes = nodes.or(present.and(nodes_in(region)));
+                continue;
+            }
+            let (first, count) = (
+                self.rng.below(NODES_IN_REGION),
+                self.rng.pick(&[0, 0, 1, 2, 2, 3, 3]),
+            );
+            let node = |at| region * NODES_IN_REGION + at % NODES_IN_REGION;
+            nodes = nodes.or((first..first + count).map(node).collect());
+        }
+        let regions: Vec<usize> = nodes.iter().map(region_of).collect();
+        let serial = match regions[..] {
+            [] => return self.draw_replicas(present, is_off),
+            _ if is_off => Serial::Off,
+            _ if self.rng.chance(30) => Serial::Global,
+            _ => Serial::Home(self.rng.pick(&regions)),
+        };
+        (nodes, serial)
+    }
+
+    /// Takes the next step of a change of members, regions or roles.
+    fn change_regions(&mut self, world: &mut World, node: usize, can_work: bool) {
+        let placement = world.placement;
+        let near = placement.old.and(nodes_in(region_of(node)));
+        if placement.is_changing && world.may_finish() {
+            world.finish();
+        } else if placement.is_changing && self.rng.chance(95) {
+            if can_work && placement.new.without(world.copied).contains(node) {
+                let near = self.island.contains(node);
+                let is_reached = |other: &usize| self.island.contains(*other) == near;
+                world.copy_from(node, placement.old.iter().filter(is_reached).collect());
+            }
+        } else if !placement.is_changing
+            && near.contains(node)
+            && near.len() > 1
+            && self.rng.chance(15)
+        {
+            // It has lost its data. The others of its region have all that the region confirmed.
+            world.make_move(|replicas, epoch| replicas.renew(epoch, &[NodeId(node as u64)]));
+        } else {
+            let (nodes, serial) = self.draw_replicas(placement.old, placement.is_off);
+            world.retarget(nodes, serial);
+        }
+        // Gossip reaches most nodes soon.
+        for node in world.nodes.iter_mut().filter(|_| self.rng.chance(30)) {
+            node.learn(world.placement);
+        }
     }
 
     /// Takes the next step of a change of members.
     fn change(&mut self, world: &mut World, node: usize, can_work: bool) {
         let placement = world.placement;
         let is_new = placement.new.contains(node);
-        if !placement.is_changing() {
+        if !placement.is_changing {
             let joining = self.rng.below(NODES);
             if is_new && (joining == node || !placement.new.contains(joining)) {
                 world.place(placement.replace(node, joining));
             }
-        } else if world.copied.len() > REPLICAS / 2 {
+        } else if world.may_finish() {
             world.finish();
         } else if placement.old.len() == REPLICAS && self.rng.chance(5) {
             world.place(placement.settle_on(placement.old));

@@ -3,13 +3,14 @@
 
 use dunlin_protocol::message::{PageEntry, ReplicaPage};
 use dunlin_protocol::register::{RegisterReply, Survey, may_collect};
-use dunlin_protocol::{Key, Millis, PartitionId, Quorums, ReplicaSet};
+use dunlin_protocol::{Key, Millis, PartitionId, ReplicaSet, Replicas};
 use dunlin_quorum::{CopyEffect, CopyState, PartitionCopy};
 
 use super::super::world::TIMES;
-use super::placement::{Placement, REPLICAS};
+use super::Rule;
+use super::placement::Placement;
+use super::regions::MAX_NODES;
 use super::world::{Case, Reply, Request, Work, World};
-use super::{NODES, Rule};
 
 pub(super) struct Collection {
     key: usize,
@@ -45,7 +46,7 @@ impl World {
     pub(super) fn collect(&mut self, node: usize, key: usize) -> Option<usize> {
         let (placement, at) = (self.nodes[node].placement, self.nodes[node].wall(self.now));
         let own = self.nodes[node].survey(key, at, self.now);
-        let must_wait = placement.is_changing() && self.keeps(Rule::NoChange);
+        let must_wait = placement.is_changing && self.keeps(Rule::NoChange);
         if must_wait || !matches!(own, Survey::Collectable { .. }) {
             return None;
         }
@@ -77,8 +78,11 @@ impl World {
             _ => {}
         }
         it.answered.insert(replica);
-        let is_enough = it.answered == placement.members()
-            || !self.keeps(Rule::AllAgree) && placement.quorums().is_quorum(it.answered);
+        let is_quorum = placement
+            .quorums
+            .is_quorum(placement.replicas_of(it.answered));
+        let is_enough =
+            it.answered == placement.members() || !self.keeps(Rule::AllAgree) && is_quorum;
         if is_enough && !std::mem::replace(&mut it.is_dropping, true) {
             let request = Request::Register {
                 key: it.key,
@@ -108,22 +112,46 @@ impl World {
         }
     }
 
-    /// Finishes the change, if a majority of New has copied.
+    /// Whether enough members of New have copied.
+    pub(super) fn may_finish(&self) -> bool {
+        let quorums = match self.keeps(Rule::FinishNeedsRegions) {
+            true => self.placement.quorums,
+            false => self.placement.quorums.in_regions(&[(); MAX_NODES]),
+        };
+        let copied = self.placement.replicas_of(self.copied);
+        quorums.of_new().is_quorum(copied)
+    }
+
+    /// Finishes the change, if it may.
     pub(super) fn finish(&mut self) {
-        if self.copied.len() > REPLICAS / 2 {
-            self.meet(Case::Finished);
+        if !self.may_finish() {
+            return;
+        }
+        self.meet(Case::Finished);
+        if self.replicas.is_some() {
+            self.meet_finish();
+            self.make_move(Replicas::finish);
+        } else {
             self.place(self.placement.settle_on(self.placement.new));
         }
     }
 
     /// Starts the copy of a member of New whose clock is confirmed.
     pub(super) fn copy(&mut self, node: usize) -> usize {
+        self.copy_from(node, self.placement.old)
+    }
+
+    /// The same, where only these nodes seem to be alive.
+    pub(super) fn copy_from(&mut self, node: usize, alive: ReplicaSet) -> usize {
         self.nodes[node].learn(self.placement);
         let task = self.begin(node, format_args!("copy"));
-        let old = self.placement.old;
-        let mut copy = PartitionCopy::new(Quorums::joint(old, REPLICAS, old), None);
-        let order = (node..NODES).chain(0..node);
-        copy.resume(order.filter(|replica| old.contains(*replica)).collect());
+        let asks_regions = self.placement.is_off && self.keeps(Rule::CopyAsksRegions);
+        let old = self.placement.quorums.of_old(asks_regions);
+        let mut copy = PartitionCopy::new(old, None);
+        let mut order = self.placement.order(node);
+        let open = old.all().and(self.placement.replicas_of(alive));
+        order.retain(|replica| open.contains(*replica));
+        copy.resume(order);
         self.tasks[task].work = self.drive_copy(task, Box::new(Transfer(copy)));
         task
     }
@@ -147,6 +175,7 @@ impl World {
                     done: true,
                     digest: None,
                 };
+                let replica = self.tasks[task].placement.replica_of(replica)?;
                 it.0.take_page(replica, Some(page));
             }
             Reply::Register(key, reply) => {
@@ -169,7 +198,8 @@ impl World {
         while let Some(effect) = it.0.poll() {
             match effect {
                 CopyEffect::Page { replica, .. } => {
-                    self.send(task, replica, 0, Request::List(None));
+                    let to = self.tasks[task].placement.node_of(replica);
+                    self.send(task, to, 0, Request::List(None));
                 }
                 CopyEffect::Install { key, request } => {
                     // A copy may take any time. Only its number ends it.

@@ -5,7 +5,7 @@ use std::fmt::Arguments;
 use std::time::Duration;
 
 use dunlin_protocol::register::{RegisterReply, RegisterRequest, Survey, View};
-use dunlin_protocol::{Millis, ReplicaSet};
+use dunlin_protocol::{Millis, ReplicaSet, Replicas};
 
 use super::catch_up::Round;
 use super::history::{History, Written};
@@ -44,6 +44,7 @@ pub(super) enum Reply {
 #[derive(Clone, Debug)]
 pub(super) struct Message {
     pub(super) task: usize,
+    /// The node of the replica.
     pub(super) replica: usize,
     /// The round of a proposer, or the number of the request for other machines.
     pub(super) round: u32,
@@ -86,10 +87,18 @@ pub(super) enum Case {
     Dropped,
     DroppedInPart,
     Finished,
+    HomeMoved,
+    RegionCame,
+    RegionWent,
+    /// A majority of one region, which is no quorum, answered a read.
+    LocalRead,
+    /// The same for a write.
+    LocalWrite,
+    EachRegionCommitted,
 }
 
 impl Case {
-    pub(super) const ALL: [Self; 9] = [
+    pub(super) const IN_ONE_REGION: [Self; 9] = [
         Self::RootsAgree,
         Self::Installed,
         Self::Unsettled,
@@ -111,9 +120,11 @@ pub(super) struct World {
     pub(super) now: Millis,
     /// The newest placement.
     pub(super) placement: Placement,
+    /// What it was made of, if there are several regions.
+    pub(super) replicas: Option<Replicas>,
     /// The members of New that have copied under it.
     pub(super) copied: ReplicaSet,
-    pub(super) nodes: [Node; NODES],
+    pub(super) nodes: Vec<Node>,
     pub(super) tasks: Vec<Task>,
     pub(super) messages: Vec<Message>,
     pub(super) history: History,
@@ -122,13 +133,24 @@ pub(super) struct World {
 
 impl World {
     pub(super) fn new(broken: Option<Rule>, is_traced: bool) -> Self {
+        Self::with(Placement::first(), NODES, broken, is_traced)
+    }
+
+    pub(super) fn with(
+        placement: Placement,
+        nodes: usize,
+        broken: Option<Rule>,
+        is_traced: bool,
+    ) -> Self {
+        let node = |node| Node::new(node, nodes, placement, broken);
         Self {
             broken,
             is_traced,
             now: Millis(1_000_000),
-            placement: Placement::first(),
+            placement,
+            replicas: None,
             copied: ReplicaSet::EMPTY,
-            nodes: std::array::from_fn(|node| Node::new(node, broken)),
+            nodes: (0..nodes).map(node).collect(),
             tasks: Vec::new(),
             messages: Vec::new(),
             history: History::default(),
@@ -277,7 +299,7 @@ impl World {
             // A write below a quorum may lose to a serial record, or leave with its replica.
             let is_kept =
                 |write: &Written| !history.was_serial[key] && write.number == node.placement.number;
-            let is_fresh = holds(fresh, &|write| write.is_at_quorum);
+            let is_fresh = holds(fresh, &Written::is_covered);
             let is_complete = holds(complete, &|write| write.is_at_quorum || is_kept(write));
             history.require(is_fresh, Violation::Fresh);
             history.require(is_complete, Violation::Complete);
