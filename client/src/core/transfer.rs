@@ -78,11 +78,15 @@ impl Core {
         let mut deadline = end_of(timeout);
         let (mut refusal, mut failure) = (None::<Outcome>, None::<Arc<ConnectError>>);
         let (mut pause, mut refusals) = (PAUSE, 0);
+        let mut draws_id = false;
         loop {
             let mut nodes = self.nearest(&operation, consistency);
             let first = refusals % nodes.len().max(1);
             nodes.rotate_left(first);
             for node in nodes {
+                if draws_id {
+                    operation.op_id = self.draw_op_id();
+                }
                 match self
                     .exchange(node, (&operation, consistency), attempt_timeout)
                     .await
@@ -92,7 +96,13 @@ impl Core {
                             // If the chunk has a later version than the node's clock can draw, the
                             // next attempt draws one above it.
                             operation.seen = operation.seen.max(outcome.seen);
+                        } else if consistency.is_some() && operation.action.is_write() {
+                            // A node that has started in a region that is cut off draws no ids,
+                            // and takes those of clients (docs/protocol.md 2.7).
+                            draws_id = true;
                         }
+                        // A chunk may take longer to arrive than a new id is accepted.
+                        operation.tried |= draws_id && outcome.status == Status::Redraw;
                         match judge(node, outcome) {
                             Ok(accepted) => return Ok(accepted),
                             // All nodes know the same rights.
