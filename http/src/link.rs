@@ -134,9 +134,9 @@ impl Link {
             .map_err(|reason| Problem::of(Status::NotReady, reason))
     }
 
-    /// Returns the client for a keyspace. Fails if somebody with these rights lacks the one that is
-    /// needed, or if there is no such keyspace. Nobody reaches the keyspace `system`, which has the
-    /// key with which the cluster issues certificates.
+    /// Returns a client for a keyspace, with a session of its own. Fails if somebody with these
+    /// rights lacks the one that is needed, or if there is no such keyspace. Nobody reaches the
+    /// keyspace `system`, which has the key with which the cluster issues certificates.
     pub(crate) async fn keyspace(
         &self,
         name: &str,
@@ -154,7 +154,7 @@ impl Link {
             let message = format!("no keyspace is named `{name}`");
             return Err(Problem::of(Status::UnknownKeyspace, message));
         }
-        Ok(client.in_keyspace(name))
+        Ok(client.new_session().in_keyspace(name))
     }
 
     /// Returns the cluster as a node of this interface sees it. A node that can do its work is
@@ -214,6 +214,7 @@ impl Link {
                 match Client::connect(options.clone()).await {
                     Ok(client) => {
                         is_connected = true;
+                        self.place(&client);
                         self.set(Ok(client));
                     }
                     Err(error) => {
@@ -226,6 +227,8 @@ impl Link {
             }
             let pause = if is_connected { PERIOD } else { PAUSE };
             tokio::time::sleep(pause).await;
+            // The node may have been given another region.
+            self.client().iter().for_each(|client| self.place(client));
             // A certificate and its key are two files. If they did not fit together, they were read
             // while somebody replaced them.
             if let Some(credentials) = changed(&cluster.read, &options.credentials).await {
@@ -233,6 +236,16 @@ impl Link {
                 options.credentials = credentials;
                 is_connected = false;
             }
+        }
+    }
+
+    /// Puts a client into the region of this interface's nodes, whichever one it found nearest.
+    fn place(&self, client: &Client) {
+        let topology = client.topology();
+        if let Some(own) = self.nodes.iter().find_map(|node| topology.member(*node))
+            && let Err(error) = client.set_region(&own.region)
+        {
+            tracing::debug!(%error, "the region of the HTTP interface has just gone");
         }
     }
 

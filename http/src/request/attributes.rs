@@ -20,7 +20,7 @@ pub(super) const PREFIX: &str = "x-dunlin-attr-";
 /// Says how many attributes the headers of a response leave out.
 const OMITTED: HeaderName = HeaderName::from_static("x-dunlin-attrs-omitted");
 /// Maximum number of attributes as headers. Python's `http.client` and others read at most 100
-/// headers, and a response has up to 17 others.
+/// headers, and a response has up to 18 others.
 const MAX_COUNT: usize = 80;
 /// Maximum size of the attributes as headers, behind a proxy. By default nginx reads 4 KiB of
 /// headers, and the others take up to 750 bytes.
@@ -95,7 +95,11 @@ pub(crate) fn show(attributes: &Attributes, is_proxied: bool, headers: &mut Head
     let mut all: Vec<_> = attributes.0.iter().collect();
     // These say how to read the value, so they come first.
     all.sort_by_key(|(name, _)| kept(name).is_none());
-    let (mut count, mut bytes) = (0, 0);
+    let token = headers.get(super::session::HEADER);
+    let (mut count, mut bytes) = (
+        0,
+        token.map_or(0, |it| "x-dunlin-session: \r\n".len() + it.len()),
+    );
     for (name, value) in all {
         let header = kept(name).or_else(|| format!("{PREFIX}{name}").parse().ok());
         // Clients of HTTP/2 refuse a response with space around a value.

@@ -6,13 +6,13 @@ use axum::http::header::{
 };
 use axum::http::{HeaderMap, HeaderName, Method, StatusCode};
 
-use super::attributes;
+use super::{attributes, session};
 use crate::problem::Problem;
 use crate::receipt;
 
 /// Headers that have one value. If there are two, nobody knows which one was meant. Those that
 /// are stored with a value are checked as [`attributes`].
-const SINGLE: [HeaderName; 3] = [AUTHORIZATION, RANGE, IF_RANGE];
+const SINGLE: [HeaderName; 4] = [AUTHORIZATION, RANGE, IF_RANGE, session::HEADER];
 
 /// Checks what holds for the headers of all requests.
 pub(crate) fn check(method: &Method, headers: &HeaderMap) -> Result<(), Problem> {
@@ -44,7 +44,8 @@ pub(crate) fn check(method: &Method, headers: &HeaderMap) -> Result<(), Problem>
             return Err(Problem::invalid(message));
         }
     }
-    for name in headers.keys().filter(|name| **name != receipt::HEADER) {
+    let known = [receipt::HEADER, session::HEADER];
+    for name in headers.keys().filter(|name| !known.contains(name)) {
         if name.as_str().starts_with(attributes::PREFIX) {
             if method == Method::POST {
                 let message = format!("only PUT stores attributes: leave {name} out");

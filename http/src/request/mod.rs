@@ -7,6 +7,7 @@ pub(crate) mod headers;
 pub(crate) mod operation_id;
 mod query;
 mod range;
+pub(crate) mod session;
 mod target;
 
 pub(crate) use accept::prefers;

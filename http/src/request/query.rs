@@ -4,7 +4,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dunlin_client::Level;
+use dunlin_client::Consistency;
 use dunlin_protocol::forms::{Integer, parse_bool, parse_integer};
 use dunlin_protocol::{parse_duration, parse_ttl};
 
@@ -59,7 +59,7 @@ impl Query {
     }
 
     /// Takes the consistency level.
-    pub(crate) fn level(&mut self) -> Result<Option<Level>, Problem> {
+    pub(crate) fn level(&mut self) -> Result<Option<Consistency>, Problem> {
         self.parsed("consistency")
     }
 
@@ -161,7 +161,10 @@ mod tests {
         let text = "prefix=a+b%00%2B&consistency=one&ttl=5s&limit=7&empty";
         let mut query = Query::of(Some(text)).expect("valid");
         assert_eq!(query.bytes("prefix").as_deref(), Some(&b"a b\0+"[..]));
-        assert_eq!(query.level().expect("valid"), Some(Level::One));
+        assert_eq!(
+            query.level().expect("valid"),
+            Some(dunlin_client::Level::One.into())
+        );
         assert_eq!(
             query.duration("ttl").expect("valid"),
             Some(Duration::from_secs(5))

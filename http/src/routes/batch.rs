@@ -3,12 +3,13 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
 
+use axum::Extension;
 use axum::body::Body;
 use axum::http::HeaderValue;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use dunlin_client::{Client, Level, OpId, Status};
+use dunlin_client::{Client, Consistency, OpId, Status};
 use http_body_util::channel::Channel;
 use serde::Deserialize;
 use tokio::task::JoinHandle;
@@ -17,6 +18,7 @@ use utoipa::ToSchema;
 
 use super::TIMEOUT;
 use super::item::{Bounds, Item, ItemResult, Op, Task, VALUE_BYTES};
+use super::session::TokenInBody;
 use crate::budget::Reserved;
 use crate::deadline::Deadline;
 use crate::problem::{Problem, json_line};
@@ -55,9 +57,11 @@ impl Batch {
 /// What the request says about all items.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Terms {
-    pub(super) level: Option<Level>,
+    pub(super) level: Option<Consistency>,
     /// The id of the first write of each key.
     pub(super) op_id: Option<OpId>,
+    /// Whether the answer ends with the token of the session.
+    pub(super) has_session: bool,
     /// The end of the whole batch, if the request names a time limit.
     pub(super) deadline: Option<Deadline>,
 }
@@ -70,6 +74,9 @@ type Ended = (Vec<u8>, bool);
 #[expect(dead_code, reason = "the results are written one by one")]
 pub(super) struct Results {
     results: Vec<ItemResult>,
+    /// The token for `X-Dunlin-Session`, if the request has a session. It stands here because the
+    /// headers leave before the items are done.
+    session: Option<String>,
 }
 
 /// A read or a write, as JSON describes it for a batch. `dunlin batch` carries out any number of
@@ -90,8 +97,17 @@ impl BatchItem {
 
     /// Carries it out. Returns its status, and its result as a line of JSON.
     pub async fn carry_out(self, client: &Client) -> (Status, Vec<u8>) {
+        self.carry_out_at(client, None).await
+    }
+
+    /// Like [`carry_out`](Self::carry_out), at a level. `None` stands for that of the keyspace.
+    pub async fn carry_out_at(
+        self,
+        client: &Client,
+        level: Option<Consistency>,
+    ) -> (Status, Vec<u8>) {
         let bounds = Bounds {
-            level: None,
+            level,
             timeout: None,
             max_len: OWN_VALUE_BYTES,
         };
@@ -157,16 +173,21 @@ pub(super) fn answer(
             }
             lead = b",";
         }
-        let end = if lead == b"," {
-            "]}\n"
-        } else {
-            "{\"results\":[]}\n"
+        let start = if lead == b"," { "" } else { "{\"results\":[" };
+        let end = match terms.has_session {
+            true => format!("{start}],\"session\":\"{}\"}}\n", client.session_token()),
+            false => format!("{start}]}}\n"),
         };
         // The client may have gone.
         let _ = out.send_data(end.into()).await;
     });
     let kind = HeaderValue::from_static("application/json");
-    Ok(([(CONTENT_TYPE, kind)], Body::new(body)).into_response())
+    Ok((
+        [(CONTENT_TYPE, kind)],
+        Extension(TokenInBody),
+        Body::new(body),
+    )
+        .into_response())
 }
 
 /// Checks an item. If the batch has an id, a write gets one by its place among the writes of its

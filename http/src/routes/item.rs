@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dunlin_client::{Client, Error, Level, Stamp, Status, Write};
+use dunlin_client::{Client, Consistency, Error, Stamp, Status, Write};
 use dunlin_protocol::forms::field;
 use dunlin_protocol::{number_in, parse_duration, parse_ttl};
 use serde::{Deserialize, Serialize};
@@ -281,7 +281,7 @@ fn duration(name: &str, text: &str) -> Result<Duration, Problem> {
 /// How an item is carried out.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Bounds {
-    pub(super) level: Option<Level>,
+    pub(super) level: Option<Consistency>,
     /// `None` stands for the time limit of the client.
     pub(super) timeout: Option<Duration>,
     /// Maximum length of a value that is read.
@@ -294,7 +294,7 @@ impl Task {
         let result = match self {
             Self::Get(key) => read(client, key, bounds).await,
             Self::Write(write) => {
-                let write = write.level(bounds.level);
+                let write = write.consistency(bounds.level);
                 let write = bounds.timeout.into_iter().fold(write, Write::timeout);
                 write.await.map(|written| ItemResult {
                     status: 204,
@@ -320,7 +320,7 @@ async fn read(client: &Client, key: Bytes, bounds: Bounds) -> Result<ItemResult,
         message,
         counts: dunlin_client::Counts::default(),
     };
-    let mut read = client.get_stream(key).level(bounds.level);
+    let mut read = client.get_stream(key).consistency(bounds.level);
     if let Some(timeout) = bounds.timeout {
         read = read.timeout(timeout);
     }

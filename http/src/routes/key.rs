@@ -15,7 +15,9 @@ use serde::Serialize;
 use tokio::io::AsyncReadExt;
 use utoipa::ToSchema;
 
-use super::openapi::{Choices, Conditional, KeyPath, NotWritten, Refused, Retries, WithReceipt};
+use super::openapi::{
+    Choices, Conditional, KeyPath, NotWritten, Refused, Retries, WithReceipt, WithSession,
+};
 use super::value::{self, STREAM_BYTES};
 use super::write::Plan;
 use super::{App, TIMEOUT, json_response};
@@ -24,7 +26,9 @@ use crate::budget::Budget;
 use crate::deadline::Deadline;
 use crate::problem::{Problem, etag};
 use crate::receipt;
-use crate::request::{Conditions, Evaluation, Query, Target, attributes, headers, operation_id};
+use crate::request::{
+    Conditions, Evaluation, Query, Target, attributes, headers, operation_id, session,
+};
 
 /// Length up to which a value is received as a whole.
 const SMALL: usize = Budget::LITTLE;
@@ -40,6 +44,7 @@ const SMALL: usize = Budget::LITTLE;
         KeyPath,
         Choices,
         WithReceipt,
+        WithSession,
         ("outcome" = Option<String>, Query, description = "Id of a write, as its error named it"),
         (
             "attributes" = Option<bool>, Query,
@@ -61,6 +66,7 @@ const SMALL: usize = Budget::LITTLE;
                     "X-Dunlin-Expires-At-Millis" = u64,
                     description = "When the value expires, in milliseconds since 1970"
                 ),
+                ("X-Dunlin-Session" = String, description = "The token, if there is a session"),
                 (
                     "X-Dunlin-Attrs-Omitted" = u32,
                     description = "Number of attributes that only `attributes=true` brings"
@@ -115,7 +121,7 @@ pub(super) async fn get(
     // Like the cluster itself, this takes a question for an outcome as a write.
     let needed = asked.map_or(Right::Read, |_| Right::Write);
     let client = app.link.keyspace(&target.keyspace, &rights, needed);
-    let client = deadline.bound(client).await??;
+    let client = session::enter(&head.extensions, deadline.bound(client).await??);
     if let Some(op_id) = asked {
         if wants_receipt || wants_attributes {
             let message = "an outcome has no receipt and no attributes: ask for `outcome` alone";
@@ -125,12 +131,15 @@ pub(super) async fn get(
         return outcome(&client, &target, op_id, deadline).await;
     }
     // The time limit also holds for each chunk.
-    let read = client.get_stream(target.key).level(level).timeout(timeout);
+    let read = client
+        .get_stream(target.key)
+        .consistency(level)
+        .timeout(timeout);
     let budget = budget.until(deadline);
     // Nobody knows the size of a value before it is read. Larger ones come in chunks.
     let reserved = budget.reserve(SMALL).await?;
     let (found, receipt) = match wants_receipt {
-        true => deadline.bound(read.with_receipt()).await?,
+        true => deadline.bound(read.with_regional_receipt()).await?,
         false => (deadline.bound(read.into_future()).await?, None),
     };
     let answer = match found {
@@ -145,7 +154,7 @@ pub(super) async fn get(
         Ok(None) => Err(Problem::of(Status::NotFound, "")),
         Err(error) => Err(error.into()),
     };
-    Ok(receipt::show(answer, receipt))
+    Ok(receipt::show(answer, receipt, &client))
 }
 
 /// Stores a value
@@ -160,6 +169,7 @@ pub(super) async fn get(
         KeyPath,
         Choices,
         WithReceipt,
+        WithSession,
         Retries,
         (
             "ttl" = Option<String>,
@@ -189,7 +199,7 @@ pub(super) async fn put(
     let mut plan = Plan::of(&app, target.key, &head, query)?;
     let attributes = attributes::of(&head.headers)?;
     let client = app.link.keyspace(&target.keyspace, &rights, Right::Write);
-    let client = plan.deadline.bound(client).await??;
+    let client = session::enter(&head.extensions, plan.deadline.bound(client).await??);
     let len = announced_len(&head.headers);
     if head.headers.contains_key(EXPECT) || len.is_none_or(|len| len > SMALL as u64) {
         plan.look_first(&client).await?;
@@ -213,7 +223,7 @@ pub(super) async fn put(
         };
         (status, [(ETAG, etag(done.version))]).into_response()
     });
-    Ok(receipt::show(answer, receipt))
+    Ok(receipt::show(answer, receipt, &client))
 }
 
 /// Receives a value, and stores its chunks if it is large. Returns the write that makes it visible.
@@ -249,7 +259,7 @@ async fn take_value(
     }
     let _reserved = bounded().reserve_for_transfer(STREAM_BYTES).await?;
     let put = client.put_stream(&plan.key, Cursor::new(start).chain(source));
-    let mut put = put.level(plan.level).timeout(plan.timeout);
+    let mut put = put.consistency(plan.level).timeout(plan.timeout);
     if let Some(len) = len {
         put = put.len(len);
     }
@@ -265,7 +275,7 @@ async fn take_value(
     delete,
     path = "/v1/kv/{keyspace}/{key}",
     tag = "Keys",
-    params(KeyPath, Choices, WithReceipt, Retries, Conditional),
+    params(KeyPath, Choices, WithReceipt, WithSession, Retries, Conditional),
     responses(
         (status = 204, description = "The key has no value now"),
         NotWritten,
@@ -281,11 +291,11 @@ pub(super) async fn delete(
     let target = Target::of(head.uri.path())?;
     let plan = Plan::of(&app, target.key, &head, Query::of(head.uri.query())?)?;
     let client = app.link.keyspace(&target.keyspace, &rights, Right::Write);
-    let client = plan.deadline.bound(client).await??;
+    let client = session::enter(&head.extensions, plan.deadline.bound(client).await??);
     let (write, mut receipt) = (client.delete(&plan.key), None);
     let done = plan.carry_out(&client, write, &mut receipt).await;
     let answer = done.map(|_| StatusCode::NO_CONTENT.into_response());
-    Ok(receipt::show(answer, receipt))
+    Ok(receipt::show(answer, receipt, &client))
 }
 
 /// What became of a write.

@@ -1,5 +1,6 @@
 //! `/v1/keyspaces`: creates, alters, lists and drops keyspaces.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use axum::Extension;
@@ -8,7 +9,7 @@ use axum::extract::{Path, RawQuery, Request, State};
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
-use dunlin_client::{KeyPrefix, KeyspaceStatus, Level, Setting};
+use dunlin_client::{KeyPrefix, KeyspaceStatus, Level, RegionSettings, Serial, Setting};
 use dunlin_protocol::forms::field;
 use dunlin_protocol::{Right, Rights, parse_ttl};
 use serde::{Deserialize, Serialize};
@@ -33,6 +34,13 @@ pub(super) struct Settings {
     #[schema(minimum = 1, maximum = 32)]
     #[serde(default, deserialize_with = "field::integer::<_, u8, _>")]
     replicas: Option<u8>,
+    /// Their number in each region instead, such as `{"eu": 3, "us": 3}`. Other regions have none.
+    #[schema(value_type = Option<BTreeMap<String, u8>>)]
+    regions: Option<BTreeMap<String, Count>>,
+    /// Which replicas decide serial operations: `global` for all, the name of a region for those of
+    /// that home, or `off` for none. Only a new keyspace can choose `off`. Default: `global`.
+    #[serde(default, deserialize_with = "field::text")]
+    serial: Option<String>,
     /// Keys that are equal up to this ASCII character, such as `/`, lie together, and are listed in
     /// order. This cannot be altered. By default, the keys are spread one by one.
     partition_by: Option<char>,
@@ -64,6 +72,10 @@ pub(super) struct Settings {
     max_bytes: Option<u64>,
 }
 
+/// The number of replicas in a region.
+#[derive(Deserialize)]
+struct Count(#[serde(deserialize_with = "field::integer::<_, u8, _>")] u8);
+
 /// All keyspaces that the client may read.
 #[derive(Serialize, ToSchema)]
 pub(super) struct Keyspaces {
@@ -77,6 +89,10 @@ struct Keyspace {
     keyspace: String,
     /// Number of replicas that each key has. There are fewer if there are fewer nodes.
     replicas: u8,
+    /// Their number in each region. Empty if they are spread over all regions.
+    regions: BTreeMap<String, u8>,
+    /// Which replicas decide serial operations: `global`, `off`, or the name of the home region.
+    serial: String,
     /// Keys that are equal up to this character lie together. `null` if all are spread.
     partition_by: Option<char>,
     /// Which occurrence of that character counts. `null` if there is none.
@@ -103,7 +119,7 @@ struct Keyspace {
 }
 
 impl Settings {
-    fn check(self) -> Result<Vec<Setting>, Problem> {
+    fn check(self) -> Result<(Vec<Setting>, RegionSettings), Problem> {
         let level = |name: &str, text: Option<String>| {
             let parsed = text.map(|text| text.parse::<Level>()).transpose();
             parsed.map_err(|error| Problem::invalid(format!("`{name}`: {error}")))
@@ -131,7 +147,13 @@ impl Settings {
             self.max_keys.map(Setting::MaxKeys),
             self.max_bytes.map(Setting::MaxBytes),
         ];
-        Ok(settings.into_iter().flatten().collect())
+        let mut regional = RegionSettings::default();
+        regional.serial = self.serial.as_deref().map(Serial::from);
+        // An empty object names no region, as in the list of keyspaces.
+        for (region, Count(replicas)) in self.regions.into_iter().flatten() {
+            regional = regional.replicas_in(region, replicas);
+        }
+        Ok((settings.into_iter().flatten().collect(), regional))
     }
 }
 
@@ -141,6 +163,8 @@ impl From<KeyspaceStatus> for Keyspace {
         Self {
             keyspace: keyspace.name,
             replicas: status.replicas,
+            regions: status.replication.regions,
+            serial: status.replication.serial.to_string(),
             partition_by: keyspace.partition_by.map(KeyPrefix::delimiter),
             partition_depth: keyspace.partition_by.map(KeyPrefix::depth),
             read_level: keyspace.read_level.to_string(),
@@ -226,13 +250,18 @@ pub(super) async fn create(
         false => parse(&receive_json(&app, &budget, &head.headers, body, SETTINGS_LEN).await?)?,
     };
     let client = app.link.client()?;
-    change_within(limit, client.create_keyspace(&name, &settings.check()?)).await??;
+    let (settings, regional) = settings.check()?;
+    change_within(
+        limit,
+        client.create_keyspace_in(&name, &settings, &regional),
+    )
+    .await??;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
 /// Changes settings of a keyspace
 ///
-/// Those that are missing stay as they are. If the number of replicas changes, data move, and all
+/// Those that are missing stay as they are. If the replicas or the home change, data move, and all
 /// requests are served meanwhile. The right to administer the keyspace is enough for levels and
 /// `ttl`. The others need the right to do everything.
 #[utoipa::path(
@@ -265,12 +294,12 @@ pub(super) async fn alter(
     let (head, body) = request.into_parts();
     let limit = check_change(&app, &head)?;
     let body = receive_json(&app, &budget, &head.headers, body, SETTINGS_LEN).await?;
-    let settings = parse::<Settings>(&body)?.check()?;
-    if !settings.iter().all(Setting::is_own) {
+    let (settings, regional) = parse::<Settings>(&body)?.check()?;
+    if !settings.iter().all(Setting::is_own) || !regional.is_empty() {
         rights.check("*", Right::Admin)?;
     }
     let client = app.link.client()?;
-    change_within(limit, client.alter_keyspace(&name, &settings)).await??;
+    change_within(limit, client.alter_keyspace_in(&name, &settings, &regional)).await??;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 

@@ -12,6 +12,7 @@ mod metrics;
 mod openapi;
 mod post;
 mod scan;
+mod session;
 mod unheeded;
 mod value;
 mod write;
@@ -85,6 +86,7 @@ pub(crate) fn router(
         .route("/readyz", get(health::ready))
         .fallback(unknown)
         .method_not_allowed_fallback(not_allowed)
+        .layer(from_fn_with_state(app.clone(), session::carry))
         .layer(from_fn_with_state(app.clone(), unheeded::refuse))
         .layer(from_fn_with_state(access, access::check))
         .layer(from_fn_with_state(app.clone(), metrics::count))

@@ -83,9 +83,12 @@ pub(super) struct KeyspacePath {
 #[into_params(parameter_in = Query)]
 #[expect(dead_code, reason = "this only describes them")]
 pub(super) struct Choices {
-    /// The consistency level: `one`, `two`, `three`, a number up to 32, `quorum`, `all` or
-    /// `serial`. Default: that of the keyspace.
-    #[param(pattern = "^(one|two|three|[1-9]|[12][0-9]|3[0-2]|quorum|all|serial)$")]
+    /// The consistency level: `one`, `two`, `three`, a number up to 32, `quorum`, `all`, `serial`,
+    /// `local-one`, `local-quorum`, `each-quorum`, `session`, or a greatest age as in
+    /// `bounded(10s)`. The local region is that of this node. Default: that of the keyspace.
+    #[param(
+        pattern = "^(one|two|three|[1-9]|[12][0-9]|3[0-2]|quorum|all|serial|local-one|local-quorum|each-quorum|session|bounded[(][1-9][0-9]{0,3}(ms|s|m|h)[)])$"
+    )]
     consistency: Option<String>,
     /// Time limit such as `500ms` or `10s`, at most `60s`. Default: `5s`.
     #[param(pattern = "^[1-9][0-9]{0,3}ms$|^([1-9]|[1-5][0-9]|60)s$")]
@@ -99,6 +102,17 @@ pub(super) struct Choices {
 pub(super) struct WithReceipt {
     /// With `true`, the header `X-Dunlin-Receipt` says what the cluster did for the request.
     receipt: Option<bool>,
+}
+
+/// The header of a request that belongs to a session.
+#[derive(IntoParams)]
+#[into_params(parameter_in = Header)]
+#[expect(dead_code, reason = "this only describes it")]
+pub(super) struct WithSession {
+    /// The token from this header of the last answer, or `new`. A read at `consistency=session`
+    /// sees what the session has written and read. The answer has the next token.
+    #[param(rename = "X-Dunlin-Session", example = "new")]
+    session: Option<String>,
 }
 
 /// The header of a write that may be sent again.

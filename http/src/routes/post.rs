@@ -18,6 +18,7 @@ use super::batch::{self, Batch, Results, Terms};
 use super::item::{Item, Op};
 use super::openapi::{
     Choices, KeyspacePath, NoKeyspace, NotJson, NotWritten, Refused, Retries, WithReceipt,
+    WithSession,
 };
 use super::{App, TIMEOUT, json_response, unknown};
 use crate::body::receive;
@@ -25,7 +26,7 @@ use crate::budget::Budget;
 use crate::deadline::Deadline;
 use crate::problem::Problem;
 use crate::receipt;
-use crate::request::{Query, Target, headers, operation_id};
+use crate::request::{Query, Target, headers, operation_id, session};
 
 /// Maximum length of the JSON of a batch.
 const BATCH_LEN: usize = 8 << 20;
@@ -76,7 +77,7 @@ pub(super) async fn post(
     post,
     path = "/v1/kv/{keyspace}:batch",
     tag = "Keyspaces",
-    params(KeyspacePath, Choices, Retries),
+    params(KeyspacePath, Choices, WithSession, Retries),
     request_body = Batch,
     responses(
         (status = 200, description = "What became of each item", body = Results),
@@ -112,7 +113,7 @@ pub(super) async fn batch(
     let op_id = operation_id::of(&head.headers)?;
     let mut deadline = Deadline::after(timeout.unwrap_or(TIMEOUT));
     let client = app.link.keyspace(keyspace, rights, Right::Read);
-    let client = deadline.bound(client).await??;
+    let client = session::enter(&head.extensions, deadline.bound(client).await??);
     let bounded = budget.until(deadline);
     let receiving = receive_json(&app, &bounded, &head.headers, body, BATCH_LEN);
     let batch: Batch = parse(&deadline.suspend(receiving).await?)?;
@@ -126,6 +127,7 @@ pub(super) async fn batch(
     let terms = Terms {
         level,
         op_id,
+        has_session: session::Session::of(&head.extensions).is_some(),
         deadline: timeout.map(|_| deadline),
     };
     batch::answer(client, batch, terms, reserved)
@@ -150,6 +152,7 @@ pub(super) async fn batch(
         ),
         Choices,
         WithReceipt,
+        WithSession,
         Retries,
     ),
     request_body = Item,
@@ -176,12 +179,12 @@ pub(super) async fn write(
     headers::refuse_conditions(&head.headers, IN_THE_BODY)?;
     let mut deadline = Deadline::after(timeout);
     let client = app.link.keyspace(keyspace, rights, Right::Write);
-    let client = deadline.bound(client).await??;
+    let client = session::enter(&head.extensions, deadline.bound(client).await??);
     let bounded = budget.until(deadline);
     let receiving = receive_json(&app, &bounded, &head.headers, body, WRITE_LEN);
     let item: Item = parse(&deadline.suspend(receiving).await?)?;
     let _reserved = budget.until(deadline).reserve(item.memory()).await?;
-    let mut write = item.write(op, &client)?.level(level);
+    let mut write = item.write(op, &client)?.consistency(level);
     if let Some(op_id) = operation_id::of(&head.headers)? {
         if let Some(now) = client.cluster_time() {
             operation_id::check(op_id, now)?;
@@ -196,7 +199,11 @@ pub(super) async fn write(
             version: written.version.to_string(),
         })
     });
-    Ok(receipt::show(answer.map_err(Problem::from), receipt))
+    Ok(receipt::show(
+        answer.map_err(Problem::from),
+        receipt,
+        &client,
+    ))
 }
 
 /// Reads a body that says that it is JSON.

@@ -130,7 +130,7 @@ pub(super) async fn list(
     let deadline = Deadline::after(timeout.unwrap_or(TIMEOUT));
     let client = app.link.keyspace(&target.keyspace, &rights, Right::Read);
     let client = deadline.bound(client).await??;
-    let mut scan = client.scan().level(level).resume(cursor);
+    let mut scan = client.scan().consistency(level).resume(cursor);
     scan = scan.prefix(prefix.unwrap_or_default());
     scan = scan
         .start(start.unwrap_or_default())

@@ -20,6 +20,7 @@ use crate::body::send;
 use crate::budget::{Budget, Reserved};
 use crate::json;
 use crate::problem::{Problem, etag};
+use crate::request::session::Session;
 use crate::request::{Selected, allow_range, attributes, select};
 
 /// Memory for a large value on its way: four chunks that are stored or fetched, and one that is
@@ -86,6 +87,10 @@ pub(super) async fn show(
     request: &Parts,
 ) -> Result<Response, Problem> {
     let mut headers = validators(&found);
+    if let Some(session) = Session::of(&request.extensions) {
+        // The attributes get the room that the token leaves.
+        session.show(&mut headers);
+    }
     let is_proxied = attributes::is_proxied(request.version, &request.headers);
     attributes::show(&found.attributes, is_proxied, &mut headers);
     let unknown = HeaderValue::from_static("application/octet-stream");

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use axum::http::request::Parts;
 use bytes::Bytes;
-use dunlin_client::{Client, Condition, Error, Key, Level, OpId, Receipt, Stamp, Status, Write};
+use dunlin_client::{
+    Client, Condition, Consistency, Error, Key, Level, OpId, RegionalReceipt, Stamp, Status, Write,
+};
 
 use super::{App, TIMEOUT};
 use crate::deadline::Deadline;
@@ -15,7 +17,7 @@ use crate::request::{Conditions, Evaluation, Query, operation_id};
 /// What a request says about any write.
 pub(super) struct Plan {
     pub(super) key: Bytes,
-    pub(super) level: Option<Level>,
+    pub(super) level: Option<Consistency>,
     pub(super) timeout: Duration,
     pub(super) deadline: Deadline,
     conditions: Conditions,
@@ -59,10 +61,7 @@ impl Plan {
         if self.conditions.first().is_none() {
             return Ok(());
         }
-        if self.level.is_some_and(|level| level != Level::Serial) {
-            let message = "a write with conditions is always serial: leave `consistency` out";
-            return Err(Problem::of(Status::InvalidLevel, message));
-        }
+        self.check_serial(client)?;
         // A write that is sent again may have changed the version itself.
         if self.op_id.is_some() {
             return Ok(());
@@ -73,6 +72,24 @@ impl Plan {
             Evaluation::Holds => Ok(()),
             _ => Err(Problem::precondition(current)),
         }
+    }
+
+    /// Fails if the write cannot be serial. The read before it would otherwise hide that behind a
+    /// failed condition, or behind a quorum that is out of reach.
+    fn check_serial(&self, client: &Client) -> Result<(), Problem> {
+        let topology = client.topology();
+        let keyspace = topology.keyspace_named(client.keyspace());
+        let message = match self.level {
+            _ if keyspace.is_some_and(|it| topology.is_serial_off(it.id)) => {
+                "a write with conditions is always serial, and this keyspace has `serial` off: use one that has it `global`, or has a home"
+            }
+            None
+            | Some(
+                Consistency::Level(Level::Serial) | Consistency::Session | Consistency::Bounded(_),
+            ) => return Ok(()),
+            Some(_) => "a write with conditions is always serial: leave `consistency` out",
+        };
+        Err(Problem::of(Status::InvalidLevel, message))
     }
 
     /// Returns the present version, or zero if the key has no value. This does not wait for serial
@@ -89,7 +106,7 @@ impl Plan {
         &self,
         client: &Client,
         write: Write,
-        receipt: &mut Option<Receipt>,
+        receipt: &mut Option<RegionalReceipt>,
     ) -> Result<Done, Problem> {
         if let Some(op_id) = self.op_id
             && let Some(now) = client.cluster_time()
@@ -100,6 +117,7 @@ impl Plan {
         let is_derived = self.op_id.is_some() && !self.conditions.is_first_final();
         if is_derived {
             // A write with an id of its own has only one try, so it needs the right condition.
+            self.check_serial(client)?;
             let current = self.current(client).await?;
             condition = self.conditions.next(current).or(condition);
         }
@@ -114,7 +132,7 @@ impl Plan {
             }
             too_late = "other clients changed the key again and again: try again";
             let is_new = self.is_creation(condition.as_ref());
-            let mut attempt = write.clone().level(self.level).timeout(left);
+            let mut attempt = write.clone().consistency(self.level).timeout(left);
             if let Some(condition) = condition {
                 if is_derived {
                     // The same request derives another condition when it is sent again. One that is

@@ -27,7 +27,8 @@ fn keyspaces_come_and_go() {
     let expected = json!({
         "keyspace": "logs", "replicas": 1, "read_level": "quorum", "write_level": "one",
         "ttl_millis": 0, "max_value_bytes": 0, "max_requests": 0, "max_keys": 0, "max_bytes": 0,
-        "keys": 1, "bytes": 2, "partition_by": null, "partition_depth": null
+        "keys": 1, "bytes": 2, "partition_by": null, "partition_depth": null,
+        "regions": {}, "serial": "global"
     });
     assert_eq!(keyspaces[2], expected);
 

@@ -12,6 +12,7 @@ mod limits;
 mod metrics;
 mod nginx;
 mod retries;
+mod sessions;
 mod streams;
 mod time_limits;
 mod unheeded;

@@ -96,6 +96,16 @@ pub enum AdminError {
         "node {0} does not answer, but other nodes still reach it: wait some seconds, or stop it"
     )]
     StillReached(NodeId),
+    /// The region that should be given up has a node that is alive.
+    #[error(
+        "the region {region:?} is not lost: node {node} is alive, or was a moment ago. To retire a region that runs, take it out of each keyspace with `dunlin keyspace alter NAME --replicas`, and let each of its nodes go with `dunlin node leave`. That loses nothing"
+    )]
+    RegionAlive {
+        /// The region.
+        region: String,
+        /// The node.
+        node: NodeId,
+    },
     /// The topology does not allow the change.
     #[error("{0}")]
     InvalidChange(String),
@@ -132,9 +142,10 @@ impl AdminError {
             | Self::AddressTaken { .. }
             | Self::NoMember(_)
             | Self::InvalidChange(_) => Status::InvalidArgument,
-            Self::Token(TokenError::Taken) | Self::StillAlive(_) | Self::StillReached(_) => {
-                Status::PreconditionFailed
-            }
+            Self::Token(TokenError::Taken)
+            | Self::StillAlive(_)
+            | Self::StillReached(_)
+            | Self::RegionAlive { .. } => Status::PreconditionFailed,
             Self::Token(TokenError::TooMany) => Status::ValueTooLarge,
             Self::QuorumAtRisk(_) => Status::Unavailable,
             Self::TopologyChanging => Status::StaleEpoch,

@@ -17,6 +17,8 @@ mod obstacles;
 mod plan;
 mod record;
 pub mod recovery;
+pub mod region_loss;
+pub mod regions;
 mod statuses;
 pub mod tokens;
 mod wording;

@@ -1,13 +1,14 @@
 //! [`Plan`]: what a change of the members would move.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use dunlin_client::NodeId;
-use dunlin_membership::{next_topology, plan};
+use dunlin_membership::{name_keyspaces, next_topology, plan};
 use dunlin_protocol::{Change, DataId, Keyspace, Member, Replicas, Topology};
 use serde::{Deserialize, Serialize};
 
+use super::regions::{dependencies, shortfalls};
 use super::{AdminError, Obstacles, Statuses};
 use crate::config::{LISTED_KEY_BYTES, host_of};
 
@@ -61,6 +62,10 @@ pub struct Plan {
     pub bytes: u64,
     /// How long the node that gets most needs at least.
     pub time: Duration,
+    /// The members that have not run yet.
+    new: BTreeSet<NodeId>,
+    /// What the change means for the regions.
+    notes: Vec<String>,
 }
 
 /// The number of replicas that a node holds before and after the change.
@@ -110,8 +115,11 @@ impl Plan {
         let size = |replicas: u64| bytes.saturating_mul(replicas) / held.max(1);
         let most = got.values().copied().max().unwrap_or_default();
         // A majority of the old replicas lists its keys to the new one.
-        let factors = topology.assignments.iter().map(|of| u64::from(of.factor));
-        let majority = factors.max().unwrap_or_default() / 2 + 1;
+        let first = topology
+            .assignments
+            .iter()
+            .filter_map(|of| of.partitions.first());
+        let majority = first.map(deciding).max().unwrap_or_default() as u64 / 2 + 1;
         let listed = keys.saturating_mul(most) / held.max(1) * majority;
         let work = size(most).saturating_add(listed.saturating_mul(LISTED_KEY_BYTES));
         let seconds = work.div_ceil(rate.unwrap_or_default().max(1));
@@ -125,7 +133,12 @@ impl Plan {
             member: member.clone(),
         });
         let (nodes, replicas) = (nodes.collect(), got.values().sum());
+        let has_run =
+            |node| topology.member(node).is_some() && !topology.newcomers.contains_key(&node);
+        let members = next.members.iter().map(|member| member.id);
         Ok(Self {
+            new: members.filter(|node| !has_run(*node)).collect(),
+            notes: notes(topology, &next),
             nodes,
             replicas,
             bytes: size(replicas),
@@ -136,23 +149,69 @@ impl Plan {
 
     /// What would keep the change from ending if only these nodes, and the new ones, were alive.
     pub fn obstacles(&self, is_alive: impl Fn(NodeId) -> bool) -> Obstacles {
-        let is_new = |node| {
-            self.nodes
-                .iter()
-                .any(|it| it.member.id == node && it.before == 0)
-        };
-        Obstacles::of(&self.next, |node| is_alive(node) || is_new(node)).lasting()
+        Obstacles::of(&self.next, |node| {
+            is_alive(node) || self.new.contains(&node)
+        })
+        .lasting()
     }
 
-    /// The keyspaces that have this number of replicas in the end.
+    /// Sentences on what the change means for the regions, as far as that may come as a surprise.
+    pub fn notes(&self) -> &[String] {
+        &self.notes
+    }
+
+    /// The keyspaces that have this number of replicas in the end, none of which is a follower.
     pub fn keyspaces_with(&self, replicas: usize) -> Vec<String> {
         let has = |keyspace: &&Keyspace| {
             let partitions = &self.next.assignments[usize::from(keyspace.assignment)].partitions;
-            partitions.iter().any(|it| it.target().len() == replicas)
+            partitions
+                .iter()
+                .any(|it| it.target().len() == replicas && deciding(it) == replicas)
         };
         let keyspaces = self.next.live_keyspaces().filter(has);
         keyspaces.map(|keyspace| keyspace.name.clone()).collect()
     }
+}
+
+fn notes(before: &Topology, after: &Topology) -> Vec<String> {
+    let known = before.regions();
+    let new = after.regions().into_iter().filter(|it| !known.contains(it));
+    let begins = |name| match name {
+        "" => format!(
+            "the node has no region, which counts as one more beside {known:?}: name it with --region"
+        ),
+        name => format!("this begins the region {name:?}, beside {known:?}"),
+    };
+    let mut notes: Vec<String> = new.map(begins).collect();
+    let risks = |topology: &Topology| {
+        let mut risks = shortfalls(topology, topology.live_keyspaces());
+        risks.extend(dependencies(topology));
+        risks.extend(small_homes(topology));
+        risks
+    };
+    let old = risks(before);
+    notes.extend(risks(after).into_iter().filter(|it| !old.contains(it)));
+    notes
+}
+
+/// Names the keyspaces whose quorum needs every replica of the home, although they have followers.
+fn small_homes(topology: &Topology) -> Option<String> {
+    let is_small = |it: &Replicas| deciding(it) <= 2 && deciding(it) < it.target().len();
+    let has_small = |keyspace: &&Keyspace| {
+        let assignment = &topology.assignments[usize::from(keyspace.assignment)];
+        assignment.partitions.iter().any(is_small)
+    };
+    let keyspaces = topology.live_keyspaces().filter(has_small);
+    let names: Vec<_> = keyspaces.map(|it| it.name.clone()).collect();
+    (!names.is_empty()).then(|| {
+        let names = name_keyspaces(&names);
+        format!("in {names}, the home has fewer than 3 replicas, and a quorum needs all of them")
+    })
+}
+
+/// The number of replicas that count for a quorum in the end.
+fn deciding(replicas: &Replicas) -> usize {
+    replicas.target().len() - replicas.followers().len()
 }
 
 /// The nodes that hold each partition in the end.

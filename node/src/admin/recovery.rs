@@ -64,7 +64,7 @@ pub async fn assess(client: &Client, statuses: &Statuses) -> Result<Damage, Admi
 pub async fn accept_loss(client: &Client, damage: &Damage) -> Result<(), AdminError> {
     let epoch = match damage.gone.is_empty() {
         true => damage.topology.epoch,
-        false => give_up_nodes(client, damage).await?.epoch,
+        false => give_up_nodes(client, damage, &damage.gone).await?.epoch,
     };
     for node in damage.damaged.keys() {
         give_up_damage(client, *node, epoch).await?;
@@ -72,9 +72,13 @@ pub async fn accept_loss(client: &Client, damage: &Damage) -> Result<(), AdminEr
     Ok(())
 }
 
-/// Gives up the members that are down. Returns a topology that says so.
-async fn give_up_nodes(client: &Client, damage: &Damage) -> Result<Arc<Topology>, AdminError> {
-    let (gone, epoch) = (&damage.gone, damage.topology.epoch);
+/// Gives up members that are down. Returns a topology that says so.
+pub(super) async fn give_up_nodes(
+    client: &Client,
+    damage: &Damage,
+    gone: &BTreeSet<NodeId>,
+) -> Result<Arc<Topology>, AdminError> {
+    let epoch = damage.topology.epoch;
     let change = Change::Recover {
         gone: gone.iter().copied().collect(),
         epoch,

@@ -91,6 +91,24 @@ pub(crate) struct RawCommon {
         help_heading = "Common options"
     )]
     pub(crate) at: Option<String>,
+    /// Region that this client is in, also in DUNLIN_REGION. Its nodes are asked first, and serve
+    /// the local levels [default: the nearest one]
+    #[arg(
+        long = "region",
+        global = true,
+        value_name = "NAME",
+        help_heading = "Common options"
+    )]
+    pub(crate) client_region: Option<String>,
+    /// Keep the session in this file, so that a later command at `--level session` sees what this
+    /// one has written or read. It serves one command at a time
+    #[arg(
+        long,
+        global = true,
+        value_name = "FILE",
+        help_heading = "Common options"
+    )]
+    pub(crate) session: Option<PathBuf>,
     /// Time limit of a request with all its retries, such as 500ms, 5s or 1m30s [default: 5s]
     #[arg(
         long,
@@ -123,11 +141,21 @@ impl RawCommon {
             keyspace: self.keyspace.or(defaults.keyspace),
             context: self.context.or(defaults.context),
             at: self.at.or(defaults.at),
+            client_region: self.client_region.or(defaults.client_region),
+            session: self.session.or(defaults.session),
             timeout: self.timeout.or(defaults.timeout),
             json: self.json || (defaults.json && !has_format),
             output: self.output.or(defaults.output),
         }
     }
+}
+
+/// Takes the place of the common `--region` in a command whose own `--region` names that of a node.
+/// Neither value may ever be taken for the other.
+pub(crate) fn other_region() -> clap::Arg {
+    clap::Arg::new("client_region")
+        .long("client-region")
+        .hide(true)
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
@@ -144,7 +172,7 @@ pub(crate) enum RawTask {
     Get(RawGet),
     #[command(visible_aliases = ["del", "rm"])]
     Delete(super::delete::RawDelete),
-    Batch(super::batch::Batch),
+    Batch(super::batch::RawBatch),
     Cas(RawCas),
     #[command(aliases = ["inc", "incrby"])]
     Incr(super::edit::RawIncr),
@@ -186,6 +214,8 @@ Examples:
     Status,
     Ring(super::cluster::RawRing),
     Node(super::members::RawNode),
+    #[command(alias = "regions")]
+    Region(super::region::RawRegion),
     Repair(super::replicas::RawRepair),
     Recover(super::members::Recover),
     Upgrade(super::upgrade::Upgrade),
@@ -332,7 +362,8 @@ pub(crate) struct RawPut {
     /// Read the value from this file
     #[arg(long, value_name = "FILE")]
     pub(crate) file: Option<PathBuf>,
-    /// Consistency: one, two, three, a number, quorum, all or serial [default: the keyspace's]
+    /// Consistency: one, two, three, a number, quorum, all, serial, local-one, local-quorum,
+    /// each-quorum, session or bounded=TIME [default: the keyspace's]
     #[arg(long, value_name = "LEVEL")]
     pub(crate) level: Option<String>,
     /// Let the value expire after this time, such as 10s, 5m, 1h or 7d, or `never` [default: as
@@ -368,6 +399,7 @@ Examples:
   dunlin get greeting
   dunlin get logo --out logo.png
   dunlin get log --range 0-99 --level one
+  dunlin get cart --level bounded=10s --receipt
   dunlin get greeting --version")]
 pub(crate) struct RawGet {
     /// Key, 1 to 4,096 bytes
@@ -375,7 +407,8 @@ pub(crate) struct RawGet {
     /// Write the value to this file, as `curl -o` does. A download that fails leaves it as it was
     #[arg(long, value_name = "FILE", conflicts_with = "want_version")]
     pub(crate) out: Option<PathBuf>,
-    /// Consistency: one, two, three, a number, quorum, all or serial [default: the keyspace's]
+    /// Consistency: one, two, three, a number, quorum, all, serial, local-one, local-quorum,
+    /// each-quorum, session or bounded=TIME [default: the keyspace's]
     #[arg(long, value_name = "LEVEL")]
     pub(crate) level: Option<String>,
     /// Print only the bytes from A to B, both included and counted from 0. `A-` goes to the end
@@ -384,7 +417,7 @@ pub(crate) struct RawGet {
     /// Print the version instead of the value
     #[arg(long = "version")]
     pub(crate) want_version: bool,
-    /// Say how many replicas answered, in how many round trips
+    /// Say how many replicas answered, from which regions, and in how many round trips
     #[arg(long)]
     pub(crate) receipt: bool,
 }

@@ -5,14 +5,14 @@ use std::io::{self, BufReader, Read};
 use std::panic::resume_unwind;
 use std::path::PathBuf;
 
-use dunlin_client::Client;
+use dunlin_client::{Client, Consistency};
 use dunlin_http::BatchItem;
 use dunlin_protocol::Status;
 use dunlin_protocol::forms::Lines;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
-use super::command::Common;
+use super::command::{Common, level};
 use super::context::with_client;
 use super::failure::Failure;
 use super::output::{Output, counted};
@@ -34,15 +34,36 @@ const MAX_LINE: usize = 8 << 20;
 /// Each item succeeds or fails by itself. Items of the same key may take effect in any order. The
 /// exit code is that of the first error. A line that makes no sense ends the command, once the
 /// lines before it are done. A line has at most 8 MiB.
-#[derive(clap::Args, Clone, PartialEq, Eq, Debug)]
+#[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
   dunlin batch items.ndjson
   echo '{\"op\": \"put\", \"key\": \"a\", \"value\": \"1\"}' | dunlin batch
   echo '{\"op\": \"delete\", \"key\": \"a\"}' | dunlin batch")]
-pub(crate) struct Batch {
+pub(crate) struct RawBatch {
     /// Read the items from this file instead of stdin
     file: Option<PathBuf>,
+    /// Consistency: one, two, three, a number, quorum, all, serial, local-one, local-quorum,
+    /// each-quorum, session or bounded=TIME [default: the keyspace's]
+    #[arg(long, value_name = "LEVEL")]
+    level: Option<String>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Batch {
+    file: Option<PathBuf>,
+    level: Option<Consistency>,
+}
+
+impl TryFrom<RawBatch> for Batch {
+    type Error = Failure;
+
+    fn try_from(raw: RawBatch) -> Result<Self, Failure> {
+        Ok(Self {
+            file: raw.file,
+            level: level(raw.level)?,
+        })
+    }
 }
 
 pub(crate) async fn run(common: &Common, batch: Batch, output: &mut Output) -> Result<(), Failure> {
@@ -60,7 +81,7 @@ pub(crate) async fn run(common: &Common, batch: Batch, output: &mut Output) -> R
         None => (Box::new(io::stdin()), "stdin".to_owned()),
     };
     with_client(common, async |client| {
-        carry_out(client, read_lines(input), &name, output).await
+        carry_out(client, batch.level, read_lines(input), &name, output).await
     })
     .await
 }
@@ -82,6 +103,7 @@ fn read_lines(input: impl Read + Send + 'static) -> mpsc::Receiver<io::Result<Ve
 /// `name` is that of the file that the lines come from.
 async fn carry_out(
     client: &Client,
+    level: Option<Consistency>,
     mut lines: mpsc::Receiver<io::Result<Vec<u8>>>,
     name: &str,
     output: &mut Output,
@@ -113,7 +135,7 @@ async fn carry_out(
                     Some(Ok(line)) => match BatchItem::parse(client, &line) {
                         Ok(item) => {
                             let client = client.clone();
-                            let task = async move { item.carry_out(&client).await };
+                            let task = async move { item.carry_out_at(&client, level).await };
                             under_way.push_back(tokio::spawn(task));
                         }
                         Err(why) => end = Some(Err(no_item(name, number, &line, &why))),

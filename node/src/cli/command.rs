@@ -6,16 +6,17 @@ use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use dunlin_client::{Client, named_file};
+use dunlin_client::{Client, Consistency, ParseConsistencyError, named_file};
 use dunlin_node::config::{Wan, check_public_address, ip_of, listen_address};
 use dunlin_protocol::forms::{is_word, parse_integer, parse_size, trim, unquote};
-use dunlin_protocol::{Key, Level, OpId, Stamp, Status, UploadId, parse_duration, parse_ttl};
+use dunlin_protocol::{Key, OpId, Stamp, Status, UploadId, parse_duration, parse_ttl};
 
 use super::args::{
     Args, Format, RawCas, RawCommon, RawDev, RawGet, RawOutcome, RawPut, RawServe, RawTask,
 };
 use super::edit::Edit;
 use super::failure::Failure;
+use super::session::Session;
 use super::terms::{Terms, op_id};
 
 /// Maximum number of nodes of `dunlin dev`.
@@ -33,6 +34,8 @@ pub(crate) struct Common {
     pub(crate) keyspace: String,
     pub(crate) context: Option<PathBuf>,
     pub(crate) at: Option<String>,
+    pub(crate) region: Option<String>,
+    pub(crate) session: Option<Session>,
     pub(crate) timeout: Duration,
     /// Whether `--timeout` was given.
     pub(crate) own_timeout: bool,
@@ -64,7 +67,7 @@ pub(crate) enum Request {
     Batch(super::batch::Batch),
     Edit(Edit),
     Scan(super::scan::Scan),
-    Copy(super::cp::Copy),
+    Copy(super::cp::Copy, Option<Consistency>),
     Outcome(Outcome),
     Bench(super::bench::Bench),
     Token(super::token::Token),
@@ -76,6 +79,7 @@ pub(crate) enum Request {
     Compare(Option<String>),
     Ring(super::cluster::Ring),
     Node(super::members::Node),
+    Region(super::region::Region),
     Delegate(super::certificate::Delegate),
     Recover(super::members::Recover),
     Keyspace(super::keyspace::Keyspace),
@@ -123,7 +127,7 @@ pub(crate) enum Source {
 pub(crate) struct Put {
     pub(crate) key: Key,
     pub(crate) value: Source,
-    pub(crate) level: Option<Level>,
+    pub(crate) level: Option<Consistency>,
     /// Zero means never, and `None` what the keyspace says.
     pub(crate) ttl: Option<Duration>,
     pub(crate) attributes: Vec<(String, String)>,
@@ -145,7 +149,7 @@ pub(crate) enum Comparison {
 pub(crate) struct Get {
     pub(crate) key: Key,
     pub(crate) out: Option<PathBuf>,
-    pub(crate) level: Option<Level>,
+    pub(crate) level: Option<Consistency>,
     pub(crate) range: Option<(u64, Option<u64>)>,
     pub(crate) want_version: bool,
     pub(crate) wants_receipt: bool,
@@ -182,14 +186,17 @@ impl TryFrom<Args> for Command {
             RawTask::Serve(raw) => Task::Serve(raw.try_into()?),
             RawTask::Put(raw) => Task::Request(Request::Put(raw.try_into()?)),
             RawTask::Get(raw) => Task::Request(Request::Get(raw.try_into()?)),
-            RawTask::Batch(batch) => Task::Request(Request::Batch(batch)),
+            RawTask::Batch(raw) => Task::Request(Request::Batch(raw.try_into()?)),
             RawTask::Delete(raw) => Task::Request(Request::Delete(raw.try_into()?)),
             RawTask::Cas(raw) => Task::Request(Request::Put(raw.try_into()?)),
             RawTask::Incr(raw) => Task::Request(Request::Edit(raw.try_into()?)),
             RawTask::Append(raw) => Task::Request(Request::Edit(raw.try_into()?)),
             RawTask::Expire(raw) => Task::Request(Request::Edit(raw.try_into()?)),
             RawTask::Scan(raw) => Task::Request(Request::Scan(raw.try_into()?)),
-            RawTask::Cp(raw) => Task::Request(Request::Copy(raw.try_into()?)),
+            RawTask::Cp(raw) => {
+                let level = level(raw.level.clone())?;
+                Task::Request(Request::Copy(raw.try_into()?, level))
+            }
             RawTask::Outcome(raw) => Task::Request(Request::Outcome(raw.try_into()?)),
             RawTask::Bench(raw) => Task::Request(Request::Bench(raw.try_into()?)),
             RawTask::Token(raw) => Task::Request(Request::Token(raw.try_into()?)),
@@ -197,6 +204,7 @@ impl TryFrom<Args> for Command {
             RawTask::Status => Task::Request(Request::Status),
             RawTask::Ring(raw) => Task::Request(Request::Ring(raw.try_into()?)),
             RawTask::Node(raw) => Task::Request(Request::Node(raw.try_into()?)),
+            RawTask::Region(raw) => Task::Request(Request::Region(raw.into())),
             RawTask::Recover(recover) => Task::Request(Request::Recover(recover)),
             RawTask::Keyspace(raw) => Task::Request(Request::Keyspace(raw.try_into()?)),
             RawTask::Shell(_) => Task::Shell(args.common.clone()),
@@ -232,9 +240,20 @@ impl TryFrom<RawCommon> for Common {
             .or_else(|| std::env::var_os("DUNLIN_CONTEXT"))
             .and_then(named_file);
         let keyspace = raw.keyspace.as_deref().map_or("default", trim);
+        // A node that is named says more about this command than the environment does.
+        let usual = || {
+            std::env::var("DUNLIN_REGION")
+                .ok()
+                .filter(|_| raw.at.is_none())
+        };
+        let region = raw.client_region.or_else(usual);
+        let region = region.map(|name| unquote(&name).to_owned());
+        let session = raw.session.and_then(|file| named_file(file.into()));
         Ok(Self {
             keyspace: keyspace.to_owned(),
             context,
+            region: region.filter(|name| !name.is_empty()),
+            session: session.map(Session::File),
             at: raw.at,
             timeout: timeout.unwrap_or(DEFAULT_TIMEOUT),
             own_timeout: timeout.is_some(),
@@ -436,11 +455,10 @@ pub(crate) fn source(text: OsString) -> Source {
     }
 }
 
-pub(crate) fn level(text: Option<String>) -> Result<Option<Level>, Failure> {
+pub(crate) fn level(text: Option<String>) -> Result<Option<Consistency>, Failure> {
     let parse = |text: String| {
-        text.parse().map_err(|e: dunlin_protocol::ParseLevelError| {
-            Failure::new(Status::InvalidLevel, e.to_string())
-        })
+        text.parse()
+            .map_err(|e: ParseConsistencyError| Failure::new(Status::InvalidLevel, e.to_string()))
     };
     text.map(parse).transpose()
 }

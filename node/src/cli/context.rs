@@ -22,7 +22,29 @@ pub(crate) async fn connect(common: &Common) -> Result<Client, Failure> {
     if common.at.is_some() {
         client.prefer_contacted_node();
     }
+    if let Err(failure) = place(common, &client) {
+        client.close().await;
+        return Err(failure);
+    }
     Ok(client)
+}
+
+/// Puts the client into the region of `--region`, or into that of the node of `--at`.
+fn place(common: &Common, client: &Client) -> Result<(), Failure> {
+    let topology = client.topology();
+    let contacted = topology.member(client.contacted_node());
+    let contacted = contacted.filter(|_| common.at.is_some());
+    match (&common.region, contacted) {
+        (Some(region), Some(node)) if *region != node.region => Err(Failure::usage(format!(
+            "the node of --at is in the region {:?}, not in {region:?}: leave out one of --at and --region",
+            node.region
+        ))),
+        (Some(region), _) => client.set_region(region).map_err(|error| {
+            Failure::from(error).advice("The region is named by --region or DUNLIN_REGION.")
+        }),
+        (None, Some(node)) => Ok(client.set_region(&node.region)?),
+        (None, None) => Ok(()),
+    }
 }
 
 /// Runs `work` with the client of `common`. If there is none, connects, and closes the connections
@@ -31,6 +53,10 @@ pub(crate) async fn with_client<T>(
     common: &Common,
     work: impl AsyncFnOnce(&Client) -> Result<T, Failure>,
 ) -> Result<T, Failure> {
+    let work = async |client: &Client| match &common.session {
+        Some(session) => Box::pin(session.run(client, work)).await,
+        None => work(client).await,
+    };
     if let Some(client) = &common.client {
         return work(&client.in_keyspace(&common.keyspace)).await;
     }

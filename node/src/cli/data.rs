@@ -23,7 +23,7 @@ pub(crate) async fn put(common: &Common, put: Put, output: &mut Output) -> Resul
     if let Some(comparison) = put.comparison {
         let value = input.whole().await?;
         let written = with_client(common, async |client| {
-            let write = client.put(put.key.to_bytes(), value).level(put.level);
+            let write = client.put(put.key.to_bytes(), value).consistency(put.level);
             let mut write = put.ttl.into_iter().fold(write, Write::ttl);
             for (name, value) in put.attributes {
                 write = write.attribute(name, value);
@@ -41,7 +41,7 @@ pub(crate) async fn put(common: &Common, put: Put, output: &mut Output) -> Resul
     with_client(common, async |client| {
         let meter = input.meter();
         let write = input.put(client, &put.key);
-        let write = write.level(put.level);
+        let write = write.consistency(put.level);
         let mut write = put.ttl.into_iter().fold(write, PutStream::ttl);
         for (name, value) in put.attributes {
             write = write.attribute(name, value);
@@ -65,9 +65,12 @@ pub(crate) async fn put(common: &Common, put: Put, output: &mut Output) -> Resul
 pub(crate) async fn get(common: &Common, get: Get, output: &mut Output) -> Result<(), Failure> {
     with_client(common, async |client| {
         if get.want_version {
-            let read = client.get(get.key.to_bytes()).level(get.level).head_only();
+            let read = client
+                .get(get.key.to_bytes())
+                .consistency(get.level)
+                .head_only();
             let (found, receipt) = match get.wants_receipt {
-                true => read.with_receipt().await,
+                true => read.with_regional_receipt().await,
                 false => (read.await, None),
             };
             let found = receipt::show(found, receipt, output)?;
@@ -75,9 +78,9 @@ pub(crate) async fn get(common: &Common, get: Get, output: &mut Output) -> Resul
             let version = found.version.to_string();
             return output.result(&version, [("version", version.clone().into())]);
         }
-        let read = client.get_stream(get.key.to_bytes()).level(get.level);
+        let read = client.get_stream(get.key.to_bytes()).consistency(get.level);
         let (found, receipt) = match get.wants_receipt {
-            true => read.with_receipt().await,
+            true => read.with_regional_receipt().await,
             false => (read.await, None),
         };
         let found = receipt::show(found, receipt, output)?;

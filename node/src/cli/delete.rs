@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::io::{self, IsTerminal};
 use std::os::unix::ffi::OsStringExt;
 
-use dunlin_client::{Client, Error, Key, Level, Written};
+use dunlin_client::{Client, Consistency, Error, Key, Written};
 use serde_json::{Value, json};
 use tokio::task::{JoinError, JoinSet};
 
@@ -59,7 +59,8 @@ pub(crate) struct RawDelete {
     /// Do not ask. Required for --prefix if stdin is no terminal
     #[arg(long, short)]
     yes: bool,
-    /// Consistency: one, two, three, a number, quorum, all or serial [default: the keyspace's]
+    /// Consistency: one, two, three, a number, quorum, all, serial, local-one, local-quorum,
+    /// each-quorum, session or bounded=TIME [default: the keyspace's]
     #[arg(long, value_name = "LEVEL")]
     level: Option<String>,
     #[command(flatten)]
@@ -69,7 +70,7 @@ pub(crate) struct RawDelete {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Delete {
     pub(crate) what: What,
-    level: Option<Level>,
+    level: Option<Consistency>,
 }
 
 /// The keys to delete.
@@ -122,7 +123,7 @@ pub(crate) async fn run(
         let mut deletion = Deletion::new(client, level, common.json);
         match what {
             What::One(key, terms) => {
-                let write = client.delete(key.to_bytes()).level(level);
+                let write = client.delete(key.to_bytes()).consistency(level);
                 let written = terms.send(write, output).await?;
                 return say_version(written, &[], output);
             }
@@ -131,7 +132,7 @@ pub(crate) async fn run(
                 deletion.delete(keys).await?;
             }
             What::Prefix { prefix, yes } => {
-                if yes || confirm(client, &prefix, &deletion.progress).await? {
+                if yes || confirm(&deletion, &prefix).await? {
                     deletion.delete_prefix(prefix, yes).await?;
                 }
             }
@@ -142,8 +143,9 @@ pub(crate) async fn run(
 }
 
 /// Counts the keys of a prefix, and asks whether to delete them.
-async fn confirm(client: &Client, prefix: &[u8], progress: &Progress) -> Result<bool, Failure> {
-    let mut pages = keys(client, prefix);
+async fn confirm(deletion: &Deletion, prefix: &[u8]) -> Result<bool, Failure> {
+    let (client, progress) = (&deletion.client, &deletion.progress);
+    let mut pages = keys(client, prefix, deletion.level);
     let mut count = 0;
     while let Some(entries) = next_page(&mut pages).await? {
         count += entries.len() as u64;
@@ -162,15 +164,18 @@ async fn confirm(client: &Client, prefix: &[u8], progress: &Progress) -> Result<
     progress.pause(|| ask(&question))
 }
 
-fn keys(client: &Client, prefix: &[u8]) -> dunlin_client::Pages {
+/// Lists the keys that a deletion at `level` is for.
+fn keys(client: &Client, prefix: &[u8], level: Option<Consistency>) -> dunlin_client::Pages {
     let scan = client.scan().prefix(prefix.to_vec()).keys_only();
+    // A region that is cut off can list its keys only at such a level.
+    let scan = scan.consistency(level.filter(|it| it.level().is_none()));
     scan.page_size(PAGE).pages()
 }
 
 /// Deletes many keys at the same time, and counts how that ends.
 struct Deletion {
     client: Client,
-    level: Option<Level>,
+    level: Option<Consistency>,
     progress: Progress,
     tasks: JoinSet<(Key, Result<Written, Error>)>,
     deleted: u64,
@@ -180,7 +185,7 @@ struct Deletion {
 }
 
 impl Deletion {
-    fn new(client: &Client, level: Option<Level>, quiet: bool) -> Self {
+    fn new(client: &Client, level: Option<Consistency>, quiet: bool) -> Self {
         Self {
             client: client.clone(),
             level,
@@ -194,7 +199,7 @@ impl Deletion {
 
     /// `is_new` says that the keys have not been counted yet.
     async fn delete_prefix(&mut self, prefix: Vec<u8>, is_new: bool) -> Result<(), Failure> {
-        let mut pages = keys(&self.client, &prefix);
+        let mut pages = keys(&self.client, &prefix, self.level);
         while self.stopped.is_none() {
             match next_page(&mut pages).await {
                 Ok(Some(entries)) => {
@@ -223,7 +228,12 @@ impl Deletion {
             }
             let (client, level) = (self.client.clone(), self.level);
             self.tasks.spawn(async move {
-                let delete = || client.delete(key.to_bytes()).level(level).into_future();
+                let delete = || {
+                    client
+                        .delete(key.to_bytes())
+                        .consistency(level)
+                        .into_future()
+                };
                 let deleted = persevere(delete).await;
                 (key, deleted)
             });

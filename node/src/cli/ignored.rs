@@ -20,7 +20,7 @@ pub(super) fn notes(typed: &RawCommon, task: &Task) -> Vec<String> {
     let has_keyspace = typed.keyspace.is_some();
     match task {
         Task::Shell(_) => {}
-        Task::Request(Request::Copy(copy)) => {
+        Task::Request(Request::Copy(copy, _)) => {
             let is_other = typed
                 .keyspace
                 .as_ref()
@@ -35,7 +35,11 @@ pub(super) fn notes(typed: &RawCommon, task: &Task) -> Vec<String> {
             note(has_keyspace, "--keyspace", "the argument NAME names it");
         }
         Task::Request(
-            Request::Status | Request::Node(_) | Request::Recover(_) | Request::Delegate(_),
+            Request::Status
+            | Request::Node(_)
+            | Request::Region(_)
+            | Request::Recover(_)
+            | Request::Delegate(_),
         ) => note(
             has_keyspace,
             "--keyspace",
@@ -50,7 +54,7 @@ pub(super) fn notes(typed: &RawCommon, task: &Task) -> Vec<String> {
             );
         }
         Task::Request(Request::Scan(scan)) => {
-            let is_serial = scan.level == Some(Level::Serial);
+            let is_serial = scan.level == Some(Level::Serial.into());
             note(is_serial, "--level serial", "a scan reads at `quorum` then");
         }
         Task::Request(_) => {}
@@ -63,6 +67,8 @@ pub(super) fn notes(typed: &RawCommon, task: &Task) -> Vec<String> {
                 (has_keyspace, "--keyspace"),
                 (typed.context.is_some(), "--context"),
                 (typed.at.is_some(), "--at"),
+                (typed.client_region.is_some(), "--region"),
+                (typed.session.is_some(), "--session"),
                 (typed.timeout.is_some(), "--timeout"),
             ] {
                 note(is_there, option, "the command is no client of a cluster");

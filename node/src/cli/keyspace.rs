@@ -3,15 +3,16 @@
 use std::collections::BTreeSet;
 use std::io::{self, IsTerminal};
 
-use dunlin_client::{Client, KeyPrefix, KeyspaceStatus, Setting};
+use dunlin_client::{Client, KeyPrefix, KeyspaceStatus, Level, RegionSettings, Serial, Setting};
 use dunlin_protocol::{NodeList, Status};
 use serde_json::{Value, json};
 
-use super::command::{Common, level, ttl};
+use super::command::{Common, ttl};
 use super::context::with_client;
 use super::failure::Failure;
 use super::output::{Output, counted, done, human_bytes, say};
 use super::question::ask;
+use super::region::rule;
 
 /// Create, alter, list and drop keyspaces
 ///
@@ -19,8 +20,8 @@ use super::question::ask;
 /// use one with `--keyspace NAME`.
 ///
 /// Creating one needs a certificate that may do everything, and so does changing its number of
-/// replicas, its largest value or its quotas. The right to administer a keyspace is enough to
-/// change the other settings, and to drop it.
+/// replicas, its regions, its largest value or its quotas. The right to administer a keyspace is
+/// enough to change the other settings, and to drop it.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
@@ -28,6 +29,8 @@ Examples:
   dunlin keyspace create logs --replicas 2 --write-level one
   dunlin keyspace create chat --partition-by /
                                       Keep room1/a and room1/b together
+  dunlin keyspace create money --replicas eu-west-1=3,us-west-1=3
+  dunlin keyspace create carts --replicas eu=3,us=3 --serial off
   dunlin keyspace alter logs --ttl 30d --max-value 64KiB
   dunlin keyspace list
   dunlin keyspace drop logs
@@ -52,8 +55,8 @@ enum RawTask {
     },
     /// Change settings of a keyspace. The others stay as they are
     ///
-    /// If the number of replicas changes, data move, and all requests are served meanwhile. `dunlin
-    /// node wait` returns once that is done.
+    /// If the replicas or the home change, data move, and all requests are served meanwhile.
+    /// `dunlin node wait` returns once that is done.
     // The cluster refuses to change these two, and says what to do instead.
     #[command(mut_arg("partition_by", |arg| arg.hide(true)))]
     #[command(mut_arg("partition_depth", |arg| arg.hide(true)))]
@@ -65,6 +68,11 @@ enum RawTask {
     },
     /// List the keyspaces with their settings, and how much they hold
     List,
+    /// Show the settings of a keyspace, and how much it holds
+    Show {
+        /// Name of the keyspace
+        name: String,
+    },
     /// Drop a keyspace with all its keys
     ///
     /// The nodes then give the space back, which takes a while.
@@ -79,17 +87,24 @@ enum RawTask {
 
 #[derive(clap::Args, Debug)]
 struct RawSettings {
-    /// Number of replicas that each key has [new keyspaces: as in the keyspace `default`]
-    #[arg(long, value_name = "N")]
-    replicas: Option<u8>,
+    /// Number of replicas that each key has, spread over the regions. Or their number in each
+    /// region, such as eu=3,us=3: other regions then have none [new keyspaces: as in the keyspace
+    /// `default`]
+    #[arg(long, value_name = "N|REGION=N,...")]
+    replicas: Option<String>,
+    /// Which replicas decide serial operations: `global` for all, a region for those of that home,
+    /// or `off` for none, so that every region can write at local-quorum. Only a new keyspace can
+    /// choose `off` [new keyspaces: global]
+    #[arg(long, value_name = "global|off|REGION")]
+    serial: Option<String>,
     /// Keep keys together that are equal up to this character, such as `/`. Cannot be altered
     #[arg(long, value_name = "CHARACTER")]
     partition_by: Option<char>,
     /// Which occurrence of that character counts, from 1 to 16 [default: 1]
     #[arg(long, value_name = "N", requires = "partition_by")]
     partition_depth: Option<u8>,
-    /// Level of reads that name none: one, two, three, a number, quorum, all or serial [new
-    /// keyspaces: quorum]
+    /// Level of reads that name none: one, two, three, a number, quorum, all or serial. The levels
+    /// that know of regions are chosen for each request [new keyspaces: quorum]
     #[arg(long, value_name = "LEVEL")]
     read_level: Option<String>,
     /// Level of writes that name none, likewise [new keyspaces: quorum]
@@ -116,19 +131,18 @@ struct RawSettings {
 /// What `dunlin keyspace` should do.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Keyspace {
-    Create {
-        name: String,
-        settings: Vec<Setting>,
-    },
-    Alter {
-        name: String,
-        settings: Vec<Setting>,
-    },
+    Create { name: String, settings: Settings },
+    Alter { name: String, settings: Settings },
     List,
-    Drop {
-        name: String,
-        yes: bool,
-    },
+    Show(String),
+    Drop { name: String, yes: bool },
+}
+
+/// The settings that were named.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Settings {
+    plain: Vec<Setting>,
+    regional: RegionSettings,
 }
 
 impl TryFrom<RawKeyspace> for Keyspace {
@@ -141,20 +155,21 @@ impl TryFrom<RawKeyspace> for Keyspace {
                 settings: settings.try_into()?,
             },
             RawTask::Alter { name, settings } => {
-                let settings: Vec<_> = settings.try_into()?;
-                if settings.is_empty() {
+                let settings = Settings::try_from(settings)?;
+                if settings.plain.is_empty() && settings.regional.is_empty() {
                     let message = "name a setting to change, such as --replicas";
                     return Err(Failure::usage(message));
                 }
                 Self::Alter { name, settings }
             }
             RawTask::List => Self::List,
+            RawTask::Show { name } => Self::Show(name),
             RawTask::Drop { name, yes } => Self::Drop { name, yes },
         })
     }
 }
 
-impl TryFrom<RawSettings> for Vec<Setting> {
+impl TryFrom<RawSettings> for Settings {
     type Error = Failure;
 
     fn try_from(raw: RawSettings) -> Result<Self, Failure> {
@@ -162,19 +177,27 @@ impl TryFrom<RawSettings> for Vec<Setting> {
         let prefix = raw.partition_by.map(|by| KeyPrefix::new(by, depth));
         let prefix = prefix.transpose();
         let prefix = prefix.map_err(|error| Failure::usage(error.to_string()))?;
+        let (number, regional) = rule::parse(raw.replicas.as_deref(), raw.serial.as_deref())?;
         let settings = [
-            raw.replicas.map(Setting::Replicas),
+            number.map(Setting::Replicas),
             prefix.map(Setting::PartitionBy),
-            level(raw.read_level)?.map(Setting::ReadLevel),
-            level(raw.write_level)?.map(Setting::WriteLevel),
+            level("--read-level", raw.read_level)?.map(Setting::ReadLevel),
+            level("--write-level", raw.write_level)?.map(Setting::WriteLevel),
             ttl(raw.ttl)?.map(|ttl| Setting::Ttl(ttl.as_millis() as u64)),
             size("--max-value", raw.max_value)?.map(Setting::MaxValueLen),
             raw.max_requests.map(Setting::MaxRequests),
             raw.max_keys.map(Setting::MaxKeys),
             size("--max-bytes", raw.max_bytes)?.map(Setting::MaxBytes),
         ];
-        Ok(settings.into_iter().flatten().collect())
+        let plain = settings.into_iter().flatten().collect();
+        Ok(Self { plain, regional })
     }
+}
+
+/// Parses the default level of a keyspace, which cannot be one that knows of regions.
+fn level(flag: &str, text: Option<String>) -> Result<Option<Level>, Failure> {
+    let level = text.map(|text| text.parse::<Level>()).transpose();
+    level.map_err(|error| Failure::new(Status::InvalidLevel, format!("{flag}: {error}")))
 }
 
 /// Parses a number of bytes, which may have a unit.
@@ -192,12 +215,18 @@ pub(crate) async fn run(
     with_client(common, async |client| match task {
         Keyspace::Create { name, settings } => create(client, &name, &settings, output).await,
         Keyspace::Alter { name, settings } => {
-            client.alter_keyspace(&name, &settings).await?;
+            let Settings { plain, regional } = settings;
+            rule::check_home(&*client.refresh_topology().await?, &regional)?;
+            client.alter_keyspace_in(&name, &plain, &regional).await?;
+            if !regional.is_empty() {
+                rule::note_shortfalls(&client.topology(), &name);
+            }
             name_the_unaware(client).await;
             let line = format!("altered the keyspace `{name}`");
             output.result(&line, [("keyspace", name.into())])
         }
         Keyspace::List => list(&client.keyspaces().await?, output),
+        Keyspace::Show(name) => show(&client.keyspaces().await?, &name, output),
         Keyspace::Drop { name, yes } => drop(common, client, &name, yes, output).await,
     })
     .await
@@ -206,7 +235,7 @@ pub(crate) async fn run(
 async fn create(
     client: &Client,
     name: &str,
-    settings: &[Setting],
+    settings: &Settings,
     output: &mut Output,
 ) -> Result<(), Failure> {
     let topology = client.refresh_topology().await?;
@@ -214,8 +243,11 @@ async fn create(
         let message = format!("there is a keyspace `{name}` already");
         return Err(Failure::new(Status::PreconditionFailed, message));
     }
+    let Settings { plain, regional } = settings;
+    rule::check_home(&topology, regional)?;
     let tokens = tokens_for(client, name).await?;
-    client.create_keyspace(name, settings).await?;
+    client.create_keyspace_in(name, plain, regional).await?;
+    rule::note_shortfalls(&client.topology(), name);
     if !tokens.is_empty() {
         say(&format!(
             "note: tokens from before have rights for this name: {}. `dunlin token revoke` ends them",
@@ -254,6 +286,45 @@ fn list(keyspaces: &[KeyspaceStatus], output: &mut Output) -> Result<(), Failure
         object.insert("keyspaces".to_owned(), keyspaces.collect());
         return output.object(object);
     }
+    let rows: Vec<_> = keyspaces.iter().map(row).collect();
+    if keyspaces
+        .iter()
+        .any(|it| it.replication.serial != Serial::Global)
+    {
+        return output.table(HEAD, &rows);
+    }
+    let ([head @ .., _], rows) = (HEAD, rows.into_iter().map(|[row @ .., _]| row));
+    output.table(head, &rows.collect::<Vec<_>>())
+}
+
+fn show(keyspaces: &[KeyspaceStatus], name: &str, output: &mut Output) -> Result<(), Failure> {
+    let Some(status) = keyspaces.iter().find(|it| it.keyspace.name == name) else {
+        let message = format!("there is no keyspace `{name}`: `dunlin keyspace list` shows them");
+        return Err(Failure::new(Status::UnknownKeyspace, message));
+    };
+    if let (true, Value::Object(facts)) = (output.is_json(), facts(status)) {
+        return output.object(done("").into_iter().chain(facts).collect());
+    }
+    let mut lines = HEAD.iter().zip(row(status));
+    lines.try_for_each(|(head, cell)| output.line(format!("{:14}{cell}", head.to_lowercase())))
+}
+
+/// The columns of a keyspace. A list has the last one only if it tells keyspaces apart.
+const HEAD: [&str; 11] = [
+    "KEYSPACE",
+    "REPLICAS",
+    "PARTITION BY",
+    "READS",
+    "WRITES",
+    "TTL",
+    "MAX VALUE",
+    "MAX REQUESTS",
+    "KEYS",
+    "SIZE",
+    "SERIAL",
+];
+
+fn row(status: &KeyspaceStatus) -> [String; 11] {
     let shown = |number: u64, show: fn(u64) -> String| match number {
         0 => "-".to_owned(),
         number => show(number),
@@ -265,38 +336,22 @@ fn list(keyspaces: &[KeyspaceStatus], output: &mut Output) -> Result<(), Failure
             most => format!("{used} of {}", show(most)),
         }
     };
-    let rows = keyspaces.iter().map(|status| {
-        let (keyspace, size) = (&status.keyspace, status.size);
-        [
-            keyspace.name.clone(),
-            status.replicas.to_string(),
-            keyspace
-                .partition_by
-                .map_or_else(|| "-".to_owned(), shown_prefix),
-            keyspace.read_level.to_string(),
-            keyspace.write_level.to_string(),
-            shown(keyspace.ttl_millis, human_time),
-            shown(keyspace.max_value_len, human_bytes),
-            shown(keyspace.max_requests, |requests| format!("{requests}/s")),
-            used(size.map(|s| s.keys), keyspace.max_keys, |n| n.to_string()),
-            used(size.map(|s| s.bytes), keyspace.max_bytes, human_bytes),
-        ]
-    });
-    output.table(
-        [
-            "KEYSPACE",
-            "REPLICAS",
-            "PARTITION BY",
-            "READS",
-            "WRITES",
-            "TTL",
-            "MAX VALUE",
-            "MAX REQUESTS",
-            "KEYS",
-            "SIZE",
-        ],
-        &rows.collect::<Vec<_>>(),
-    )
+    let (keyspace, size) = (&status.keyspace, status.size);
+    [
+        keyspace.name.clone(),
+        rule::show(status.replicas, &status.replication),
+        keyspace
+            .partition_by
+            .map_or_else(|| "-".to_owned(), shown_prefix),
+        keyspace.read_level.to_string(),
+        keyspace.write_level.to_string(),
+        shown(keyspace.ttl_millis, human_time),
+        shown(keyspace.max_value_len, human_bytes),
+        shown(keyspace.max_requests, |requests| format!("{requests}/s")),
+        used(size.map(|s| s.keys), keyspace.max_keys, |n| n.to_string()),
+        used(size.map(|s| s.bytes), keyspace.max_bytes, human_bytes),
+        status.replication.serial.to_string(),
+    ]
 }
 
 fn facts(status: &KeyspaceStatus) -> Value {
@@ -304,6 +359,8 @@ fn facts(status: &KeyspaceStatus) -> Value {
     json!({
         "keyspace": keyspace.name,
         "replicas": status.replicas,
+        "regions": status.replication.regions,
+        "serial": status.replication.serial.to_string(),
         "partition_by": keyspace.partition_by.map(KeyPrefix::delimiter),
         "partition_depth": keyspace.partition_by.map(KeyPrefix::depth),
         "read_level": keyspace.read_level.to_string(),

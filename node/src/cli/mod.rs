@@ -32,11 +32,13 @@ mod question;
 mod receipt;
 #[cfg(test)]
 mod reference;
+mod region;
 mod replicas;
 mod retry;
 mod rights;
 mod scan;
 mod serve;
+mod session;
 mod spool;
 mod suggestions;
 mod terms;
@@ -124,7 +126,7 @@ async fn send(common: &Common, request: Request, output: &mut Output) -> Result<
         Request::Edit(change) => edit::run(common, change, output).await,
         Request::Outcome(outcome) => data::outcome(common, outcome, output).await,
         Request::Scan(scan) => scan::run(common, scan, output).await,
-        Request::Copy(copy) => cp::run(common, copy, output).await,
+        Request::Copy(copy, level) => cp::run(common, copy, level, output).await,
         Request::Bench(bench) => bench::run(common, bench, output).await,
         Request::Token(token) => token::run(common, token, output).await,
         Request::Status => cluster::status(common, output).await,
@@ -132,6 +134,7 @@ async fn send(common: &Common, request: Request, output: &mut Output) -> Result<
         Request::Compare(keyspace) => replicas::compare(common, keyspace, output).await,
         Request::Ring(ring) => cluster::ring(common, ring, output).await,
         Request::Node(node) => members::run(common, node, output).await,
+        Request::Region(task) => region::run(common, task, output).await,
         Request::Delegate(delegate) => certificate::delegate(common, &delegate, output).await,
         Request::Recover(recover) => members::recover(common, recover, output).await,
         Request::Upgrade(task) => upgrade::run(common, task, output).await,

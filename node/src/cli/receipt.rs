@@ -1,6 +1,6 @@
 //! What `--receipt` prints.
 
-use dunlin_client::Receipt;
+use dunlin_client::RegionalReceipt;
 use serde_json::{Value, json};
 
 use super::failure::Failure;
@@ -9,12 +9,16 @@ use super::output::{Output, say};
 /// Shows the receipt of a request, if there is one, and returns the result of the request.
 pub(crate) fn show<T>(
     result: Result<T, impl Into<Failure>>,
-    receipt: Option<Receipt>,
+    receipt: Option<RegionalReceipt>,
     output: &mut Output,
 ) -> Result<T, Failure> {
-    let Some(receipt) = receipt else {
+    let Some(mut receipt) = receipt else {
         return result.map_err(Into::into);
     };
+    if receipt.regions.iter().all(|it| it.region.is_empty()) {
+        // The cluster has no regions to tell of.
+        receipt.regions.clear();
+    }
     if !output.is_json() {
         say(&format!("receipt: {receipt}"));
         return result.map_err(Into::into);
@@ -29,14 +33,24 @@ pub(crate) fn show<T>(
     }
 }
 
-fn object(receipt: &Receipt) -> Value {
+fn object(whole: &RegionalReceipt) -> Value {
+    let receipt = &whole.receipt;
+    let regions = whole.regions.iter().map(|answers| {
+        json!({
+            "region": answers.region,
+            "replicas": answers.replicas,
+            "round_trip_micros": answers.round_trip.as_micros() as u64,
+        })
+    });
     let version = (!receipt.version.is_zero()).then(|| receipt.version.to_string());
     json!({
-        "level": receipt.level.to_string(),
+        "level": whole.consistency.to_string(),
         "confirmed": receipt.confirmed,
         "replicas": receipt.replicas,
         "round_trips": receipt.round_trips,
         "repaired": receipt.repaired,
         "version": version,
+        "regions": Value::from_iter(regions),
+        "age_millis": whole.age.map(|age| age.as_millis() as u64),
     })
 }

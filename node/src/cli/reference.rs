@@ -19,6 +19,10 @@ const VARIABLES: &[(&str, &str)] = &[
         "The [context file](docs/reference/configuration.md#a-client), unless `--context` names one. The Rust client reads it, too. Without both, the running `dunlin dev` is used",
     ),
     (
+        "DUNLIN_REGION",
+        "The [region](docs/regions.md) that the command line is in, unless `--region` or `--at` names one",
+    ),
+    (
         "DUNLIN_CONFIG",
         "The [configuration](docs/reference/configuration.md#a-node) of `dunlin serve`, unless `--config` names one",
     ),

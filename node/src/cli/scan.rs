@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::time::Duration;
 
-use dunlin_client::{Client, Entry, Level};
+use dunlin_client::{Client, Consistency, Entry};
 use dunlin_http::Cursor;
 use serde_json::{Map, Value};
 
@@ -61,7 +61,8 @@ pub(crate) struct RawScan {
     /// Leave out the values
     #[arg(long)]
     keys_only: bool,
-    /// Consistency: one, two, three, a number, quorum or all [default: the keyspace's]
+    /// Consistency: one, two, three, a number, quorum, all, local-one, local-quorum, each-quorum,
+    /// session or bounded=TIME [default: the keyspace's]
     #[arg(long, value_name = "LEVEL")]
     level: Option<String>,
 }
@@ -74,7 +75,7 @@ pub(crate) struct Scan {
     pub(crate) limit: Option<u64>,
     pub(crate) cursor: Option<Cursor>,
     pub(crate) keys_only: bool,
-    pub(crate) level: Option<Level>,
+    pub(crate) level: Option<Consistency>,
 }
 
 impl TryFrom<RawScan> for Scan {
@@ -136,7 +137,7 @@ async fn list(
         .start(scan.start)
         .end(scan.end)
         .resume(scan.cursor.map(Into::into))
-        .level(scan.level);
+        .consistency(scan.level);
     if let Some(timeout) = timeout {
         asked = asked.timeout(timeout);
     }

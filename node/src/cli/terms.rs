@@ -39,7 +39,7 @@ pub(crate) struct RawTerms {
     /// once, however often it is sent with this id
     #[arg(long, value_name = "ID")]
     op_id: Option<String>,
-    /// Say how many replicas confirmed, in how many round trips
+    /// Say how many replicas confirmed, from which regions, and in how many round trips
     #[arg(long)]
     receipt: bool,
 }
@@ -86,7 +86,7 @@ impl Terms {
             write = write.op_id(op_id);
         }
         let (written, receipt) = match self.wants_receipt {
-            true => write.with_receipt().await,
+            true => write.with_regional_receipt().await,
             false => (write.await, None),
         };
         receipt::show(written, receipt, output)

@@ -71,7 +71,18 @@ fn wrong_arguments_have_exit_code_2_and_say_what_is_wrong() {
         ("put k v --output xml", "xml"),
         ("put k v --file f", "cannot be used with"),
         ("put k v --level ANY", "a write that no replica has"),
-        ("put k v --level session", "not available yet"),
+        ("put k v --level bounded", "bounded=10s"),
+        ("put k v --level LOCAL_SERIAL", "--serial REGION"),
+        (
+            "keyspace create k --read-level session",
+            "--read-level: level `session` is chosen for each request",
+        ),
+        ("keyspace create k --replicas eu", "eu=3"),
+        ("keyspace create k --replicas eu=3,us", "us=3"),
+        ("keyspace create k --replicas eu=3,eu=2", "twice"),
+        ("keyspace create k --replicas 3=eu", "eu=3"),
+        ("keyspace create k --replicas eu=30,us=30", "32"),
+        ("region remove eu --yes", "--accept-loss"),
         ("put k v --level 99", "99"),
         ("put k v --ttl 10", "--ttl"),
         ("put k v --ttl 0s", "--ttl"),
@@ -288,7 +299,7 @@ fn reads_are_understood() {
         );
     }
     assert!(
-        matches!(request("get k --version --level serial"), Request::Get(get) if get.want_version && get.level == Some(Level::Serial))
+        matches!(request("get k --version --level serial"), Request::Get(get) if get.want_version && get.level == Some(Level::Serial.into()))
     );
     let Request::Scan(scan) = request("scan --prefix p --start a --end b --limit 5 --keys-only")
     else {
@@ -332,9 +343,24 @@ fn places_are_understood() {
         ),
     ] {
         assert!(
-            matches!(request(line), Request::Copy(found) if found == copy),
+            matches!(request(line), Request::Copy(found, None) if found == copy),
             "{line}"
         );
+    }
+}
+
+#[test]
+fn region_of_the_client_is_never_taken_for_that_of_a_node() {
+    let both = |line: &str| {
+        let Command { common, task } = parse(&line.split(' ').collect::<Vec<_>>()).expect(line);
+        (common.region, format!("{task:?}"))
+    };
+    for command in ["node set 2 --weight 0", "node invite", "ring plan join"] {
+        let plain = both(command);
+        let placed = both(&format!("--region eu {command}"));
+        assert_eq!(placed, (Some("eu".to_owned()), plain.1));
+        let (client, task) = both(&format!("{command} --region us"));
+        assert!(client == plain.0 && task.contains("Some(\"us\")"), "{task}");
     }
 }
 
@@ -444,7 +470,7 @@ fn errors_keep_their_codes_and_tell_the_facts() {
                 counts: Counts::default(),
             },
             7,
-            "Delete keys",
+            "delete keys",
         ),
         (
             Error::Indefinite(InDoubt {

@@ -141,7 +141,7 @@ pub(crate) async fn send(
     };
     let sending = async {
         match wants_receipt {
-            true => put.with_receipt().await,
+            true => put.with_regional_receipt().await,
             false => (put.await, None),
         }
     };

@@ -102,7 +102,8 @@ pub struct FounderSection {
     /// `address`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host: Option<String>,
-    /// The node's share of the data, relative to the other nodes, from 1. Default: 256.
+    /// The node's share of the data, relative to the other nodes. With 0, it is a witness: it holds
+    /// no data, and may keep the topology. Default: 256.
     #[serde(
         default = "default_weight",
         deserialize_with = "field::integer::<_, u16, _>"

@@ -4,10 +4,10 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dunlin_client::{Level, Status};
+use dunlin_client::{Client, Level, Stamp, Status};
 use dunlin_protocol::{Rights, Tokens};
 use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::link::Link;
 use crate::problem::Problem;
@@ -19,7 +19,9 @@ const PERIOD: Duration = Duration::from_secs(3);
 const PAUSE: Duration = Duration::from_millis(100);
 /// Time limit of a read.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long tokens still work while the cluster cannot tell whether they were revoked.
+/// Time limit of a read from one near replica.
+const NEAR_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long tokens still work while no read succeeds.
 const GRACE: Duration = Duration::from_secs(3_600);
 
 /// The tokens as this interface knows them.
@@ -34,8 +36,12 @@ pub(crate) struct TokenCache {
 #[derive(Debug)]
 struct Latest {
     tokens: Tokens,
-    /// When the latest read began that brought the tokens.
+    /// The version of their record.
+    version: Stamp,
+    /// When the latest read began that brought the tokens from a quorum.
     confirmed: Option<Instant>,
+    /// When the latest read began that succeeded, also from one near replica.
+    renewed: Option<Instant>,
     /// When the latest read began, whether it succeeded or not.
     tried: Option<Instant>,
     /// Why the latest read failed.
@@ -46,7 +52,9 @@ impl TokenCache {
     pub(crate) fn new(link: Link) -> Self {
         let latest = Latest {
             tokens: Tokens::default(),
+            version: Stamp::ZERO,
             confirmed: None,
+            renewed: None,
             tried: None,
             failure: String::new(),
         };
@@ -61,34 +69,32 @@ impl TokenCache {
     pub(crate) async fn follow(&self) -> Infallible {
         loop {
             let began = Instant::now();
-            let read = self.read().await;
+            let client = self.link.client();
+            let client = client.map_err(|problem| problem.detail().to_owned());
+            let (sure, near) = match &client {
+                Ok(client) => read_any(client).await,
+                Err(failure) => (Err(failure.clone()), None),
+            };
             self.latest.send_modify(|latest| {
                 latest.tried = Some(began);
-                match read {
-                    Ok(tokens) => {
-                        latest.tokens = tokens;
-                        latest.confirmed = Some(began);
+                match sure {
+                    Ok(record) => {
+                        (latest.tokens, latest.version) = record;
+                        (latest.confirmed, latest.renewed) = (Some(began), Some(began));
                     }
                     Err(failure) => latest.failure = failure,
+                }
+                if let Some(record) = near {
+                    latest.renewed = Some(began);
+                    // A replica that is behind must not bring a revoked token back.
+                    if record.1 > latest.version {
+                        (latest.tokens, latest.version) = record;
+                    }
                 }
             });
             sleep(PAUSE).await;
             // It makes no difference whether somebody asks or the time is over.
-            let _ = timeout(PERIOD - PAUSE, self.wanted.notified()).await;
-        }
-    }
-
-    async fn read(&self) -> Result<Tokens, String> {
-        let client = self
-            .link
-            .client()
-            .map_err(|problem| problem.detail().to_owned())?;
-        let client = client.in_keyspace("system");
-        let read = client.get(Tokens::KEY).level(Level::Quorum);
-        match read.timeout(READ_TIMEOUT).await {
-            Ok(Some(found)) => Tokens::from_bytes(&found.value).map_err(|error| error.to_string()),
-            Ok(None) => Ok(Tokens::default()),
-            Err(error) => Err(error.to_string()),
+            let _ = timeout_at(began + PERIOD, self.wanted.notified()).await;
         }
     }
 
@@ -105,7 +111,7 @@ impl TokenCache {
         self.wanted.notify_one();
         let tried = latest.wait_for(|latest| latest.tried >= Some(asked));
         // After the time is over, the tokens are as old as before.
-        let _ = timeout(READ_TIMEOUT * 2 + PAUSE, tried).await;
+        let _ = timeout((READ_TIMEOUT + NEAR_TIMEOUT) * 2 + PAUSE, tried).await;
         if let Some(rights) = self.known(token) {
             return Ok(Some(rights));
         }
@@ -120,8 +126,33 @@ impl TokenCache {
     fn known(&self, token: &str) -> Option<Rights> {
         let now = self.link.client().ok()?.cluster_time()?;
         let latest = self.latest.borrow();
-        let is_usable = latest.confirmed?.elapsed() < GRACE;
+        let is_usable = latest.renewed?.elapsed() < GRACE;
         let rights = latest.tokens.rights_of(token, now)?;
         is_usable.then(|| rights.clone())
+    }
+}
+
+/// The tokens, and the version of their record.
+type Record = (Tokens, Stamp);
+
+/// Reads the tokens from a quorum. If that fails in a cluster of several regions, also reads them
+/// from the nearest replica: a region that is cut off goes by the tokens that it knows.
+async fn read_any(client: &Client) -> (Result<Record, String>, Option<Record>) {
+    let sure = read(client, Level::Quorum, READ_TIMEOUT).await;
+    let near = match sure.is_err() && client.topology().regions().len() > 1 {
+        true => read(client, Level::One, NEAR_TIMEOUT).await.ok(),
+        false => None,
+    };
+    (sure, near)
+}
+
+async fn read(client: &Client, level: Level, limit: Duration) -> Result<Record, String> {
+    let read = client.in_keyspace("system").get(Tokens::KEY).level(level);
+    match read.timeout(limit).await.map_err(|it| it.to_string())? {
+        Some(found) => match Tokens::from_bytes(&found.value) {
+            Ok(tokens) => Ok((tokens, found.version)),
+            Err(error) => Err(error.to_string()),
+        },
+        None => Ok((Tokens::default(), Stamp::ZERO)),
     }
 }

@@ -2,6 +2,7 @@
 
 mod cpu;
 mod print;
+mod target;
 #[cfg(test)]
 mod tests;
 
@@ -9,8 +10,8 @@ use std::io::IsTerminal;
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use dunlin_client::Client;
 use dunlin_client::load::{InvalidPlan, Load, Plan, PrepareError, Progress, Workload};
+use dunlin_client::{Client, Consistency};
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::command::{Common, level};
@@ -20,6 +21,7 @@ use super::forms::{self, Seconds};
 use super::output::{Output, say};
 use cpu::CpuMeter;
 use print::{count, human, object, span};
+use target::Target;
 
 /// Measure the cluster under load
 ///
@@ -68,7 +70,8 @@ pub(crate) struct RawBench {
     /// Size of a value, such as 100 or 4KiB [default: 100]
     #[arg(long, value_name = "BYTES")]
     value_size: Option<usize>,
-    /// Consistency: one, two, three, a number, quorum, all or serial [default: the keyspace's]
+    /// Consistency: one, two, three, a number, quorum, all, serial, local-one, local-quorum,
+    /// each-quorum, session or bounded=TIME [default: the keyspace's]
     #[arg(long, value_name = "LEVEL")]
     level: Option<String>,
     /// Send all requests to one key
@@ -83,6 +86,8 @@ pub(crate) struct RawBench {
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) struct Bench {
     plan: Plan,
+    /// The level, also if it is one that the plan cannot name.
+    level: Option<Consistency>,
     is_stored: bool,
 }
 
@@ -101,6 +106,11 @@ impl TryFrom<RawBench> for Bench {
             Some(Some(rate)) => Some(rate),
             Some(None) => return Err(Failure::usage("--rate must be at least 1")),
         };
+        let level = level(raw.level)?;
+        let is_plain = matches!(workload, Workload::Put | Workload::Get | Workload::Mixed);
+        if !is_plain && level.is_some_and(|it| it.level().is_none()) {
+            return Err(wrong(InvalidPlan::Level(workload)));
+        }
         let defaults = Plan::new(workload);
         let plan = Plan {
             clients: raw.clients.unwrap_or(if rate.is_some() {
@@ -112,7 +122,7 @@ impl TryFrom<RawBench> for Bench {
             duration: Duration::from_secs(raw.seconds.0.into()),
             keys: raw.keys.unwrap_or(defaults.keys),
             value_bytes: raw.value_size.unwrap_or(defaults.value_bytes),
-            level: level(raw.level)?,
+            level: level.and_then(Consistency::level),
             hot_share: if raw.hot {
                 1.0
             } else {
@@ -143,6 +153,7 @@ impl TryFrom<RawBench> for Bench {
         }
         Ok(Self {
             plan,
+            level,
             is_stored: raw.stored,
         })
     }
@@ -158,14 +169,18 @@ pub(crate) async fn run(common: &Common, bench: Bench, output: &mut Output) -> R
 async fn measure(
     common: &Common,
     client: &Client,
-    Bench { plan, is_stored }: Bench,
+    Bench {
+        plan,
+        level,
+        is_stored,
+    }: Bench,
     output: &mut Output,
 ) -> Result<(), Failure> {
     let mut interrupted = signal(SignalKind::interrupt())
         .map_err(|e| Failure::local(format!("cannot handle Ctrl-C: {e}")))?;
     let talks = !output.is_json() || std::io::stderr().is_terminal();
-    let mut load =
-        Load::new(client.clone(), plan.clone()).map_err(|e| Failure::usage(e.to_string()))?;
+    let mut load = Load::new(Target::new(client, level), plan.clone())
+        .map_err(|e| Failure::usage(e.to_string()))?;
 
     let stored = |done, total| {
         if talks {
@@ -209,9 +224,9 @@ async fn measure(
 
     let used = cpu.used();
     if output.is_json() {
-        output.object(object(&plan, &report, &used))?;
+        output.object(object(&plan, level, &report, &used))?;
     } else {
-        for line in human(&plan, &report, &used) {
+        for line in human(&plan, level, &report, &used) {
             output.line(line)?;
         }
     }

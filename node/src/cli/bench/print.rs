@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use dunlin_client::Consistency;
 use dunlin_client::load::{Latency, Plan, Report};
 use serde_json::{Map, Value, json};
 
@@ -9,9 +10,14 @@ use super::cpu::CpuUsed;
 use crate::cli::output::{counted, done};
 
 /// Returns the report as lines of text.
-pub(super) fn human(plan: &Plan, report: &Report, cpu: &CpuUsed) -> Vec<String> {
+pub(super) fn human(
+    plan: &Plan,
+    level: Option<Consistency>,
+    report: &Report,
+    cpu: &CpuUsed,
+) -> Vec<String> {
     let mut lines = vec![
-        plan_line(plan),
+        plan_line(plan, level),
         String::new(),
         row(
             "operations",
@@ -63,7 +69,12 @@ pub(super) fn human(plan: &Plan, report: &Report, cpu: &CpuUsed) -> Vec<String> 
 }
 
 /// Returns the report as a JSON object.
-pub(super) fn object(plan: &Plan, report: &Report, cpu: &CpuUsed) -> Map<String, Value> {
+pub(super) fn object(
+    plan: &Plan,
+    level: Option<Consistency>,
+    report: &Report,
+    cpu: &CpuUsed,
+) -> Map<String, Value> {
     let mut object = done("");
     let series = report.series.iter().map(|series| {
         json!({"name": series.name, "operations": series.operations, "latency_micros": latency_object(&series.latency)})
@@ -88,7 +99,7 @@ pub(super) fn object(plan: &Plan, report: &Report, cpu: &CpuUsed) -> Map<String,
         ("rate_wanted", plan.rate.map(|rate| rate.get()).into()),
         ("keys", plan.keys.into()),
         ("value_bytes", plan.value_bytes.into()),
-        ("level", plan.level.map(|level| level.to_string()).into()),
+        ("level", level.map(|level| level.to_string()).into()),
         ("hot_share", plan.hot_share.into()),
         ("seconds", report.window.as_secs_f64().into()),
         ("operations", report.operations.into()),
@@ -112,7 +123,7 @@ fn row(name: &str, text: String) -> String {
     format!("{name:<14}{text}")
 }
 
-fn plan_line(plan: &Plan) -> String {
+fn plan_line(plan: &Plan, level: Option<Consistency>) -> String {
     let pace = match plan.rate {
         None => format!("{} clients", count(plan.clients as u64)),
         Some(rate) => format!(
@@ -130,8 +141,7 @@ fn plan_line(plan: &Plan) -> String {
             share * 100.0
         ),
     };
-    let level = plan
-        .level
+    let level = level
         .map(|level| format!(", level {level}"))
         .unwrap_or_default();
     format!(

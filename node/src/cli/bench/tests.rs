@@ -58,6 +58,10 @@ fn arguments_that_make_no_sense_are_refused() {
         ("dunlin bench --hot-share 2", "share"),
         ("dunlin bench cas --hot-share 0.5", "cas"),
         ("dunlin bench incr --level one", "incr is always serial"),
+        (
+            "dunlin bench cas --level local-quorum",
+            "cas is always serial",
+        ),
         ("dunlin bench --level most", "most"),
         ("dunlin bench --value-size 1000000000", "bytes"),
     ] {
@@ -117,7 +121,7 @@ fn a_report_is_printed_with_all_that_matters() {
         own: Some(second),
         nodes: [(1, second), (2, 2 * second)].into(),
     };
-    let lines = human(&plan, &report, &cpu);
+    let lines = human(&plan, None, &report, &cpu);
     assert_eq!(
         lines[0],
         "put: 10 clients, 100,000 keys and a hot one that gets 50%, values of 100 bytes"
@@ -140,7 +144,7 @@ fn a_report_is_printed_with_all_that_matters() {
         assert!(text.contains(&part), "{part:?} in\n{text}");
     }
 
-    let object = object(&plan, &report, &cpu);
+    let object = object(&plan, None, &report, &cpu);
     assert_eq!(
         (&object["code"], &object["workload"]),
         (&"OK".into(), &"put".into())
@@ -173,9 +177,9 @@ fn what_is_not_known_is_not_printed_as_a_number() {
     };
     let report = measured(&plan);
     assert!(
-        human(&plan, &report, &cpu)
+        human(&plan, None, &report, &cpu)
             .join("\n")
             .ends_with("CPU           nodes unknown, client unknown")
     );
-    assert!(object(&plan, &report, &cpu)["cpu"]["nodes_micros_per_operation"].is_null());
+    assert!(object(&plan, None, &report, &cpu)["cpu"]["nodes_micros_per_operation"].is_null());
 }

@@ -54,7 +54,6 @@ fn print_keyspaces(lags: &Lags, topology: &Topology, output: &mut Output) -> Res
     let all = topology.live_keyspaces();
     let mut all: Vec<_> = all.map(|it| (it, lags.of_keyspace(topology, it))).collect();
     all.sort_by_key(|(_, lag)| Reverse(lag.held_back_by.len() + lag.collection_held_back_by.len()));
-    let behind = |millis: Option<u64>| millis.map_or("unknown".to_owned(), |it| time(it) + " ago");
     let row = |(keyspace, lag): &(&Keyspace, KeyspaceLag)| {
         [
             keyspace.name.clone(),
@@ -115,6 +114,11 @@ pub(crate) fn ids(nodes: &BTreeSet<NodeId>) -> Value {
 pub(crate) fn names(nodes: &BTreeSet<NodeId>) -> String {
     let named = (!nodes.is_empty()).then(|| dunlin_protocol::NodeList(nodes).to_string());
     or_dash(&named.unwrap_or_default())
+}
+
+/// Formats a lag.
+pub(crate) fn behind(millis: Option<u64>) -> String {
+    millis.map_or("unknown".to_owned(), |it| time(it) + " ago")
 }
 
 /// Formats a time roughly.

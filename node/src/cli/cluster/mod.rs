@@ -22,7 +22,7 @@ use super::context::with_client;
 use super::failure::Failure;
 use super::output::{Output, done, human_bytes};
 
-pub(crate) use self::lags::{ids, names};
+pub(crate) use self::lags::{behind, ids, names};
 pub(crate) use self::plan::{RawSite, node_id};
 pub(crate) use self::ring::{RawRing, Ring, ring};
 
@@ -216,9 +216,12 @@ fn status_object(
     object.insert("node".to_owned(), seen.node.0.into());
     object.insert("members".to_owned(), members.collect());
     let keyspaces = topology.live_keyspaces().map(|k| {
+        let replication = topology.replication(k.id);
         json!({
             "keyspace": k.name,
             "replicas": replicas(topology, k),
+            "regions": replication.map(|it| &it.regions),
+            "serial": replication.map(|it| it.serial.to_string()),
             "read_level": k.read_level.to_string(),
             "write_level": k.write_level.to_string(),
         })

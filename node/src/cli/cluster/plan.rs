@@ -6,9 +6,10 @@ use serde_json::{Map, Value, json};
 
 use super::or_dash;
 use crate::cli::failure::Failure;
-use crate::cli::output::{Output, counted, human_bytes};
+use crate::cli::output::{Output, counted, human_bytes, say};
 
 #[derive(clap::Args, Debug)]
+#[command(arg = crate::cli::args::other_region())]
 pub(crate) struct RawSite {
     /// Region of the new node
     #[arg(long, value_name = "NAME")]
@@ -20,22 +21,18 @@ pub(crate) struct RawSite {
     /// host in its address]
     #[arg(long, value_name = "NAME")]
     host: Option<String>,
-    /// Share of the data, relative to the other nodes [default: 256]
+    /// Share of the data, relative to the other nodes. With 0, the node is a witness: it holds no
+    /// data, and may keep the topology [default: 256]
     #[arg(long, value_name = "N")]
     weight: Option<u16>,
 }
 
-impl TryFrom<RawSite> for Site {
-    type Error = Failure;
-
-    fn try_from(raw: RawSite) -> Result<Self, Failure> {
-        if raw.weight == Some(0) {
-            return Err(Failure::usage("--weight must be at least 1"));
-        }
+impl From<RawSite> for Site {
+    fn from(raw: RawSite) -> Self {
         let mut site = Self::default();
         (site.region, site.zone) = (raw.region, raw.zone);
         (site.host, site.weight) = (raw.host, raw.weight);
-        Ok(site)
+        site
     }
 }
 
@@ -85,7 +82,11 @@ pub(crate) fn print(plan: &Plan, output: &mut Output) -> Result<(), Failure> {
         ["NODE", "ADDRESS", "REGION", "ZONE", "REPLICAS", "THEN"],
         &rows.collect::<Vec<_>>(),
     )?;
-    output.line(summary(plan))
+    output.line(summary(plan))?;
+    plan.notes()
+        .iter()
+        .for_each(|it| say(&format!("note: {it}")));
+    Ok(())
 }
 
 /// The same for machines.
@@ -102,6 +103,7 @@ pub(crate) fn facts(plan: &Plan) -> Map<String, Value> {
     facts.insert("copied_replicas".to_owned(), plan.replicas.into());
     facts.insert("copied_bytes".to_owned(), plan.bytes.into());
     facts.insert("seconds".to_owned(), plan.time.as_secs().into());
+    facts.insert("notes".to_owned(), plan.notes().into());
     facts.insert("members".to_owned(), nodes.collect());
     facts
 }

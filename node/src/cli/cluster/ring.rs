@@ -86,10 +86,10 @@ impl TryFrom<RawRing> for Ring {
             return Ok(Self::Show);
         };
         Ok(Self::Plan(match change {
-            RawChange::Join(site) => Planned::Join(site.try_into()?),
+            RawChange::Join(site) => Planned::Join(site.into()),
             RawChange::Leave { id } => Planned::Leave(node_id("ID", id)?),
             RawChange::Replace { gone, site } => {
-                Planned::Replace(node_id("GONE", gone)?, site.try_into()?)
+                Planned::Replace(node_id("GONE", gone)?, site.into())
             }
         }))
     }

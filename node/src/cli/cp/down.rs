@@ -9,7 +9,7 @@ use dunlin_protocol::{Key, NodeId, Status};
 use tokio::task::JoinSet;
 
 use super::local::{Target, safe_path};
-use super::{Done, HASH, IN_FLIGHT, Tally, turn};
+use super::{Done, HASH, IN_FLIGHT, Remote, Tally, turn};
 use crate::cli::failure::Failure;
 use crate::cli::progress::{Meter, Progress};
 use crate::cli::retry::{next_page, persevere};
@@ -19,7 +19,7 @@ use crate::cli::values::save;
 const PAGE: u32 = 1_024;
 
 pub(super) async fn run(
-    client: Client,
+    remote: Remote,
     mut prefix: Vec<u8>,
     target: &Path,
     recursive: bool,
@@ -31,7 +31,7 @@ pub(super) async fn run(
         let key = Key::new(prefix).map_err(|e| Failure::new(Status::InvalidKey, e.to_string()))?;
         let file = file_for(&key, target)?;
         progress.found(1);
-        copy(client.clone(), key, file, is_quiet, false)
+        copy(remote.clone(), key, file, is_quiet, false)
             .await
             .count(&mut tally, progress);
         return Ok(tally);
@@ -42,8 +42,10 @@ pub(super) async fn run(
     let cannot =
         |e: io::Error| Failure::local(format!("cannot write below {}: {e}", target.display()));
     let mut room = Target::new(target).map_err(cannot)?;
-    let mut pages = client
+    let mut pages = remote
+        .client
         .scan()
+        .consistency(remote.level)
         .prefix(prefix.clone())
         .keys_only()
         .page_size(PAGE)
@@ -74,7 +76,7 @@ pub(super) async fn run(
             if tasks.len() >= IN_FLIGHT {
                 join(&mut tasks, &mut tally, progress).await?;
             }
-            tasks.spawn(copy(client.clone(), key, file, true, true));
+            tasks.spawn(copy(remote.clone(), key, file, true, true));
             while let Some(joined) = tasks.try_join_next() {
                 joined
                     .map_err(|e| Failure::local(e.to_string()))?
@@ -88,7 +90,7 @@ pub(super) async fn run(
     if !any {
         let message = format!(
             "no key in `{}` begins with `{}`",
-            client.keyspace(),
+            remote.client.keyspace(),
             prefix.escape_ascii()
         );
         return Err(Failure::new(Status::NotFound, message));
@@ -130,9 +132,15 @@ fn file_for(key: &Key, target: &Path) -> Result<PathBuf, Failure> {
 }
 
 /// `was_listed` says that a scan has found the key.
-async fn copy(client: Client, key: Key, file: PathBuf, is_quiet: bool, was_listed: bool) -> Done {
+async fn copy(remote: Remote, key: Key, file: PathBuf, is_quiet: bool, was_listed: bool) -> Done {
     let failed = |status, why: String| Done::Failed(status, format!("{key}: {why}"));
-    let found = persevere(|| client.get_stream(key.to_bytes()).into_future());
+    let found = persevere(|| {
+        remote
+            .client
+            .get_stream(key.to_bytes())
+            .consistency(remote.level)
+            .into_future()
+    });
     let mut found = match found.await {
         Ok(Some(found)) => found,
         Ok(None) if was_listed => {
@@ -141,7 +149,7 @@ async fn copy(client: Client, key: Key, file: PathBuf, is_quiet: bool, was_liste
         Ok(None) => return failed(Status::NotFound, "the key has no value".to_owned()),
         Err(error) => return failed(error.status(), error.to_string()),
     };
-    if !is_whole(&client, &found) {
+    if !is_whole(&remote.client, &found) {
         let why = "the value does not match the checksum that was stored with it";
         return failed(Status::Corruption, why.to_owned());
     }

@@ -35,6 +35,10 @@ pub(crate) struct RawCopy {
     /// Copy folders with everything in them
     #[arg(short, long)]
     recursive: bool,
+    /// Consistency: one, two, three, a number, quorum, all, serial, local-one, local-quorum,
+    /// each-quorum, session or bounded=TIME [default: the keyspace's]
+    #[arg(long, value_name = "LEVEL")]
+    pub(crate) level: Option<String>,
     /// Where to copy from
     src: OsString,
     /// Where to copy to

@@ -6,6 +6,7 @@ mod location;
 mod stream;
 mod up;
 
+use dunlin_client::{Client, Consistency};
 use dunlin_protocol::{Status, WHOLE_LEN};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
@@ -23,6 +24,20 @@ const IN_FLIGHT: usize = 64;
 const LARGE_IN_FLIGHT: usize = 4;
 /// Name of the attribute with a value's BLAKE3 hash, in hexadecimal.
 const HASH: &str = "blake3";
+
+/// The cluster's side of a copy.
+#[derive(Clone)]
+struct Remote {
+    client: Client,
+    level: Option<Consistency>,
+}
+
+impl Remote {
+    fn new(client: &Client, keyspace: &str, level: Option<Consistency>) -> Self {
+        let client = client.in_keyspace(keyspace);
+        Self { client, level }
+    }
+}
 
 /// Number of files by how their copy ended.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -64,7 +79,12 @@ impl Tally {
     }
 }
 
-pub(crate) async fn run(common: &Common, copy: Copy, output: &mut Output) -> Result<(), Failure> {
+pub(crate) async fn run(
+    common: &Common,
+    copy: Copy,
+    level: Option<Consistency>,
+    output: &mut Output,
+) -> Result<(), Failure> {
     let is_recursive = matches!(
         copy,
         Copy::Up {
@@ -85,8 +105,8 @@ pub(crate) async fn run(common: &Common, copy: Copy, output: &mut Output) -> Res
             prefix,
             recursive,
         } => {
-            let client = client.in_keyspace(&keyspace);
-            let copied = up::run(client, &source, prefix, recursive, is_quiet, &progress);
+            let remote = Remote::new(client, &keyspace, level);
+            let copied = up::run(remote, &source, prefix, recursive, is_quiet, &progress);
             Ok(Some(copied.await?))
         }
         Copy::Down {
@@ -95,17 +115,17 @@ pub(crate) async fn run(common: &Common, copy: Copy, output: &mut Output) -> Res
             target,
             recursive,
         } => {
-            let client = client.in_keyspace(&keyspace);
-            let copied = down::run(client, prefix, &target, recursive, is_quiet, &progress);
+            let remote = Remote::new(client, &keyspace, level);
+            let copied = down::run(remote, prefix, &target, recursive, is_quiet, &progress);
             Ok(Some(copied.await?))
         }
         Copy::Stdin { keyspace, key } => {
-            let client = client.in_keyspace(&keyspace);
-            Ok(Some(stream::store(common, &client, &key).await?))
+            let remote = Remote::new(client, &keyspace, level);
+            Ok(Some(stream::store(common, &remote, &key).await?))
         }
         Copy::Stdout { keyspace, key } => {
-            let client = client.in_keyspace(&keyspace);
-            stream::print(&client, &key, output).await.map(|()| None)
+            let remote = Remote::new(client, &keyspace, level);
+            stream::print(&remote, &key, output).await.map(|()| None)
         }
     });
     let copied = copying.await?;

@@ -1,10 +1,10 @@
 //! Copies a value from stdin or to stdout.
 
-use dunlin_client::{Client, Error};
+use dunlin_client::Error;
 use dunlin_protocol::{Key, Status};
 
-use super::Tally;
 use super::down::is_whole;
+use super::{Remote, Tally};
 use crate::cli::command::{Common, Source};
 use crate::cli::data::absent;
 use crate::cli::failure::Failure;
@@ -14,10 +14,14 @@ use crate::cli::retry::persevere;
 use crate::cli::values;
 
 /// Stores what comes from stdin.
-pub(super) async fn store(common: &Common, client: &Client, key: &Key) -> Result<Tally, Failure> {
+pub(super) async fn store(common: &Common, remote: &Remote, key: &Key) -> Result<Tally, Failure> {
     let input = values::Input::open(common, Source::Stdin).await?;
     let meter = input.meter();
-    let stored = client.put_stream(key.to_bytes(), input).await;
+    let stored = remote
+        .client
+        .put_stream(key.to_bytes(), input)
+        .consistency(remote.level)
+        .await;
     meter.finish(stored.as_ref().ok().map(|uploaded| &uploaded.hash));
     let mut tally = Tally::default();
     tally.copied(stored.map_err(Error::from)?.len);
@@ -25,10 +29,17 @@ pub(super) async fn store(common: &Common, client: &Client, key: &Key) -> Result
 }
 
 /// Prints a value.
-pub(super) async fn print(client: &Client, key: &Key, output: &mut Output) -> Result<(), Failure> {
-    let found = persevere(|| client.get_stream(key.to_bytes()).into_future()).await?;
+pub(super) async fn print(remote: &Remote, key: &Key, output: &mut Output) -> Result<(), Failure> {
+    let found = persevere(|| {
+        remote
+            .client
+            .get_stream(key.to_bytes())
+            .consistency(remote.level)
+            .into_future()
+    })
+    .await?;
     let mut found = found.ok_or_else(|| absent(key))?;
-    if !is_whole(client, &found) {
+    if !is_whole(&remote.client, &found) {
         let message = format!("the value of `{key}` does not match its checksum");
         return Err(Failure::new(Status::Corruption, message));
     }

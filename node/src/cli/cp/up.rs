@@ -7,19 +7,19 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use dunlin_client::{Client, Counts, Error};
+use dunlin_client::{Counts, Error};
 use dunlin_protocol::{Key, Status, WHOLE_LEN};
 use tokio::task::JoinSet;
 
 use super::local::{Found, Walk};
-use super::{Done, HASH, IN_FLIGHT, Tally, turn};
+use super::{Done, HASH, IN_FLIGHT, Remote, Tally, turn};
 use crate::cli::failure::Failure;
 use crate::cli::progress::{Meter, Progress};
 use crate::cli::retry::persevere;
 use crate::cli::values::{Input, blocking, hex};
 
 pub(super) async fn run(
-    client: Client,
+    remote: Remote,
     source: &Path,
     mut prefix: Vec<u8>,
     recursive: bool,
@@ -93,13 +93,13 @@ pub(super) async fn run(
         if tasks.len() >= IN_FLIGHT {
             join(&mut tasks, &mut tally, progress).await?;
         }
-        let (client, meter) = (client.clone(), Meter::new(is_quiet, len));
+        let (remote, meter) = (remote.clone(), Meter::new(is_quiet, len));
         match len {
-            None => tasks.spawn(copy_pipe(client, file, key, meter)),
+            None => tasks.spawn(copy_pipe(remote, file, key, meter)),
             Some(len) if len > WHOLE_LEN as u64 => {
-                tasks.spawn(copy_large(client, file, len, key, meter))
+                tasks.spawn(copy_large(remote, file, len, key, meter))
             }
-            Some(_) => tasks.spawn(copy(client, file, key)),
+            Some(_) => tasks.spawn(copy(remote, file, key)),
         };
         // Count finished copies at once, so that the bar is up to date.
         while let Some(joined) = tasks.try_join_next() {
@@ -127,7 +127,7 @@ async fn join(
     Ok(())
 }
 
-async fn copy(client: Client, file: PathBuf, key: Key) -> Done {
+async fn copy(remote: Remote, file: PathBuf, key: Key) -> Done {
     let path = file.clone();
     let read = blocking(move || {
         let mut bytes = Vec::new();
@@ -143,11 +143,13 @@ async fn copy(client: Client, file: PathBuf, key: Key) -> Done {
     // The file has grown, or its size says nothing, as in /proc.
     if bytes.len() > WHOLE_LEN {
         let (len, meter) = (bytes.len() as u64, Meter::new(true, None));
-        return Box::pin(copy_large(client, file, len, key, meter)).await;
+        return Box::pin(copy_large(remote, file, len, key, meter)).await;
     }
     let put = || {
-        client
+        remote
+            .client
             .put(key.to_bytes(), bytes.clone())
+            .consistency(remote.level)
             .attribute(HASH, hash.clone())
             .into_future()
     };
@@ -159,13 +161,14 @@ async fn copy(client: Client, file: PathBuf, key: Key) -> Done {
 
 /// Copies a file piece by piece. What an attempt has stored is not sent again by the next one. A
 /// large value has a checksum of its own.
-async fn copy_large(client: Client, file: PathBuf, len: u64, key: Key, meter: Meter) -> Done {
+async fn copy_large(remote: Remote, file: PathBuf, len: u64, key: Key, meter: Meter) -> Done {
     let _turn = turn(len).await;
     let mut upload = None;
     let put = || {
         meter.restart();
         let put = File::open(&file).map(|opened| {
-            let put = Input::of_file(opened, &meter).put(&client, &key);
+            let put = Input::of_file(opened, &meter).put(&remote.client, &key);
+            let put = put.consistency(remote.level);
             match upload {
                 Some(upload) => put.resume(upload),
                 None => {
@@ -192,13 +195,17 @@ async fn copy_large(client: Client, file: PathBuf, len: u64, key: Key, meter: Me
 }
 
 /// Copies what can be read only once.
-async fn copy_pipe(client: Client, file: PathBuf, key: Key, meter: Meter) -> Done {
+async fn copy_pipe(remote: Remote, file: PathBuf, key: Key, meter: Meter) -> Done {
     let path = file.clone();
     let input = match blocking(move || File::open(path)).await {
         Ok(opened) => Input::of_file(opened, &meter),
         Err(error) => return failed(&file, Status::Local, &error),
     };
-    let stored = client.put_stream(key.to_bytes(), input).await;
+    let stored = remote
+        .client
+        .put_stream(key.to_bytes(), input)
+        .consistency(remote.level)
+        .await;
     meter.finish(stored.as_ref().ok().map(|uploaded| &uploaded.hash));
     match stored.map_err(Error::from) {
         Ok(uploaded) => Done::Copied(uploaded.len),

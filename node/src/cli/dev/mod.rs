@@ -131,6 +131,8 @@ async fn ready(layout: &Layout) -> Result<Client, Failure> {
         keyspace: "default".to_owned(),
         context: None,
         at: None,
+        region: None,
+        session: None,
         // An emulated round trip may take 800 ms.
         timeout: Duration::from_secs(if layout.has_wan { 10 } else { 2 }),
         own_timeout: false,

@@ -9,7 +9,7 @@ mod recovery;
 mod setting;
 mod waiting;
 
-pub(crate) use recovery::{Recover, recover};
+pub(crate) use recovery::{Recover, confirm_loss, recover};
 
 use std::io::{self, IsTerminal};
 use std::path::PathBuf;
@@ -256,7 +256,7 @@ impl RawNew {
     /// `gone` is the member to replace.
     fn invite(self, gone: Option<(NodeId, bool)>) -> Result<Invite, Failure> {
         Ok(Invite {
-            site: self.site.try_into()?,
+            site: self.site.into(),
             gone,
             lifetime: lifetime(self.expires)?,
             yes: self.yes,

@@ -69,10 +69,7 @@ pub(crate) async fn recover(
         }
         if !recover.yes {
             say(&report);
-            let typed = ask_for(&format!("Type `{CONFIRMATION}` to go on without them: "))?;
-            if typed.as_deref() != Some(CONFIRMATION) {
-                return Err(Failure::local("nothing was changed"));
-            }
+            confirm_loss()?;
         }
         accept_loss(client, &found).await?;
         let mut line = "the cluster goes on without the damaged replicas that could not heal";
@@ -82,6 +79,15 @@ pub(crate) async fn recover(
         output.result(line, facts)
     })
     .await
+}
+
+/// Fails unless the user types that data may be given up.
+pub(crate) fn confirm_loss() -> Result<(), Failure> {
+    let typed = ask_for(&format!("Type `{CONFIRMATION}` to go on without them: "))?;
+    match typed.as_deref() {
+        Some(CONFIRMATION) => Ok(()),
+        _ => Err(Failure::local("nothing was changed")),
+    }
 }
 
 /// Says what is lost with the nodes that are down and the damaged replicas.

@@ -12,6 +12,7 @@ use crate::cli::failure::Failure;
 use crate::cli::output::Output;
 
 #[derive(clap::Args, Debug)]
+#[command(arg = crate::cli::args::other_region())]
 pub(super) struct RawSet {
     /// Id of the node
     id: u64,
@@ -27,7 +28,7 @@ pub(super) struct RawSet {
     /// Machine of the node [default: follows the address if it was its host]
     #[arg(long, value_name = "NAME")]
     host: Option<String>,
-    /// Share of the data, relative to the other nodes
+    /// Share of the data, relative to the other nodes. With 0, the node holds none
     #[arg(long, value_name = "N")]
     weight: Option<u16>,
     /// Do not ask. Required if stdin is no terminal

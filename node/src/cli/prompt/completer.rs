@@ -32,7 +32,19 @@ const TAKE_KEYS: [(&str, usize); 9] = [
 ];
 /// Options whose values are keys, or the beginnings of keys.
 const NAME_KEYS: [&str; 3] = ["prefix", "start", "end"];
-const LEVELS: [&str; 6] = ["one", "two", "three", "quorum", "all", "serial"];
+const LEVELS: [&str; 11] = [
+    "one",
+    "two",
+    "three",
+    "quorum",
+    "all",
+    "serial",
+    "local-one",
+    "local-quorum",
+    "each-quorum",
+    "session",
+    "bounded=10s",
+];
 
 /// What may stand at the cursor.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -42,6 +54,7 @@ enum Wanted {
     /// A key of this keyspace. `None` means the keyspace of the prompt.
     Key(Option<String>),
     Keyspace,
+    Region,
 }
 
 pub(super) struct Completer {
@@ -102,6 +115,12 @@ impl rustyline::completion::Completer for Completer {
                     .iter()
                     .flat_map(|topology| topology.live_keyspaces());
                 keyspaces.map(|k| k.name.clone()).collect()
+            }
+            Wanted::Region => {
+                let topology = self.link.current().map(|client| client.topology());
+                let regions = topology.iter().flat_map(|topology| topology.regions());
+                let named = regions.filter(|name| !name.is_empty());
+                named.map(str::to_owned).collect()
             }
         };
         let pair = |name: String| {
@@ -175,6 +194,7 @@ fn wanted(definition: &clap::Command, before: &[OsString], word: &str) -> Wanted
     }
     match open {
         Some("keyspace") => return Wanted::Keyspace,
+        Some("region") => return Wanted::Region,
         Some("level") => return Wanted::Word(LEVELS.map(str::to_owned).to_vec()),
         Some(option) if NAME_KEYS.contains(&option) => return Wanted::Key(keyspace),
         Some(_) => return nothing,
@@ -232,12 +252,14 @@ mod tests {
             Wanted::Key(Some("orders".to_owned()))
         );
         assert_eq!(at("get k --keyspace "), Wanted::Keyspace);
+        assert_eq!(at("get k --region "), Wanted::Region);
         for (line, word) in [
             ("", "get"),
             ("g", "status"),
             ("get --", "--range"),
             ("get k --", "--keyspace"),
             ("put k v --level ", "serial"),
+            ("get k --level ", "local-quorum"),
         ] {
             assert!(
                 matches!(at(line), Wanted::Word(words) if words.iter().any(|w| w == word)),

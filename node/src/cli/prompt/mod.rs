@@ -25,6 +25,7 @@ use super::args::RawCommon;
 use super::command::{Command, Common, Request, Task};
 use super::failure::Failure;
 use super::output::{Output, say};
+use super::session::Session;
 use super::{asks_for_json, parse, report, runtime, send};
 
 /// Maximum length of a command in a script, in bytes.
@@ -34,6 +35,8 @@ const MAX_COMMAND: usize = 16 << 20;
 ///
 /// Takes the same commands as `dunlin` itself, without its name. Words are quoted as in other
 /// shells. Options of `dunlin shell`, such as --keyspace, hold for every command.
+///
+/// All commands of a shell are one session for `--level session`.
 ///
 /// Tab completes commands, options and keys. Ctrl-C ends a command, and Ctrl-D the shell. The
 /// history is kept in ~/.local/state/dunlin/history, which only you can read. A command that
@@ -53,6 +56,7 @@ struct Prompt {
     link: Rc<Link>,
     /// The options of the shell, as they were typed.
     options: RawCommon,
+    session: Session,
     runtime: Handle,
 }
 
@@ -66,6 +70,7 @@ pub(crate) fn run(common: Common, options: RawCommon) -> Result<u8, Failure> {
     let prompt = Prompt {
         link: Rc::new(handle.block_on(Link::open(common))?),
         options,
+        session: Session::Shell(Default::default()),
         runtime: handle,
     };
     let ended = if io::stdin().is_terminal() {
@@ -191,10 +196,11 @@ impl Prompt {
             ));
         };
         common.at_prompt = true;
-        // Another cluster or another time limit needs a client of its own.
+        common.session.get_or_insert_with(|| self.session.clone());
+        // Another cluster, region or time limit needs a client of its own.
         let own = self.link.common();
-        let is_same =
-            common.context == own.context && common.at == own.at && common.timeout == own.timeout;
+        let is_same = (&common.context, &common.at, &common.region, common.timeout)
+            == (&own.context, &own.at, &own.region, own.timeout);
         // `bench` ends by itself at Ctrl-C, and prints what it has measured. Without a terminal,
         // Ctrl-C ends the whole shell.
         let is_awaited = io::stdin().is_terminal() && !matches!(request, Request::Bench(_));

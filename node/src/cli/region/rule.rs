@@ -1,0 +1,125 @@
+//! `--replicas` and `--serial` of a keyspace, as they are typed and shown.
+
+use dunlin_client::{RegionSettings, Replication, Serial, Topology};
+use dunlin_membership::abridge;
+use dunlin_node::admin::regions::shortfalls;
+use dunlin_protocol::MAX_REPLICAS;
+use dunlin_protocol::forms::{parse_integer, trim, unquote};
+
+use crate::cli::failure::Failure;
+use crate::cli::output::say;
+
+/// Parses both options. Returns the number of replicas if they are not named by region.
+pub(crate) fn parse(
+    replicas: Option<&str>,
+    serial: Option<&str>,
+) -> Result<(Option<u8>, RegionSettings), Failure> {
+    let mut settings = RegionSettings::default();
+    settings.serial = serial.map(Serial::from);
+    let Some(text) = replicas else {
+        return Ok((None, settings));
+    };
+    let wrong = |why: String| Failure::usage(format!("--replicas {why}"));
+    if !text.contains(['=', ':']) && !unquote(text).starts_with(char::is_alphabetic) {
+        let number = parse_integer(text).map_err(|error| wrong(error.to_string()))?;
+        return Ok((Some(number), settings));
+    }
+    // Cassandra writes `{'eu': 3, 'us': 3}`.
+    let list = trim(text).trim_start_matches('{').trim_end_matches('}');
+    let mut sum = 0;
+    for part in list.split(',').map(trim).filter(|part| !part.is_empty()) {
+        let (region, count) = entry(part).map_err(wrong)?;
+        if settings.regions.iter().any(|it| it.contains_key(region)) {
+            return Err(wrong(format!("names the region `{region}` twice")));
+        }
+        sum += usize::from(count);
+        settings = settings.replicas_in(region, count);
+    }
+    if !(1..=MAX_REPLICAS).contains(&sum) {
+        let why = format!("must add up to between 1 and {MAX_REPLICAS}, not {sum}");
+        return Err(wrong(why));
+    }
+    Ok((None, settings))
+}
+
+/// Parses `REGION=N`. The error goes on after the name of the option.
+fn entry(text: &str) -> Result<(&str, u8), String> {
+    let is_number = |text| parse_integer::<u64>(text).is_ok();
+    let Some((region, count)) = text.rsplit_once(['=', ':']) else {
+        return Err(match is_number(text) {
+            true => {
+                format!("takes one number, or regions such as eu=3,us=3: `{text}` has no region")
+            }
+            false => format!("takes a number, or one for each region: write `{text}=3`"),
+        });
+    };
+    let (region, count) = (unquote(region), unquote(count));
+    match parse_integer(count) {
+        _ if region.contains('=') => Err(format!("needs commas between the regions of `{text}`")),
+        Ok(count) if !region.is_empty() => Ok((region, count)),
+        Err(_) if is_number(region) && !is_number(count) => {
+            Err(format!("names the region first: write `{count}={region}`"))
+        }
+        _ => Err(format!(
+            "needs a region and a number up to {MAX_REPLICAS}, such as eu=3, not `{text}`"
+        )),
+    }
+}
+
+/// Fails if `--serial` names no region. The cluster would take any other word for a home that only
+/// lacks replicas.
+pub(crate) fn check_home(topology: &Topology, settings: &RegionSettings) -> Result<(), Failure> {
+    let mut regions = topology.regions();
+    regions.retain(|name| !name.is_empty());
+    match &settings.serial {
+        Some(Serial::Home(home)) if !regions.contains(&home.as_str()) => {
+            let known = match regions.is_empty() {
+                true => "the cluster has none".to_owned(),
+                false => abridge(regions.into_iter().map(str::to_owned)),
+            };
+            Err(Failure::usage(format!(
+                "--serial takes `global`, `off` or a region ({known}), not `{home}`"
+            )))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Names the regions that have too few nodes for the replicas of a keyspace.
+pub(crate) fn note_shortfalls(topology: &Topology, name: &str) {
+    for note in shortfalls(topology, topology.keyspace_named(name)) {
+        say(&format!("note: {note}"));
+    }
+}
+
+/// Formats the replicas of a keyspace as `--replicas` takes them.
+pub(crate) fn show(number: u8, replication: &Replication) -> String {
+    let regions = replication.regions.iter();
+    let regions: Vec<_> = regions
+        .map(|(name, count)| format!("{name}={count}"))
+        .collect();
+    match regions.is_empty() {
+        true => number.to_string(),
+        false => regions.join(","),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replicas_are_read_as_people_and_cassandra_write_them() {
+        let both = RegionSettings::default()
+            .replicas_in("eu", 3)
+            .replicas_in("us-1", 2);
+        for text in ["eu=3,us-1=2", " us-1 = 2, eu:3, ", "{'eu': 3, 'us-1': '2'}"] {
+            assert_eq!(parse(Some(text), None), Ok((None, both.clone())), "{text}");
+        }
+        let off = RegionSettings::default().serial(Serial::Off);
+        assert_eq!(parse(Some(" 5"), Some("OFF")), Ok((Some(5), off)));
+        for text in ["", "-1", "=3", "eu=", "eu=0", "eu=3 us=3", "eu=3,2", "{}"] {
+            assert!(parse(Some(text), None).is_err(), "{text}");
+        }
+    }
+}
