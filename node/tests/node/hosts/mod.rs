@@ -226,6 +226,37 @@ fn first_try_becomes_a_cluster_of_three_hosts() {
     }
 }
 
+#[test]
+fn cluster_gets_a_second_region_and_a_witness() {
+    if !is_inside("hosts::cluster_gets_a_second_region_and_a_witness") {
+        return;
+    }
+    let mut network = Network::new(7);
+    found(&mut network);
+    let [label, invite, place] = &blocks("docs/regions.md", "Setting up")[..] else {
+        panic!("the guide has three blocks");
+    };
+    let (export, _) = label.split_once('\n').expect("it names the context first");
+    network.sh(0, label);
+    for (host, invite) in (4..).zip(invite.lines()) {
+        add(&mut network, host, 0, &format!("{export}; {invite}"));
+    }
+    let told = network.sh(0, &format!("{export}; {place}"));
+    assert!(
+        told.contains("none: a witness") && !told.contains("members and keyspaces cannot"),
+        "{told}"
+    );
+    // The witness lets the second region change the topology without the first one.
+    (1..=3).for_each(|host| network.unplug(host, true));
+    let dunlin = "dunlin --context context.toml --at 10.0.0.4:7400";
+    for command in [
+        "put a 1 --keyspace carts --level local-quorum",
+        "keyspace alter carts --ttl 1d",
+    ] {
+        network.sh(0, &patiently(&format!("{dunlin} {command}")));
+    }
+}
+
 /// Ends the work of the clients, also if the test fails.
 struct Over<'a>(&'a AtomicBool);
 

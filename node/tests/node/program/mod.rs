@@ -19,6 +19,7 @@ mod maintenance;
 mod members;
 mod metrics;
 mod reference;
+mod regions;
 mod releases;
 mod renewal;
 mod repair;
@@ -120,6 +121,7 @@ impl Home {
             .env("XDG_RUNTIME_DIR", self.folder.path())
             .env_remove("DUNLIN_CONTEXT")
             .env_remove("DUNLIN_CONFIG")
+            .env_remove("DUNLIN_REGION")
             .stdin(Stdio::null());
         command
     }
