@@ -1,8 +1,10 @@
 //! [`Obstacles`]: what keyspaces cannot do because members are down, and the way out.
 
+use std::collections::BTreeSet;
+
 use dunlin_client::NodeId;
 use dunlin_membership::Shortage;
-use dunlin_protocol::{DropWait, Topology};
+use dunlin_protocol::{DropWait, Holder, PreferenceList, Topology};
 
 /// What keyspaces cannot do because members are down.
 #[non_exhaustive]
@@ -11,6 +13,8 @@ pub struct Obstacles {
     pub shortages: Vec<Shortage>,
     /// The drops of keyspaces that wait.
     pub drops: Vec<DropWait>,
+    /// A sentence for each region that keeps partitions from ending their move.
+    pub regions: Vec<String>,
 }
 
 impl Obstacles {
@@ -18,8 +22,17 @@ impl Obstacles {
     pub fn of(topology: &Topology, is_alive: impl Fn(NodeId) -> bool) -> Self {
         let dropping = topology.dropping_keyspaces();
         let wait = |keyspace| topology.drop_waits_for(keyspace, |node, _| is_alive(node));
+        let sentence = |region| {
+            format!(
+                "partitions cannot end their move without a majority of their replicas in the region {region:?}: start what is down there. If the region is lost for good, use `dunlin region remove`"
+            )
+        };
         Self {
             drops: dropping.filter_map(wait).collect(),
+            regions: awaited_regions(topology, &is_alive)
+                .into_iter()
+                .map(sentence)
+                .collect(),
             shortages: Shortage::all(topology, is_alive),
         }
     }
@@ -28,7 +41,7 @@ impl Obstacles {
     pub fn sentences(&self) -> Vec<String> {
         let shortages = self.shortages.iter().map(ToString::to_string);
         let drops = self.drops.iter().map(ToString::to_string);
-        shortages.chain(drops).collect()
+        shortages.chain(drops).chain(self.regions.clone()).collect()
     }
 
     /// The same without those that end by themselves.
@@ -43,4 +56,24 @@ impl Obstacles {
         let drops = self.drops.iter().flat_map(|drop| &drop.nodes);
         shortages.chain(drops).copied()
     }
+}
+
+/// Returns the regions that partitions wait for although they have a quorum. A move ends only with
+/// a majority in each region whose replicas change (docs/protocol.md 2.10).
+fn awaited_regions(topology: &Topology, is_alive: impl Fn(NodeId) -> bool) -> BTreeSet<&str> {
+    let numbers = topology.region_numbers();
+    let region = |holder: &Holder| topology.member(holder.node).map(|it| it.region.as_str());
+    let mut awaited = BTreeSet::new();
+    for replicas in topology.assignments.iter().flat_map(|it| &it.partitions) {
+        let Some(new) = &replicas.new else { continue };
+        let list = PreferenceList::new(replicas).in_regions(&numbers);
+        let alive = (0..list.nodes.len())
+            .filter(|at| is_alive(list.nodes[*at]))
+            .collect();
+        if list.quorums.is_quorum(alive) && !list.quorums.of_new().is_quorum(alive) {
+            let down = new.iter().filter(|holder| !is_alive(holder.node));
+            awaited.extend(down.filter_map(region));
+        }
+    }
+    awaited
 }

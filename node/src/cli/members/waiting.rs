@@ -86,6 +86,9 @@ async fn watch(
             for drop in &obstacles.drops {
                 tell(drop.to_string(), drop.to_string());
             }
+            for region in obstacles.regions.iter().filter(|_| look > 0) {
+                tell(region.clone(), region.clone());
+            }
             for own in statuses.answering() {
                 let (node, reason) = (own.node, &own.reason);
                 if matches!(own.health, Health::Suspect | Health::Full | Health::Failed) {

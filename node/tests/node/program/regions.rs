@@ -173,6 +173,11 @@ fn use_levels(home: &Home) {
     let line = "get a --keyspace money --level bounded=1m --receipt --json";
     home.until(line, |ran| ran.json()["receipt"]["age_millis"].is_u64());
     let script = "put b 1 --level session\nget b --level session --region ap\n";
+    home.dunlin(
+        "bench mixed --keyspace carts --level local-quorum --keys 4 --clients 1 --seconds 1",
+    )
+    .expect(0)
+    .says("level local-quorum");
     home.pipe(script, "shell --keyspace carts --region us")
         .expect(0);
 
@@ -262,6 +267,9 @@ fn remove_ap(home: &Home) {
     ];
     assert_eq!(json!(losses[2..]), json!(expected));
     home.await_regions([0, 2, 2]);
+    home.dunlin("node leave 3 --yes")
+        .expect(5)
+        .says("dunlin region remove");
     let remove = "region remove ap --accept-loss --yes";
     home.dunlin(remove)
         .expect(0)
