@@ -354,6 +354,7 @@ impl Pages {
             self.request.keyspace = core.keyspace(name, time_until(deadline)).await?;
             self.known = true;
         }
+        core.check_region(self.regional)?;
         let nodes = core.route_to_page(&self.request, self.regional);
         self.request.seen = core.seen();
         // Within this time the node sends what it has read so far.

@@ -1,9 +1,10 @@
 //! [`Shortage`]: keyspaces that lack quorums because members are down, and the way out.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use dunlin_protocol::{NodeId, NodeList, Replicas, Topology};
+use dunlin_protocol::{PreferenceList, Serial};
 
 /// Maximum number of keyspaces that a sentence names.
 const MOST_NAMED: usize = 8;
@@ -21,6 +22,9 @@ pub struct Shortage {
     pub stuck: usize,
     /// How many of them may lose writes that a quorum confirmed, if the members never come back.
     pub at_risk: usize,
+    /// The number of other partitions that cannot move, because writes that a region has confirmed
+    /// by itself may be only on those members. They count as stuck, too.
+    pub stranded: usize,
     /// The members that these partitions lack.
     pub down: BTreeSet<NodeId>,
 }
@@ -30,7 +34,7 @@ impl Shortage {
     pub fn all(topology: &Topology, is_there: impl Fn(NodeId) -> bool) -> Vec<Self> {
         let leaving = topology.members.iter().filter(|m| m.is_leaving);
         let gone: Vec<NodeId> = leaving.map(|m| m.id).filter(|n| !is_there(*n)).collect();
-        let mut all = Vec::new();
+        let (mut all, regions) = (Vec::new(), topology.region_numbers());
         for (place, assignment) in topology.assignments.iter().enumerate() {
             let own = topology.live_keyspaces();
             let own = own.filter(|keyspace| usize::from(keyspace.assignment) == place);
@@ -39,23 +43,45 @@ impl Shortage {
                 partitions: 0,
                 stuck: 0,
                 at_risk: 0,
+                stranded: 0,
                 down: BTreeSet::new(),
             };
+            let is_off = assignment.replication.serial == Serial::Off;
             for replicas in &assignment.partitions {
                 if !replicas.has_quorum(&is_there) {
                     shortage.partitions += 1;
-                    shortage.stuck += usize::from(!can_do_without(replicas, &gone, &is_there));
-                    shortage.at_risk += usize::from(!replicas.meets_every_quorum(&is_there));
-                    let down = replicas.nodes().filter(|node| !is_there(*node));
-                    shortage.down.extend(down);
+                    shortage.stuck +=
+                        usize::from(is_off || !can_do_without(replicas, &gone, &is_there));
+                    shortage.at_risk +=
+                        usize::from(is_off || !replicas.meets_every_quorum(&is_there));
+                } else if is_off && lacks_sources(replicas, &regions, &is_there) {
+                    shortage.stranded += 1;
+                    shortage.stuck += 1;
+                } else {
+                    continue;
                 }
+                shortage
+                    .down
+                    .extend(replicas.nodes().filter(|node| !is_there(*node)));
             }
-            if shortage.partitions > 0 && !shortage.keyspaces.is_empty() {
+            if shortage.partitions + shortage.stranded > 0 && !shortage.keyspaces.is_empty() {
                 all.push(shortage);
             }
         }
         all
     }
+}
+
+/// Whether a partition of a keyspace without serial operations moves, and cannot be copied from
+/// these members (docs/protocol.md 2.10).
+fn lacks_sources(
+    replicas: &Replicas,
+    regions: &BTreeMap<NodeId, u16>,
+    is_there: impl Fn(NodeId) -> bool,
+) -> bool {
+    let list = PreferenceList::new(replicas).in_regions(regions);
+    let there = (0..list.nodes.len()).filter(|replica| is_there(list.nodes[*replica]));
+    replicas.new.is_some() && !list.quorums.of_old(true).is_quorum(there.collect())
 }
 
 /// Whether a partition has a quorum without the members `gone`, and loses no write that a quorum
@@ -91,6 +117,13 @@ pub fn abridge(mut names: impl Iterator<Item = String>) -> String {
 impl fmt::Display for Shortage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (count, down) = (self.partitions, NodeList(&self.down));
+        if count == 0 {
+            let keyspaces = name_keyspaces(&self.keyspaces);
+            return write!(
+                f,
+                "{keyspaces} cannot move without {down}, which may have writes at local-quorum that nobody else has: start what is down. If it is lost for good, `dunlin recover` says how to go on"
+            );
+        }
         let partitions = match count {
             1 => "1 partition of",
             _ => &format!("{count} partitions of"),

@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
-use dunlin_protocol::{Consistency, NodeId, Topology};
+use dunlin_protocol::{Consistency, NodeId, Status, Topology};
 use tokio::task::JoinSet;
 
 use super::Core;
+use crate::error::Error;
 use crate::route::Route;
 
 /// A node is in the client's region for certain if its round trip is shorter. And another region
@@ -51,6 +52,22 @@ impl Core {
 
     pub(crate) fn set_region(&self, region: &str) {
         region.clone_into(&mut self.nearness().own);
+    }
+
+    /// Fails if a level needs a node of the client's region, and that has none any more.
+    pub(crate) fn check_region(&self, consistency: Option<Consistency>) -> Result<(), Error> {
+        if !consistency.is_some_and(Consistency::is_local) {
+            return Ok(());
+        }
+        let (topology, nearness) = (self.topology(), self.nearness());
+        if topology.members.iter().any(|it| it.region == nearness.own) {
+            return Ok(());
+        }
+        let message = format!(
+            "no node is in this client's region {:?} any more: set another one",
+            nearness.own
+        );
+        Err(Error::refused(Status::InvalidLevel, message))
     }
 
     /// Finds the nearest region, if the contact point is far away. A nearer node connects in less

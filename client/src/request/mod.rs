@@ -107,6 +107,7 @@ impl Draft {
             return Err(mistake);
         }
         let key = Key::new(self.key.clone())?;
+        self.client.core.check_region(self.level)?;
         let keyspace = match self.keyspace {
             Some(keyspace) => keyspace,
             None => {

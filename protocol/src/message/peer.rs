@@ -34,8 +34,9 @@ pub struct RegisterCall {
 
 /// A chunk for all replicas of a far region (docs/protocol.md 2.9).
 ///
-/// It stands for a [`PeerRequest::Register`] to each of them, and gets a reply for each. That of the
-/// receiver has the id of the frame. [`Status::Unavailable`] means that a replica did not answer.
+/// It stands for a [`PeerRequest::Register`] to each of them, and gets a reply for each. That of
+/// the receiver has the id of the frame. [`Status::Unavailable`] means that a replica did not
+/// answer.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Relay {
     /// The write of the chunk.

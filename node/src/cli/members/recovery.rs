@@ -50,7 +50,7 @@ pub(crate) async fn recover(
         let is_there = |node| !found.gone.contains(&node);
         let losses = Losses::with_only(&found.topology, is_there);
         let obstacles = Obstacles::of(&found.topology, is_there);
-        if losses.are_none() && obstacles.drops.is_empty() && found.damaged.is_empty() {
+        if losses.are_none() && obstacles.shortages.is_empty() && obstacles.drops.is_empty() && found.damaged.is_empty() {
             let mut line = "every partition has a majority: nothing has to be recovered".to_owned();
             if !found.gone.is_empty() {
                 let down = NodeList(&found.gone);
@@ -115,6 +115,14 @@ fn report_nodes(losses: &Losses, obstacles: &Obstacles, gone: &BTreeSet<NodeId>)
     for shortage in &obstacles.shortages {
         let (partitions, keyspaces) =
             (of(shortage.partitions), name_keyspaces(&shortage.keyspaces));
+        if shortage.stranded > 0 {
+            lines.push(format!(
+                "Writes at local-quorum to {keyspaces} are lost if only these nodes have them"
+            ));
+        }
+        if shortage.partitions == 0 {
+            continue;
+        }
         let risk = match shortage.at_risk {
             0 => ". The replicas that are left have all that a quorum confirmed",
             _ => "",

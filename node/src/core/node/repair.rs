@@ -50,10 +50,9 @@ impl Node {
     /// holds every write that was acknowledged before them, at a quorum and at any level, or
     /// something newer. Each is `None` while the node knows no such time.
     pub fn watermarks(&self, unit: Unit) -> (Option<Tick>, Option<Tick>) {
-        self.machines
-            .jobs
-            .catch_up
-            .watermarks(unit)
-            .unwrap_or_default()
+        // A node that has left forgets its data and stops, and tells its jobs nothing any more.
+        let is_member = self.placement().topology().member(self.id).is_some();
+        let watermarks = self.machines.jobs.catch_up.watermarks(unit);
+        watermarks.filter(|_| is_member).unwrap_or_default()
     }
 }

@@ -85,7 +85,7 @@ impl Reconfigurer {
             self.wanted.push_back(change.into());
             self.next_change(cx);
         }
-        if let Some(chore) = self.soundness().do_without(cx.placement, now) {
+        if let Some(chore) = self.soundness().do_without(topology, now) {
             self.want_chore(chore, cx);
         }
     }

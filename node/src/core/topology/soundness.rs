@@ -4,7 +4,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use dunlin_membership::Placement;
 use dunlin_membership::{Chore, can_do_without};
 use dunlin_protocol::Serial;
 use dunlin_protocol::{Moving, NodeId, PartitionId, Replicas, Tick, Topology};
@@ -159,10 +158,9 @@ impl Soundness {
     }
 
     /// Returns the chore that gives partitions a quorum again which lack it only because members
-    /// that leave are down, if there are any. Where regions confirm writes by themselves, it also
-    /// frees the copies that would wait for such members for ever.
-    pub(super) fn do_without(&self, placement: &Placement, now: Tick) -> Option<Chore> {
-        let topology = placement.topology();
+    /// that leave are down, if there are any. Where regions confirm writes by themselves, half of
+    /// the replicas may lack some, and only an operator can give members up.
+    pub(super) fn do_without(&self, topology: &Topology, now: Tick) -> Option<Chore> {
         let leaving = topology.members.iter().filter(|member| member.is_leaving);
         let mut gone: Vec<NodeId> = leaving.map(|member| member.id).collect();
         gone.retain(|node| self.has_been(*node, false, GONE_AFTER, now));
@@ -170,7 +168,8 @@ impl Soundness {
             return None;
         }
         let mut partitions = Vec::new();
-        for (assignment, of) in (0..).zip(&topology.assignments) {
+        let assignments = (0..).zip(&topology.assignments);
+        for (assignment, of) in assignments.filter(|(_, it)| it.replication.serial != Serial::Off) {
             for (partition, replicas) in topology.partitioning.all().zip(&of.partitions) {
                 let moving = Moving {
                     assignment,
@@ -181,14 +180,9 @@ impl Soundness {
                     self.has_been(node, true, REPORTED_WITHIN, now)
                         && !self.is_damaged(node, moving, replicas)
                 };
-                let lacks_sources = || {
-                    let list = placement.list_of(replicas);
-                    let left = (0..list.nodes.len()).filter(|it| !gone.contains(&list.nodes[*it]));
-                    !list.quorums.of_old(true).is_quorum(left.collect())
-                };
-                let is_stuck = !replicas.has_quorum(|node| !gone.contains(&node))
-                    || of.replication.serial == Serial::Off && lacks_sources();
-                if is_stuck && can_do_without(replicas, &gone, is_there) {
+                if !replicas.has_quorum(|node| !gone.contains(&node))
+                    && can_do_without(replicas, &gone, is_there)
+                {
                     partitions.push(moving);
                 }
             }

@@ -404,3 +404,26 @@ fn catch_up_slows_down_while_clients_are_at_work() {
     let (alone, beside) = (listed_in_a_second(false), listed_in_a_second(true));
     assert!(beside > 0 && beside * 2 < alone, "{beside} and {alone}");
 }
+
+#[test]
+fn node_that_has_left_claims_no_watermark() {
+    let mut net = Net::replicated(4, 4, |_| {});
+    upgrade(&mut net);
+    net.pass_seconds(4);
+    let unit = dunlin_protocol::message::Unit {
+        keyspace: KeyspaceId::DEFAULT,
+        partition: net.partition("k"),
+    };
+    assert!(net.nodes[3].watermarks(unit).0.is_some());
+    net.decide(0, dunlin_protocol::Change::Leave(NodeId(4)));
+    net.settle(0);
+    net.pass_seconds(2);
+    assert!(
+        net.nodes[3]
+            .placement()
+            .topology()
+            .member(NodeId(4))
+            .is_none()
+    );
+    assert_eq!(net.nodes[3].watermarks(unit), (None, None));
+}

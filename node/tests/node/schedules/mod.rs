@@ -26,6 +26,7 @@ mod oceans;
 mod plain;
 mod promises;
 mod recovery;
+mod regions;
 mod scans;
 mod slow;
 mod unused_chunks;

@@ -13,6 +13,7 @@ mod steps;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use dunlin_protocol::Stamp;
 use dunlin_protocol::{
     Change, Key, KeyspaceId, Mark, Moving, NodeId, Outcome, PreferenceList, Quorums, Tick, Topology,
 };
@@ -85,6 +86,8 @@ struct Transfer {
     busy_since: Option<Tick>,
     /// Since when chunks of a large value have been missing.
     lacking_since: Option<Tick>,
+    /// The keys that were settled, with their versions, until this replica has committed these.
+    settled: BTreeMap<Key, Stamp>,
 }
 
 /// A request that waits for its answer.
@@ -286,6 +289,7 @@ impl Transfers {
                 timer: cx.now.tick + REPLY_TIMEOUT,
                 busy_since: None,
                 lacking_since: None,
+                settled: BTreeMap::new(),
             };
             self.begin_keyspace(&mut flight, cx);
             cx.dispatch.set_timer(flight.timer, number);
@@ -298,6 +302,7 @@ impl Transfers {
     fn begin_keyspace(&self, flight: &mut Transfer, cx: &Context<'_>) {
         let (keyspace, partition) = (flight.keyspace(), flight.moving.partition);
         let has_any = || cx.replica.has_any(keyspace, partition);
+        flight.settled.clear();
         let own = flight.list.number_of(cx.me);
         let own = own.filter(|own| flight.old.all().contains(*own) || has_any());
         let copy = PartitionCopy::new(flight.old, own);

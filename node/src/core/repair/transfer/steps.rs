@@ -1,5 +1,6 @@
 //! The steps of one copy: requests, answers and timeouts.
 
+use dunlin_storage::KeyRef;
 use std::time::Duration;
 
 use dunlin_protocol::message::{PeerRequest, RegisterCall, ReplicaScan};
@@ -214,6 +215,24 @@ impl Transfers {
             }
             // The others of the partition need not wait for it.
             return self.pause_copy(number, CopyEffect::Settle { key, len: 0 }, cx);
+        }
+        if flight.list.quorums.spans_regions() {
+            // A quorum has the record now. Local reads need it at this replica, and not as a pending.
+            let version = *flight.settled.entry(key.clone()).or_insert(outcome.version);
+            let place = KeyRef {
+                partition: flight.moving.partition,
+                keyspace: flight.keyspace(),
+                key: key.as_bytes(),
+            };
+            let own = cx
+                .replica
+                .store()
+                .try_entry(place, None)
+                .map(|it| it.register);
+            if !own.is_ok_and(|it| !it.ballot.is_zero() && it.head().version >= version) {
+                return self.pause_copy(number, CopyEffect::Settle { key, len: 0 }, cx);
+            }
+            flight.settled.remove(&key);
         }
         Mark::SettledForCopy.meet();
         flight.copy.take_settled(&key);
