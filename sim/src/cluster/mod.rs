@@ -64,6 +64,9 @@ pub struct Cluster {
     nodes: usize,
     replicas: Option<u8>,
     regions: Option<Regions>,
+    /// The founder that has the weight 0.
+    weightless: Option<usize>,
+    is_steady: bool,
     seeds: Range<u64>,
     faults: Faults,
     limit: Duration,
@@ -88,6 +91,8 @@ impl Cluster {
             nodes,
             replicas: None,
             regions: None,
+            weightless: None,
+            is_steady: false,
             seeds: 0..10,
             faults: Faults::none(),
             limit: USUAL_LIMIT,
@@ -111,7 +116,8 @@ impl Cluster {
     }
 
     /// Spreads the nodes and the clients over regions of AWS or Google Cloud, such as `eu-west-1`,
-    /// in turn. Packets take as long as between these regions.
+    /// in turn. Packets take as long as between these regions. [`Net::client_in`] places a client
+    /// in a region of your choice.
     ///
     /// # Panics
     /// If a region is not known. The message names the known ones.
@@ -122,6 +128,15 @@ impl Cluster {
             Ok(regions) => self.regions = Some(regions),
             Err(error) => panic!("{error}"),
         }
+        self
+    }
+
+    /// Makes the times steady, for measuring latencies. Packets take on average as long as their
+    /// distance says, a sync takes 1 ms, and no read waits for the disk.
+    ///
+    /// Otherwise the seed decides these times, and each packet takes at least 1 ms.
+    pub fn steady(mut self) -> Self {
+        self.is_steady = true;
         self
     }
 
@@ -154,6 +169,12 @@ impl Cluster {
         self
     }
 
+    /// Gives a founder the weight 0, for Dunlin's own trial.
+    pub(crate) fn weightless(mut self, node: Option<usize>) -> Self {
+        self.weightless = node;
+        self
+    }
+
     /// Sets whether to print every event to stderr.
     pub(crate) fn verbose(mut self, is_verbose: bool) -> Self {
         self.is_verbose = is_verbose;
@@ -172,6 +193,8 @@ impl Cluster {
             founders: self.nodes,
             settings,
             regions: self.regions.clone(),
+            weightless: self.weightless,
+            is_steady: self.is_steady,
             medium: Medium::Own,
             verbose: self.is_verbose,
         }

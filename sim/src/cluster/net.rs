@@ -47,6 +47,35 @@ impl Net {
         self.world.connect(adjust).await
     }
 
+    /// Connects a client that is in one of the cluster's [regions](super::Cluster::regions). The
+    /// local levels mean this region for it, and it is cut off with the region.
+    ///
+    /// # Errors
+    /// Fails like [`client`](Self::client).
+    ///
+    /// # Panics
+    /// If no node is in this region, like all methods that take one.
+    pub async fn client_in(&self, region: &str) -> Result<Client, ConnectError> {
+        self.client_in_with(region, |_| ()).await
+    }
+
+    /// Connects a client in a region. `adjust` may change its options.
+    ///
+    /// # Errors
+    /// Fails like [`client`](Self::client).
+    pub async fn client_in_with(
+        &self,
+        region: &str,
+        adjust: impl FnOnce(&mut Options),
+    ) -> Result<Client, ConnectError> {
+        self.world.connect_in(region, adjust).await
+    }
+
+    /// Returns the numbers of the nodes in a region.
+    pub fn nodes_in(&self, region: &str) -> Vec<usize> {
+        self.world.nodes_in(region)
+    }
+
     /// Runs `count` tasks at the same time. Each gets its number, from 0. A task is a future, or a
     /// request of a client.
     ///
@@ -92,6 +121,34 @@ impl Net {
     pub fn resume(&self, node: usize) {
         self.world.machine(node).resume(None);
         self.world.end_by_hand(&Kind::Pause { node });
+    }
+
+    /// Cuts a region off. Its nodes and clients reach only each other.
+    pub fn cut_off(&self, region: &str) {
+        self.world.hold(Fault::cut_off(region));
+    }
+
+    /// Lets a region that is cut off reach the others again.
+    pub fn reconnect(&self, region: &str) {
+        self.world.release(&Fault::cut_off(region).kind);
+    }
+
+    /// Crashes all nodes of a region. Its clients go on.
+    pub fn crash_region(&self, region: &str) {
+        self.world.hold(Fault::crash_region(region));
+    }
+
+    /// Starts the nodes of a region that has crashed.
+    pub fn restart_region(&self, region: &str) {
+        self.world.release(&Fault::crash_region(region).kind);
+    }
+
+    /// Loses the nodes of a region for good, with their disks, and gives them up as an operator
+    /// would. Returns once they have left the cluster. Writes that only they had are lost.
+    ///
+    /// This waits for as long as faults keep the other nodes from going on.
+    pub async fn lose_region(&self, region: &str) {
+        self.world.lose_region(region).await;
     }
 
     /// Adds a fault. Its times count from now.

@@ -1,9 +1,7 @@
 //! Turns what happened in a world into a [`Timeline`] for people.
 
-use std::ops::RangeInclusive;
-
 use dunlin_client::{
-    Action, Bound, Condition, Edit, Expiry, Level, Mutation, Outcome, ScanRequest, Status,
+    Action, Bound, Condition, Consistency, Edit, Expiry, Mutation, Outcome, ScanRequest, Status,
 };
 use dunlin_protocol::{Content, Tick};
 
@@ -24,11 +22,11 @@ pub(crate) fn tell(world: &World) -> Timeline {
         began: seen.began.since(start),
         client: Site::Client(seen.client).to_string(),
         key: match &seen.asked {
-            Asked::Operation(operation) => shown(operation.key.as_bytes()),
+            Asked::Operation(operation, _) => shown(operation.key.as_bytes()),
             Asked::Page(_) => String::new(),
         },
         asked: match &seen.asked {
-            Asked::Operation(operation) => asked(&operation.action, operation.level),
+            Asked::Operation(operation, level) => asked(&operation.action, *level),
             Asked::Page(scan) => asked_for_page(scan),
         },
         fate: fate(&seen),
@@ -41,7 +39,7 @@ pub(crate) fn tell(world: &World) -> Timeline {
         began: played.began.since(start),
         ended: played.ended.map(|at: Tick| at.since(start)),
         what: played.fault.kind.to_string(),
-        lanes: lanes(&played.fault.kind, nodes.clone()),
+        lanes: lanes(&played.fault.kind, world),
     });
     let notes = world.notes().into_iter().map(|(at, text)| Note {
         at: at.since(start),
@@ -49,7 +47,7 @@ pub(crate) fn tell(world: &World) -> Timeline {
     });
     Timeline {
         length: world.ended_at().since(start),
-        nodes: nodes.clone().map(|n| Site::Node(n).to_string()).collect(),
+        nodes: nodes.map(|n| Site::Node(n).to_string()).collect(),
         clients: clients.map(|c| Site::Client(c).to_string()).collect(),
         operations: world.witness.seen().into_iter().map(operation).collect(),
         faults: troubles.collect(),
@@ -71,7 +69,7 @@ fn quoted(bytes: &[u8]) -> String {
 }
 
 /// Says what a client asked for.
-fn asked(action: &Action, level: Option<Level>) -> String {
+fn asked(action: &Action, level: Option<Consistency>) -> String {
     let what = match action {
         Action::Read { value: true } => "get".to_owned(),
         Action::Read { value: false } => "get the version".to_owned(),
@@ -186,7 +184,7 @@ fn answered_operation(outcome: &Outcome) -> String {
 }
 
 fn fate(seen: &Seen) -> Fate {
-    let is_write = matches!(&seen.asked, Asked::Operation(asked) if asked.action.is_write());
+    let is_write = matches!(&seen.asked, Asked::Operation(asked, _) if asked.action.is_write());
     match &seen.ended {
         None => Fate::Unfinished,
         Some((_, Told::Page(Ok(_)))) => Fate::Done,
@@ -200,9 +198,12 @@ fn fate(seen: &Seen) -> Fate {
 }
 
 /// Returns the names of the sites that a fault concerns.
-fn lanes(kind: &Kind, nodes: RangeInclusive<usize>) -> Vec<String> {
-    let named = kind.sites();
+fn lanes(kind: &Kind, world: &World) -> Vec<String> {
+    let mut named = kind.sites();
+    let in_regions = kind.regions().iter().flat_map(|it| world.nodes_in(it));
+    named.extend(in_regions.map(Site::Node));
     if named.is_empty() {
+        let nodes = 1..=world.machines.len();
         return nodes.map(|node| Site::Node(node).to_string()).collect();
     }
     named.iter().map(Site::to_string).collect()

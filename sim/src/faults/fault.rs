@@ -111,16 +111,50 @@ pub enum Kind {
         /// Number of the node.
         node: usize,
     },
+    /// No packet leaves or enters a region. Its nodes and clients still reach each other.
+    #[non_exhaustive]
+    CutOffRegion {
+        /// Name of the region.
+        region: String,
+    },
+    /// No packet passes between two regions. Both still reach the others.
+    #[non_exhaustive]
+    CutLink {
+        /// Names of the regions.
+        regions: [String; 2],
+    },
+    /// All nodes of a region crash, and start again when the fault ends.
+    #[non_exhaustive]
+    CrashRegion {
+        /// Name of the region.
+        region: String,
+    },
 }
 
 impl Kind {
-    /// Returns the nodes and clients that the fault names. Empty if it concerns all of them.
+    /// Returns the regions that the fault names.
+    pub(crate) fn regions(&self) -> &[String] {
+        match self {
+            Self::CutOffRegion { region } | Self::CrashRegion { region } => {
+                std::slice::from_ref(region)
+            }
+            Self::CutLink { regions } => regions,
+            _ => &[],
+        }
+    }
+
+    /// Returns the nodes and clients that the fault names. Empty if it concerns all of them, or
+    /// whole regions.
     pub(crate) fn sites(&self) -> Vec<Site> {
         match self {
             Self::Partition { one } | Self::OneWay { from: one } => one.clone(),
             Self::SlowNetwork { site, .. } => site.iter().copied().collect(),
             Self::BadLinks { node, others, .. } => [&[Site::Node(*node)], &others[..]].concat(),
-            Self::Noise { .. } | Self::CrashAfter { .. } => Vec::new(),
+            Self::Noise { .. }
+            | Self::CrashAfter { .. }
+            | Self::CutOffRegion { .. }
+            | Self::CutLink { .. }
+            | Self::CrashRegion { .. } => Vec::new(),
             Self::Crash { node }
             | Self::Pause { node }
             | Self::Clock { node, .. }
@@ -141,7 +175,11 @@ impl Kind {
                 *node = other(*node);
                 others.as_mut_slice()
             }
-            Self::Noise { .. } | Self::CrashAfter { .. } => return,
+            Self::Noise { .. }
+            | Self::CrashAfter { .. }
+            | Self::CutOffRegion { .. }
+            | Self::CutLink { .. }
+            | Self::CrashRegion { .. } => return,
             Self::Crash { node }
             | Self::Pause { node }
             | Self::Clock { node, .. }
@@ -225,6 +263,24 @@ impl Fault {
     pub fn one_way(nodes: impl IntoIterator<Item = usize>) -> Self {
         let from = nodes.into_iter().map(Site::Node).collect();
         Self::new(Kind::OneWay { from })
+    }
+
+    /// The nodes and clients of a region reach only each other.
+    pub fn cut_off(region: &str) -> Self {
+        let region = region.to_owned();
+        Self::new(Kind::CutOffRegion { region })
+    }
+
+    /// No packet passes between two regions. Both still reach the others.
+    pub fn cut_link(one: &str, other: &str) -> Self {
+        let regions = [one, other].map(str::to_owned);
+        Self::new(Kind::CutLink { regions })
+    }
+
+    /// All nodes of a region crash, and start again at the end. Its clients go on.
+    pub fn crash_region(region: &str) -> Self {
+        let region = region.to_owned();
+        Self::new(Kind::CrashRegion { region })
     }
 
     /// Single packets are lost, doubled, damaged or overtaken.

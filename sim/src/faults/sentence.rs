@@ -90,6 +90,11 @@ impl fmt::Display for Kind {
             Self::FailingDisk { node } => write!(f, "a sync of node {node}'s disk fails"),
             Self::FullDisk { node } => write!(f, "the disk of node {node} is full"),
             Self::Rot { node } => write!(f, "a bit flips on the disk of node {node}"),
+            Self::CutOffRegion { region } => write!(f, "the region {region} is cut off"),
+            Self::CutLink {
+                regions: [one, other],
+            } => write!(f, "the link between {one} and {other} is cut"),
+            Self::CrashRegion { region } => write!(f, "all nodes in {region} have crashed"),
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use dunlin_client::Consistency;
 use tokio::time::Instant;
 
 use crate::timeline::{Fate, Operation};
@@ -48,6 +49,9 @@ pub enum Ending {
 pub struct Call {
     pub client: Arc<str>,
     pub session: usize,
+    /// The client's region and the call's level, if the test has named them.
+    pub region: Option<Arc<str>>,
+    pub level: Option<Consistency>,
     pub key: Arc<str>,
     pub action: Action,
     pub ending: Ending,
@@ -186,7 +190,7 @@ impl Record {
     }
 
     fn asked(&self, call: &Call) -> String {
-        match call.action {
+        let asked = match call.action {
             Action::Read => "read".to_owned(),
             Action::Write(value) => format!("write {}", self.text(Some(value))),
             Action::Delete => "delete".to_owned(),
@@ -194,6 +198,10 @@ impl Record {
                 format!("change {} to {}", self.text(expected), self.text(new))
             }
             Action::Increment(by) => format!("add {by}"),
+        };
+        match call.level {
+            Some(level) => format!("{asked} at level {level}"),
+            None => asked,
         }
     }
 

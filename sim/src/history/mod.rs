@@ -24,8 +24,11 @@
 //! **Time.** Calls are ordered by an internal counter, which works on virtual and on real time.
 //! Begin a call before the request is sent, and end it after the answer has come.
 //!
-//! This history has no levels and no versions, because an application's users see neither. The
-//! checker of Dunlin's own trial needs both, so it has a history of its own.
+//! **Levels.** A call may name [its level](Pending::at), and a session [its
+//! region](Session::in_region). Only [`LevelsHold`](crate::invariants::LevelsHold) needs them.
+//!
+//! This history has no versions, because an application's users see none. The checker of Dunlin's
+//! own trial needs them, so it has a history of its own.
 
 mod call;
 mod session;

@@ -4,6 +4,7 @@ use std::fmt;
 use std::marker::PhantomData;
 use std::sync::Arc;
 
+use dunlin_client::Consistency;
 use tokio::time::Instant;
 
 use super::{Action, Call, Ending, History, Value};
@@ -13,6 +14,7 @@ pub struct Session<V> {
     history: History<V>,
     client: Arc<str>,
     number: usize,
+    region: Option<Arc<str>>,
 }
 
 /// A call that has begun. Its methods say how it ended. If it is dropped, the outcome is unknown.
@@ -61,6 +63,16 @@ impl<V: Value> Session<V> {
             history,
             client,
             number,
+            region: None,
+        }
+    }
+
+    /// Returns the same session in a region, for [`LevelsHold`](crate::invariants::LevelsHold).
+    #[must_use]
+    pub fn in_region(&self, region: &str) -> Self {
+        Self {
+            region: Some(region.into()),
+            ..self.clone()
         }
     }
 
@@ -110,6 +122,8 @@ impl<V: Value> Session<V> {
         let call = Call {
             client: self.client.clone(),
             session: self.number,
+            region: self.region.clone(),
+            level: None,
             key,
             action,
             ending: Ending::Unknown,
@@ -128,6 +142,12 @@ impl<V: Value> Session<V> {
 }
 
 impl<V: Value, Kind> Pending<V, Kind> {
+    /// Notes the level of the call, for [`LevelsHold`](crate::invariants::LevelsHold).
+    pub fn at(self, level: impl Into<Consistency>) -> Self {
+        self.history.lock().calls[self.place].level = Some(level.into());
+        self
+    }
+
     /// The call did not take effect, and never will.
     pub fn failed(self) {
         self.end(Ending::Failed);
@@ -202,6 +222,7 @@ impl<V> Clone for Session<V> {
             history: self.history.clone(),
             client: self.client.clone(),
             number: self.number,
+            region: self.region.clone(),
         }
     }
 }

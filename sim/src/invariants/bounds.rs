@@ -44,7 +44,8 @@ impl<G: Ord> Bounds<G> {
         Self::new(record, group, since)
     }
 
-    fn new<'a>(
+    /// Bounds from the calls for which `since` gives a time.
+    pub(super) fn new<'a>(
         record: &'a Record,
         group: impl Fn(&'a Call) -> G,
         since: impl Fn(&Call) -> Option<u64>,

@@ -14,6 +14,7 @@
 //! | [`NoLostWrite`] | "You said that it was saved." |
 //! | [`AtMostOnce`] | "I was charged twice." |
 //! | [`Convergence`] | "My colleague still sees something else." |
+//! | [`LevelsHold`] | "It may be ten seconds old, but not a minute." |
 //!
 //! A value is **older** than another one if its write had ended before the write of the other one
 //! began. Only this order counts, because users see no other. A store that orders writes by clocks
@@ -24,6 +25,7 @@ mod at_most_once;
 mod bounds;
 mod causes;
 mod convergence;
+mod levels_hold;
 mod linearizable;
 mod monotonic_reads;
 mod monotonic_writes;
@@ -40,6 +42,7 @@ use crate::history::{History, Record, Value};
 
 pub use at_most_once::AtMostOnce;
 pub use convergence::Convergence;
+pub use levels_hold::LevelsHold;
 pub use linearizable::Linearizable;
 pub use monotonic_reads::MonotonicReads;
 pub use monotonic_writes::MonotonicWrites;

@@ -11,6 +11,9 @@ use crate::random::Random;
 /// The newest segments of a disk are written to, or made ahead of use. Bits do not rot there.
 const SEGMENTS_IN_USE: usize = 4;
 
+/// The duration of a write with its sync, in measurements.
+const STEADY_WRITE: Duration = Duration::from_millis(1);
+
 /// What a node runs on: a disk that keeps its contents when the node ends, and a clock.
 pub(crate) struct Hardware {
     disk: MemoryDisk,
@@ -20,6 +23,8 @@ pub(crate) struct Hardware {
     pub(crate) random: Random,
     /// The usual duration of a write with its sync.
     write_time: Duration,
+    /// Whether every write takes [`STEADY_WRITE`].
+    is_steady: bool,
     /// By how much present faults slow each access. The slowest one counts.
     slowdowns: BTreeMap<usize, Duration>,
     /// The present faults that keep the disk full.
@@ -34,6 +39,7 @@ impl Hardware {
             copies_on_write: false,
             clock: WallClock::new(&mut random),
             write_time: random.duration(Duration::from_micros(50), Duration::from_millis(4)),
+            is_steady: false,
             slowdowns: BTreeMap::new(),
             fillers: BTreeSet::new(),
             random,
@@ -44,6 +50,12 @@ impl Hardware {
     pub(crate) fn set_cold(&self, random: &mut Random) {
         let percent = random.weighted(&[(1, 0), (1, 10), (2, 50), (2, 100)]);
         self.disk.set_cold(percent, random.next());
+    }
+
+    /// Lets every write take the same time, and every read come from the page cache.
+    pub(crate) fn make_steady(&mut self) {
+        self.is_steady = true;
+        self.disk.set_cold(0, 0);
     }
 
     /// Sets whether the file system copies on write.
@@ -59,7 +71,10 @@ impl Hardware {
     /// Draws the duration of one write.
     pub(crate) fn write_time(&mut self) -> Duration {
         let slowdown = self.slowdowns.values().max().copied().unwrap_or_default();
-        self.write_time.mul_f64(0.5 + self.random.fraction()) + slowdown
+        match self.is_steady {
+            true => STEADY_WRITE + slowdown,
+            false => self.write_time.mul_f64(0.5 + self.random.fraction()) + slowdown,
+        }
     }
 
     // ---- faults

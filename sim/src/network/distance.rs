@@ -11,6 +11,8 @@ use crate::site::Site;
 #[derive(Debug)]
 pub(super) struct Distances {
     regions: Option<Regions>,
+    /// The clients that were placed in a region, each with the number of a node there.
+    placed: BTreeMap<Site, usize>,
     known: BTreeMap<(Site, Site), Duration>,
     /// Greatest latency within a data centre, in microseconds.
     spread: u64,
@@ -29,10 +31,27 @@ impl Distances {
         };
         Self {
             regions,
+            placed: BTreeMap::new(),
             known: BTreeMap::new(),
             spread,
             random,
         }
+    }
+
+    /// Puts a client into the region of a node. Call it before the client sends anything.
+    pub(super) fn place(&mut self, client: Site, node: usize) {
+        self.placed.insert(client, node);
+    }
+
+    /// Returns the region of a site, if the cluster has regions.
+    pub(super) fn region_of(&self, site: Site) -> Option<&str> {
+        Some(self.regions.as_ref()?.name_of(self.turn_of(site)))
+    }
+
+    /// Returns the number by which a site gets its region.
+    fn turn_of(&self, site: Site) -> usize {
+        let (Site::Node(number) | Site::Client(number)) = site;
+        self.placed.get(&site).copied().unwrap_or(number)
     }
 
     pub(super) fn between(&mut self, from: Site, to: Site) -> Duration {
@@ -45,10 +64,7 @@ impl Distances {
         let farthest = NEAREST + Duration::from_micros(self.spread);
         let mut distance = self.random.fork("pair", number).duration(NEAREST, farthest);
         if let Some(regions) = &self.regions {
-            let number = |site| match site {
-                Site::Node(number) | Site::Client(number) => number,
-            };
-            distance += regions.one_way(number(from), number(to));
+            distance += regions.one_way(self.turn_of(from), self.turn_of(to));
         }
         self.known.insert(pair, distance);
         distance

@@ -33,6 +33,8 @@ pub(crate) enum Effect {
     /// Packets from these sites do not reach the others. With `both`, packets from the others do
     /// not reach these sites either.
     Cut { one: Vec<Site>, both: bool },
+    /// No packet passes between a region and another one, or all others.
+    Border { one: String, other: Option<String> },
     /// Things happen to single packets.
     Noise(Noise),
     /// Packets take longer: those from and to a site, or all.
@@ -63,8 +65,15 @@ impl Effect {
         }
     }
 
-    fn blocks(&self, from: Site, to: Site) -> bool {
+    fn blocks(&self, from: Site, to: Site, distances: &Distances) -> bool {
         match self {
+            Self::Border { one, other } => {
+                let [from, to] = [from, to].map(|site| distances.region_of(site));
+                let crosses = |near, far| {
+                    near == Some(one.as_str()) && (other.is_none() || far == other.as_deref())
+                };
+                from != to && (crosses(from, to) || crosses(to, from))
+            }
             Self::Cut { one, both } => match (one.contains(&from), one.contains(&to)) {
                 (true, false) => true,
                 (false, true) => *both,
@@ -99,6 +108,7 @@ impl SharedNetwork {
             sites: BTreeMap::new(),
             last: BTreeMap::new(),
             numbered: 0,
+            is_steady: false,
             trace,
         };
         Self(Arc::new(Mutex::new(network)))
@@ -127,12 +137,24 @@ pub(crate) struct Network {
     last: BTreeMap<(Site, Site), Tick>,
     /// Number of packets so far.
     numbered: u64,
+    /// Whether packets take on average as long as their distance says, for measurements.
+    pub(crate) is_steady: bool,
     pub(crate) trace: Trace,
 }
 
 impl Network {
     pub(crate) fn traffic(&self) -> Traffic {
         self.traffic
+    }
+
+    /// Puts a client into the region of a node. Call it before the client sends anything.
+    pub(crate) fn place(&mut self, client: Site, node: usize) {
+        self.distances.place(client, node);
+    }
+
+    /// Returns the region of a site, if the cluster has regions.
+    pub(crate) fn region_of(&self, site: Site) -> Option<&str> {
+        self.distances.region_of(site)
     }
 
     /// Returns how many packets and operations a fault hit.
@@ -282,7 +304,7 @@ impl Network {
         let blocks = |(fault, effect): &(usize, Effect)| {
             let link = effect.on_link(from, to);
             let is_lost = link.is_some_and(|(loss, _)| self.random.chance(loss));
-            (is_lost || effect.blocks(from, to)).then_some(*fault)
+            (is_lost || effect.blocks(from, to, &self.distances)).then_some(*fault)
         };
         if let Some(fault) = self.effects.iter().find_map(blocks) {
             self.hit(fault, 1);
@@ -306,7 +328,13 @@ impl Network {
     /// Draws how long a packet takes.
     fn latency(&mut self, from: Site, to: Site) -> Duration {
         let usual = self.distances.between(from, to);
-        let mut latency = usual.mul_f64(0.9 + 0.3 * self.random.fraction());
+        let chance = self.random.fraction();
+        let mut latency = match self.is_steady {
+            // Timers round up to a millisecond, which is longer than a hop within a region.
+            // Rounding at random keeps the mean.
+            true => Duration::from_millis((usual.as_secs_f64() * 1e3 + chance) as u64),
+            false => usual.mul_f64(0.9 + 0.3 * chance),
+        };
         for i in 0..self.effects.len() {
             let (fault, effect) = &self.effects[i];
             if let Some(by) = effect.delay(from, to) {

@@ -73,6 +73,7 @@ impl World {
         let by = Member {
             id: NodeId(0),
             data,
+            region: self.region_of(place + 1),
             zone: format!("z{}", place + 1),
             ..founders_at(&[self.addresses[place]]).members.remove(0)
         };

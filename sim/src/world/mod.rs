@@ -5,6 +5,7 @@
 
 mod client;
 mod members;
+mod regions;
 pub(crate) mod trouble;
 pub(crate) mod witness;
 
@@ -35,6 +36,9 @@ use crate::network::socket::Medium;
 use crate::random::Random;
 use crate::trace::Trace;
 
+/// The region of a cluster that was given none.
+const ONLY_REGION: &str = "sim";
+
 /// Port of all nodes.
 pub(crate) const NODE_PORT: u16 = 7400;
 
@@ -53,6 +57,10 @@ pub(crate) struct Setup {
     /// The settings of each machine.
     pub(crate) settings: Vec<Settings>,
     pub(crate) regions: Option<Regions>,
+    /// The founder that has the weight 0, and so only keeps the topology.
+    pub(crate) weightless: Option<usize>,
+    /// Whether the network and the disks always take their usual time.
+    pub(crate) is_steady: bool,
     pub(crate) medium: Medium,
     /// Whether to print every event to stderr.
     pub(crate) verbose: bool,
@@ -101,12 +109,17 @@ impl World {
             founders: count,
             settings,
             regions,
+            weightless,
+            is_steady,
             medium,
             verbose,
         } = setup;
         let random = Random::new(seed);
         let clock = SimClock::start();
-        let founders = founders(&addresses[..count], regions.as_ref());
+        let mut founders = founders(&addresses[..count], regions.as_ref());
+        if let Some(node) = weightless {
+            founders.members[node - 1].weight = 0;
+        }
         let topology = founders
             .draft(settings[0].replicas)
             .expect("the founders of a simulation are well-formed");
@@ -132,9 +145,14 @@ impl World {
                 hunted: hunted.clone(),
             }))
         };
+        let machines: Vec<_> = settings.into_iter().enumerate().map(machine).collect();
+        if is_steady {
+            network.lock().is_steady = true;
+            machines.iter().for_each(|it| it.hardware().make_steady());
+        }
         Rc::new(Self {
             clock,
-            machines: settings.into_iter().enumerate().map(machine).collect(),
+            machines,
             addresses,
             network,
             founders,
@@ -262,7 +280,7 @@ fn founders(addresses: &[SocketAddr], regions: Option<&Regions>) -> Founders {
         id: NodeId(i as u64 + 1),
         address: address.to_string(),
         region: regions
-            .map_or("sim", |regions| regions.name_of(i + 1))
+            .map_or(ONLY_REGION, |regions| regions.name_of(i + 1))
             .to_owned(),
         zone: format!("z{}", i + 1),
         host: address.ip().to_string(),

@@ -39,22 +39,10 @@ impl World {
     /// Plays a fault, whose times count from `start`. Needs a `LocalSet`.
     ///
     /// # Panics
-    /// If the fault concerns a node that the cluster does not have.
+    /// If the fault concerns a node or a region that the cluster does not have.
     pub(crate) fn play(self: &Rc<Self>, start: Tick, fault: Fault, origin: Origin) {
-        for site in fault.kind.sites() {
-            if let Site::Node(node) = site {
-                self.machine(node);
-            }
-        }
         let (begins, ends) = (start + fault.begins, start + fault.ends);
-        let mut faults = self.faults.borrow_mut();
-        let number = faults.len();
-        faults.push(Played {
-            fault,
-            began: Tick::NEVER,
-            ended: None,
-        });
-        drop(faults);
+        let number = self.plan(fault);
         let world = self.clone();
         self.spawn(async move {
             tokio::time::sleep(begins.since(world.now())).await;
@@ -65,6 +53,37 @@ impl World {
             tokio::time::sleep(ends.since(world.now())).await;
             world.end(number);
         });
+    }
+
+    /// Begins a fault at once. It lasts until it is [released](Self::release).
+    pub(crate) fn hold(&self, fault: Fault) {
+        self.begin(self.plan(fault));
+    }
+
+    /// Ends the present faults of this kind.
+    pub(crate) fn release(&self, kind: &Kind) {
+        let mut present = self.present.borrow().clone();
+        present.retain(|number| self.faults.borrow()[*number].fault.kind == *kind);
+        present.into_iter().for_each(|number| self.end(number));
+    }
+
+    /// Notes a fault that has yet to begin, and returns its number.
+    fn plan(&self, fault: Fault) -> usize {
+        for site in fault.kind.sites() {
+            if let Site::Node(node) = site {
+                self.machine(node);
+            }
+        }
+        for region in fault.kind.regions() {
+            self.nodes_in(region);
+        }
+        let mut faults = self.faults.borrow_mut();
+        faults.push(Played {
+            fault,
+            began: Tick::NEVER,
+            ended: None,
+        });
+        faults.len() - 1
     }
 
     fn spawn(&self, task: impl Future<Output = ()> + 'static) {
@@ -172,6 +191,15 @@ impl World {
                 let links = others.into_iter().map(|other| [Site::Node(node), other]);
                 links.for_each(|ends| network.add(number, Effect::Link { ends, loss, by }));
             }
+            Kind::CutOffRegion { region: one } => {
+                network.add(number, Effect::Border { one, other: None });
+            }
+            Kind::CutLink {
+                regions: [one, other],
+            } => {
+                let other = Some(other);
+                network.add(number, Effect::Border { one, other });
+            }
             Kind::CrashAfter { mark } => self.hunted.borrow_mut().push((mark, number)),
             other => {
                 // The machines use the network, too.
@@ -185,6 +213,11 @@ impl World {
         let now = self.now();
         match kind {
             Kind::Crash { node } => self.machine(*node).crash(by),
+            Kind::CrashRegion { region } => {
+                for node in self.nodes_in(region) {
+                    self.machine(node).crash(by);
+                }
+            }
             Kind::Pause { node } => {
                 self.machine(*node).pause(by);
                 self.network.lock().hit(number, 1);
@@ -217,6 +250,8 @@ impl World {
             | Kind::Noise { .. }
             | Kind::SlowNetwork { .. }
             | Kind::BadLinks { .. }
+            | Kind::CutOffRegion { .. }
+            | Kind::CutLink { .. }
             | Kind::CrashAfter { .. } => {}
         }
     }
@@ -243,6 +278,7 @@ impl World {
         }
         match kind {
             Kind::Crash { node } => self.machine(node).start(by),
+            Kind::CrashRegion { .. } => self.machines.iter().for_each(|it| it.start(by)),
             Kind::CrashAfter { .. } => {
                 let mut hunted = self.hunted.borrow_mut();
                 hunted.retain(|(_, fault)| *fault != number);
@@ -258,6 +294,8 @@ impl World {
             | Kind::Noise { .. }
             | Kind::SlowNetwork { .. }
             | Kind::BadLinks { .. }
+            | Kind::CutOffRegion { .. }
+            | Kind::CutLink { .. }
             | Kind::FailingDisk { .. }
             | Kind::Rot { .. } => {}
         }

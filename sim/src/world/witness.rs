@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use dunlin_client::{Error, Observer, OpId, Operation, Outcome, ScanRequest};
+use dunlin_client::{Consistency, Error, Observer, OpId, Operation, Outcome, ScanRequest};
 use dunlin_protocol::Tick;
 
 use crate::clock::SimClock;
@@ -21,7 +21,8 @@ pub(crate) struct Seen {
 /// What a client asked for.
 #[derive(Clone, Debug)]
 pub(crate) enum Asked {
-    Operation(Box<Operation>),
+    /// An operation, with its level if it names one.
+    Operation(Box<Operation>, Option<Consistency>),
     /// A page of a scan.
     Page(ScanRequest),
 }
@@ -103,7 +104,12 @@ impl ClientWitness {
 
 impl Observer for ClientWitness {
     fn began(&self, operation: &Operation) -> u64 {
-        self.begin(|| Asked::Operation(Box::new(operation.clone())))
+        let level = operation.level.map(Consistency::from);
+        self.begin(|| Asked::Operation(Box::new(operation.clone()), level))
+    }
+
+    fn began_at(&self, operation: &Operation, consistency: Consistency) -> u64 {
+        self.begin(|| Asked::Operation(Box::new(operation.clone()), Some(consistency)))
     }
 
     fn ended(&self, number: u64, _: OpId, outcome: &Outcome) {

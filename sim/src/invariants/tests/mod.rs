@@ -1,6 +1,7 @@
 //! Tables of right and wrong histories for each invariant.
 
 mod exhaustive;
+mod levels;
 mod random;
 
 use std::cell::Cell;
