@@ -49,6 +49,10 @@ const MAX_TRIES: u8 = 2;
 /// How often it tries on a plain key. Its replicas differ only because many writes arrive at once,
 /// and a proposer would make the key serial for that alone.
 const MAX_PLAIN_TRIES: u8 = 8;
+/// The same where a quorum spans regions. A try is then so long that most meet another write on a
+/// busy key, and more of them would use up the time that the proposer needs.
+const MAX_FAR_TRIES: u8 = 1;
+const MAX_FAR_PLAIN_TRIES: u8 = 2;
 /// How often a record is fetched for a repair.
 const MAX_REPAIR_FETCHES: u8 = 2;
 
@@ -397,10 +401,13 @@ impl Read {
     /// Starts again, or leaves the read to a proposer after the last try.
     fn try_again(&mut self, now: Tick) {
         let is_serial = self.views.iter().any(|(_, view)| view.is_serial());
-        let max_tries = if is_serial {
-            MAX_TRIES
-        } else {
-            MAX_PLAIN_TRIES
+        let target = self.candidates.target();
+        let is_far = target.quorums.spans_regions() && target.quorums.followers().is_empty();
+        let max_tries = match (is_serial, is_far && !target.is_serial_off) {
+            (true, false) => MAX_TRIES,
+            (false, false) => MAX_PLAIN_TRIES,
+            (true, true) => MAX_FAR_TRIES,
+            (false, true) => MAX_FAR_PLAIN_TRIES,
         };
         if self.try_number >= max_tries {
             Mark::ReadTurnsSerial.meet();

@@ -7,5 +7,6 @@ mod far;
 mod large;
 mod local;
 mod overlap;
+mod regions;
 mod repeat;
 mod slow_nodes;

@@ -1,0 +1,171 @@
+//! Regions: round trips by level, a region that is cut off, and one that is lost. All times are
+//! simulated.
+
+use std::time::Duration;
+
+use dunlin_client::Consistency::{Bounded, EachQuorum, LocalOne, LocalQuorum, Session};
+use dunlin_client::{Client, Consistency, Error, Level, RegionSettings, Serial, Status};
+use dunlin_sim::{Cluster, Net, Result};
+
+const REGIONS: [&str; 3] = ["eu-west-1", "us-west-1", "ap-southeast-1"];
+const EU: &str = REGIONS[0];
+const US: &str = REGIONS[1];
+/// The round trip from Ireland to California, which is the nearer one of the other regions.
+const R: Duration = Duration::from_millis(141);
+const NEAR: Duration = Duration::from_millis(10);
+const SECOND: Duration = Duration::from_secs(1);
+const QUORUM: Consistency = Consistency::Level(Level::Quorum);
+
+/// Two nodes in Ireland, two in California, and one in Singapore.
+fn cluster() -> Cluster {
+    Cluster::new(5).regions(REGIONS).steady().seeds(0..1)
+}
+
+/// Creates a keyspace with a replica on each node, and returns a client of it.
+async fn keyspace(net: &Net, client: &Client, serial: Serial) -> Result<Client> {
+    let name = serial.to_string();
+    let mut regions = RegionSettings::default().serial(serial);
+    for region in REGIONS {
+        regions = regions.replicas_in(region, net.nodes_in(region).len() as u8);
+    }
+    client.create_keyspace_in(&name, &[], &regions).await?;
+    Ok(client.in_keyspace(&name))
+}
+
+async fn timed<T>(net: &Net, request: impl IntoFuture<Output = T>) -> (T, Duration) {
+    let began = net.elapsed();
+    (request.await, net.elapsed() - began)
+}
+
+/// Returns how many times a request crosses the ocean and back.
+async fn crossings<T>(
+    net: &Net,
+    request: impl IntoFuture<Output = Result<T, Error>>,
+) -> Result<u32> {
+    let (ended, time) = timed(net, request).await;
+    ended?;
+    let crossings = time.div_duration_f64(R).round() as u32;
+    assert!(time.abs_diff(R * crossings) < NEAR, "{time:?}");
+    Ok(crossings)
+}
+
+#[test]
+fn each_level_crosses_the_ocean_as_often_as_it_must() {
+    cluster().run(async |net| {
+        let client = net.client_in(EU).await?;
+        let global = keyspace(&net, &client, Serial::Global).await?;
+        let home = keyspace(&net, &client, EU.into()).await?;
+        let off = keyspace(&net, &client, Serial::Off).await?;
+        // Nodes measure their distances, and the watermarks rise.
+        for key in 0..8 {
+            global.put(key, "warm").await?;
+        }
+        net.sleep(3 * SECOND).await;
+
+        assert_eq!(crossings(&net, global.put("key", 1)).await?, 1);
+        for (level, expected) in [
+            (LocalOne, 0),
+            (LocalQuorum, 0),
+            (Session, 0),
+            (Bounded(10 * SECOND), 0),
+            (QUORUM, 1),
+            (Level::Serial.into(), 1),
+        ] {
+            let get = global.get("key").consistency(level);
+            assert_eq!(crossings(&net, get).await?, expected, "{level}");
+        }
+        assert_eq!(crossings(&net, global.increment("sum", 1)).await?, 2);
+        assert_eq!(crossings(&net, global.increment("sum", 1)).await?, 1);
+        assert_eq!(crossings(&net, home.put("lock", 1).if_absent()).await?, 0);
+        let put = off.put("key", 1).consistency(LocalQuorum);
+        assert_eq!(crossings(&net, put).await?, 0);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_key_that_all_regions_write_can_be_read_at_a_quorum() {
+    let cluster = Cluster::new(3).regions(REGIONS).steady().seeds(0..1);
+    cluster.run(async |net| {
+        let reader = net.client_in(EU).await?;
+        for region in REGIONS {
+            let (net, writer) = (net.clone(), net.client_in(region).await?);
+            tokio::task::spawn_local(async move {
+                loop {
+                    writer.put("hot", region).consistency(LocalOne).await.ok();
+                    net.sleep(5 * NEAR).await;
+                }
+            });
+        }
+        net.sleep(SECOND).await;
+        for _ in 0..3 {
+            reader.get("hot").timeout(3 * SECOND).await?;
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn a_region_that_is_cut_off_serves_its_local_levels_and_converges() {
+    cluster().run(async |net| {
+        let inside = keyspace(&net, &net.client_in(EU).await?, Serial::Off).await?;
+        let outside = net.client_in(US).await?.in_keyspace("off");
+        inside.put("old", "both").consistency(EachQuorum).await?;
+        net.cut_off(EU);
+        for round in ["before", "after"] {
+            // The nodes notice that the others are gone, or confirm their own time.
+            net.sleep(8 * SECOND).await;
+            inside.put(round, "inside").consistency(LocalQuorum).await?;
+            for level in [LocalOne, LocalQuorum, Session] {
+                let found = inside.get("old").consistency(level).text().await?;
+                assert_eq!(
+                    found.as_deref(),
+                    Some("both"),
+                    "{level} {round} the restart"
+                );
+            }
+            for level in [QUORUM, EachQuorum] {
+                let (put, time) = timed(&net, inside.put("old", "lost").consistency(level)).await;
+                let status = put.err().map(|error| error.status());
+                assert_eq!(
+                    status,
+                    Some(Status::Unavailable),
+                    "{level} {round} the restart"
+                );
+                assert!(time < 5 * NEAR, "{level} {round} the restart: {time:?}");
+            }
+            net.crash_region(EU);
+            net.restart_region(EU);
+        }
+        outside.delete("old").consistency(LocalQuorum).await?;
+
+        net.reconnect(EU);
+        net.healed().await;
+        net.sleep(8 * SECOND).await;
+        // A read of one replica repairs nothing.
+        for client in [inside, outside] {
+            for (key, expected) in [
+                ("old", None),
+                ("before", Some("inside")),
+                ("after", Some("inside")),
+            ] {
+                let found = client.get(key).consistency(LocalOne).text().await?;
+                assert_eq!(found.as_deref(), expected, "{key} in {}", client.region());
+            }
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn a_lost_home_is_given_up_and_its_followers_go_on() {
+    cluster().run(async |net| {
+        let client = keyspace(&net, &net.client_in(US).await?, EU.into()).await?;
+        client.put("sum", 2).consistency(EachQuorum).await?;
+        net.lose_region(EU).await;
+        net.healed().await;
+        assert_eq!(client.increment("sum", 3).await?.number, Some(5));
+        assert!(!client.refresh_topology().await?.regions().contains(&EU));
+        Ok(())
+    });
+}
