@@ -1,10 +1,14 @@
 //! `dunlin-hunt`: looks for seeds with which Dunlin breaks a promise.
 
+mod latencies;
+mod plot;
+
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::io::{IsTerminal, Write};
 use std::num::NonZeroUsize;
 use std::ops::Range;
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, mpsc};
@@ -55,6 +59,14 @@ struct Arguments {
     /// With --days: shorten the grace period of 10800 seconds, and all absences and rests with it
     #[arg(long, value_name = "SECONDS", requires = "days", value_parser = parse_grace)]
     grace: Option<u64>,
+    /// Spread the cluster over two or three regions, with clients in each and at all levels. Links
+    /// and regions are cut off, regions are lost, and replicas and homes move
+    #[arg(long, conflicts_with_all = ["cover", "days", "turmoil"])]
+    regions: bool,
+    /// Measure nine nodes in three regions instead: the latency of each level, and the loss of a
+    /// region. Print the tables of docs/regions.md, and write its plots into this folder
+    #[arg(long, value_name = "FOLDER", conflicts_with_all = ["seeds", "hours", "json", "trace", "turmoil", "cover", "days", "regions", "canary"])]
+    latencies: Option<PathBuf>,
     /// Plant a bug, or each in turn. Succeed only if its own check finds it, within 300 seeds.
     /// Needs a build with debug assertions, such as --profile ci
     #[arg(long, value_name = "NAME", value_parser = canary_parser())]
@@ -109,6 +121,11 @@ fn parse_range(text: &str) -> Result<Range<u64>, String> {
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
+    if let Some(folder) = &arguments.latencies {
+        let reported = latencies::report(arguments.seed.unwrap_or(0), folder);
+        let reported = reported.inspect_err(|why| eprintln!("dunlin-hunt: {why}"));
+        return reported.map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
+    }
     // The feature plants this one for good, also without debug assertions.
     let built_in = cfg!(feature = "canary").then_some(Canary::ForgetsVotes);
     let canaries = match arguments.canary.map(|named| named.or(built_in)) {
@@ -206,6 +223,7 @@ fn command(arguments: &Arguments, canary: Option<Canary>, seed: u64) -> String {
     };
     let options = [
         arguments.turmoil.then(|| " --turmoil".to_owned()),
+        arguments.regions.then(|| " --regions".to_owned()),
         arguments.days.map(|days| format!(" --days {days}")),
         arguments.grace.map(|grace| format!(" --grace {grace}")),
         canary.map(|it| format!(" --canary {}", canary::name(it))),
@@ -218,6 +236,9 @@ fn trial(arguments: &Arguments, canary: Option<Canary>) -> Trial {
     let mut trial = Trial::new(arguments.trace);
     if arguments.turmoil {
         trial = trial.on_turmoil();
+    }
+    if arguments.regions {
+        trial = trial.in_regions();
     }
     if let Some(days) = arguments.days {
         let days = Days::new(Duration::from_secs_f64(days * 86_400.0));

@@ -82,6 +82,8 @@ fn wrong_arguments_are_refused() {
         &["--days", "1", "--grace", "10"],
         &["--grace", "100"],
         &["--canary", "cuckoo"],
+        &["--regions", "--days", "1"],
+        &["--latencies", "docs", "--regions"],
     ] {
         let output = Command::new(env!("CARGO_BIN_EXE_dunlin-hunt"))
             .args(arguments)

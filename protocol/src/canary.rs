@@ -44,6 +44,10 @@ impl Canary {
         Self::CursorMovesEarly,
         Self::FreshWithoutQuorum,
         Self::SweepSkipsStubs,
+        Self::EachQuorumIsQuorum,
+        Self::LocalQuorumIsOne,
+        Self::BoundedIgnoresAge,
+        Self::SessionIgnoresVersion,
     ];
 
     /// Whether this build has the bugs.

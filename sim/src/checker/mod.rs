@@ -49,6 +49,13 @@ pub(crate) fn check(history: &History) -> Result<Checked, Box<Violation>> {
     check_within(history, BUDGET)
 }
 
+/// Checks only the claims that compare stamps and sums. This is for keyspaces without serial
+/// operations, where a quorum read may answer a write that lost to a faster clock.
+pub(crate) fn check_stamps(history: &History) -> Result<(), Box<Violation>> {
+    let mut keys = history.keys().into_iter();
+    keys.try_for_each(|key| claims::check(key, &history.of_key(key)))
+}
+
 /// Like [`check`], with a maximum number of steps for each key.
 pub(crate) fn check_within(history: &History, budget: u64) -> Result<Checked, Box<Violation>> {
     let mut checked = Checked::default();

@@ -24,6 +24,10 @@ pub(super) fn catcher(canary: Canary) -> Option<Invariant> {
         Canary::ListSkipsTombstones => Some(Invariant::BecomeEqual),
         Canary::CursorMovesEarly | Canary::FreshWithoutQuorum => Some(Invariant::TrueWatermarks),
         Canary::SweepSkipsStubs => Some(Invariant::BytesReturn),
+        Canary::EachQuorumIsQuorum => Some(Invariant::EveryRegionSees),
+        Canary::LocalQuorumIsOne => Some(Invariant::OwnRegionSees),
+        Canary::BoundedIgnoresAge => Some(Invariant::AgeIsBounded),
+        Canary::SessionIgnoresVersion => Some(Invariant::SessionsHold),
         _ => None,
     }
 }

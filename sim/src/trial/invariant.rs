@@ -1,4 +1,5 @@
-//! `Invariant`: the promises of catch-up and collection (docs/protocol.md 1.10 and 2.6).
+//! `Invariant`: the promises of collection, catch-up and regions (docs/protocol.md 1.10, 2.6 and
+//! 2.10).
 
 /// A promise. The message of a violation begins with the promise that was broken.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -11,6 +12,16 @@ pub(super) enum Invariant {
     TrueWatermarks,
     /// The bytes of tombstones, stubs and old promises return to zero.
     BytesReturn,
+    /// R1, for writes at `each-quorum`.
+    EveryRegionSees,
+    /// R1, for writes at `local-quorum`.
+    OwnRegionSees,
+    /// R2, and the same for writes at a quorum.
+    WritesLast,
+    /// R3.
+    AgeIsBounded,
+    /// R4.
+    SessionsHold,
 }
 
 impl Invariant {
@@ -20,7 +31,17 @@ impl Invariant {
             Self::BecomeEqual => "replicas do not become equal without a read",
             Self::TrueWatermarks => "a watermark lies",
             Self::BytesReturn => "the bytes of tombstones do not return to zero",
+            Self::EveryRegionSees => "a region misses a write at each-quorum (R1)",
+            Self::OwnRegionSees => "a region misses its own write at local-quorum (R1)",
+            Self::WritesLast => "an acknowledged write is lost (R2)",
+            Self::AgeIsBounded => "a bounded read is too old (R3)",
+            Self::SessionsHold => "a session goes back (R4)",
         }
+    }
+
+    /// Whether only the trial with regions checks it.
+    pub(super) fn is_regional(self) -> bool {
+        self >= Self::EveryRegionSees
     }
 
     /// Returns the message of a violation.

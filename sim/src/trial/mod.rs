@@ -6,16 +6,19 @@
 //! judges.
 //!
 //! A `ledger` checks catch-up and collection, in the runs with a long absence and in the trial that
-//! lasts for `days`. Each `invariant` has a [`canary`] that it must catch.
+//! lasts for `days`. Each `invariant` has a [`canary`] that it must catch. The trial with
+//! `regions` has clients and checks of its own.
 
 mod blackout;
 pub mod canary;
 pub mod coverage;
 mod days;
 mod invariant;
+pub mod latencies;
 mod ledger;
 mod observation;
 mod operator;
+mod regions;
 mod replication;
 pub(crate) mod run;
 pub(crate) mod scenario;
@@ -34,6 +37,7 @@ use dunlin_protocol::{Key, Mark, Tick};
 
 use self::canary::Canary;
 pub use self::days::Days;
+use self::invariant::Invariant;
 use self::ledger::{Ledger, Mix};
 use self::run::Run;
 use self::scenario::absence::Absence;
@@ -71,6 +75,7 @@ pub fn simulate_on_turmoil(seed: u64, verbose: bool) -> Verdict {
 pub struct Trial {
     medium: Medium,
     days: Option<Days>,
+    has_regions: bool,
     canary: Option<Canary>,
     is_verbose: bool,
 }
@@ -81,6 +86,7 @@ impl Trial {
         Self {
             medium: Medium::Own,
             days: None,
+            has_regions: false,
             canary: None,
             is_verbose,
         }
@@ -99,6 +105,15 @@ impl Trial {
         Self { days, ..self }
     }
 
+    /// Runs the trial with regions in place of the usual one.
+    pub fn in_regions(self) -> Self {
+        let has_regions = true;
+        Self {
+            has_regions,
+            ..self
+        }
+    }
+
     /// Plants a bug. Unless the trial is a long one, seeds get scenarios that bring the bug out.
     pub fn with_canary(self, canary: Canary) -> Self {
         let canary = Some(canary);
@@ -112,6 +127,12 @@ impl Trial {
         Canary::plant(self.canary);
         let suited = self.canary.and_then(canary::catcher);
         let verdict = match self.days.or(suited.map(|_| Days::of_absences())) {
+            _ if self.has_regions || suited.is_some_and(Invariant::is_regional) => {
+                let plan = regions::Plan::new(&random, self.canary);
+                let cluster = plan.cluster();
+                let script = async move |net: Net| regions::play(seed, plan, net, random).await;
+                self.run_on(cluster, seed, script, |verdict| verdict)
+            }
             Some(days) => {
                 let cluster = days.cluster(&random);
                 let script = async move |net: Net| days.play(seed, &net, &random).await;

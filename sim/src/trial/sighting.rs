@@ -27,8 +27,16 @@ pub(super) struct Sighting {
 
 /// Looks at all running nodes that take themselves for replicas of a key, and can read it.
 pub(super) fn sightings(world: &World, key: &Key) -> Vec<Sighting> {
-    let (keyspace, now) = (KeyspaceId::DEFAULT, world.now());
-    let partition = world.placement.partition_of(keyspace, key);
+    sightings_in(world, KeyspaceId::DEFAULT, key)
+}
+
+/// The same in any keyspace.
+pub(super) fn sightings_in(world: &World, keyspace: KeyspaceId, key: &Key) -> Vec<Sighting> {
+    let now = world.now();
+    let partition = world
+        .founders
+        .partitioning
+        .partition(keyspace, key.as_bytes());
     let newest = world.topology().map(|topology| topology.epoch);
     let sight = |probe: Probe| {
         let (node, fresh, complete) = probe.lags(Unit {

@@ -71,7 +71,7 @@ const FLOORS: &[(&str, &[&str])] = &[
     (
         "sim/src/trial",
         &[
-            "canary days",
+            "canary days regions",
             "observation upgrade user verdict",
             "blackout coverage ledger replication tombstones",
             "run",

@@ -36,14 +36,19 @@ pub(super) fn history_of(run: &Run) -> History {
             .iter()
             .flat_map(|scanned| events_of_scan(scanned, run)),
     );
+    sort_and_name(&mut events);
+    forgive_lost_writes(run, &mut events);
+    events.into_iter().collect()
+}
+
+/// Sorts events by their start, and finds the ids of the [`UNNAMED`] ones.
+pub(in crate::trial) fn sort_and_name(events: &mut [Event]) {
     events.sort_by_key(|event| (event.invoked_at, event.client));
     for unnamed in 0..events.len() {
-        if let Some(version) = name_of(unnamed, &events) {
+        if let Some(version) = name_of(unnamed, events) {
             events[unnamed].op_id = version;
         }
     }
-    forgive_lost_writes(run, &mut events);
-    events.into_iter().collect()
 }
 
 /// Returns whether a power failure may have lost a plain write. That can happen only if writes are
@@ -141,7 +146,7 @@ fn events_of_scan(scanned: &Scanned, run: &Run) -> Vec<Event> {
 }
 
 /// Stands for an operation id that the coordinator drew, and that no client was told.
-const UNNAMED: OpId = Stamp::from_bits(1);
+pub(in crate::trial) const UNNAMED: OpId = Stamp::from_bits(1);
 
 /// Finds the id of a plain write that the client was not told. It is the version with which another
 /// operation has read the written value, unless that version belongs to another write.

@@ -1,7 +1,7 @@
 //! `Verdict`: whether the cluster kept its promises in a run, and whether the run tested anything.
 
 mod counts;
-mod history;
+pub(super) mod history;
 mod replicas;
 
 use std::collections::BTreeSet;
