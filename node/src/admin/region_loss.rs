@@ -22,6 +22,8 @@ pub struct RegionLoss {
     region: String,
     /// Its members.
     pub gone: BTreeSet<NodeId>,
+    /// Whether they were given up before.
+    pub is_given_up: bool,
     /// The keyspaces that have replicas there, or name it.
     pub keyspaces: Vec<KeyspaceLoss>,
     /// Whether the other regions have no majority of the members that keep the topology.
@@ -101,6 +103,7 @@ impl RegionLoss {
         Ok(Self {
             region: region.to_owned(),
             keyspaces: keyspaces.collect(),
+            is_given_up: is_given_up(topology, &gone),
             has_keepers: !topology.keepers.has_quorum(|node| !gone.contains(&node)),
             gone,
         })
@@ -135,15 +138,22 @@ impl RegionLoss {
         let (damage, _) = look(client, &self.region, timeout).await?;
         let topology = &damage.topology;
         let gone = members_of(topology, &self.region, |_| true);
-        let mut partitions = topology.assignments.iter().flat_map(|it| &it.partitions);
-        let counts = !members_of(topology, &self.region, |it| !it.is_leaving).is_empty()
-            || !topology.keepers.has_quorum(|node| !gone.contains(&node))
-            || partitions.any(|it| it.voters().any(|holder| gone.contains(&holder.node)));
-        if counts {
+        if !is_given_up(topology, &gone) {
             give_up_nodes(client, &damage, &gone).await?;
         }
         Ok(())
     }
+}
+
+/// Whether these members all leave, and nothing counts on them any more.
+fn is_given_up(topology: &Topology, gone: &BTreeSet<NodeId>) -> bool {
+    let mut members = gone.iter().filter_map(|node| topology.member(*node));
+    let partitions = topology.assignments.iter().flat_map(|it| &it.partitions);
+    let mut voters = partitions.flat_map(Replicas::voters);
+    gone.is_empty()
+        || members.all(|member| member.is_leaving)
+            && topology.keepers.has_quorum(|node| !gone.contains(&node))
+            && voters.all(|holder| !gone.contains(&holder.node))
 }
 
 /// Asks all members. Returns what is down, and the members that have answered. Fails unless the

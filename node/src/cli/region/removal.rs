@@ -77,8 +77,8 @@ pub(super) async fn run(
 }
 
 fn report(name: &str, loss: &RegionLoss) -> String {
-    let mut lines = vec![match loss.gone.is_empty() {
-        true => format!("The nodes of the region {name:?} are gone already"),
+    let mut lines = vec![match loss.is_given_up {
+        true => format!("The nodes of the region {name:?} are given up already"),
         false => format!("The region {name:?} is down, with {}", NodeList(&loss.gone)),
     }];
     let keyspaces = loss.keyspaces.iter();
@@ -86,7 +86,7 @@ fn report(name: &str, loss: &RegionLoss) -> String {
     if loss.has_keepers {
         lines.push("The other regions have no majority of the nodes that keep the topology. The latest changes of members and keyspaces may be undone".to_owned());
     }
-    if !loss.gone.is_empty() {
+    if !loss.is_given_up {
         lines.push("If the region is only cut off, or its nodes can be started, wait for it instead: it may still be taking writes".to_owned());
     }
     lines.join("\n")

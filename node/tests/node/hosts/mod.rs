@@ -110,10 +110,18 @@ fn patiently(command: &str) -> String {
 
 /// Follows docs/deployment.md to a cluster on three hosts.
 fn found(network: &mut Network) {
+    found_with(network, "");
+}
+
+/// The same, with more settings under `[cluster]`.
+fn found_with(network: &mut Network, settings: &str) {
     let [files, serve, ..] = &blocks("docs/deployment.md", "Three hosts")[..] else {
         panic!("the guide has two blocks");
     };
-    network.sh(0, files);
+    network.sh(
+        0,
+        &files.replace("[cluster]\n", &format!("[cluster]\n{settings}")),
+    );
     for host in 1..=3 {
         network.sh(
             host,
@@ -232,7 +240,7 @@ fn cluster_gets_a_second_region_and_a_witness() {
         return;
     }
     let mut network = Network::new(7);
-    found(&mut network);
+    found_with(&mut network, "partition_bits = 6\n");
     let [label, invite, place] = &blocks("docs/regions.md", "Setting up")[..] else {
         panic!("the guide has three blocks");
     };
