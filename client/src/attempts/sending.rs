@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dunlin_protocol::{Mark, NodeId, OpId, Tick};
+use dunlin_protocol::{Level, Mark, NodeId, OpId, Tick};
 
 use super::{Attempts, Drawn, Kind};
 use crate::session::Session;
@@ -44,7 +44,11 @@ impl Attempts {
             .mul_f64(self.operation.byte_len() as f64 / f64::from(SLOWEST_LINK));
         let slow_start = (round_trip + session.clock().quorum_round_trip(node))
             * (self.operation.byte_len() / FIRST_WINDOW + 1).ilog2();
-        let usual = session.clock().usual_duration(node) + slow_start;
+        let mut usual = session.clock().usual_duration(node) + slow_start;
+        if self.near > 0 && self.operation.level != Some(Level::One) {
+            // The operation may be handed to another region, and wait there for a round.
+            usual += 2 * session.clock().quorum_round_trip(node);
+        }
         let mut attempt_timeout = SHORTEST.max(usual) * doubled + transfer;
         match self.kind {
             Kind::Write(Drawn::ByCoordinator) => {

@@ -18,7 +18,7 @@ impl Proposer {
         let State::Accept { record, next } = state else {
             return;
         };
-        self.timeouts = 0;
+        (self.timeouts, self.chosen_at) = (0, cx.now.tick);
         self.backoff.reset();
         self.memory.chosen(&self.config, cx.now.wall);
         let accepted = self.tally.yes();

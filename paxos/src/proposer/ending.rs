@@ -10,6 +10,10 @@ use super::Proposer;
 use super::item::Item;
 use super::state::State;
 
+/// A decision is recent for this many round trips to a quorum. Proposers that take turns faster
+/// than that pay three for each operation, which is more than a hand-over costs.
+const RECENT_ROUNDS: u32 = 6;
+
 impl Proposer {
     /// Ends an operation whose time is over. It may still be decided.
     pub fn give_up(&mut self, number: u64) {
@@ -76,8 +80,8 @@ impl Proposer {
             .unwrap_or_default()
     }
 
-    /// Whether it pauses because another proposer has outbid a round that began with a Prepare. So
-    /// both work on the key at this moment.
+    /// Whether it pauses because another proposer has outbid a round that began with a Prepare, or
+    /// soon after the last decision. So both work on the key at this moment.
     pub fn is_outbid(&self) -> bool {
         self.is_outbid && matches!(self.state, State::BackOff)
     }
@@ -98,7 +102,9 @@ impl Proposer {
     /// others.
     pub(super) fn conclude(&mut self, cx: &mut Context<'_>) {
         self.leave_accept();
-        self.is_outbid = self.has_prepared && self.tally.is_rejected();
+        let has_just_chosen =
+            cx.now.tick.since(self.chosen_at) < self.round_trips.0 * RECENT_ROUNDS;
+        self.is_outbid = (self.has_prepared || has_just_chosen) && self.tally.is_rejected();
         let (need, got) = self.quorums.count_quorum(self.tally.yes());
         let blocked = self.tally.is_blocked(&self.quorums);
         match self.tally.status() {

@@ -59,7 +59,9 @@ pub struct Proposer {
     round_trips: (Duration, Duration),
     /// Whether the present ballot came from a Prepare, and not with the last decision.
     has_prepared: bool,
-    /// Whether such a ballot was rejected, and no other one is drawn yet.
+    /// When the last proposal was chosen.
+    chosen_at: Tick,
+    /// Whether the ballot was rejected although it is recent, and no other one is drawn yet.
     is_outbid: bool,
     backoff: Backoff,
     /// How many rounds timed out since the last decision. Each doubles the timeout of the next, or
@@ -114,6 +116,7 @@ impl Proposer {
             nearest: 0,
             round_trips: Default::default(),
             has_prepared: false,
+            chosen_at: Tick(0),
             is_outbid: false,
             backoff: Backoff::new(backoff_seed),
             timeouts: 0,

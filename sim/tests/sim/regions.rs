@@ -4,7 +4,9 @@
 use std::time::Duration;
 
 use dunlin_client::Consistency::{Bounded, EachQuorum, LocalOne, LocalQuorum, Session};
-use dunlin_client::{Client, Consistency, Error, Level, RegionSettings, Serial, Status};
+use dunlin_client::{
+    Client, Consistency, Error, KeyspaceId, Level, RegionSettings, Serial, Status,
+};
 use dunlin_sim::{Cluster, Net, Result};
 
 const REGIONS: [&str; 3] = ["eu-west-1", "us-west-1", "ap-southeast-1"];
@@ -100,6 +102,53 @@ fn a_key_that_all_regions_write_can_be_read_at_a_quorum() {
         net.sleep(SECOND).await;
         for _ in 0..3 {
             reader.get("hot").timeout(3 * SECOND).await?;
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn regions_that_take_turns_on_a_key_leave_it_to_one_proposer() {
+    let cluster = Cluster::new(3).regions(REGIONS).steady().seeds(0..1);
+    cluster.run(async |net| {
+        let clients = [net.client_in(EU).await?, net.client_in(US).await?];
+        let topology = clients[0].topology();
+        let is_first_in_eu = |key: &String| {
+            let partition = topology.partition_of(KeyspaceId::DEFAULT, key.as_bytes());
+            let holders = topology.holders(KeyspaceId::DEFAULT, partition);
+            holders
+                .into_iter()
+                .flatten()
+                .next()
+                .is_some_and(|it| it.region == EU)
+        };
+        let key = (0..)
+            .map(|number: u32| number.to_string())
+            .find(is_first_in_eu);
+        let key = key.ok_or("some key has its first replica there")?;
+        for turn in 0..8 {
+            let (sum, time) = timed(&net, clients[turn % 2].increment(&key, 1)).await;
+            sum?;
+            // A proposer that has lost the key needs a third round trip to find that out.
+            assert!(turn < 5 || time < 2 * R + NEAR, "turn {turn}: {time:?}");
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn a_far_proposer_gets_time_to_answer() {
+    cluster().run(async |net| {
+        let client = keyspace(&net, &net.client_in(REGIONS[2]).await?, EU.into()).await?;
+        client.increment("sum", 1).await?;
+        for _ in 0..5 {
+            net.sleep(SECOND).await;
+            // A quarter of this is less than the round trip.
+            let increment = client.increment("sum", 1).timeout(2 * R);
+            let (sum, receipt) = increment.with_receipt().await;
+            sum?;
+            // One is the hand-over. Another proposer would have to prepare first.
+            assert_eq!(receipt.map(|it| it.round_trips), Some(2));
         }
         Ok(())
     });

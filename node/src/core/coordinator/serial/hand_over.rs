@@ -57,10 +57,12 @@ impl Coordinator {
         let travel = (2 * cx.peers.round_trip(to)).min(left / 4);
         // Enough time must be left for another node.
         let list = &flight.requests.list;
-        let patience = cx.peers.proposer_patience(list, to).min(left / 4);
+        let mut patience = cx.peers.proposer_patience(list, to).min(left / 4);
         // A far node is called at once, or finding it dead would take two waits.
         let is_called = !cx.placement.share_region(to, self.me);
         if is_called {
+            // It cannot answer sooner, however little time is left.
+            patience = patience.max(cx.peers.round_trip(to) * 5 / 4);
             cx.tell(to, &PeerRequest::Ping);
         }
         flight.machine = Machine::Handed(HandOver {
