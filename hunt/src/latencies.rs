@@ -1,6 +1,8 @@
 //! `--latencies`: prints the tables of docs/regions.md, and writes its plots.
 
+use std::panic::resume_unwind;
 use std::path::Path;
+use std::thread;
 
 use dunlin_sim::trial::latencies::{Latencies, Outage, Pattern, REGIONS, Row};
 
@@ -15,12 +17,16 @@ pub(crate) fn report(seed: u64, folder: &Path) -> Result<(), String> {
         let path = folder.join(name);
         std::fs::write(&path, svg).map_err(|error| format!("{}: {error}", path.display()))
     };
-    let outage = Outage::measure(seed)?;
-    print_outage(&outage);
-    write("regions-outage.svg", plot::outage(&outage))?;
-    let latencies = Latencies::measure(seed)?;
+    let (latencies, outage) = thread::scope(|scope| {
+        let outage = scope.spawn(|| Outage::measure(seed));
+        (Latencies::measure(seed), outage.join())
+    });
+    let latencies = latencies?;
     print_latencies(&latencies);
-    write("regions-latencies.svg", plot::latencies(&latencies))
+    write("regions-latencies.svg", plot::latencies(&latencies))?;
+    let outage = outage.unwrap_or_else(|panic| resume_unwind(panic))?;
+    print_outage(&outage);
+    write("regions-outage.svg", plot::outage(&outage))
 }
 
 /// Says what a keyspace's setting `serial` means.
@@ -36,7 +42,7 @@ fn print_latencies(latencies: &Latencies) {
     let times: Vec<_> = of_regions
         .map(|(name, it)| format!("{it:.0?} in {name}"))
         .collect();
-    say(&format!("\nR is {}.", times.join(", ")));
+    say(&format!("R is {}.", times.join(", ")));
     for rows in latencies
         .rows
         .chunk_by(|one, next| one.serial == next.serial)
@@ -74,7 +80,7 @@ fn print_latencies(latencies: &Latencies) {
 }
 
 fn print_outage(outage: &Outage) {
-    say("| Keyspace | Operation | Longest gap | Acknowledged writes lost |");
+    say("\n| Keyspace | Operation | Longest gap | Acknowledged writes lost |");
     say("|---|---|---|---|");
     for lane in &outage.lanes {
         let gap = match lane.can_be_met {

@@ -27,6 +27,8 @@ enum Work {
     Put(Consistency),
     Cas,
     Increment,
+    /// An increment of a key that all regions use.
+    SharedIncrement,
 }
 
 impl Work {
@@ -39,7 +41,7 @@ impl Work {
             Self::Put(level) => put().consistency(level),
             Self::Cas if known.is_zero() => put().if_absent(),
             Self::Cas => put().if_version(*known),
-            Self::Increment => client.increment(key, 1),
+            Self::Increment | Self::SharedIncrement => client.increment(key, 1),
         };
         let (version, is_applied) = match write.await {
             Ok(written) => (written.version, true),
@@ -58,6 +60,7 @@ impl fmt::Display for Work {
             Self::Put(level) => write!(f, "put {level}"),
             Self::Cas => f.write_str("compare-and-set"),
             Self::Increment => f.write_str("increment"),
+            Self::SharedIncrement => f.write_str("increment, one key"),
         }
     }
 }

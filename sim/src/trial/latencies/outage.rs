@@ -44,7 +44,7 @@ pub struct Outage {
 }
 
 impl Lane {
-    /// Returns the longest time in which a client had no success.
+    /// Returns the longest time in which a client had no success, from the kill on.
     pub fn longest_gap(&self) -> Duration {
         let gap = |times: &Vec<Duration>| {
             let (starts, ends) = ([&Duration::ZERO], [&Outage::LENGTH]);
@@ -52,6 +52,7 @@ impl Lane {
                 .into_iter()
                 .chain(times)
                 .zip(times.iter().chain(ends));
+            let pairs = pairs.filter(|(_, next)| **next > Outage::KILLED_AT);
             pairs.map(|(one, next)| next.saturating_sub(*one)).max()
         };
         self.successes
@@ -66,7 +67,12 @@ impl Lane {
 fn lanes() -> Vec<(Serial, Work, bool)> {
     let (killed, surviving) = (Serial::from(REGIONS[0]), Serial::from(REGIONS[1]));
     let reads = [LocalOne, LocalQuorum, Session, BOUNDED, QUORUM, SERIAL].map(Work::Get);
-    let writes = [Work::Put(QUORUM), Work::Cas, Work::Increment];
+    let writes = [
+        Work::Put(QUORUM),
+        Work::Cas,
+        Work::Increment,
+        Work::SharedIncrement,
+    ];
     let global = reads.into_iter().chain(writes);
     let mut lanes: Vec<_> = global.map(|work| (Serial::Global, work, true)).collect();
     lanes.extend([
@@ -116,7 +122,7 @@ async fn lane_of(net: Net, clients: Vec<Client>, lane: (Serial, Work, bool)) -> 
     let load = |region| load(net.clone(), client_in(region).new_session(), region, work);
     let mut done = net.spawn_each(REGIONS.len(), load).join().await?;
     let mut keys: Vec<&String> = done.iter().flatten().map(|(_, key)| key).collect();
-    keys.retain(|_| matches!(work, Work::Put(_) | Work::Increment));
+    keys.retain(|_| !matches!(work, Work::Get(_) | Work::Cas));
     keys.sort();
     let mut lost = None;
     if serial != Serial::from(REGIONS[0]) {
@@ -160,6 +166,7 @@ async fn load(
     for number in 0.. {
         let key = match work {
             Work::Put(_) => format!("{work} {region} {number}"),
+            Work::SharedIncrement => shared_key(&client),
             _ => format!("{work} {region} {}", number % KEYS),
         };
         // A client reads what it has written.
@@ -180,6 +187,20 @@ async fn load(
         }
     }
     Ok(done)
+}
+
+/// Returns a key whose first replica is killed. That one decides when regions compete.
+fn shared_key(client: &Client) -> String {
+    let topology = client.topology();
+    let is_killed = |key: &String| {
+        let keyspace = topology.keyspace_named(client.keyspace())?.id;
+        let partition = topology.partition_of(keyspace, key.as_bytes());
+        let first = topology.replicas(keyspace, partition)?.nodes().next()?;
+        Some(topology.member(first)?.region == REGIONS[0])
+    };
+    let mut keys = (0..1_000).map(|number| format!("shared {number}"));
+    keys.find(|key| is_killed(key) == Some(true))
+        .unwrap_or_default()
 }
 
 /// Lets a member of the last region leave. Returns how long it takes until only the keyspace whose

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::panic::resume_unwind;
+use std::thread;
 use std::time::Duration;
 
 use dunlin_client::Consistency::{EachQuorum, LocalOne, LocalQuorum, Session};
@@ -115,19 +117,27 @@ fn works(serial: &Serial) -> Vec<Work> {
 }
 
 impl Latencies {
-    /// Measures all rows.
+    /// Measures all rows. Each keyspace gets a cluster and a thread of its own.
     ///
     /// # Errors
     /// Fails if the keys cannot be prepared.
     pub fn measure(seed: u64) -> Result<Self, String> {
         let settings = [Serial::Global, Serial::from(REGIONS[0]), Serial::Off];
-        let rows = measure(seed, &settings, async |net, clients| {
-            let mut rows = Vec::new();
-            for serial in &settings {
-                rows.extend(rows_of(&net, &clients, serial).await?);
-            }
-            Ok(rows)
-        })?;
+        let of_keyspace = |serial: &Serial| {
+            measure(seed, std::slice::from_ref(serial), async |net, clients| {
+                rows_of(&net, &clients, serial).await
+            })
+        };
+        let measured = thread::scope(|scope| {
+            let threads = settings
+                .each_ref()
+                .map(|it| scope.spawn(|| of_keyspace(it)));
+            threads.map(|it| it.join().unwrap_or_else(|panic| resume_unwind(panic)))
+        });
+        let rows = measured
+            .into_iter()
+            .collect::<Result<Vec<_>, _>>()?
+            .concat();
         let regions = Regions::new(&REGIONS).map_err(|error| error.to_string())?;
         // A majority is the own region and the nearest other one.
         let round_trip = |from: usize| {

@@ -171,7 +171,7 @@ impl Journal {
     }
 
     /// Whether a running node of a region takes other nodes there for a key's replicas than the
-    /// newest topology does.
+    /// newest topology does, and may so answer without the latest writes.
     pub(super) fn is_outdated(&self, region: &str, key: usize) -> bool {
         let world = self.net.world();
         let local = |topology: &Topology| {
@@ -181,7 +181,8 @@ impl Journal {
             old.filter(|(node, _)| is_local(*node))
                 .collect::<BTreeSet<_>>()
         };
-        let Some(newest) = world.topology() else {
+        // In `off`, a copy has reached half of the region's old replicas.
+        let Some(newest) = world.topology().filter(|_| !self.keys[key].is_off) else {
             return false;
         };
         let nodes = world.nodes_in(region).into_iter();

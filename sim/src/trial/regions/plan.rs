@@ -10,6 +10,7 @@ use crate::cluster::Cluster;
 use crate::faults::{Drawing, Fault, Kind, Pace};
 use crate::machine::settings::Settings;
 use crate::random::Random;
+use crate::site::Site;
 use crate::trial::scenario::calendar::{SHORTEST_GRACE, times_with};
 
 /// How long the clients work under faults.
@@ -52,6 +53,8 @@ pub(in crate::trial) struct Plan {
     /// The region of each machine: the founders, the witness, and the spare ones.
     machines: Vec<&'static str>,
     pub(super) keyspaces: Vec<Rule>,
+    /// The share of operations that are writes. With few, a stale replica stays stale for longer.
+    pub(super) write_share: f64,
     pub(super) faults: Vec<Fault>,
     /// When the operator changes a member or a keyspace.
     pub(super) changes: Vec<Duration>,
@@ -134,8 +137,8 @@ impl Plan {
         machines.extend(witness);
         machines.extend((0..SPARES).map(|_| regions[random.index(regions.len())].0));
         let keyspaces = match canary {
-            Some(Canary::EachQuorumIsQuorum) => vec![Rule::everywhere(&regions, Serial::Global)],
-            Some(_) => vec![Rule::everywhere(&regions, Serial::Off)],
+            Some(Canary::LocalQuorumIsOne) => vec![Rule::everywhere(&regions, Serial::Off)],
+            Some(_) => vec![Rule::everywhere(&regions, Serial::Global)],
             None => {
                 let count = random.weighted(&[(4, 1), (1, 2)]);
                 let rule = |_| Rule::new(&regions, random.chance(0.4), random);
@@ -156,11 +159,42 @@ impl Plan {
             witness,
             machines,
             keyspaces,
+            write_share: random.weighted(&[(1, 0.15), (2, 0.4)]),
             faults: Vec::new(),
             changes,
         };
-        plan.faults = plan.draw_faults(&mut seed.fork("faults", 0));
+        plan.faults = match canary {
+            None => plan.draw_faults(&mut seed.fork("faults", 0)),
+            Some(canary) => plan.faults_for(canary),
+        };
         plan
+    }
+
+    /// Returns faults that keep some replicas behind, while clients still reach them.
+    fn faults_for(&self, canary: Canary) -> Vec<Fault> {
+        let first_in = |region| self.machines.iter().take_while(|it| **it != region).count() + 1;
+        let faults = match canary {
+            Canary::LocalQuorumIsOne => {
+                let regions = self.regions.iter();
+                regions
+                    .map(|(name, _)| self.isolate(first_in(*name)))
+                    .collect()
+            }
+            _ => vec![Fault::cut_off(self.regions[1].0)],
+        };
+        let lasting = |fault: Fault| fault.at(FAULTS_LAST / 6).lasting(FAULTS_LAST * 3 / 4);
+        faults.into_iter().map(lasting).collect()
+    }
+
+    /// Returns a fault that cuts a node's links to all other nodes, and none to a client.
+    fn isolate(&self, node: usize) -> Fault {
+        let others = (1..=self.machines.len()).filter(|other| *other != node);
+        Fault::new(Kind::BadLinks {
+            node,
+            others: others.map(Site::Node).collect(),
+            loss: 1.0,
+            by: Duration::ZERO,
+        })
     }
 
     fn founders(&self) -> usize {
@@ -202,6 +236,11 @@ impl Plan {
         let share = random.weighted(&[(1, 0.1), (2, 0.3), (1, 0.6)]);
         // No file comes to rest in so short a run, so none can rot.
         faults.retain(|fault| !matches!(fault.kind, Kind::Rot { .. }) && random.chance(share));
+        if random.chance(0.3) {
+            let fault = self.isolate(1 + random.index(self.founders()));
+            let begins = random.duration(Duration::from_secs(1), FAULTS_LAST / 2);
+            faults.push(fault.at(begins).lasting(random.millis(500, 6_000)));
+        }
         let mut names: Vec<_> = self.regions.iter().map(|(name, _)| *name).collect();
         names.extend(self.witness);
         for _ in 0..random.between(1, 3) {

@@ -101,7 +101,7 @@ impl User {
                     if self.random.chance(0.5) {
                         self.key = self.random.index(self.known.len());
                     }
-                    let is_write = self.random.chance(0.4);
+                    let is_write = self.random.chance(self.journal.plan.write_share);
                     let level = self.level(is_write);
                     self.operate(is_write, level).await;
                 }
