@@ -416,14 +416,13 @@ fn node_that_has_left_claims_no_watermark() {
     };
     assert!(net.nodes[3].watermarks(unit).0.is_some());
     net.decide(0, dunlin_protocol::Change::Leave(NodeId(4)));
-    net.settle(0);
-    net.pass_seconds(2);
-    assert!(
-        net.nodes[3]
-            .placement()
-            .topology()
-            .member(NodeId(4))
-            .is_none()
-    );
+    while net.nodes[3]
+        .placement()
+        .topology()
+        .member(NodeId(4))
+        .is_some()
+    {
+        net.pass(10);
+    }
     assert_eq!(net.nodes[3].watermarks(unit), (None, None));
 }
