@@ -15,6 +15,11 @@ const EU: [usize; 2] = [0, 3];
 const US: [usize; 2] = [1, 4];
 const AP: [usize; 2] = [2, 5];
 
+#[expect(clippy::disallowed_methods, reason = "it waits for other processes")]
+fn rest() {
+    std::thread::sleep(Duration::from_millis(100));
+}
+
 impl Ran {
     #[track_caller]
     fn says(&self, part: &str) {
@@ -32,7 +37,7 @@ impl Home {
             if is_wanted(&ran) {
                 return ran;
             }
-            std::thread::sleep(Duration::from_millis(100));
+            rest();
         }
         let ran = self.dunlin(line);
         panic!("{line}: {}{}", ran.text(), ran.err);
@@ -228,7 +233,7 @@ fn serve_alone(home: &Home, token: &str) {
         )
     };
     for _ in (0..LOOKS / 10).take_while(|_| !write().contains(" 204 ")) {
-        std::thread::sleep(Duration::from_millis(100));
+        rest();
     }
     let answer = write();
     let session = answer

@@ -217,7 +217,8 @@ impl Transfers {
             return self.pause_copy(number, CopyEffect::Settle { key, len: 0 }, cx);
         }
         if flight.list.quorums.spans_regions() {
-            // A quorum has the record now. Local reads need it at this replica, and not as a pending.
+            // A quorum has the record now. Local reads need it at this replica, and not as a
+            // pending.
             let version = *flight.settled.entry(key.clone()).or_insert(outcome.version);
             let place = KeyRef {
                 partition: flight.moving.partition,
