@@ -14,7 +14,9 @@ use super::{ConfigProblem, in_range};
 #[serde(deny_unknown_fields, default)]
 pub struct StorageSection {
     /// Maximum size of a segment, 4,096 to 1 GiB. Larger segments mean fewer files. Smaller ones
-    /// are collected sooner. Default: 64 MiB.
+    /// are collected sooner. A record must fit into one, and so must the topology. Below 4 MiB,
+    /// give all nodes the same size: a serial key is stuck on a proposal that only a minority can
+    /// store. Default: 64 MiB.
     #[serde(deserialize_with = "field::size::<_, u64, _>")]
     pub segment_bytes: u64,
     /// Memory for changes since the last flush, 1 KiB to 1 TiB. A flush needs the same again. A
