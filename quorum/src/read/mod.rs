@@ -20,7 +20,7 @@ use crate::candidates::Candidates;
 use crate::effect::Effect;
 use crate::repair::{RepairStep, next_step, note_installed};
 use crate::settled::{content_in, needs_proposer, newest_settled, value_at, whole_in};
-use crate::target::Target;
+use crate::target::{Scope, Target};
 
 use self::write_back::WriteBack;
 
@@ -402,7 +402,8 @@ impl Read {
     fn try_again(&mut self, now: Tick) {
         let is_serial = self.views.iter().any(|(_, view)| view.is_serial());
         let target = self.candidates.target();
-        let is_far = target.quorums.spans_regions() && target.quorums.followers().is_empty();
+        let is_at_home = !target.quorums.followers().is_empty() && target.scope == Scope::All;
+        let is_far = target.quorums.spans_regions() && !is_at_home;
         let max_tries = match (is_serial, is_far && !target.is_serial_off) {
             (true, false) => MAX_TRIES,
             (false, false) => MAX_PLAIN_TRIES,

@@ -86,25 +86,32 @@ fn each_level_crosses_the_ocean_as_often_as_it_must() {
 }
 
 #[test]
-fn a_key_that_all_regions_write_can_be_read_at_a_quorum() {
-    let cluster = Cluster::new(3).regions(REGIONS).steady().seeds(0..1);
-    cluster.run(async |net| {
-        let reader = net.client_in(EU).await?;
-        for region in REGIONS {
-            let (net, writer) = (net.clone(), net.client_in(region).await?);
-            tokio::task::spawn_local(async move {
-                loop {
-                    writer.put("hot", region).consistency(LocalOne).await.ok();
-                    net.sleep(5 * NEAR).await;
-                }
-            });
-        }
-        net.sleep(SECOND).await;
-        for _ in 0..3 {
-            reader.get("hot").timeout(3 * SECOND).await?;
-        }
-        Ok(())
-    });
+fn a_key_that_all_regions_write_can_be_read_across_regions() {
+    for (serial, level) in [(Serial::Global, QUORUM), (EU.into(), EachQuorum)] {
+        let cluster = Cluster::new(3).regions(REGIONS).steady().seeds(0..1);
+        cluster.run(async |net| {
+            let reader = keyspace(&net, &net.client_in(EU).await?, serial.clone()).await?;
+            for region in REGIONS {
+                let writer = net.client_in(region).await?.in_keyspace(reader.keyspace());
+                let net = net.clone();
+                tokio::task::spawn_local(async move {
+                    loop {
+                        writer.put("hot", region).consistency(LocalOne).await.ok();
+                        net.sleep(5 * NEAR).await;
+                    }
+                });
+            }
+            net.sleep(SECOND).await;
+            for _ in 0..3 {
+                reader
+                    .get("hot")
+                    .consistency(level)
+                    .timeout(3 * SECOND)
+                    .await?;
+            }
+            Ok(())
+        });
+    }
 }
 
 #[test]
@@ -113,24 +120,30 @@ fn regions_that_take_turns_on_a_key_leave_it_to_one_proposer() {
     cluster.run(async |net| {
         let clients = [net.client_in(EU).await?, net.client_in(US).await?];
         let topology = clients[0].topology();
-        let is_first_in_eu = |key: &String| {
+        let is_in_order = |key: &String| {
             let partition = topology.partition_of(KeyspaceId::DEFAULT, key.as_bytes());
             let holders = topology.holders(KeyspaceId::DEFAULT, partition);
             holders
                 .into_iter()
                 .flatten()
-                .next()
-                .is_some_and(|it| it.region == EU)
+                .map(|it| &it.region)
+                .eq(REGIONS)
         };
-        let key = (0..)
+        let key = (0..1_000)
             .map(|number: u32| number.to_string())
-            .find(is_first_in_eu);
-        let key = key.ok_or("some key has its first replica there")?;
+            .find(is_in_order);
+        let key = key.ok_or("some key has its replicas in this order")?;
         for turn in 0..8 {
             let (sum, time) = timed(&net, clients[turn % 2].increment(&key, 1)).await;
             sum?;
             // A proposer that has lost the key needs a third round trip to find that out.
             assert!(turn < 5 || time < 2 * R + NEAR, "turn {turn}: {time:?}");
+        }
+        // Only one operation waits for a proposer that has died.
+        net.crash_region(EU);
+        for most in [SECOND, R * 3 / 2] {
+            let (sum, time) = timed(&net, clients[1].increment(&key, 1)).await;
+            assert!(sum.is_ok() && time < most, "{sum:?} after {time:?}");
         }
         Ok(())
     });

@@ -234,18 +234,30 @@ impl Coordinator {
         }
         cx.ping(&list.nodes, Latency::LEAST_HEDGE);
         let is_heard = cx.peers.is_heard_since(node, handed.since);
+        let is_far = !cx.placement.share_region(node, self.me);
         if !is_heard && handed.is_called {
-            // An operation in a hurry has not waited long enough to tell that the node fails.
+            if is_far {
+                // Its whole region may be gone. Those that live answer the pings above.
+                for other in list.nodes.iter().copied() {
+                    if cx.placement.share_region(other, node)
+                        && !cx.peers.is_heard_since(other, handed.since)
+                    {
+                        cx.peers.suspect(other);
+                    }
+                }
+            }
+            // An operation in a hurry has not waited long enough to tell that a near node fails.
             if cx.now.tick.since(handed.since) >= cx.peers.proposer_patience(list, node) {
                 cx.peers.suspect(node);
             }
             return self.take_over(number, cx);
         }
         handed.until = cx.now.tick + handed.patience;
-        handed.is_called = !is_heard;
+        handed.is_called = !is_heard || is_far;
         if is_heard {
             handed.since = cx.now.tick;
-        } else {
+        }
+        if handed.is_called {
             // Nobody waits for the answer. It only shows that the node lives. If this cannot be
             // sent, the node stays silent.
             cx.tell(node, &PeerRequest::Ping);
