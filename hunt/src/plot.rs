@@ -14,7 +14,7 @@ const LEFT: f64 = 150.0;
 /// The height of a row.
 const ROW: f64 = 17.0;
 /// The ends of the logarithmic scale, in milliseconds.
-const SCALE: (f64, f64) = (0.7, 1_500.0);
+const SCALE: (f64, f64) = (0.7, 3_000.0);
 
 /// A picture that is being drawn.
 #[derive(Default)]
@@ -76,7 +76,7 @@ pub(crate) fn latencies(latencies: &Latencies) -> String {
     let panel = (WIDTH - LEFT) / Pattern::ALL.len() as f64;
     let x_of = |pattern: usize, millis: f64| {
         let share = (millis.clamp(1.0, SCALE.1) / SCALE.0).ln() / (SCALE.1 / SCALE.0).ln();
-        LEFT + panel * pattern as f64 + (panel - 22.0) * share
+        LEFT + panel * pattern as f64 + (panel - 16.0) * share
     };
     let (mut dots, mut lines) = ([const { String::new() }; 3], [const { String::new() }; 3]);
     let mut y = 48.0;

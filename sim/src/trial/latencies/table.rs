@@ -7,7 +7,7 @@ use std::thread;
 use std::time::Duration;
 
 use dunlin_client::Consistency::{EachQuorum, LocalOne, LocalQuorum, Session};
-use dunlin_client::{Client, Serial, Stamp};
+use dunlin_client::{Client, Serial, Stamp, Status};
 use tokio::task::spawn_local;
 
 use super::{BOUNDED, QUORUM, REGIONS, SERIAL, Work, measure};
@@ -207,7 +207,12 @@ async fn cell_of(
         spawn_local(async move {
             while net.elapsed() < end {
                 let next = next_start(&net);
-                first.run(&client, &key, &mut Stamp::default()).await?;
+                // A put may meet the read that makes its key serial (docs/protocol.md 1.6).
+                if let Err(error) = first.run(&client, &key, &mut Stamp::default()).await
+                    && error.status() != Status::OutcomeUnknown
+                {
+                    return Err(error.into());
+                }
                 net.sleep(next.saturating_sub(net.elapsed())).await;
             }
             Result::<()>::Ok(())
