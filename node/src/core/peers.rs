@@ -300,11 +300,16 @@ impl Peers {
         self.quorum_micros
     }
 
-    /// Estimates the round trip to a majority of these members.
-    pub(crate) fn estimate_quorum(&mut self, members: impl Iterator<Item = NodeId>) {
-        let mut all: Vec<Duration> = members.map(|node| self.round_trip(node)).collect();
+    /// Estimates the round trip to a majority of these members. With regions only the living ones
+    /// can make it: a region that is down would otherwise count as near.
+    pub(crate) fn estimate_quorum(&mut self, members: &[NodeId], has_regions: bool) {
+        let open = members
+            .iter()
+            .filter(|node| !has_regions || self.is_alive(**node));
+        let mut all: Vec<Duration> = open.map(|node| self.round_trip(*node)).collect();
         all.sort();
-        let quorum = all.get(all.len() / 2).copied().unwrap_or_default();
+        // Without a living majority, operations are refused at once.
+        let quorum = all.get(members.len() / 2).copied().unwrap_or_default();
         self.quorum_micros = u32::try_from(quorum.as_micros()).unwrap_or(u32::MAX);
     }
 }

@@ -220,6 +220,23 @@ fn a_region_that_is_cut_off_serves_its_local_levels_and_converges() {
 }
 
 #[test]
+fn attempts_get_enough_time_while_a_region_is_down() {
+    cluster().run(async |net| {
+        let client = keyspace(&net, &net.client_in(US).await?, Serial::Global).await?;
+        net.crash_region(EU);
+        // The connections to its nodes end, and the client hears how far a quorum is now.
+        net.sleep(8 * SECOND).await;
+        for key in 0..4 {
+            client.put(key, "warm").await?;
+        }
+        let before = client.attempts_sent();
+        client.increment("sum", 1).await?;
+        assert_eq!(client.attempts_sent() - before, 1);
+        Ok(())
+    });
+}
+
+#[test]
 fn a_lost_home_is_given_up_and_its_followers_go_on() {
     cluster().run(async |net| {
         let client = keyspace(&net, &net.client_in(US).await?, EU.into()).await?;

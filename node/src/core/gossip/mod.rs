@@ -412,7 +412,8 @@ impl Gossip {
             self.next_round = now.tick + if is_eager { EAGER_ROUND } else { ROUND };
             self.asked
                 .retain(|_, (_, at)| now.tick.since(*at) < ROUND * 5);
-            peers.estimate_quorum(members(&self.placement).into_iter());
+            let has_regions = self.placement.topology().regions().len() > 1;
+            peers.estimate_quorum(&members(&self.placement), has_regions);
             let others: Vec<NodeId> = members(&self.placement)
                 .into_iter()
                 .filter(|n| *n != self.me)
