@@ -403,7 +403,8 @@ impl Read {
         let is_serial = self.views.iter().any(|(_, view)| view.is_serial());
         let target = self.candidates.target();
         let is_at_home = !target.quorums.followers().is_empty() && target.scope == Scope::All;
-        let is_far = target.quorums.spans_regions() && !is_at_home;
+        let is_local = is_at_home || matches!(target.scope, Scope::Within(_));
+        let is_far = target.quorums.spans_regions() && !is_local;
         let max_tries = match (is_serial, is_far && !target.is_serial_off) {
             (true, false) => MAX_TRIES,
             (false, false) => MAX_PLAIN_TRIES,

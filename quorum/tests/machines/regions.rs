@@ -77,6 +77,15 @@ impl Script {
 
 #[test]
 fn a_read_that_cannot_fetch_the_newest_value_answers_no_older_one() {
+    read_beside_lost_replicas(write);
+}
+
+#[test]
+fn a_read_that_cannot_fetch_a_serial_value_stays_in_its_region() {
+    read_beside_lost_replicas(|number| commit(number, number));
+}
+
+fn read_beside_lost_replicas(write: impl Fn(u64) -> RegisterRequest) {
     let history: [(&[usize], _); 4] = [
         (&[0, 1], write(1)),
         (&[2, 3, 4], write(5)),

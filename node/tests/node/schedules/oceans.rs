@@ -236,3 +236,27 @@ fn a_first_replica_that_is_stuck_holds_its_region_back_for_a_minute() {
         );
     }
 }
+
+#[test]
+fn replicas_that_are_level_go_on_showing_their_roots_when_a_far_one_returns() {
+    let mut net = upgraded();
+    missed_writes(&mut net, 8);
+    let withheld = Rc::new(Cell::new(0));
+    let counted = withheld.clone();
+    net.hold(move |message| {
+        let Body::Reply(_, reply) = &message.body else {
+            return false;
+        };
+        match &reply.body {
+            PeerReplyBody::Repair(RepairReply::Roots(roots)) if !FAR.contains(&message.from) => {
+                counted.set(counted.get() + usize::from(roots.digests.contains(&None)));
+                // The far region stays behind, and does not know it.
+                FAR.contains(&message.to)
+            }
+            _ => false,
+        }
+    });
+    net.reconnect();
+    net.pass_seconds(5);
+    assert_eq!(withheld.get(), 0);
+}

@@ -132,7 +132,7 @@ impl CatchUp {
             true => Reason::Short,
             false if cx.replica.is_withheld(unit, asked_at) => return,
             // The peer was away, and not this node.
-            false if is_fresh && !is_for_region => Reason::Short,
+            false if is_fresh => Reason::Short,
             false => Reason::Long,
         };
         self.want_list(unit, peer, reason, cx);
