@@ -41,9 +41,9 @@ impl Svg {
 
     /// Names the colours of the regions, from the one at `first` on.
     fn legend(&mut self, first: usize, label: impl Fn(usize) -> String) {
-        for region in first..REGIONS.len() {
+        for (region, colour) in COLOURS.iter().enumerate().skip(first) {
             let x = LEFT + 230.0 * (region - first) as f64;
-            self.path(&format!("M{x} 36h12"), COLOURS[region], 10.0, "");
+            self.path(&format!("M{x} 36h12"), colour, 10.0, "");
             self.text((x + 17.0, 40.0), "", &label(region));
         }
     }
