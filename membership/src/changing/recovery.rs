@@ -124,6 +124,16 @@ mod tests {
     }
 
     #[test]
+    fn any_partition_may_have_lost_all_of_its_replicas() {
+        let five = founded("losses", 5);
+        for replicas in &five.assignments[0].partitions[..3] {
+            let gone: Vec<NodeId> = replicas.nodes().collect();
+            let next = impose(&five, &gone, 7).expect("possible");
+            assert!(Losses::with_only(&next, |node| !gone.contains(&node)).are_none());
+        }
+    }
+
+    #[test]
     fn node_that_was_about_to_leave_stays_if_nobody_else_is_left() {
         let two = founded("losses", 2);
         let leaving = next_topology(&two, &Change::Leave(NodeId(1)));

@@ -7,7 +7,7 @@ use super::*;
 use crate::changing::{next_topology, next_topology_with};
 use crate::founding::tests::founders;
 use crate::topology_codec::{TopologyError, decode_extended, encode_extended};
-use crate::{choose_keepers, plan, propose};
+use crate::{choose_keepers, impose, plan, propose};
 
 /// Founds a cluster with a member for each letter, which is its region. A `w` has the weight 0.
 fn cluster(regions: &str) -> Topology {
@@ -213,6 +213,20 @@ fn followers_go_on_for_a_home_that_is_given_up() {
     assert_eq!(shapes(&next, OWN), ["BBB"]);
     let replicas = next.replicas(OWN, PartitionId(0)).expect("placed");
     assert!(replicas.new.is_none() && replicas.old.iter().all(|it| it.since == first.epoch));
+}
+
+#[test]
+fn any_region_can_be_given_up_without_the_keepers() {
+    for (regions, own) in [("aaab", "B"), ("aaabb", "BB"), ("aabc", "BC")] {
+        for serial in ["global", "off", "a"] {
+            let first =
+                create(&cluster(regions), &by_region(&[("a", 2)], serial)).expect("created");
+            let lost = first.members.iter().filter(|it| it.region == "a");
+            let gone: Vec<_> = lost.map(|it| it.id).collect();
+            let next = impose(&first, &gone, 7).expect("possible");
+            assert_eq!(shapes(&next, OWN), [own], "{regions}, {serial}");
+        }
+    }
 }
 
 #[test]

@@ -14,7 +14,8 @@ impl Assignment {
     /// Whether it belongs to a keyspace that is being dropped.
     pub fn is_dropped(&self) -> bool {
         let first = self.partitions.first();
-        first.is_some_and(|replicas| replicas.voters().next().is_none())
+        // One whose replicas were all just given up names nobody, and is about to begin anew.
+        first.is_some_and(|it| !it.old.is_empty() && it.voters().next().is_none())
     }
 }
 
