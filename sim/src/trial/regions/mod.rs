@@ -38,6 +38,8 @@ const EQUAL_WITHIN: Duration = Duration::from_secs(60);
 const WHOLE_WITHIN: Duration = Duration::from_secs(120);
 /// Minimum number of acknowledged operations in a run.
 const FEWEST_ACKNOWLEDGED: u64 = 50;
+/// How often the users go through all keys at the end, at most, to reach that number.
+const MOST_AUDITS: usize = 6;
 
 /// Plays a seed, and judges it.
 pub(super) async fn play(seed: u64, plan: Plan, net: Net, random: Random) -> Verdict {
@@ -64,7 +66,7 @@ pub(super) async fn play(seed: u64, plan: Plan, net: Net, random: Random) -> Ver
     let users: Vec<_> = users.collect();
     net.sleep(FAULTS_LAST).await;
     world.heal();
-    let users = join(users).await;
+    let mut users = join(users).await;
 
     let whole = async {
         operator.await.expect("a panic ends the run");
@@ -75,8 +77,14 @@ pub(super) async fn play(seed: u64, plan: Plan, net: Net, random: Random) -> Ver
     } else if await_equality(&journal).await {
         promises::writes_last(&journal);
         journal.calm_at.set(journal.stamp());
-        let audits = users.into_iter().map(|user| spawn_local(user.audit()));
-        join(audits.collect()).await;
+        // Faults may have left no quorum for most of the run. The healthy cluster makes up for it.
+        for _ in 0..MOST_AUDITS {
+            let audits = users.into_iter().map(|user| spawn_local(user.audit()));
+            users = join(audits.collect()).await;
+            if journal.counts().acknowledged >= FEWEST_ACKNOWLEDGED {
+                break;
+            }
+        }
     }
     watcher.abort();
     if let Some(grace) = plan

@@ -112,10 +112,10 @@ impl User {
     }
 
     /// Writes and reads in the healthy cluster.
-    pub(super) async fn audit(mut self) {
+    pub(super) async fn audit(mut self) -> Self {
         self.must_succeed = true;
         if self.journal.is_lost(self.region) {
-            return;
+            return self;
         }
         self.client.refresh_topology().await.ok();
         // The users of a region share the keys.
@@ -127,6 +127,7 @@ impl User {
                 self.operate(is_write, level).await;
             }
         }
+        self
     }
 
     fn level(&mut self, is_write: bool) -> Consistency {
