@@ -248,3 +248,25 @@ fn a_lost_home_is_given_up_and_its_followers_go_on() {
         Ok(())
     });
 }
+
+#[test]
+fn a_regional_level_gets_more_time_if_its_far_replicas_are_only_slow() {
+    // Ireland is a majority by itself, so its nodes give first attempts the shortest time.
+    let far = ["sa-east-1", "ap-southeast-1"];
+    let cluster = Cluster::new(5).regions([EU, EU, EU, far[0], far[1]]);
+    cluster.steady().seeds(0..1).run(async |net| {
+        let client = net.client_in(EU).await?;
+        let regions = RegionSettings::default().replicas_in(far[0], 1);
+        let regions = regions.replicas_in(far[1], 1);
+        client.create_keyspace_in("far", &[], &regions).await?;
+        let client = client.in_keyspace("far");
+        let other = net.client_in(far[0]).await?.in_keyspace("far");
+        for key in 0..6 {
+            // The put crosses twice: it is refused as a plain write, and then has to prepare.
+            other.increment(key, 1).await?;
+            net.sleep(SECOND).await;
+            client.put(key, "far").consistency(EachQuorum).await?;
+        }
+        Ok(())
+    });
+}

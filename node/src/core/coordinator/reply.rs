@@ -207,7 +207,8 @@ pub(super) fn of_failure(failure: Failure, is_write: bool) -> Outcome {
         } if is_write => (
             Status::Unavailable,
             format!("{got} of {need} replicas answered in time: nothing was changed"),
-            counts(need, got, got),
+            // Enough were alive when it was sent. That tells the client to allow more time.
+            counts(need, got, need),
         ),
         Failure::TimedOut { need, got, .. } => (
             timeout(is_write),
