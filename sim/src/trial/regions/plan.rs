@@ -263,8 +263,20 @@ impl Plan {
                 }
             }
         }
+        faults.retain(|fault| match fault.kind {
+            Kind::Clock { node, .. } => self.is_outvoted(node),
+            _ => true,
+        });
         faults.sort_by_key(|fault| fault.begins);
         faults
+    }
+
+    /// Whether a node's wrong clock stays in a minority, also after the loss of a region.
+    fn is_outvoted(&self, node: usize) -> bool {
+        self.loss.is_none_or(|(_, lost)| {
+            let left = self.machines[..self.founders()].iter();
+            self.machines[node - 1] == lost || left.filter(|it| **it != lost).count() > 2
+        })
     }
 }
 
