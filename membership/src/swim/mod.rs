@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dunlin_protocol::{BootNumber, Epoch, NodeId, SplitMix, Tick};
-use foca::Foca;
+use foca::{Foca, Message, State};
 
 use self::datagram::{Codec, Datagram, DatagramError, encode_epoch};
 use self::driver::{Driver, EpochRelay};
@@ -254,7 +254,32 @@ impl Swim {
 
     /// Returns the next effect, if there is one.
     pub fn poll_effect(&mut self) -> Option<SwimEffect> {
-        self.driver.effects.pop_front()
+        let mut effect = self.driver.effects.pop_front()?;
+        if let SwimEffect::Send { to, bytes } = &mut effect
+            && let Some(told) = self.with_suspicion(*to, bytes)
+        {
+            *bytes = told;
+        }
+        Some(effect)
+    }
+
+    /// Returns a datagram to a suspected member that also tells it so. Gossip ends within a second,
+    /// so a member that was cut off for that long would never learn that it has to refute.
+    fn with_suspicion(&self, to: NodeId, bytes: &[u8]) -> Option<Bytes> {
+        let mut members = self.foca.iter_members();
+        let suspect = members.find(|it| it.id().node == to && it.state() == State::Suspect)?;
+        let mut datagram = Datagram::decode(bytes).ok()?;
+        let takes_updates = matches!(
+            datagram.header.message,
+            Message::Ping(_) | Message::Ack(_) | Message::Gossip
+        );
+        if !takes_updates || datagram.updates.contains(suspect) {
+            return None;
+        }
+        datagram.updates.push(suspect.clone());
+        let mut told = Vec::new();
+        datagram.encode(&mut told).ok()?;
+        (told.len() <= self.config.max_datagram_bytes).then(|| told.into())
     }
 
     /// Tells the members which epoch this node has. An epoch that is not higher than an earlier one

@@ -359,3 +359,19 @@ fn probes_wait_for_far_members_and_still_find_a_crash() {
     net.crash(node(3));
     net.run_until_all_see(&[1, 2, 4, 5], seconds(30));
 }
+
+#[test]
+fn cut_that_is_shorter_than_a_suspicion_rarely_passes_for_an_absence() {
+    let is_taken_for_down = |seed: &u64| {
+        let mut net = settled(*seed);
+        net.run(Duration::from_millis(3_000 + 37 * seed));
+        let before = net.now;
+        net.sides = [(node(5), 1)].into();
+        net.run(seconds(2));
+        net.sides.clear();
+        net.run(seconds(10));
+        was_down(&net, before)
+    };
+    let wrong = (0..200).filter(is_taken_for_down).count();
+    assert!(wrong <= 10, "{wrong} of 200");
+}
