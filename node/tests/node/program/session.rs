@@ -22,6 +22,8 @@ fn the_readmes_session() {
     ));
     assert_eq!(home.dunlin("get a --level serial").expect(0).text(), "2");
     assert_eq!(home.dunlin("incr n 5").expect(0).text(), "5\n");
+    // A node that has just started is said to be catching up until it has heard from the others.
+    home.dunlin("repair").expect(0);
     let status = home.dunlin("status").expect(0);
     let lines: Vec<_> = status.text().lines().collect();
     assert!(
