@@ -14,6 +14,8 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("paxos", &["protocol", "membership"]),
     ("storage", &["protocol"]),
     ("client", &["protocol"]),
+    ("backup", &["protocol", "client"]),
+    ("exchange", &["protocol", "client"]),
     ("http", &["protocol", "client"]),
     (
         "node",
@@ -24,6 +26,8 @@ const MAY_USE: &[(&str, &[&str])] = &[
             "paxos",
             "storage",
             "client",
+            "backup",
+            "exchange",
             "http",
         ],
     ),
@@ -61,7 +65,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
 const NEVER_EVEN_IN_TESTS: &[(&str, &str)] = &[("quorum", "paxos"), ("paxos", "quorum")];
 
 /// Crates that run on a cluster, as applications do. So their tests may start one.
-const TESTED_ON_CLUSTERS: &[&str] = &["http"];
+const TESTED_ON_CLUSTERS: &[&str] = &["backup", "http"];
 
 #[test]
 fn crates_use_only_what_is_below_them() {

@@ -1,0 +1,1 @@
+//! Backups of a Dunlin cluster, and restores from them.

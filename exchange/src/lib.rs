@@ -1,0 +1,1 @@
+//! Reads and writes keys as CSV and JSON Lines.
