@@ -181,6 +181,8 @@ pub(crate) enum RawTask {
     #[command(visible_alias = "ls")]
     Scan(super::scan::RawScan),
     Cp(super::cp::RawCopy),
+    Export(super::export::RawExport),
+    Import(super::import::RawImport),
     Outcome(RawOutcome),
     Shell(super::prompt::RawShell),
     /// Show the state of the cluster and of each node

@@ -68,6 +68,8 @@ pub(crate) enum Request {
     Edit(Edit),
     Scan(super::scan::Scan),
     Copy(super::cp::Copy, Option<Consistency>),
+    Export(super::export::Export),
+    Import(super::import::Import),
     Outcome(Outcome),
     Bench(super::bench::Bench),
     Token(super::token::Token),
@@ -197,6 +199,8 @@ impl TryFrom<Args> for Command {
                 let level = level(raw.level.clone())?;
                 Task::Request(Request::Copy(raw.try_into()?, level))
             }
+            RawTask::Export(raw) => Task::Request(Request::Export(raw.try_into()?)),
+            RawTask::Import(raw) => Task::Request(Request::Import(raw.try_into()?)),
             RawTask::Outcome(raw) => Task::Request(Request::Outcome(raw.try_into()?)),
             RawTask::Bench(raw) => Task::Request(Request::Bench(raw.try_into()?)),
             RawTask::Token(raw) => Task::Request(Request::Token(raw.try_into()?)),

@@ -20,9 +20,11 @@ mod delete;
 mod destination;
 mod dev;
 mod edit;
+mod export;
 mod failure;
 mod forms;
 mod ignored;
+mod import;
 mod keyspace;
 mod members;
 mod output;
@@ -127,6 +129,8 @@ async fn send(common: &Common, request: Request, output: &mut Output) -> Result<
         Request::Outcome(outcome) => data::outcome(common, outcome, output).await,
         Request::Scan(scan) => scan::run(common, scan, output).await,
         Request::Copy(copy, level) => cp::run(common, copy, level, output).await,
+        Request::Export(export) => export::run(common, export, output).await,
+        Request::Import(import) => Box::pin(import::run(common, import, output)).await,
         Request::Bench(bench) => bench::run(common, bench, output).await,
         Request::Token(token) => token::run(common, token, output).await,
         Request::Status => cluster::status(common, output).await,

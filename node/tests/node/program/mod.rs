@@ -7,6 +7,7 @@ mod contention;
 mod copying;
 mod crashes;
 mod downloads;
+mod exchange;
 mod far;
 mod few_replicas;
 mod files;

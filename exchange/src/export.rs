@@ -1,0 +1,187 @@
+//! [`export`]: writes the keys of a keyspace.
+
+use std::io::{self, Write};
+
+use bytes::Bytes;
+use dunlin_client::{Client, Consistency, Download, Entry, Error};
+use dunlin_protocol::{Key, Status};
+use tokio::sync::{mpsc, oneshot};
+
+use crate::retry::Patience;
+use crate::row::{Expiry, Row};
+use crate::writer::Writer;
+
+/// Maximum number of keys in a page. Nodes also end a page at about 1 MiB.
+const PAGE_KEYS: u32 = 1_000;
+/// Maximum number of pages and chunks that wait for the output.
+const QUEUED: usize = 4;
+
+/// Which keys are exported, and how they are read.
+#[derive(Clone, Default, Debug)]
+#[non_exhaustive]
+pub struct ExportOptions {
+    /// The prefix of all keys.
+    pub prefix: Bytes,
+    /// The consistency of each read. The default is that of the keyspace.
+    pub level: Option<Consistency>,
+}
+
+/// What an export has done.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+#[non_exhaustive]
+pub struct Exported {
+    /// Number of keys.
+    pub keys: u64,
+    /// Size of their values.
+    pub bytes: u64,
+}
+
+/// Why an export is incomplete.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ExportError {
+    /// The keys could not be read.
+    #[error(transparent)]
+    Request(#[from] Error),
+    /// The output could not be written.
+    #[error(transparent)]
+    Output(#[from] io::Error),
+}
+
+/// Work for the thread that writes.
+enum Job {
+    Rows(Vec<Row>),
+    Part(Bytes),
+    Finish,
+    Fail(Status, String),
+}
+
+/// Writes the keys of the client's keyspace, and tells `progress` how far it is. Like a scan, it is
+/// no snapshot.
+///
+/// # Errors
+/// Fails if a key cannot be read after some attempts, or written. The output then does not look
+/// complete, and neither does it if the future is dropped.
+pub async fn export<W: Write + Send + 'static>(
+    client: &Client,
+    options: &ExportOptions,
+    writer: Writer<W>,
+    mut progress: impl FnMut(Exported),
+) -> Result<Exported, ExportError> {
+    let (jobs, queue) = mpsc::channel(QUEUED);
+    let (done, written) = oneshot::channel();
+    // A pipe that nobody reads must not hold up the connections.
+    let thread = std::thread::Builder::new().name("dunlin-export".to_owned());
+    thread.spawn(move || drop(done.send(write(writer, queue))))?;
+    let read = read(client, options, &jobs, &mut progress).await;
+    let last = match &read {
+        Ok(_) => Job::Finish,
+        Err(error) => Job::Fail(error.status(), error.to_string()),
+    };
+    // If the thread has ended, its result says why.
+    let _ = jobs.send(last).await;
+    let written = written.await;
+    let exported = read?;
+    written.map_err(io::Error::other)??;
+    Ok(exported)
+}
+
+fn write<W: Write>(mut writer: Writer<W>, mut queue: mpsc::Receiver<Job>) -> io::Result<()> {
+    loop {
+        match queue.blocking_recv() {
+            Some(Job::Rows(rows)) => rows.iter().try_for_each(|row| writer.row(row))?,
+            Some(Job::Part(part)) => writer.part(&part)?,
+            Some(Job::Finish) => return writer.finish().map(drop),
+            Some(Job::Fail(status, message)) => return writer.fail(status, &message).map(drop),
+            None => return writer.fail(Status::Local, "interrupted").map(drop),
+        }
+    }
+}
+
+/// Sends all rows to the thread. Ends early if the thread has.
+async fn read(
+    client: &Client,
+    options: &ExportOptions,
+    jobs: &mpsc::Sender<Job>,
+    progress: &mut impl FnMut(Exported),
+) -> Result<Exported, Error> {
+    let scan = client.scan().prefix(options.prefix.clone());
+    let mut pages = scan.consistency(options.level).page_size(PAGE_KEYS).pages();
+    let (mut exported, mut patience) = (Exported::default(), Patience::default());
+    while !jobs.is_closed() {
+        let entries = match pages.next().await {
+            Ok(Some(entries)) => entries,
+            Ok(None) => break,
+            Err(error) => {
+                patience.wait(error).await?;
+                continue;
+            }
+        };
+        patience = Patience::default();
+        // The keys keep their order, which counts in a keyspace that is partitioned by a prefix.
+        for run in entries.chunk_by(|a, b| a.has_value() && b.has_value()) {
+            if run[0].has_value() {
+                exported.keys += run.len() as u64;
+                exported.bytes += run.iter().map(|entry| entry.value_len).sum::<u64>();
+                if jobs
+                    .send(Job::Rows(run.iter().map(row_of).collect()))
+                    .await
+                    .is_err()
+                {
+                    return Ok(exported);
+                }
+                progress(exported);
+                continue;
+            }
+            let Some(mut download) = find(client, &run[0].key, options.level).await? else {
+                // The key was deleted after it was listed.
+                continue;
+            };
+            exported.keys += 1;
+            let first = download.next().await.transpose()?.unwrap_or_default();
+            exported.bytes += first.len() as u64;
+            let mut job = Job::Rows(vec![Row {
+                value_len: download.len,
+                attributes: std::mem::take(&mut download.attributes),
+                expiry: Expiry::of_time(download.expires_at),
+                version: Some(download.version),
+                ..Row::new(run[0].key.clone(), first)
+            }]);
+            loop {
+                if jobs.send(job).await.is_err() {
+                    return Ok(exported);
+                }
+                progress(exported);
+                let Some(part) = download.next().await.transpose()? else {
+                    break;
+                };
+                exported.bytes += part.len() as u64;
+                job = Job::Part(part);
+            }
+        }
+    }
+    Ok(exported)
+}
+
+async fn find(
+    client: &Client,
+    key: &Key,
+    level: Option<Consistency>,
+) -> Result<Option<Download>, Error> {
+    let mut patience = Patience::default();
+    loop {
+        match client.get_stream(key.to_bytes()).consistency(level).await {
+            Ok(found) => return Ok(found),
+            Err(error) => patience.wait(error).await?,
+        }
+    }
+}
+
+fn row_of(entry: &Entry) -> Row {
+    Row {
+        attributes: entry.attributes.clone(),
+        expiry: Expiry::of_time(entry.expires_at),
+        version: Some(entry.version),
+        ..Row::new(entry.key.clone(), entry.value.clone())
+    }
+}

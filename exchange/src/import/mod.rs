@@ -1,0 +1,311 @@
+//! [`import`]: stores the rows of a file.
+//!
+//! This file decides which rows are under way, and [`store`] sends one. Writes of one key never
+//! overlap, so its last row wins.
+
+mod dry_run;
+mod store;
+
+use std::collections::BTreeMap;
+use std::panic::resume_unwind;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use dunlin_client::{Client, Consistency, Error};
+use dunlin_protocol::{Key, Status};
+use tokio::runtime::Handle;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::task::JoinSet;
+
+use self::store::{Store, Stored};
+use crate::read::{Item, ReadError, Reader, Remark};
+use crate::row::Row;
+
+pub use dry_run::dry_run;
+
+/// Maximum number of writes under way.
+const UNDER_WAY: usize = 512;
+/// Maximum number of items that wait for their turn.
+const QUEUED: usize = 2_048;
+/// Maximum size of the values that were read and are not stored yet.
+const ROOM_BYTES: usize = 16 << 20;
+
+/// How rows are stored.
+#[derive(Clone, Default, Debug)]
+#[non_exhaustive]
+pub struct ImportOptions {
+    /// The consistency of each write. The default is that of the keyspace.
+    pub level: Option<Consistency>,
+}
+
+/// What an import has done.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+#[non_exhaustive]
+pub struct Imported {
+    /// Number of rows that were stored, or superseded by a later row of their key.
+    pub rows: u64,
+    /// Size of the values that were stored.
+    pub bytes: u64,
+    /// Number of rows that were left out because their time of expiry has passed.
+    pub expired: u64,
+    /// Number of rows that made no sense, or that the cluster refused.
+    pub bad: u64,
+}
+
+/// What an import tells while it runs.
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum Event {
+    /// The counts have changed.
+    Advanced(Imported),
+    /// A row was not stored. The import goes on.
+    Bad(Status, Remark),
+    /// The file may not mean what it says.
+    Note(Remark),
+}
+
+/// Why an import has stopped before the end of its file.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ImportError {
+    /// The rest of the file cannot be read. The rows before are done.
+    #[error(transparent)]
+    Read(#[from] ReadError),
+    /// The cluster takes no more rows. Those before `line` are done, and some later ones may be.
+    #[error("line {line}: {error}")]
+    Request {
+        /// The first line that could not be stored.
+        line: u64,
+        /// The reason.
+        error: Error,
+    },
+}
+
+/// An item, and the memory that it takes up.
+type Queued = (Result<Item, ReadError>, OwnedSemaphorePermit);
+
+/// A row that is not stored yet.
+struct Pending {
+    line: u64,
+    row: Row,
+    /// Number of earlier rows of its key that it has superseded.
+    superseded: u64,
+    _room: OwnedSemaphorePermit,
+}
+
+struct Import<F> {
+    store: Store,
+    writes: JoinSet<(Pending, Result<Stored, Error>)>,
+    /// The keys that are being written, each with the latest row that waits for that.
+    busy: BTreeMap<Key, Option<Pending>>,
+    imported: Imported,
+    failure: Option<ImportError>,
+    tell: F,
+}
+
+/// Stores the rows of `reader` in the client's keyspace, and calls `tell` with what happens.
+///
+/// # Errors
+/// Fails if the rest of the file cannot be read, or if the cluster takes no more rows. A bad row is
+/// no error: it is told and counted.
+pub async fn import(
+    client: &Client,
+    options: &ImportOptions,
+    reader: Reader,
+    tell: impl FnMut(Event),
+) -> Result<Imported, ImportError> {
+    let mut items = read_ahead(reader)?;
+    let mut import = Import {
+        store: Store::new(client, options.level),
+        writes: JoinSet::new(),
+        busy: BTreeMap::new(),
+        imported: Imported::default(),
+        failure: None,
+        tell,
+    };
+    while import.failure.is_none() {
+        let has_room = import.writes.len() < UNDER_WAY;
+        tokio::select! {
+            biased;
+            () = import.reap(), if !import.writes.is_empty() => {}
+            item = items.recv(), if has_room => match item {
+                Some(item) => import.take(item, &mut items).await,
+                None => break,
+            },
+        }
+    }
+    import.drain().await;
+    import.failure.map_or(Ok(import.imported), Err)
+}
+
+/// Reads on a thread of its own, so that a silent pipe does not hold up the connections.
+fn read_ahead(reader: Reader) -> Result<mpsc::Receiver<Queued>, ReadError> {
+    let (sender, items) = mpsc::channel(QUEUED);
+    let (runtime, room) = (Handle::current(), Arc::new(Semaphore::new(ROOM_BYTES)));
+    let read = move || {
+        for item in reader {
+            let len = match &item {
+                Ok(Item::Row(_, row)) => {
+                    row.key.as_bytes().len() + row.value.len() + row.attributes.byte_len()
+                }
+                Ok(Item::Part(part)) => part.len(),
+                _ => 0,
+            };
+            let room = room.clone().acquire_many_owned(len.min(ROOM_BYTES) as u32);
+            let sent = runtime
+                .block_on(room)
+                .map(|room| sender.blocking_send((item, room)));
+            if !matches!(sent, Ok(Ok(()))) {
+                return;
+            }
+        }
+    };
+    let thread = std::thread::Builder::new().name("dunlin-import".to_owned());
+    thread
+        .spawn(read)
+        .map_err(|error| ReadError::of(0, &error))?;
+    Ok(items)
+}
+
+impl<F: FnMut(Event)> Import<F> {
+    async fn take(&mut self, (item, room): Queued, items: &mut mpsc::Receiver<Queued>) {
+        let Ok(Item::Row(line, row)) = item else {
+            return self.pass_on(item);
+        };
+        let mut pending = Pending {
+            line,
+            row,
+            superseded: 0,
+            _room: room,
+        };
+        if !pending.row.is_whole() {
+            return Box::pin(self.stream(pending, items)).await;
+        }
+        if self.store.has_expired(&pending.row) {
+            // A row that is left out must not supersede another one.
+            return self.count(&pending, Ok(Stored::Expired));
+        }
+        match self.busy.get_mut(&pending.row.key) {
+            Some(waiting) => {
+                pending.superseded = waiting.take().map_or(0, |before| before.superseded + 1);
+                *waiting = Some(pending);
+            }
+            None => self.start(pending),
+        }
+    }
+
+    /// Handles an item that has nothing to store.
+    fn pass_on(&mut self, item: Result<Item, ReadError>) {
+        match item {
+            Ok(Item::Bad(remark)) => self.bad(Status::InvalidArgument, remark),
+            Ok(Item::Note(remark)) => (self.tell)(Event::Note(remark)),
+            Ok(Item::Row(..) | Item::Part(_)) => {
+                unreachable!("a reader keeps parts with their row")
+            }
+            Err(error) => drop(self.failure.get_or_insert(error.into())),
+        }
+    }
+
+    fn bad(&mut self, status: Status, remark: Remark) {
+        self.imported.bad += 1;
+        (self.tell)(Event::Bad(status, remark));
+        (self.tell)(Event::Advanced(self.imported));
+    }
+
+    fn start(&mut self, pending: Pending) {
+        self.busy.insert(pending.row.key.clone(), None);
+        let store = self.store.clone();
+        self.writes.spawn(async move {
+            let stored = store.whole(&pending.row).await;
+            (pending, stored)
+        });
+    }
+
+    /// Waits for a write, and starts the next one of its key.
+    async fn reap(&mut self) {
+        let (pending, stored) = match self.writes.join_next().await {
+            Some(Ok(ended)) => ended,
+            Some(Err(join)) => resume_unwind(join.into_panic()),
+            None => return,
+        };
+        if let Some(next) = self.busy.remove(&pending.row.key).flatten()
+            && !stored.as_ref().is_err_and(|error| !is_about_row(error))
+        {
+            self.start(next);
+        }
+        self.count(&pending, stored);
+    }
+
+    async fn drain(&mut self) {
+        while !self.writes.is_empty() {
+            self.reap().await;
+        }
+    }
+
+    fn count(&mut self, pending: &Pending, stored: Result<Stored, Error>) {
+        let line = pending.line;
+        match stored {
+            Ok(Stored::Yes) => {
+                self.imported.rows += 1;
+                self.imported.bytes += pending.row.value_len;
+            }
+            Ok(Stored::Expired) => self.imported.expired += 1,
+            Err(error) if is_about_row(&error) => {
+                self.bad(error.status(), Remark::new(line, error.to_string()));
+            }
+            Err(error) => {
+                let is_first = match self.failure {
+                    Some(ImportError::Request { line: other, .. }) => line < other,
+                    _ => true,
+                };
+                if is_first {
+                    self.failure = Some(ImportError::Request { line, error });
+                }
+                return;
+            }
+        }
+        self.imported.rows += pending.superseded;
+        (self.tell)(Event::Advanced(self.imported));
+    }
+
+    /// Stores a large value, whose parts are the next items.
+    async fn stream(&mut self, pending: Pending, items: &mut mpsc::Receiver<Queued>) {
+        // This orders it after earlier rows of its key, and frees the memory for its parts.
+        self.drain().await;
+        if self.failure.is_some() {
+            return;
+        }
+        let (sender, parts) = mpsc::channel::<Bytes>(1);
+        let store = self.store.clone();
+        let mut shown = self.imported;
+        let feed = async {
+            let sender = sender;
+            let mut left = pending.row.value_len - pending.row.value.len() as u64;
+            while left > 0 {
+                let part = match items.recv().await?.0 {
+                    Ok(Item::Part(part)) => part,
+                    other => return Some(other),
+                };
+                left -= part.len() as u64;
+                shown.bytes += part.len() as u64;
+                (self.tell)(Event::Advanced(shown));
+                // After an upload has ended early, its parts are passed over.
+                let _ = sender.send(part).await;
+            }
+            None
+        };
+        match tokio::join!(biased; store.streamed(&pending.row, parts), feed) {
+            // The upload has failed, too, because it lacks bytes.
+            (_, Some(broken)) => self.pass_on(broken),
+            (stored, None) => self.count(&pending, stored),
+        }
+    }
+}
+
+/// Returns whether other rows may well be stored after this error.
+fn is_about_row(error: &Error) -> bool {
+    matches!(
+        error.status(),
+        Status::ValueTooLarge | Status::InvalidKey | Status::InvalidArgument
+    )
+}

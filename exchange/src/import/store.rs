@@ -1,0 +1,166 @@
+//! [`Store`]: sends one row to the cluster.
+
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::Bytes;
+use dunlin_client::{Client, Consistency, Error, Write};
+use dunlin_protocol::{Status, WHOLE_LEN};
+use tokio::io::{AsyncRead, ReadBuf};
+use tokio::sync::mpsc;
+
+use crate::retry::Patience;
+use crate::row::{Expiry, Row};
+
+#[derive(Clone)]
+pub(super) struct Store {
+    client: Client,
+    level: Option<Consistency>,
+    /// Number of writes that have succeeded.
+    successes: Arc<AtomicU64>,
+}
+
+pub(super) enum Stored {
+    Yes,
+    Expired,
+}
+
+/// A value whose parts arrive one by one.
+struct Parts {
+    present: Bytes,
+    later: mpsc::Receiver<Bytes>,
+}
+
+impl Store {
+    pub(super) fn new(client: &Client, level: Option<Consistency>) -> Self {
+        Self {
+            client: client.clone(),
+            level,
+            successes: Arc::default(),
+        }
+    }
+
+    /// Stores a row that has all of its value.
+    pub(super) async fn whole(&self, row: &Row) -> Result<Stored, Error> {
+        let put = || async {
+            match row.value.len() <= WHOLE_LEN {
+                true => Ok(self.client.put(row.key.to_bytes(), row.value.clone())),
+                false => Box::pin(self.upload(row, &row.value[..])).await,
+            }
+        };
+        self.persevere(row, true, put).await
+    }
+
+    /// Stores a row, the rest of whose value comes from `later`.
+    pub(super) async fn streamed(
+        &self,
+        row: &Row,
+        later: mpsc::Receiver<Bytes>,
+    ) -> Result<Stored, Error> {
+        if self.has_expired(row) {
+            return Ok(Stored::Expired);
+        }
+        let present = row.value.clone();
+        let write = self.upload(row, Parts { present, later }).await?;
+        // Two versions that share their chunks would lose them together.
+        self.persevere(row, false, || async { Ok(write.clone()) })
+            .await
+    }
+
+    /// Stores the chunks of a value, and returns the write that makes it visible.
+    async fn upload(&self, row: &Row, source: impl AsyncRead + Send) -> Result<Write, Error> {
+        let put = self.client.put_stream(row.key.to_bytes(), source);
+        Ok(put
+            .len(row.value_len)
+            .consistency(self.level)
+            .upload()
+            .await?)
+    }
+
+    pub(super) fn has_expired(&self, row: &Row) -> bool {
+        let Expiry::At(time) = row.expiry else {
+            return false;
+        };
+        self.client.cluster_time().is_some_and(|now| time <= now)
+    }
+
+    /// Sends the writes of `put` until one succeeds. `may_repeat` says whether two may take effect.
+    async fn persevere<F: Future<Output = Result<Write, Error>>>(
+        &self,
+        row: &Row,
+        may_repeat: bool,
+        put: impl Fn() -> F,
+    ) -> Result<Stored, Error> {
+        let (mut patience, mut is_exact) = (Patience::default(), true);
+        let mut successes = self.successes.load(Ordering::Relaxed);
+        loop {
+            if self.has_expired(row) {
+                return Ok(Stored::Expired);
+            }
+            let attempt = async { self.complete(put().await?, row, is_exact).await };
+            let Err(error) = attempt.await else {
+                self.successes.fetch_add(1, Ordering::Relaxed);
+                return Ok(Stored::Yes);
+            };
+            if error.is_indefinite() && !may_repeat {
+                return Err(error);
+            }
+            let is_about_id = matches!(
+                error.status(),
+                Status::Redraw | Status::ClockSkew | Status::NotApplied | Status::OpExpired
+            );
+            if is_about_id && std::mem::take(&mut is_exact) {
+                continue;
+            }
+            // Under a quota, a row waits for its turn as long as other rows get theirs.
+            let before = std::mem::replace(&mut successes, self.successes.load(Ordering::Relaxed));
+            if successes > before && error.status() == Status::TooManyRequests {
+                patience = Patience::default();
+            }
+            patience.wait(error).await?;
+        }
+    }
+
+    /// Adds the attributes and the expiry of a row to its write.
+    ///
+    /// A time to live counts from the time in the operation id. So the time of expiry is exact only
+    /// if the id is drawn here. But then the client cannot draw a new one for a write that is late.
+    fn complete(&self, write: Write, row: &Row, is_exact: bool) -> Write {
+        let mut write = write.consistency(self.level);
+        for (name, value) in &row.attributes.0 {
+            write = write.attribute(name, value);
+        }
+        match row.expiry {
+            Expiry::Unnamed => write,
+            Expiry::Never => write.ttl(Duration::ZERO),
+            Expiry::After(ttl) => write.ttl(ttl),
+            Expiry::At(time) => {
+                let op_id = self.client.draw_op_id();
+                let write = write.ttl(time.since(op_id.wall()).max(Duration::from_millis(1)));
+                if is_exact { write.op_id(op_id) } else { write }
+            }
+        }
+    }
+}
+
+impl AsyncRead for Parts {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        while self.present.is_empty() {
+            match ready!(self.later.poll_recv(context)) {
+                Some(part) => self.present = part,
+                None => return Poll::Ready(Ok(())),
+            }
+        }
+        let len = self.present.len().min(buffer.remaining());
+        buffer.put_slice(&self.present.split_to(len));
+        Poll::Ready(Ok(()))
+    }
+}

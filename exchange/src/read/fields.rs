@@ -1,0 +1,372 @@
+//! [`Mapping`]: what the cells of a row, or the fields of an object, mean.
+
+use std::borrow::Cow;
+use std::fmt;
+
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use dunlin_protocol::forms::parse_integer;
+use dunlin_protocol::{Attributes, Key, Millis, Stamp, parse_ttl};
+use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
+use serde_json::value::RawValue;
+
+use super::options::ReadOptions;
+use super::{excerpt, listed};
+use crate::hex;
+use crate::row::{COLUMNS, Expiry, Row};
+
+/// The fields of Dunlin's other lists, and of the items of a batch.
+const OTHER_FIELDS: [&str; 5] = ["key_base64", "value_base64", "value_omitted", "ttl", "op"];
+/// What `dunlin get --json` adds. Without the last one, they are somebody's data.
+const GET_FIELDS: [&str; 4] = ["code", "message", "len", "blake3"];
+/// A time of expiry before this one, in 1973, was most likely meant in seconds.
+const EARLIEST_MILLIS: u64 = 100_000_000_000;
+
+/// A row of the file. It may have only a part of its value.
+pub(super) struct Piece {
+    pub(super) row: Row,
+    /// Where `row.value` lies in the whole value.
+    pub(super) offset: u64,
+    /// Whether the row has a time of expiry or a time to live.
+    pub(super) names_expiry: bool,
+}
+
+/// The content of a cell or a field.
+#[derive(Clone, Copy)]
+pub(super) enum Content<'a> {
+    Cell(&'a str),
+    Json(&'a RawValue),
+}
+
+/// A cell or a field, with its name.
+pub(super) type Field<'a> = (&'a str, Content<'a>);
+
+/// The members of a JSON object in their order, repeated ones included.
+pub(super) struct Members<'a>(pub(super) Vec<(String, &'a RawValue)>);
+
+/// Where keys and values come from.
+#[derive(Clone)]
+pub(super) enum Mapping {
+    /// The fields are Dunlin's own.
+    Own,
+    /// The user has named them. Without a value, the whole row is one.
+    Named { key: String, value: Option<String> },
+}
+
+impl Piece {
+    pub(super) fn of(row: Row) -> Self {
+        Self {
+            row,
+            offset: 0,
+            names_expiry: false,
+        }
+    }
+}
+
+impl Mapping {
+    pub(super) fn of(options: &ReadOptions) -> Self {
+        match (options.key.clone(), options.value.clone()) {
+            (None, None) => Self::Own,
+            (key, value) => Self::Named {
+                key: key.unwrap_or_else(|| "key".to_owned()),
+                value,
+            },
+        }
+    }
+
+    /// Returns what a record means, or why it is bad. `whole` returns it as JSON.
+    pub(super) fn apply(
+        &self,
+        fields: &[Field<'_>],
+        whole: impl FnOnce() -> Vec<u8>,
+    ) -> Result<Piece, String> {
+        let Self::Named { key, value } = self else {
+            return own(fields);
+        };
+        let is_set = |name| matches!(text(fields, name), Ok(Some(_)));
+        if is_set("offset") && is_set("value_len") && fields.iter().all(|(name, _)| is_own(name)) {
+            return Err("it is a part of an exported value: leave out --key and --value".into());
+        }
+        let required = |name: &str| match find(fields, name)? {
+            Some(content) => Ok(content),
+            None => {
+                let names = listed(fields.iter().map(|(name, _)| *name));
+                Err(format!("there is no field `{name}`. The row has {names}"))
+            }
+        };
+        let key = key_of(key, required(key)?)?;
+        let value = match value {
+            Some(name) => value_of(name, required(name)?)?,
+            None => whole(),
+        };
+        Ok(Piece::of(Row::new(key, value)))
+    }
+}
+
+/// Returns whether Dunlin itself has a field of this name.
+pub(super) fn is_own(name: &str) -> bool {
+    COLUMNS.contains(&name) || OTHER_FIELDS.contains(&name)
+}
+
+/// The error for a name that is not one of Dunlin's.
+pub(super) fn foreign(name: &str) -> String {
+    let name = excerpt(name);
+    format!("{name} is no field of an export. For other files, name the keys with --key")
+}
+
+fn own(fields: &[Field<'_>]) -> Result<Piece, String> {
+    let is_get = find(fields, "blake3")?.is_some();
+    let is_known = |name: &str| is_own(name) || is_get && GET_FIELDS.contains(&name);
+    if let Some((name, _)) = fields.iter().find(|(name, _)| !is_known(name)) {
+        return Err(foreign(name));
+    }
+    let version = text(fields, "version")?;
+    if let Some(version) = version.as_ref().filter(|it| it.parse::<Stamp>().is_err()) {
+        let version = excerpt(version);
+        return Err(format!(
+            "{version} is no version of Dunlin. For other files, name the keys with --key"
+        ));
+    }
+    if let Some(op) = text(fields, "op")?.filter(|op| !op.eq_ignore_ascii_case("put")) {
+        return Err(format!(
+            "`op` is {}: use `dunlin batch` for that",
+            excerpt(&op)
+        ));
+    }
+    if text(fields, "value_omitted")?.is_some_and(|omitted| omitted != "false") {
+        return Err("the list has left this large value out: use `dunlin export`".into());
+    }
+    let key = match bytes(fields, ["key", "key_hex", "key_base64"])? {
+        Bytes::Plain(content) => key_of("key", content)?,
+        Bytes::Decoded(bytes) => Key::new(bytes).map_err(|error| error.to_string())?,
+    };
+    let value = match bytes(fields, ["value", "value_hex", "value_base64"])? {
+        Bytes::Plain(content) => value_of("value", content)?,
+        Bytes::Decoded(bytes) => bytes,
+    };
+    let mut piece = Piece::of(Row::new(key, value));
+    if let Some(offset) = number(fields, "offset")? {
+        let len = number(fields, "value_len")?.ok_or("`offset` needs a `value_len`")?;
+        if offset
+            .checked_add(piece.row.value_len)
+            .is_none_or(|end| end > len)
+        {
+            return Err(format!(
+                "the part is beyond the end of a value of {len} bytes"
+            ));
+        }
+        (piece.offset, piece.row.value_len) = (offset, len);
+    }
+    if let Some(json) = text(fields, "attributes")? {
+        piece.row.attributes = attributes(&json)?;
+    }
+    let expiry = expiry(fields)?;
+    piece.names_expiry = expiry.is_some();
+    // Dunlin lists a value with its version, and without a time if it never expires.
+    let listed = version.map(|_| Expiry::Never);
+    piece.row.expiry = expiry.or(listed).unwrap_or(Expiry::Unnamed);
+    Ok(piece)
+}
+
+fn expiry(fields: &[Field<'_>]) -> Result<Option<Expiry>, String> {
+    match (number(fields, "expires_at_millis")?, text(fields, "ttl")?) {
+        (Some(_), Some(_)) => Err("it has both `expires_at_millis` and `ttl`".into()),
+        (Some(time @ EARLIEST_MILLIS..), None) => Ok(Some(Expiry::At(Millis(time)))),
+        (Some(time), None) => Err(format!(
+            "`expires_at_millis` must be in milliseconds since 1970, not {time}"
+        )),
+        (None, Some(ttl)) => match parse_ttl(&ttl) {
+            Ok(ttl) => Ok(Some(Expiry::of_ttl(ttl))),
+            Err(error) => Err(format!("`ttl` {error}")),
+        },
+        (None, None) => Ok(None),
+    }
+}
+
+/// A key or a value in one of its forms.
+enum Bytes<'a> {
+    Plain(Content<'a>),
+    Decoded(Vec<u8>),
+}
+
+fn bytes<'a>(fields: &[Field<'a>], [plain, hex, base64]: [&str; 3]) -> Result<Bytes<'a>, String> {
+    let (name, decoded) = match (text(fields, hex)?, text(fields, base64)?) {
+        (Some(_), Some(_)) => return Err(format!("it has both `{hex}` and `{base64}`")),
+        (Some(digits), None) => (hex, hex::decode(digits.trim())),
+        (None, Some(text)) => {
+            let text = text.split_ascii_whitespace().collect::<String>();
+            let text = text.replace('+', "-").replace('/', "_");
+            (
+                base64,
+                URL_SAFE_NO_PAD.decode(text.trim_end_matches('=')).ok(),
+            )
+        }
+        (None, None) => {
+            // An empty value may stand in any of the forms.
+            let content = find(fields, plain)?
+                .or(find(fields, hex)?)
+                .or(find(fields, base64)?);
+            return content
+                .map(Bytes::Plain)
+                .ok_or(format!("there is no `{plain}`"));
+        }
+    };
+    if text(fields, plain)?.is_some() {
+        return Err(format!("it has both `{plain}` and `{name}`"));
+    }
+    let decoded = decoded.map(Bytes::Decoded);
+    decoded.ok_or_else(|| format!("`{name}` has a wrong character, or lacks one"))
+}
+
+fn key_of(name: &str, content: Content<'_>) -> Result<Key, String> {
+    if matches!(content, Content::Json(raw) if raw.get().starts_with(['{', '['])) {
+        return Err(format!("the key `{name}` must be a string or a number"));
+    }
+    match value_of(name, content)? {
+        bytes if bytes.is_empty() => Err(format!("the key `{name}` is empty")),
+        bytes => Key::new(bytes).map_err(|error| error.to_string()),
+    }
+}
+
+fn value_of(name: &str, content: Content<'_>) -> Result<Vec<u8>, String> {
+    match content.text(name)? {
+        Some(text) => Ok(text.into_owned().into_bytes()),
+        None => Err(format!("`{name}` is null")),
+    }
+}
+
+/// Reads an object of strings, or a list of objects with `name` and `value`.
+fn attributes(json: &str) -> Result<Attributes, String> {
+    let wrong = || "`attributes` must be an object such as {\"type\":\"text/plain\"}".to_owned();
+    let string = |raw: &RawValue| match raw.get().starts_with(['{', '[']) {
+        true => None,
+        false => Some(Content::Json(raw).text("").ok()??.into_owned()),
+    };
+    // Even with an escape for each byte, attributes are shorter.
+    if json.len() > 32 * Attributes::MAX_LEN {
+        return Err(format!(
+            "attributes have at most {} bytes",
+            Attributes::MAX_LEN
+        ));
+    }
+    let pairs: Option<Vec<_>> = match serde_json::from_str(json) {
+        Ok(Members(all)) => all
+            .into_iter()
+            .map(|(name, raw)| Some((name, string(raw)?)))
+            .collect(),
+        Err(_) => {
+            let list: Vec<Members<'_>> = serde_json::from_str(json).map_err(|_| wrong())?;
+            let pair = |item: &Members<'_>| {
+                Some((string(item.named("name")?)?, string(item.named("value")?)?))
+            };
+            list.iter().map(pair).collect()
+        }
+    };
+    let attributes = Attributes(pairs.ok_or_else(wrong)?);
+    match attributes.byte_len().max(attributes.0.len()) {
+        ..=Attributes::MAX_LEN => Ok(attributes),
+        len => Err(format!(
+            "attributes have at most {} bytes, not {len}",
+            Attributes::MAX_LEN
+        )),
+    }
+}
+
+fn find<'a>(fields: &[Field<'a>], name: &str) -> Result<Option<Content<'a>>, String> {
+    let mut found = fields.iter().filter(|field| field.0 == name);
+    match (found.next(), found.next()) {
+        (_, Some(_)) => Err(format!("`{name}` is there twice")),
+        (first, None) => Ok(first.map(|field| field.1)),
+    }
+}
+
+/// Returns the text of a field, or `None` if the field is missing, null or empty.
+fn text<'a>(fields: &[Field<'a>], name: &str) -> Result<Option<Cow<'a, str>>, String> {
+    let text = find(fields, name)?.map(|content| content.text(name));
+    Ok(text.transpose()?.flatten().filter(|text| !text.is_empty()))
+}
+
+fn number(fields: &[Field<'_>], name: &str) -> Result<Option<u64>, String> {
+    let number = text(fields, name)?.map(|text| parse_integer(&text));
+    number
+        .transpose()
+        .map_err(|error| format!("`{name}` {error}"))
+}
+
+impl<'a> Content<'a> {
+    /// Returns a string's characters, `None` for null, and other JSON as it is written. So a number
+    /// keeps all its digits.
+    pub(super) fn text(self, name: &str) -> Result<Option<Cow<'a, str>>, String> {
+        let json = match self {
+            Self::Cell(text) => return Ok(Some(text.into())),
+            Self::Json(raw) => raw.get(),
+        };
+        Ok(
+            match json
+                .strip_prefix('"')
+                .and_then(|rest| rest.strip_suffix('"'))
+            {
+                Some(text) if !text.contains('\\') => Some(text.into()),
+                Some(_) => match serde_json::from_str::<String>(json) {
+                    Ok(text) => Some(text.into()),
+                    Err(_) => return Err(format!("`{name}` has half of a surrogate pair")),
+                },
+                None if json == "null" => None,
+                None => Some(compact(json).into()),
+            },
+        )
+    }
+}
+
+/// Removes the white space between the tokens of valid JSON.
+pub(super) fn compact(json: &str) -> String {
+    let mut compact = String::with_capacity(json.len());
+    let (mut is_string, mut is_escaped, mut copied) = (false, false, 0);
+    for (at, byte) in json.bytes().enumerate() {
+        match byte {
+            _ if is_escaped => is_escaped = false,
+            b'\\' => is_escaped = true,
+            b'"' => is_string = !is_string,
+            b' ' | b'\t' | b'\n' | b'\r' if !is_string => {
+                compact.push_str(&json[copied..at]);
+                copied = at + 1;
+            }
+            _ => {}
+        }
+    }
+    compact + &json[copied..]
+}
+
+impl<'a> Members<'a> {
+    /// Maximum number of members. Each takes much more memory than its text.
+    pub(super) const MOST: usize = 100_000;
+
+    pub(super) fn named(&self, name: &str) -> Option<&'a RawValue> {
+        let found = self.0.iter().find(|member| member.0 == name);
+        found.map(|member| member.1)
+    }
+}
+
+impl<'a> Deserialize<'a> for Members<'a> {
+    fn deserialize<D: Deserializer<'a>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_map(Members(Vec::new()))
+    }
+}
+
+impl<'a> Visitor<'a> for Members<'a> {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object")
+    }
+
+    fn visit_map<M: MapAccess<'a>>(mut self, mut map: M) -> Result<Self, M::Error> {
+        while let Some(member) = map.next_entry()? {
+            if self.0.len() == Self::MOST {
+                return Err(serde::de::Error::custom("too many fields"));
+            }
+            self.0.push(member);
+        }
+        Ok(self)
+    }
+}

@@ -1,0 +1,375 @@
+//! `dunlin import`.
+
+use std::fs::File;
+use std::io::{self, IsTerminal, Read};
+use std::os::fd::AsFd;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use dunlin_exchange::{
+    Encoding, Event, Format, Header, ImportError, ImportOptions, Imported, ReadError, ReadOptions,
+    Reader, Remark, Writer, dry_run, import,
+};
+use dunlin_protocol::Status;
+use dunlin_protocol::forms::{is_word, printable, unquote};
+use serde_json::{Value, json};
+use tokio::sync::mpsc;
+
+use super::command::{Common, level, ttl};
+use super::context::with_client;
+use super::export::{interruption, stdout};
+use super::failure::{Failure, how_to_retry};
+use super::output::{Output, counted, done, human_bytes};
+use super::progress::Progress;
+use super::values::blocking;
+
+/// Maximum number of bad rows in the JSON object. Stderr has all of them.
+const LISTED: usize = 100;
+
+/// Store the rows of a file: an export, or your own CSV, TSV or JSON Lines
+///
+/// Without --key, the file has Dunlin's own fields, as `dunlin export`, `dunlin scan --json` and
+/// the lists of HTTP have them. With --key, each row is stored as a JSON object, or only its column
+/// of --value. Stored values are replaced. If a key is in several rows, the last one wins.
+///
+/// Gzip, UTF-8 or UTF-16, the format, the delimiter and the header are found by themselves. A row
+/// has at most 8 MiB.
+///
+/// A bad row is reported with its line, and the others are stored. The exit code is then that of
+/// the first bad row. An import is no transaction, and can simply be run again.
+#[derive(clap::Args, Debug)]
+#[command(after_help = "\
+Examples:
+  dunlin import all.jsonl.gz --keyspace copy
+  dunlin import users.csv --key id --dry-run
+  dunlin import prices.csv --key sku --value price --ttl 7d
+  dunlin import list.txt --no-header --key 1 --value 2 --encoding latin1")]
+pub(crate) struct RawImport {
+    /// File to read, or `-` for stdin
+    file: PathBuf,
+    /// Column or field that has the keys
+    #[arg(long, value_name = "COLUMN")]
+    key: Option<String>,
+    /// Column or field that has the values [default: the row as JSON]
+    #[arg(long, value_name = "COLUMN")]
+    value: Option<String>,
+    /// Let the values expire after this time, such as 10s, 1h or 7d, or `never`, unless their row
+    /// names a time [default: as the export or the keyspace says]
+    #[arg(long, value_name = "TIME")]
+    ttl: Option<String>,
+    /// Print what would be stored, as JSON Lines. This needs no cluster
+    #[arg(long)]
+    dry_run: bool,
+    /// Consistency: one, two, three, a number, quorum, all, serial, local-one, local-quorum,
+    /// each-quorum, session or bounded=TIME [default: the keyspace's]
+    #[arg(long, value_name = "LEVEL")]
+    level: Option<String>,
+    /// jsonl, csv, tsv, or scan for what `dunlin scan` prints into a pipe
+    #[arg(long, value_name = "FORMAT", help_heading = "How the file was saved")]
+    format: Option<String>,
+    /// Encoding of a file that is neither UTF-8 nor UTF-16, such as windows-1252 or shift_jis
+    #[arg(long, value_name = "NAME", help_heading = "How the file was saved")]
+    encoding: Option<String>,
+    /// Character between the cells, or `tab` or `space`
+    #[arg(long, value_name = "CHAR", help_heading = "How the file was saved")]
+    delimiter: Option<String>,
+    /// Line that names the columns, counted from 1. The lines above it are left out
+    #[arg(long, value_name = "LINE", help_heading = "How the file was saved")]
+    header_row: Option<u64>,
+    /// No line names the columns. They are called 1, 2 and so on
+    #[arg(
+        long,
+        requires = "key",
+        conflicts_with = "header_row",
+        help_heading = "How the file was saved"
+    )]
+    no_header: bool,
+    /// Quotes are characters like others, as in many files with tabs
+    #[arg(long, help_heading = "How the file was saved")]
+    no_quotes: bool,
+    /// Remove the white space around each cell
+    #[arg(long, help_heading = "How the file was saved")]
+    trim: bool,
+}
+
+#[derive(Debug)]
+pub(crate) struct Import {
+    file: PathBuf,
+    is_dry_run: bool,
+    reading: ReadOptions,
+    storing: ImportOptions,
+}
+
+impl TryFrom<RawImport> for Import {
+    type Error = Failure;
+
+    fn try_from(raw: RawImport) -> Result<Self, Failure> {
+        let wrong = |flag: &str, expected: &str, text: &str| {
+            Failure::usage(format!("{flag} must be {expected}, not `{text}`"))
+        };
+        let mut reading = ReadOptions::default();
+        match raw.format {
+            Some(word) if is_word(&word, "scan") => reading.is_listing = true,
+            Some(word) => {
+                let wrong = || wrong("--format", "jsonl, csv, tsv or scan", &word);
+                reading.format = Some(Format::named(unquote(&word)).ok_or_else(wrong)?);
+            }
+            None => reading.likely_format = Format::of_file(&raw.file.to_string_lossy()).0,
+        }
+        if let Some(name) = raw.encoding {
+            let wrong = || wrong("--encoding", "a name such as utf-8 or windows-1252", &name);
+            reading.encoding = Some(Encoding::named(unquote(&name)).ok_or_else(wrong)?);
+        }
+        if let Some(text) = raw.delimiter {
+            let wrong = || {
+                wrong(
+                    "--delimiter",
+                    "one character of ASCII, `tab` or `space`",
+                    &text,
+                )
+            };
+            reading.delimiter = Some(delimiter(&text).ok_or_else(wrong)?);
+        }
+        reading.header = match raw.header_row {
+            Some(0) => return Err(wrong("--header-row", "a line, counted from 1", "0")),
+            Some(line) => Header::Line(line),
+            None if raw.no_header => Header::Absent,
+            None => Header::Sniffed,
+        };
+        (reading.key, reading.value) = (raw.key, raw.value);
+        (reading.ignores_quotes, reading.trims) = (raw.no_quotes, raw.trim);
+        reading.ttl = ttl(raw.ttl)?;
+        let has_columns = reading.key.is_some() || reading.value.is_some();
+        if reading.is_listing
+            && (has_columns || reading.encoding.is_some() || reading.shapes_a_table())
+        {
+            let message = "--format scan reads keys and values byte for byte: leave out the options for columns and text";
+            return Err(Failure::usage(message));
+        }
+        let mut storing = ImportOptions::default();
+        storing.level = level(raw.level)?;
+        Ok(Self {
+            file: raw.file,
+            is_dry_run: raw.dry_run,
+            reading,
+            storing,
+        })
+    }
+}
+
+fn delimiter(text: &str) -> Option<u8> {
+    match *if text.len() == 1 { text } else { unquote(text) }.as_bytes() {
+        _ if is_word(text, "tab") || is_word(text, "\\t") => Some(b'\t'),
+        _ if is_word(text, "space") => Some(b' '),
+        [byte] if !b"\"\r\n".contains(&byte) => Some(byte),
+        _ => None,
+    }
+}
+
+/// A file that counts the bytes that are read.
+struct Counted(File, Arc<AtomicU64>);
+
+impl Read for Counted {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let len = self.0.read(buffer)?;
+        self.1.fetch_add(len as u64, Ordering::Relaxed);
+        Ok(len)
+    }
+}
+
+/// Shows what happens, and remembers it for the summary.
+struct Report {
+    name: String,
+    progress: Progress,
+    /// Size of the file, or 0 for a pipe, and how much of it was read.
+    len: u64,
+    read: Arc<AtomicU64>,
+    imported: Imported,
+    /// The status of the first bad row.
+    status: Option<Status>,
+    errors: Vec<Value>,
+    notes: Vec<Value>,
+}
+
+pub(crate) async fn run(common: &Common, task: Import, output: &mut Output) -> Result<(), Failure> {
+    let is_stdin = task.file.as_os_str() == "-";
+    if is_stdin && common.at_prompt {
+        return Err(Failure::usage("name a file: the shell reads stdin itself"));
+    }
+    let name = match is_stdin {
+        true => "stdin".to_owned(),
+        false => task.file.display().to_string(),
+    };
+    let read = Arc::new(AtomicU64::new(0));
+    let (path, options, counter) = (task.file, task.reading, read.clone());
+    let open = move || {
+        let file = match is_stdin {
+            true => io::stdin().as_fd().try_clone_to_owned()?.into(),
+            false => File::open(path)?,
+        };
+        let len = file.metadata()?.len();
+        Ok((len, Reader::new(Counted(file, counter), &options)))
+    };
+    let cannot = |error| Failure::local(format!("cannot read {name}: {error}"));
+    let (len, reader) = blocking(open).await.map_err(cannot)?;
+    let reader = reader.map_err(|error| unreadable(&name, &error))?;
+    let is_quiet = common.json || task.is_dry_run && io::stdout().is_terminal();
+    let mut report = Report {
+        progress: Progress::new(is_quiet, "rows"),
+        imported: Imported::default(),
+        status: None,
+        errors: Vec::new(),
+        notes: Vec::new(),
+        name: name.clone(),
+        len,
+        read,
+    };
+    let ended = if task.is_dry_run {
+        rehearse(reader, &mut report).await
+    } else {
+        let stored = with_client(common, async |client| {
+            let imported = import(client, &task.storing, reader, |event| report.note(event));
+            tokio::select! {
+                biased;
+                imported = imported => imported.map(drop).map_err(|error| stopped(&name, error)),
+                failure = interruption(common) => Err(failure),
+            }
+        });
+        Box::pin(stored).await
+    };
+    report.finish(ended, task.is_dry_run, output)
+}
+
+/// Prints the rows instead of storing them.
+async fn rehearse(reader: Reader, report: &mut Report) -> Result<(), Failure> {
+    let (sender, mut events) = mpsc::channel(64);
+    let writer = Writer::new(stdout()?, Format::JsonLines, false);
+    let tell = move |event| drop(sender.blocking_send(event));
+    let printed = blocking(move || dry_run(reader, writer, tell));
+    let shown = async {
+        while let Some(event) = events.recv().await {
+            report.note(event);
+        }
+    };
+    let (printed, ()) = tokio::join!(printed, shown);
+    printed?
+        .map(drop)
+        .map_err(|error| unreadable(&report.name, &error))
+}
+
+fn placed(file: &str, remark: &Remark) -> String {
+    let separator = if remark.line == 0 { ":" } else { "," };
+    printable(&format!("{file}{separator} {remark}")).into_owned()
+}
+
+fn unreadable(file: &str, error: &ReadError) -> Failure {
+    let failure = Failure::new(error.status, placed(file, &error.remark));
+    match error.remark.line {
+        0 => failure,
+        line => failure.fact("line", line),
+    }
+}
+
+fn stopped(file: &str, error: ImportError) -> Failure {
+    match error {
+        ImportError::Read(error) => unreadable(file, &error),
+        ImportError::Request { line, error } => {
+            let mut failure = Failure::from(error).fact("line", line);
+            failure.message = format!("{file}, line {line}: {}", failure.message);
+            let advice = format!("{}.", how_to_retry(failure.status));
+            failure.advice(&advice)
+        }
+        other => Failure::local(other.to_string()),
+    }
+}
+
+impl Report {
+    fn note(&mut self, event: Event) {
+        match event {
+            Event::Advanced(imported) => {
+                let is_news = imported.rows / 256 != self.imported.rows / 256
+                    || imported.bytes >> 20 != self.imported.bytes >> 20;
+                self.imported = imported;
+                if is_news {
+                    // The rest of the file probably has rows like those so far.
+                    let share = self.len as f64 / self.read.load(Ordering::Relaxed).max(1) as f64;
+                    let all = (imported.rows as f64 * share.max(1.0)) as u64;
+                    self.progress
+                        .set(imported.rows, all, human_bytes(imported.bytes));
+                }
+            }
+            Event::Bad(status, remark) => {
+                self.progress
+                    .note(&format!("error: {}", placed(&self.name, &remark)));
+                self.status.get_or_insert(status);
+                if self.errors.len() < LISTED {
+                    let (line, code) = (remark.line, status.code());
+                    self.errors
+                        .push(json!({"line": line, "code": code, "message": remark.text}));
+                }
+            }
+            Event::Note(remark) => {
+                self.progress
+                    .note(&format!("note: {}", placed(&self.name, &remark)));
+                self.notes
+                    .push(json!({"line": remark.line, "message": remark.text}));
+            }
+            _ => {}
+        }
+    }
+
+    fn finish(
+        self,
+        ended: Result<(), Failure>,
+        is_dry_run: bool,
+        output: &mut Output,
+    ) -> Result<(), Failure> {
+        self.progress.finish();
+        let Imported {
+            rows,
+            bytes,
+            expired,
+            bad,
+            ..
+        } = self.imported;
+        let verb = if is_dry_run {
+            "would import"
+        } else {
+            "imported"
+        };
+        let mut summary = format!("{verb} {}, {}", counted(rows, "row"), human_bytes(bytes));
+        for (count, noun) in [(expired, "expired row"), (bad, "bad row")] {
+            if count > 0 {
+                summary += &format!("; {} left out", counted(count, noun));
+            }
+        }
+        let facts = [
+            ("count", rows.into()),
+            ("bytes", bytes.into()),
+            ("expired", expired.into()),
+            ("bad", bad.into()),
+            ("errors", Value::Array(self.errors)),
+            ("notes", Value::Array(self.notes)),
+        ];
+        let facts = facts.map(|(name, value)| (name.to_owned(), value));
+        let mut failure = match (ended, self.status) {
+            (Err(failure), _) if self.imported == Imported::default() => failure,
+            (Err(failure), _) => failure.advice(&format!("Until then: {summary}.")),
+            (Ok(()), Some(status)) => Failure::new(status, summary),
+            (Ok(()), None) if output.is_json() => {
+                let mut object = done(&summary);
+                object.extend(facts);
+                return output.object(object);
+            }
+            (Ok(()), None) if is_dry_run => {
+                // The rows have stdout.
+                self.progress.note(&summary);
+                return Ok(());
+            }
+            (Ok(()), None) => return output.line(summary),
+        };
+        failure.facts.extend(facts);
+        Err(failure)
+    }
+}
