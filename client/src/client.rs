@@ -4,11 +4,11 @@ use std::fmt;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use dunlin_protocol::RegionSettings;
 use dunlin_protocol::message::{Admission, ClientRequest, Health, Joining, NodeSummary, ReplyBody};
 use dunlin_protocol::{
     Change, ClusterId, KeyspaceId, NodeId, OpId, Outcome, Size, Status, Topology,
 };
+use dunlin_protocol::{Epoch, RegionSettings};
 use tokio::io::AsyncRead;
 use tokio::time::{Instant, sleep};
 
@@ -64,7 +64,7 @@ pub struct ClusterStatus {
     /// Id of the node that answered.
     pub node: NodeId,
     /// Epoch of the topology that the node has.
-    pub epoch: dunlin_protocol::Epoch,
+    pub epoch: Epoch,
     /// All members, as the node sees them.
     pub members: Vec<NodeSummary>,
     /// Number of keys that are stored on the node.
@@ -361,19 +361,31 @@ impl Client {
         regions: &RegionSettings,
         timeout: Duration,
     ) -> Result<(), Error> {
-        let deadline = end_of(timeout);
-        loop {
-            let topology = self.core.topology();
-            let nodes = topology.members.iter().map(|m| m.id).collect();
-            let (change, epoch) = (change.clone(), Some(topology.epoch));
-            let request = match regions.clone() {
+        let request = |epoch| {
+            let (change, epoch) = (change.clone(), Some(epoch));
+            match regions.clone() {
                 regions if regions.is_empty() => ClientRequest::Change { change, epoch },
                 regions => ClientRequest::ChangeRegions {
                     change,
                     regions,
                     epoch,
                 },
-            };
+            }
+        };
+        self.request_change(request, timeout).await
+    }
+
+    /// The same for any request that names the epoch of its change.
+    pub(crate) async fn request_change(
+        &self,
+        request: impl Fn(Epoch) -> ClientRequest,
+        timeout: Duration,
+    ) -> Result<(), Error> {
+        let deadline = end_of(timeout);
+        loop {
+            let topology = self.core.topology();
+            let nodes = topology.members.iter().map(|m| m.id).collect();
+            let request = request(topology.epoch);
             let left = deadline.saturating_duration_since(Instant::now());
             match self.administer(request, nodes, left).await {
                 Err(error) if error.status() == Status::StaleEpoch && left > 4 * PAUSE => {

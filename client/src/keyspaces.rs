@@ -1,9 +1,12 @@
 //! Creating, altering, dropping and listing keyspaces.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use dunlin_protocol::message::{ClientRequest, ReplyBody};
 use dunlin_protocol::{Change, Epoch, Keyspace, KeyspaceId, Setting, Size, Status, Topology};
-use dunlin_protocol::{RegionSettings, Replication};
+use dunlin_protocol::{KeyspaceEdit, RegionSettings, Replication};
+use serde::Deserialize;
 use tokio::time::{Instant, sleep};
 
 use crate::client::{Client, ClusterStatus};
@@ -31,6 +34,8 @@ pub struct KeyspaceStatus {
     pub size: Option<Size>,
     /// In which regions its replicas are, and which of them decide serial operations.
     pub replication: Replication,
+    /// For how long it [keeps deleted keys](Client::keep_deleted), if that is set.
+    pub keep_deleted: Option<Duration>,
 }
 
 /// Administration of keyspaces. `dunlin keyspace` does the same.
@@ -111,7 +116,7 @@ impl Client {
         settings: &[Setting],
         regions: &RegionSettings,
     ) -> Result<(), Error> {
-        let keyspace = self.find_keyspace(name).await?;
+        let keyspace = self.find_keyspace(name).await?.id;
         let change = Change::AlterKeyspace {
             keyspace,
             settings: settings.to_vec(),
@@ -120,6 +125,71 @@ impl Client {
             has(topology, keyspace, settings, regions)
         })
         .await
+    }
+
+    /// Gives a keyspace another name, and returns it. Then waits until all living nodes know of
+    /// that. Rights go by the name, so those for the new one hold from then on.
+    ///
+    /// # Errors
+    /// Fails with `UNKNOWN_KEYSPACE` if there is no keyspace `from`, with `PRECONDITION_FAILED` if
+    /// there is one named `to`, and with `INVALID_ARGUMENT` for `default` and `system`.
+    pub async fn rename_keyspace(&self, from: &str, to: &str) -> Result<Keyspace, Error> {
+        let mut keyspace = self.find_keyspace(from).await?;
+        let (id, edit) = (keyspace.id, KeyspaceEdit::Rename(to.to_owned()));
+        let request = |epoch| ClientRequest::EditKeyspace(id, edit.clone(), epoch);
+        let asked = self.request_change(request, self.core.timeout()).await;
+        let is_made = |topology: &Topology| topology.keyspace(id).is_some_and(|it| it.name == to);
+        self.await_change(asked, is_made).await?;
+        to.clone_into(&mut keyspace.name);
+        Ok(keyspace)
+    }
+
+    /// Lets a keyspace remember its deleted keys for at least this long, instead of three hours.
+    /// A [watch](Self::watch) or a backup that has paused for longer may have to list all keys anew.
+    ///
+    /// # Errors
+    /// Fails with `UNKNOWN_KEYSPACE` if there is no keyspace of this name.
+    pub async fn keep_deleted(&self, name: &str, time: Option<Duration>) -> Result<(), Error> {
+        let id = self.find_keyspace(name).await?.id;
+        let millis = u64::try_from(time.unwrap_or_default().as_millis()).unwrap_or(u64::MAX);
+        let edit = KeyspaceEdit::KeepDeleted(millis);
+        let request = |epoch| ClientRequest::EditKeyspace(id, edit.clone(), epoch);
+        self.request_change(request, self.core.timeout()).await?;
+        let deadline = end_of(self.core.timeout());
+        while Instant::now() < deadline {
+            if let Ok((epoch, kept)) = self.kept().await
+                && kept.get(&id).copied().unwrap_or(0) == millis
+            {
+                self.await_epoch(epoch, deadline).await;
+                break;
+            }
+            sleep(PAUSE).await;
+        }
+        Ok(())
+    }
+
+    /// Asks a node for how many milliseconds the keyspaces keep deleted keys, and for its epoch.
+    async fn kept(&self) -> Result<(Epoch, BTreeMap<KeyspaceId, u64>), Error> {
+        #[derive(Default, Deserialize)]
+        #[serde(default)]
+        struct Whole {
+            extension: Extension,
+        }
+        #[derive(Default, Deserialize)]
+        #[serde(default)]
+        struct Extension {
+            keep_deleted: BTreeMap<KeyspaceId, u64>,
+        }
+        let nodes = self.topology().members.iter().map(|it| it.id).collect();
+        let request = ClientRequest::Topology { epoch: Epoch(0) };
+        let reply = self.core.ask(&request, nodes, self.core.timeout()).await?;
+        let whole = match reply.body {
+            ReplyBody::Topology(bytes) => rmp_serde::from_slice::<Whole>(&bytes).ok(),
+            ReplyBody::Outcome(outcome) => return Err(Error::of(outcome)),
+            _ => None,
+        };
+        let bad = || Error::refused(Status::BadFrame, "the answer is no topology");
+        Ok((reply.epoch, whole.ok_or_else(bad)?.extension.keep_deleted))
     }
 
     /// Drops a keyspace with all its keys. Succeeds once no quorum can answer for it any more, and
@@ -150,7 +220,9 @@ impl Client {
     /// Fails if no node answers.
     pub async fn keyspaces(&self) -> Result<Vec<KeyspaceStatus>, Error> {
         let topology = self.refresh_topology().await?;
+        let (_, kept) = self.kept().await?;
         let keyspaces = topology.live_keyspaces().map(|keyspace| KeyspaceStatus {
+            keep_deleted: kept.get(&keyspace.id).copied().map(Duration::from_millis),
             keyspace: keyspace.clone(),
             replicas: topology.assignments[usize::from(keyspace.assignment)].factor,
             size: Some(Size::default()),
@@ -224,10 +296,10 @@ impl Client {
     }
 
     /// Returns the keyspace that has this name now.
-    async fn find_keyspace(&self, name: &str) -> Result<KeyspaceId, Error> {
+    async fn find_keyspace(&self, name: &str) -> Result<Keyspace, Error> {
         let topology = self.refresh_topology().await?;
         let keyspace = topology.keyspace_named(name);
-        keyspace.map(|k| k.id).ok_or_else(|| unknown(name))
+        keyspace.cloned().ok_or_else(|| unknown(name))
     }
 
     /// Lets the cluster decide a change. Returns once all nodes that are alive know of it.
@@ -237,8 +309,18 @@ impl Client {
         regions: &RegionSettings,
         is_made: impl Fn(&Topology) -> bool,
     ) -> Result<(), Error> {
+        let asked = self.change_topology(change, regions, self.core.timeout());
+        self.await_change(asked.await, is_made).await
+    }
+
+    /// Takes the answer to a change, and waits until all nodes that are alive know of it.
+    async fn await_change(
+        &self,
+        answer: Result<(), Error>,
+        is_made: impl Fn(&Topology) -> bool,
+    ) -> Result<(), Error> {
         let timeout = self.core.timeout();
-        if let Err(error) = self.change_topology(change, regions, timeout).await {
+        if let Err(error) = answer {
             // If only the answer was lost, the topology shows the change.
             if !error.is_indefinite() || !self.refresh_topology().await.is_ok_and(|t| is_made(&t)) {
                 return Err(error);

@@ -141,6 +141,7 @@
 //! | `load` | no | The load generator of `dunlin bench` |
 
 mod attempts;
+mod changes;
 mod chunks;
 mod client;
 mod clock;
@@ -177,8 +178,8 @@ pub use dunlin_protocol::message::{
 pub use dunlin_protocol::{
     Action, Attributes, Bound, Change, ClusterId, Condition, Content, Counts, Edit, Epoch, Expiry,
     Key, KeyError, KeyPrefix, KeyPrefixError, Keyspace, KeyspaceId, Level, Member, Millis,
-    Mutation, NodeId, OpId, Operation, Outcome, Receipt, Setting, Size, Stamp, Status, Topology,
-    UploadId,
+    Mutation, NodeId, OpId, Operation, Outcome, PartitionId, Receipt, Setting, Size, Stamp, Status,
+    Topology, UploadId,
 };
 
 pub use dunlin_protocol::{
@@ -186,6 +187,8 @@ pub use dunlin_protocol::{
     Replication, Serial,
 };
 
+pub use changes::{ChangePage, ChangeToken, Changed, Changes, ParseTokenError};
+pub use changes::{Watch, WatchEvent, WatchRequest};
 pub use chunks::Download;
 pub use client::{Client, ClusterStatus};
 pub use comparison::{Comparison, Difference};

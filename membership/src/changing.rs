@@ -6,11 +6,11 @@ mod recovery;
 
 use std::collections::BTreeSet;
 
-use dunlin_protocol::RegionSettings;
 use dunlin_protocol::{
     Change, DataId, Epoch, InvalidTopology, Mark, Member, MemberChange, Moving, NodeId, Replicas,
     Status, Topology,
 };
+use dunlin_protocol::{KeyspaceId, RegionSettings};
 
 use crate::founding::{FoundingError, check_member};
 use crate::keepers::choose_keepers;
@@ -96,6 +96,17 @@ pub fn next_topology_with(
     regional: &RegionSettings,
 ) -> Result<Option<Topology>, ChangeError> {
     follow(topology, |next| apply(next, change, regional))
+}
+
+/// Returns the topology in which a keyspace has another name, or `None` if it has that already.
+pub fn rename_keyspace(
+    topology: &Topology,
+    keyspace: KeyspaceId,
+    name: &str,
+) -> Result<Option<Topology>, ChangeError> {
+    follow(topology, |next| {
+        Ok(keyspaces::rename(next, keyspace, name)?)
+    })
 }
 
 fn apply(

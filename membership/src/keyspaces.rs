@@ -45,7 +45,7 @@ pub enum KeyspaceError {
     )]
     Partitioned(String),
     /// The cluster relies on this keyspace.
-    #[error("the keyspace `{0}` always exists, and cannot be dropped")]
+    #[error("the keyspace `{0}` always exists, and cannot be dropped or renamed")]
     Permanent(String),
     /// The replicas are named by a number and by regions.
     #[error("name the replicas either by a number or by regions")]
@@ -185,6 +185,22 @@ pub(crate) fn alter(
     keyspace.assignment = assign_alone(next, &keyspace, assignment);
     next.keyspaces[place] = keyspace;
     check_room(next)
+}
+
+/// Gives a keyspace another name.
+pub(crate) fn rename(next: &mut Topology, id: KeyspaceId, name: &str) -> Result<(), KeyspaceError> {
+    Keyspace::check_name(name)?;
+    let known = next.keyspace(id).filter(|it| it.id == id);
+    let known = known.ok_or(KeyspaceError::Unknown(id))?;
+    if [KeyspaceId::SYSTEM, KeyspaceId::DEFAULT].contains(&id) {
+        return Err(KeyspaceError::Permanent(known.name.clone()));
+    }
+    if next.keyspaces.iter().any(|k| k.name == name && k.id != id) {
+        return Err(KeyspaceError::Taken(name.to_owned()));
+    }
+    let renamed = next.keyspaces.iter_mut().filter(|k| k.id == id);
+    renamed.for_each(|keyspace| name.clone_into(&mut keyspace.name));
+    Ok(())
 }
 
 /// Places partitions by a new rule. Without any, it places them for the first time.

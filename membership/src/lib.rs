@@ -35,6 +35,7 @@ mod topology_codec;
 
 pub use changing::{
     ChangeError, Chore, give_up_damaged, impose, is_void, next_topology, next_topology_with,
+    rename_keyspace,
 };
 pub use first_format::decode_first_format;
 pub use founding::{Founders, FoundingError};

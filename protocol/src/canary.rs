@@ -29,6 +29,12 @@ pub enum Canary {
     BoundedIgnoresAge,
     /// A replica answers a session with an older version than that knows.
     SessionIgnoresVersion,
+    /// The change feed leaves out deletions.
+    FeedSkipsTombstones,
+    /// The change feed goes on from a cut although deletions were collected since.
+    FeedNeverResets,
+    /// A reader of the change feed goes on at another replica with what changes from then on.
+    ReaderTakesOverLate,
 }
 
 thread_local! {
@@ -36,7 +42,7 @@ thread_local! {
 }
 
 impl Canary {
-    /// All canaries.
+    /// The canaries of Dunlin's own trial. The others belong to tests of the change feed.
     pub const ALL: &[Self] = &[
         Self::ForgetsVotes,
         Self::CollectsWithoutAll,

@@ -58,6 +58,9 @@ pub fn encode_body<T: Serialize>(out: &mut Outgoing, message: &T) {
     rmp_serde::encode::write(&mut Writer(out), message).expect("memory takes every message");
 }
 
+/// Maximum size of a request for changes in bytes. Its largest sets and keys fit.
+const MAX_FEED_LEN: usize = 576 << 10;
+
 struct Writer<'a>(&'a mut Outgoing);
 
 impl io::Write for Writer<'_> {
@@ -210,6 +213,8 @@ impl ClientRequest {
             Self::OperateAt(..) => Opcode::ClientOperateAt,
             Self::ScanAt(..) => Opcode::ClientScanAt,
             Self::ChangeRegions { .. } => Opcode::ClientChangeRegions,
+            Self::Feed(_) => Opcode::ClientFeed,
+            Self::EditKeyspace(..) => Opcode::ClientEditKeyspace,
         }
     }
 
@@ -227,6 +232,8 @@ impl ClientRequest {
             Self::ReplicaScan(scan) => encode_body(out, scan),
             Self::OperateAt(operation, terms) => encode_body(out, &(operation, terms)),
             Self::ScanAt(scan, consistency) => encode_body(out, &(scan, consistency)),
+            Self::Feed(asked) => encode_body(out, asked),
+            Self::EditKeyspace(keyspace, edit, epoch) => encode_body(out, &(keyspace, edit, epoch)),
             Self::ChangeRegions {
                 change,
                 regions,
@@ -268,6 +275,14 @@ impl ClientRequest {
                     }
                 })
             }
+            Opcode::ClientFeed if frame.body.len() > MAX_FEED_LEN => Err(DecodeError::TooLong {
+                opcode,
+                len: frame.body.len(),
+                max: MAX_FEED_LEN,
+            }),
+            Opcode::ClientFeed => decode_body(opcode, &frame.body).map(Self::Feed),
+            Opcode::ClientEditKeyspace => decode_body(opcode, &frame.body)
+                .map(|(keyspace, edit, epoch)| Self::EditKeyspace(keyspace, edit, epoch)),
             Opcode::ClientDrain => decode_body(opcode, &frame.body).map(Self::Drain),
             Opcode::ClientUpgrade => decode_body(opcode, &frame.body).map(Self::Upgrade),
             other => Err(DecodeError::Unexpected(other)),

@@ -33,6 +33,7 @@ mod node_list;
 mod operation;
 mod outgoing;
 mod outliers;
+mod partition_set;
 mod random;
 mod receipt;
 mod record;
@@ -64,6 +65,7 @@ pub use node_list::NodeList;
 pub use operation::{Action, Counts, Operation, Outcome, Terms};
 pub use outgoing::Outgoing;
 pub use outliers::{Outliers, Traffic};
+pub use partition_set::PartitionSet;
 pub use random::SplitMix;
 pub use receipt::{Receipt, RegionAnswers, RegionalReceipt};
 pub use record::{Ancestor, Attributes, Content, Record, RecordHead};
@@ -75,9 +77,9 @@ pub use time::{
 };
 pub use tokens::{Token, TokenError, Tokens};
 pub use topology::{
-    Assignment, Change, DropWait, Holder, InvalidTopology, Keyspace, KeyspaceNameError,
-    MAX_REPLICAS, Member, MemberChange, Moving, PreferenceList, Quorums, ReplicaSet, Replicas,
-    Setting, Size, Topology,
+    Assignment, Change, DropWait, Holder, InvalidTopology, Keyspace, KeyspaceEdit,
+    KeyspaceNameError, MAX_REPLICAS, Member, MemberChange, Moving, PreferenceList, Quorums,
+    ReplicaSet, Replicas, Setting, Size, Topology,
 };
 pub use topology::{Extended, Extension, NeedsFinish, RegionSettings, Replication, Serial};
 pub use version::Version;

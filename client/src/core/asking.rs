@@ -75,6 +75,7 @@ impl Core {
             request,
             ClientRequest::Change { .. }
                 | ClientRequest::ChangeRegions { .. }
+                | ClientRequest::EditKeyspace(..)
                 | ClientRequest::Upgrade(Upgrade::Finish { .. })
         );
         let mut is_open = false;

@@ -4,7 +4,10 @@ mod asking;
 mod avoiding;
 mod distance;
 mod nearness;
+mod polling;
 mod transfer;
+
+pub(crate) use polling::Miss;
 
 use std::future::{Future, poll_fn};
 use std::pin::Pin;

@@ -166,7 +166,12 @@ impl Connection {
 
     /// Queues a request that is not an operation.
     pub(crate) fn ask(&self, request: &ClientRequest) -> Result<PendingReply, Closed> {
-        self.queue(&self.small, usize::MAX, |out, id| request.write(out, id))
+        // Small replies do not wait behind the pages of a backup.
+        let lane = match request {
+            ClientRequest::Feed(asked) if asked.wait_millis == 0 => &self.large,
+            _ => &self.small,
+        };
+        self.queue(lane, usize::MAX, |out, id| request.write(out, id))
     }
 
     /// Closes the connection.

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeSet;
 use std::io::{self, IsTerminal};
+use std::time::Duration;
 
 use dunlin_client::{Client, KeyPrefix, KeyspaceStatus, Level, RegionSettings, Serial, Setting};
 use dunlin_protocol::{NodeList, Status};
 use serde_json::{Value, json};
 
-use super::command::{Common, ttl};
+use super::command::{Common, duration, ttl};
 use super::context::with_client;
 use super::failure::Failure;
 use super::output::{Output, counted, done, human_bytes, say};
@@ -73,6 +74,15 @@ enum RawTask {
         /// Name of the keyspace
         name: String,
     },
+    /// Give a keyspace another name
+    ///
+    /// Rights go by the name: tokens and certificates for the new one hold from then on.
+    Rename {
+        /// Name of the keyspace
+        name: String,
+        /// Its new name
+        new_name: String,
+    },
     /// Drop a keyspace with all its keys
     ///
     /// The nodes then give the space back, which takes a while.
@@ -126,6 +136,10 @@ struct RawSettings {
     /// Quota for the length of all keys and values, such as 10GiB, or 0 for none [new keyspaces: 0]
     #[arg(long, value_name = "SIZE")]
     max_bytes: Option<String>,
+    /// Time for which deleted keys are remembered, such as 2d, or 0 for the usual three hours. A
+    /// backup or watch that pauses for longer has to list all keys anew [new keyspaces: 0]
+    #[arg(long, value_name = "TIME")]
+    keep_deleted: Option<String>,
 }
 
 /// What `dunlin keyspace` should do.
@@ -135,6 +149,7 @@ pub(crate) enum Keyspace {
     Alter { name: String, settings: Settings },
     List,
     Show(String),
+    Rename { name: String, new_name: String },
     Drop { name: String, yes: bool },
 }
 
@@ -143,6 +158,22 @@ pub(crate) enum Keyspace {
 pub(crate) struct Settings {
     plain: Vec<Setting>,
     regional: RegionSettings,
+    keep_deleted: Option<Duration>,
+}
+
+impl Settings {
+    /// Whether it has one that the keyspace gets as it is created or altered.
+    fn has_usual(&self) -> bool {
+        !self.plain.is_empty() || !self.regional.is_empty()
+    }
+
+    /// Gives a keyspace the other ones.
+    async fn edit(&self, client: &Client, name: &str) -> Result<(), Failure> {
+        if self.keep_deleted.is_some() {
+            client.keep_deleted(name, self.keep_deleted).await?;
+        }
+        Ok(())
+    }
 }
 
 impl TryFrom<RawKeyspace> for Keyspace {
@@ -156,7 +187,7 @@ impl TryFrom<RawKeyspace> for Keyspace {
             },
             RawTask::Alter { name, settings } => {
                 let settings = Settings::try_from(settings)?;
-                if settings.plain.is_empty() && settings.regional.is_empty() {
+                if !settings.has_usual() && settings.keep_deleted.is_none() {
                     let message = "name a setting to change, such as --replicas";
                     return Err(Failure::usage(message));
                 }
@@ -164,6 +195,7 @@ impl TryFrom<RawKeyspace> for Keyspace {
             }
             RawTask::List => Self::List,
             RawTask::Show { name } => Self::Show(name),
+            RawTask::Rename { name, new_name } => Self::Rename { name, new_name },
             RawTask::Drop { name, yes } => Self::Drop { name, yes },
         })
     }
@@ -190,7 +222,15 @@ impl TryFrom<RawSettings> for Settings {
             size("--max-bytes", raw.max_bytes)?.map(Setting::MaxBytes),
         ];
         let plain = settings.into_iter().flatten().collect();
-        Ok(Self { plain, regional })
+        let keep_deleted = raw.keep_deleted.map(|text| match text.trim() {
+            "0" => Ok(Duration::ZERO),
+            text => duration("--keep-deleted", text),
+        });
+        Ok(Self {
+            plain,
+            regional,
+            keep_deleted: keep_deleted.transpose()?,
+        })
     }
 }
 
@@ -215,15 +255,26 @@ pub(crate) async fn run(
     with_client(common, async |client| match task {
         Keyspace::Create { name, settings } => create(client, &name, &settings, output).await,
         Keyspace::Alter { name, settings } => {
-            let Settings { plain, regional } = settings;
-            rule::check_home(&*client.refresh_topology().await?, &regional)?;
-            client.alter_keyspace_in(&name, &plain, &regional).await?;
+            let (plain, regional) = (&settings.plain, &settings.regional);
+            rule::check_home(&*client.refresh_topology().await?, regional)?;
+            if settings.has_usual() {
+                client.alter_keyspace_in(&name, plain, regional).await?;
+            }
+            settings.edit(client, &name).await?;
             if !regional.is_empty() {
                 rule::note_shortfalls(&client.topology(), &name);
             }
             name_the_unaware(client).await;
             let line = format!("altered the keyspace `{name}`");
             output.result(&line, [("keyspace", name.into())])
+        }
+        Keyspace::Rename { name, new_name } => {
+            let tokens = tokens_for(client, &new_name).await?;
+            client.rename_keyspace(&name, &new_name).await?;
+            note_tokens(&tokens);
+            name_the_unaware(client).await;
+            let line = format!("renamed the keyspace `{name}` to `{new_name}`");
+            output.result(&line, [("keyspace", new_name.into())])
         }
         Keyspace::List => list(&client.keyspaces().await?, output),
         Keyspace::Show(name) => show(&client.keyspaces().await?, &name, output),
@@ -243,19 +294,24 @@ async fn create(
         let message = format!("there is a keyspace `{name}` already");
         return Err(Failure::new(Status::PreconditionFailed, message));
     }
-    let Settings { plain, regional } = settings;
+    let (plain, regional) = (&settings.plain, &settings.regional);
     rule::check_home(&topology, regional)?;
     let tokens = tokens_for(client, name).await?;
     client.create_keyspace_in(name, plain, regional).await?;
+    settings.edit(client, name).await?;
     rule::note_shortfalls(&client.topology(), name);
+    note_tokens(&tokens);
+    let line = format!("created the keyspace `{name}`");
+    output.result(&line, [("keyspace", name.into())])
+}
+
+fn note_tokens(tokens: &[String]) {
     if !tokens.is_empty() {
         say(&format!(
             "note: tokens from before have rights for this name: {}. `dunlin token revoke` ends them",
             tokens.join(", ")
         ));
     }
-    let line = format!("created the keyspace `{name}`");
-    output.result(&line, [("keyspace", name.into())])
 }
 
 /// Names the nodes that cannot have heard of new settings.
@@ -305,7 +361,9 @@ fn show(keyspaces: &[KeyspaceStatus], name: &str, output: &mut Output) -> Result
     if let (true, Value::Object(facts)) = (output.is_json(), facts(status)) {
         return output.object(done("").into_iter().chain(facts).collect());
     }
-    let mut lines = HEAD.iter().zip(row(status));
+    let kept = status.keep_deleted.map(|it| it.as_millis() as u64);
+    let kept = kept.map(|millis| (&"KEEP DELETED", human_time(millis)));
+    let mut lines = HEAD.iter().zip(row(status)).chain(kept);
     lines.try_for_each(|(head, cell)| output.line(format!("{:14}{cell}", head.to_lowercase())))
 }
 
@@ -366,6 +424,7 @@ fn facts(status: &KeyspaceStatus) -> Value {
         "read_level": keyspace.read_level.to_string(),
         "write_level": keyspace.write_level.to_string(),
         "ttl_millis": keyspace.ttl_millis,
+        "keep_deleted_millis": status.keep_deleted.unwrap_or_default().as_millis() as u64,
         "max_value_bytes": keyspace.max_value_len,
         "max_requests": keyspace.max_requests,
         "max_keys": keyspace.max_keys,

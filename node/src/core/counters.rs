@@ -33,6 +33,8 @@ impl RequestKind {
             | ClientRequest::Status
             | ClientRequest::RepairStatus
             | ClientRequest::ReplicaScan(_)
+            | ClientRequest::Feed(_)
+            | ClientRequest::EditKeyspace(..)
             | ClientRequest::Change { .. }
             | ClientRequest::Join(_)
             | ClientRequest::Upgrade(_)

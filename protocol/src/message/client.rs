@@ -7,6 +7,7 @@ use crate::consistency::Consistency;
 use crate::id::{BootNumber, ClusterId, Epoch, KeyspaceId, NodeId, PartitionId};
 use crate::key::Key;
 use crate::level::Level;
+use crate::message::feed::{AskFeed, FeedReply};
 use crate::message::joining::{Admission, Joining};
 use crate::message::peer::{ReplicaPage, ReplicaScan};
 use crate::message::repair::RepairStatus;
@@ -16,7 +17,7 @@ use crate::receipt::RegionalReceipt;
 use crate::record::Content;
 use crate::rights::Right;
 use crate::time::{Millis, Stamp};
-use crate::topology::{Change, RegionSettings, Size};
+use crate::topology::{Change, KeyspaceEdit, RegionSettings, Size};
 
 /// The place where a scan continues. Users do not look inside. It stays valid when the topology
 /// changes.
@@ -128,6 +129,10 @@ pub enum ClientRequest {
         /// The only epoch in which it may be made.
         epoch: Option<Epoch>,
     },
+    /// Tell what has changed in the node's own replicas.
+    Feed(AskFeed),
+    /// Edit a keyspace, in this epoch only. Otherwise like [`Change`](Self::Change).
+    EditKeyspace(KeyspaceId, KeyspaceEdit, Epoch),
 }
 
 impl ClientRequest {
@@ -144,10 +149,12 @@ impl ClientRequest {
                 Some((operation.keyspace.owner(), right))
             }
             Self::Scan(scan) | Self::ScanAt(scan, _) => Some((scan.keyspace.owner(), Right::Read)),
+            Self::Feed(asked) => Some((asked.keyspace.owner(), Right::Read)),
             Self::Upgrade(Upgrade::Show) => None,
             Self::Drain(_)
             | Self::Upgrade(_)
             | Self::ReplicaScan(_)
+            | Self::EditKeyspace(..)
             | Self::ChangeRegions { .. } => Some((KeyspaceId::SYSTEM, Right::Admin)),
             Self::Change { change, .. } => Some(change.needs()),
             Self::Topology { .. } | Self::Status | Self::RepairStatus | Self::Join(_) => None,
@@ -253,6 +260,8 @@ pub enum ReplyBody {
     ReplicaPage(ReplicaPage),
     /// The reply to [`ClientRequest::OperateAt`] that has a receipt.
     Receipted(Outcome, Box<RegionalReceipt>),
+    /// The reply to [`ClientRequest::Feed`].
+    Feed(Box<FeedReply>),
 }
 
 /// A node's reply to a client.

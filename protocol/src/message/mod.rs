@@ -10,6 +10,7 @@
 //! version lacks, and goes on with the next one.
 
 mod client;
+mod feed;
 mod hello;
 mod joining;
 mod peer;
@@ -20,6 +21,7 @@ pub use client::{
     ClientReply, ClientRequest, EntryView, Health, NodeSummary, ReplyBody, ScanCursor, ScanPage,
     ScanRequest,
 };
+pub use feed::{AskFeed, FeedPage, FeedReply, Since};
 pub use hello::{Hello, Life, Welcome};
 pub use joining::{Admission, Joining};
 pub use peer::{
@@ -66,11 +68,13 @@ pub enum Opcode {
     ClientOperateAt = 0x4a,
     ClientScanAt = 0x4b,
     ClientChangeRegions = 0x4c,
+    ClientFeed = 0x4d,
+    ClientEditKeyspace = 0x4e,
     ClientReply = 0x4f,
 }
 
 impl Opcode {
-    const ALL: [Self; 28] = [
+    const ALL: [Self; 30] = [
         Self::Hello,
         Self::Welcome,
         Self::PeerRegister,
@@ -98,6 +102,8 @@ impl Opcode {
         Self::ClientOperateAt,
         Self::ClientScanAt,
         Self::ClientChangeRegions,
+        Self::ClientFeed,
+        Self::ClientEditKeyspace,
         Self::ClientReply,
     ];
 
@@ -131,6 +137,8 @@ impl Opcode {
             | Self::ClientOperateAt
             | Self::ClientScanAt
             | Self::ClientChangeRegions
+            | Self::ClientFeed
+            | Self::ClientEditKeyspace
             | Self::ClientReplicaScan => Version(2),
         }
     }

@@ -22,6 +22,9 @@ pub struct Extension {
     /// that knows them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub clients: BTreeMap<KeyspaceId, Version>,
+    /// The keyspaces whose tombstones stay for readers of changes, and for how many milliseconds.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub keep_deleted: BTreeMap<KeyspaceId, u64>,
 }
 
 /// A whole topology.
@@ -61,8 +64,11 @@ pub struct NeedsFinish {
 impl Extension {
     /// The extension of a cluster of this version that uses none of its features.
     pub fn of(version: Version) -> Self {
-        let clients = BTreeMap::new();
-        Self { version, clients }
+        Self {
+            version,
+            clients: BTreeMap::new(),
+            keep_deleted: BTreeMap::new(),
+        }
     }
 
     /// Checks that the cluster may use a feature which came with the version `needed`.
@@ -79,6 +85,9 @@ impl Extension {
 
     /// Checks that nothing in it is newer than its version.
     pub fn validate(&self) -> Result<(), NeedsFinish> {
+        if !self.keep_deleted.is_empty() {
+            self.require(Version::FEED, "keeping deleted keys")?;
+        }
         let mut needed = self.clients.values();
         needed.try_for_each(|needed| self.require(*needed, "a rule of a keyspace"))
     }
@@ -92,9 +101,9 @@ impl Extension {
     /// Extends the next topology. What concerns only keyspaces that it has dropped is left out.
     pub fn extend(&self, topology: Topology) -> Extended {
         let mut extension = self.clone();
-        extension
-            .clients
-            .retain(|id, _| topology.keyspace(*id).is_some());
+        let exists = |id: &KeyspaceId| topology.keyspace(*id).is_some();
+        extension.clients.retain(|id, _| exists(id));
+        extension.keep_deleted.retain(|id, _| exists(id));
         Extended {
             topology,
             extension,

@@ -97,6 +97,16 @@ impl Setting {
     }
 }
 
+/// A change of a keyspace that came with version 2, and so is no [`Setting`].
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum KeyspaceEdit {
+    /// It gets this name, which must be free.
+    Rename(String),
+    /// Its tombstones stay for at least this many milliseconds, or for `grace` if that is longer.
+    KeepDeleted(u64),
+}
+
 /// The error for a name that no keyspace can have.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error(

@@ -25,7 +25,7 @@ pub use self::assignment::Assignment;
 pub use self::change::{Change, MemberChange, Moving};
 pub use self::dropping::DropWait;
 pub use self::extension::{Extended, Extension, NeedsFinish};
-pub use self::keyspace::{Keyspace, KeyspaceNameError, Setting, Size};
+pub use self::keyspace::{Keyspace, KeyspaceEdit, KeyspaceNameError, Setting, Size};
 pub use self::quorums::Quorums;
 pub use self::replica_set::{MAX_REPLICAS, ReplicaSet};
 pub use self::replicas::{Holder, PreferenceList, Replicas};

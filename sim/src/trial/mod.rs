@@ -13,6 +13,8 @@ mod blackout;
 pub mod canary;
 pub mod coverage;
 mod days;
+#[cfg(test)]
+mod feed;
 mod invariant;
 pub mod latencies;
 mod ledger;

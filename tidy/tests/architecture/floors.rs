@@ -81,7 +81,7 @@ const FLOORS: &[(&str, &[&str])] = &[
         "client/src",
         &[
             "deprecated load",
-            "client comparison keyspaces regions repair request scan upgrade",
+            "changes client comparison keyspaces regions repair request scan upgrade",
             "chunks",
             "connecting",
             "core",

@@ -50,7 +50,7 @@ impl Coordinator {
 
     /// Counts a client's request for a keyspace. Refuses it if the keyspace has used up what this
     /// node lets through. `in_doubt` says whether an earlier attempt may have been applied.
-    pub(super) fn take_request(
+    pub(crate) fn take_request(
         &mut self,
         keyspace: KeyspaceId,
         in_doubt: bool,

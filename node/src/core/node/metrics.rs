@@ -29,6 +29,8 @@ pub struct NodeMetrics {
     pub request_bytes: usize,
     /// Replies that wait for the disk.
     pub waiting_replies: usize,
+    /// Requests of watches and backups that are not answered yet.
+    pub watches: usize,
     /// Partitions that it does not answer for.
     pub suspect_partitions: u32,
     /// Size of its data directory on the disk, in bytes.
@@ -89,6 +91,7 @@ impl Node {
             requests: self.machines.coordinator.in_flight(),
             request_bytes: self.machines.coordinator.in_flight_bytes(),
             waiting_replies: self.replica.waiting(),
+            watches: self.feed.len(),
             suspect_partitions: self.suspect_partitions(),
             disk_bytes: self.disk_bytes(),
             keyspaces: keyspaces

@@ -1,5 +1,6 @@
 //! [`Node`]: a node without its disk, its network and its clocks.
 
+mod feed;
 mod machines;
 mod metrics;
 mod repair;
@@ -33,6 +34,7 @@ use crate::core::peers::Peers;
 use crate::core::repair::Healing;
 use crate::core::replica::{Parked, Replica, ReplicaConfig, Store};
 
+use feed::Feed;
 use machines::{Jobs, Machines};
 pub use metrics::{NodeMetrics, PeerMetrics};
 use status::Backlog;
@@ -98,6 +100,7 @@ pub struct Node {
     is_drained: bool,
     backlog: Backlog,
     healing: Healing,
+    feed: Feed,
 }
 
 impl Node {
@@ -119,6 +122,7 @@ impl Node {
         let store = Store {
             engine,
             holdings: standing.holdings.clone(),
+            dropped: Arc::default(),
         };
         let gossip = Gossip::new(node, data, life, lives, standing, &times, seed);
         let mut replica = Replica::new(node, replica, store, times, reserve);
@@ -143,6 +147,7 @@ impl Node {
             is_drained: false,
             backlog: Backlog::default(),
             healing: Healing::new(node),
+            feed: Feed::default(),
         }
     }
 
@@ -203,6 +208,7 @@ impl Node {
             .gossip
             .next_timeout()
             .min(self.replica.next_collection())
+            .min(self.feed.next_timeout())
             .min(self.next_round());
         self.dispatch
             .next_timeout()
@@ -239,6 +245,10 @@ impl Node {
             now.tick
         };
         self.gossip.store(keep_at, out);
+        if self.feed.len() > 0 {
+            let wall = self.time(now);
+            self.advance_feed(Now { wall, ..now }, out);
+        }
         while let Some(read) = self.replica.poll_read() {
             out.read(read);
         }
@@ -408,6 +418,9 @@ impl Node {
         let topology = self.gossip.placement().topology();
         let is_member = |node| topology.member(node).is_some();
         self.peers.avoidance.retain(is_member);
+        let exists = |keyspace| topology.keyspace(keyspace).is_some();
+        self.replica.watchers.retain(exists);
+        self.feed.handle_placement(now.tick);
         if !is_member(self.id) {
             return out.stop(Status::LeftCluster, "the node has left the cluster");
         }

@@ -164,6 +164,8 @@ impl Node {
             | ClientRequest::OperateAt(..)
             | ClientRequest::Scan(_)
             | ClientRequest::ScanAt(..)
+            | ClientRequest::Feed(_)
+            | ClientRequest::EditKeyspace(..)
             | ClientRequest::ChangeRegions { .. } => true,
             // There may be no other node that could do a recovery.
             ClientRequest::Change { change, .. } => !matches!(change, Change::Recover { .. }),
@@ -235,6 +237,13 @@ impl Node {
                 jobs.topology
                     .want_keyspace(change, regions, waiter(epoch), cx)
             }),
+            ClientRequest::EditKeyspace(keyspace, edit, epoch) => {
+                self.with_jobs(now, out, |jobs, cx| {
+                    let to = waiter(Some(epoch));
+                    jobs.topology.want_edit((keyspace, edit), to, cx)
+                })
+            }
+            ClientRequest::Feed(asked) => self.ask_feed(now, to, asked, out),
             ClientRequest::Upgrade(step) => self.upgrade(now, to, step, out),
             ClientRequest::Drain(is_drained) => {
                 self.is_drained = is_drained;
@@ -352,6 +361,7 @@ impl Node {
             Done::ForJob { id, read } => self.with_machines(now, out, |_, cx| {
                 cx.dispatch.push_reply(RequestId(id), Reply::Read(read));
             }),
+            Done::Feed { id, read } => self.feed_read(now, (id, read), out),
             Done::Discarded(is_done) => self.healing.discarded(is_done),
             Done::Synced(is_synced) => {
                 self.with_machines(now, out, |it, cx| it.handle_synced(is_synced, cx));

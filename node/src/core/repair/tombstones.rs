@@ -167,7 +167,7 @@ impl TombstoneCollector {
                         unit: sweep.unit,
                         after: sweep.next.take(),
                         at: sweep.started_at,
-                        times: *cx.times,
+                        times: cx.replica.times_in(sweep.unit.keyspace, cx.placement),
                     };
                     self.requests.defer(work, Purpose::Nominate, cx);
                 }

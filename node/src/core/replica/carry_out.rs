@@ -111,12 +111,15 @@ impl Replica {
             }
             self.collector.touch(&upload);
         }
+        let record_in = |it: &Register<Place>| it.record.map(|held| (it.ballot, held.head.stamp));
+        let mut before = None;
         let updated = self.store.try_update(
             key,
             prepared,
             record,
             self.cuts.stored_at(wall, is_time_confirmed),
             |register: &Register<Place>| {
+                before = record_in(register);
                 if let (Some(record), Some(held)) = (record, register.record)
                     && call.keyspace.is_chunks()
                 {
@@ -145,6 +148,11 @@ impl Replica {
             (Err(error), _) => return Err(refuse(error.status(), error.to_string()).into()),
         };
         let (entry, reply) = (updated.entry, updated.reply);
+        if record_in(&entry.register).is_some_and(|after| Some(after) != before)
+            && !call.keyspace.is_chunks()
+        {
+            self.watchers.note(unit_of(call), &call.key, entry.position);
+        }
         // Catch-up leaves the topology's own key alone.
         if call.keyspace != KeyspaceId::TOPOLOGY {
             self.pendings

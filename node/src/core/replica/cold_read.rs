@@ -7,6 +7,7 @@ use dunlin_storage::{Entry, Found, KeyRef, Position, Prepared, Wait};
 
 use super::Asker;
 use super::expiry::{Limits, Step};
+use super::feed::{FeedRead, FeedWork};
 use super::listing::{JobRead, JobWork};
 use super::reading::Reading;
 use super::store::Store;
@@ -84,6 +85,8 @@ pub(crate) enum Work {
     },
     /// Does something for the job that has drawn this id of a request.
     ForJob { id: u64, work: JobWork },
+    /// Reads a page of the change feed for the poll with this id.
+    Feed { id: u64, work: FeedWork },
     /// Syncs what the log has written.
     Sync,
 }
@@ -120,6 +123,10 @@ pub(crate) enum Done {
     ForJob {
         id: u64,
         read: JobRead,
+    },
+    Feed {
+        id: u64,
+        read: Result<FeedRead, PeerReplyBody>,
     },
     Swept(Sweep),
     Removed,
@@ -260,6 +267,10 @@ impl ColdRead {
             Work::ForJob { id, work } => Done::ForJob {
                 id,
                 read: reading.for_job(work),
+            },
+            Work::Feed { id, work } => Done::Feed {
+                id,
+                read: reading.feed(&work),
             },
             Work::Sync => {
                 let synced = self.store.engine.sync_written();

@@ -25,6 +25,8 @@ pub(super) struct Cuts {
     floor: Millis,
     /// The durable mark of the hybrid clock. No cut lies above it.
     reserve: Millis,
+    /// The `stored_at` of this life's first cut.
+    first: Option<Millis>,
     /// The epoch for which `shared` holds.
     epoch: Option<Epoch>,
     /// The units of this node, by each of their replicas.
@@ -39,6 +41,7 @@ impl Cuts {
         Self {
             floor: Millis(reserve.0 + 1),
             reserve,
+            first: None,
             epoch: None,
             shared: BTreeMap::new(),
             withheld: BTreeMap::new(),
@@ -68,7 +71,14 @@ impl Cuts {
             self.floor.0 <= self.reserve.0 + 1,
             "a restart begins above every cut"
         );
-        Millis(self.floor.0 - 1)
+        let stored_at = Millis(self.floor.0 - 1);
+        self.first.get_or_insert(stored_at);
+        stored_at
+    }
+
+    /// Whether a cut was certainly made in this life of the node.
+    pub(super) fn is_of_this_life(&self, cut: Cut) -> bool {
+        self.first.is_some_and(|first| cut.stored_at > first)
     }
 }
 
@@ -76,6 +86,15 @@ impl Replica {
     /// Notes that the mark of the hybrid clock is durable up to this time.
     pub(crate) fn reserved(&mut self, until: Millis) {
         self.cuts.reserve = self.cuts.reserve.max(until);
+    }
+
+    /// Makes a cut for the change feed. It holds once the log is durable up to its position. A
+    /// clock that was set back does not put it before what was collected.
+    pub(crate) fn cut_for_reader(&mut self, wall: Millis) -> Cut {
+        Cut {
+            stored_at: self.cuts.cut(self.cuts.latest_time(wall)),
+            position: self.store.engine.end().get(),
+        }
     }
 
     /// The units of which both this node and `peer` are replicas, in their order.

@@ -238,6 +238,7 @@ mod tests {
         let store = Store {
             engine: Arc::new(opened.expect("opens").0),
             holdings: Arc::default(),
+            dropped: Arc::default(),
         };
         let ballot = Stamp::new(Millis(1), 0, 1);
         let record = Record::plain(ballot, Content::value(vec![1]), Millis(1_000));

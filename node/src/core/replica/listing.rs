@@ -7,6 +7,7 @@ use dunlin_protocol::register::{RecordView, Survey, Want};
 use dunlin_protocol::{Ballot, Canary, Key, Millis, Status, Times};
 use dunlin_storage::{Found, KeyRef, Listed, Position, ScanRange, Visited};
 
+use super::dropped::rounding;
 use super::reading::{Reading, Unread};
 use super::refuse;
 
@@ -169,12 +170,26 @@ impl Reading<'_> {
         wall: Millis,
         times: &Times,
     ) -> Result<Vec<Survey>, Unread> {
+        let mut latest = Millis::NONE;
         let survey = |key| {
             let entry = self.store.entry(key_in(asked.unit, key));
             let entry = entry.map_err(|error| self.unread(&error))?;
-            Ok(entry.register.survey(asked.started_at, wall, times))
+            let survey = entry.register.survey(asked.started_at, wall, times);
+            if entry.register.record.is_some() && matches!(survey, Survey::Collectable { .. }) {
+                latest = latest.max(entry.register.stored_at);
+            }
+            Ok(survey)
         };
-        asked.keys.iter().take(PAGE_KEYS).map(survey).collect()
+        let surveys = asked.keys.iter().take(PAGE_KEYS).map(survey);
+        let surveys = surveys.collect::<Result<_, _>>()?;
+        // Only what a replica has offered is dropped there.
+        if latest.is_some() {
+            let step = rounding(times.grace).as_millis().max(1) as u64;
+            let (store, upto) = (self.store, Millis(latest.0.next_multiple_of(step)));
+            let raised = (store.dropped).raise(&store.engine, asked.unit.keyspace, upto, wall);
+            raised.ok_or_else(|| Unread::Refused(refuse(Status::StorageFailed, "")))?;
+        }
+        Ok(surveys)
     }
 
     /// Does the work of a job.

@@ -9,8 +9,10 @@ mod carry_out;
 mod cold_read;
 mod collector;
 mod cuts;
+mod dropped;
 mod empty;
 mod expiry;
+mod feed;
 mod listing;
 mod manifests;
 mod parked;
@@ -19,12 +21,16 @@ mod reading;
 mod repairs;
 mod store;
 mod uploads;
+mod watchers;
 
 pub use cold_read::{ColdRead, ReadDone};
 pub(crate) use cold_read::{Done, Work};
 pub use collector::CollectorConfig;
 pub(crate) use cuts::MAX_SPANS;
+pub(crate) use dropped::DROPPED;
+pub(crate) use feed::{FeedRead, FeedWork};
 pub(crate) use listing::{CURSORS, JobRead, JobWork, Nominated};
+pub(crate) use watchers::Interest;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -51,6 +57,7 @@ pub(crate) use parked::Parked;
 use parked::ParkedCalls;
 use pendings::Pendings;
 pub(crate) use store::Store;
+use watchers::Watchers;
 
 /// The recipient of a reply.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -91,6 +98,7 @@ pub(crate) struct Replica {
     renewed: BTreeSet<PartitionId>,
     cuts: Cuts,
     pub(crate) pendings: Pendings,
+    pub(crate) watchers: Watchers,
     /// The time of the present input.
     tick: Tick,
     /// When a peer last made a call about a key.
@@ -154,6 +162,7 @@ impl Replica {
             renewed: BTreeSet::new(),
             cuts: Cuts::new(reserve),
             pendings: Pendings::default(),
+            watchers: Watchers::default(),
             tick: Tick::default(),
             called_at: None,
             confirmed_since: None,
@@ -328,6 +337,7 @@ impl Replica {
             }
             Done::Checked { .. }
             | Done::ForJob { .. }
+            | Done::Feed { .. }
             | Done::Swept(_)
             | Done::Removed
             | Done::Expired(_)

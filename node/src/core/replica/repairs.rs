@@ -1,10 +1,13 @@
 //! The replica's answers to catch-up and collection, and the checks before them.
 
+use std::time::Duration;
+
 use dunlin_membership::Placement;
 use dunlin_protocol::message::{PeerReplyBody, RepairRequest, Unit};
-use dunlin_protocol::{Epoch, KeyspaceId, Millis, Status, Tick};
+use dunlin_protocol::{Epoch, KeyspaceId, Millis, Status, Tick, Times};
 
 use super::carry_out::{Stop, lost, other_number};
+use super::dropped::rounding;
 use super::{Answered, Asker, Replica, Work, refuse};
 
 impl Replica {
@@ -21,6 +24,18 @@ impl Replica {
         let needed = self.times.op_lifetime + 2 * self.times.max_clock_skew;
         self.confirmed_since
             .is_some_and(|since| self.tick.since(since) >= needed)
+    }
+
+    /// The durations by which a keyspace is collected. Its tombstones may stay for longer.
+    pub(crate) fn times_in(&self, keyspace: KeyspaceId, placement: &Placement) -> Times {
+        let kept = placement.extension().map(|it| &it.keep_deleted);
+        let kept = kept.and_then(|all| all.get(&keyspace)).copied();
+        let kept = Duration::from_millis(kept.unwrap_or(0));
+        let grace = self.times.grace.max(kept + 2 * rounding(kept));
+        Times {
+            grace,
+            ..self.times
+        }
     }
 
     /// Notes the units that have pendings from an earlier life. Call it once, at the start.
@@ -81,7 +96,10 @@ impl Replica {
                     asker,
                     request: request.clone(),
                     wall,
-                    times: self.times,
+                    times: match request {
+                        RepairRequest::Survey(it) => self.times_in(it.unit.keyspace, placement),
+                        _ => self.times,
+                    },
                 })),
                 Err(refusal) => Err(refusal.into()),
             },

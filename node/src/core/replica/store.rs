@@ -11,6 +11,7 @@ use dunlin_storage::{
     Wait, WriteError,
 };
 
+use super::dropped::Dropped;
 use crate::core::holdings::Holdings;
 
 /// Access to what this node holds. Cheap to clone.
@@ -18,6 +19,7 @@ use crate::core::holdings::Holdings;
 pub(crate) struct Store {
     pub(crate) engine: Arc<Engine>,
     pub(crate) holdings: Arc<Holdings>,
+    pub(crate) dropped: Arc<Dropped>,
 }
 
 impl fmt::Debug for Store {

@@ -2,7 +2,9 @@
 
 use bytes::Bytes;
 use dunlin_membership::{ChangeError, MAX_TOPOLOGY_BYTES, Placement, encode_extended};
+use dunlin_membership::{KeyspaceError, rename_keyspace};
 use dunlin_protocol::{Epoch, Extended, Extension, Outcome, Status, Topology, Version};
+use dunlin_protocol::{KeyspaceEdit, KeyspaceId};
 
 /// Returns the extension of the node's own topology. A node that does not know it decides nothing.
 pub(super) fn own_extension(placement: &Placement) -> Result<&Extension, Outcome> {
@@ -29,6 +31,30 @@ pub(super) fn extend(
         .extend(next.or_else(|| raise.map(|_| same()))?);
     next.extension.version = raise.unwrap_or(next.extension.version);
     Some(next)
+}
+
+/// Returns what an edit of a keyspace makes of `present`, or `None` if nothing changes.
+pub(super) fn edit(
+    present: &Extended,
+    keyspace: KeyspaceId,
+    edit: &KeyspaceEdit,
+) -> Result<Option<Extended>, ChangeError> {
+    let topology = &present.topology;
+    match edit {
+        KeyspaceEdit::Rename(name) => {
+            rename_keyspace(topology, keyspace, name).map(|next| extend(present, next, None))
+        }
+        KeyspaceEdit::KeepDeleted(millis)
+            if topology.live_keyspaces().any(|k| k.id == keyspace) =>
+        {
+            let mut next = present.clone();
+            next.topology.epoch.0 += 1;
+            next.extension.keep_deleted.insert(keyspace, *millis);
+            next.extension.keep_deleted.retain(|_, millis| *millis > 0);
+            Ok((next.extension != present.extension).then_some(next))
+        }
+        _ => Err(KeyspaceError::Unknown(keyspace).into()),
+    }
 }
 
 /// Encodes a proposal. Refuses one that no node would decode.

@@ -17,11 +17,11 @@ use std::mem::discriminant;
 use std::time::Duration;
 
 use dunlin_membership::{Chore, Losses, decode_extended, is_void, next_topology_with};
-use dunlin_protocol::RegionSettings;
 use dunlin_protocol::{
     Action, Attributes, Change, Condition, Content, Epoch, Extended, Key, KeyspaceId, Mark, Moving,
     Mutation, NodeId, OpId, Outcome, Status, Tick, Topology, Version,
 };
+use dunlin_protocol::{KeyspaceEdit, RegionSettings};
 
 use self::drops::DropWaiter;
 use self::recovery::refuse_recovery;
@@ -47,6 +47,7 @@ struct Wanted {
 /// What makes the next topology.
 enum Task {
     Change(Change, RegionSettings),
+    Edit(KeyspaceId, KeyspaceEdit),
     Chore(Chore),
 }
 
@@ -170,6 +171,22 @@ impl Reconfigurer {
             );
         }
         self.want(Task::Change(change, regions), Some(to), cx);
+    }
+
+    /// Takes an edit of a keyspace.
+    pub(crate) fn want_edit(
+        &mut self,
+        (keyspace, edit): (KeyspaceId, KeyspaceEdit),
+        to: Waiter,
+        cx: &mut JobContext<'_, '_>,
+    ) {
+        let extension = cx.placement.extension();
+        let allowed = extension.map(|it| it.require(Version::FEED, "this change of a keyspace"));
+        if let Some(Err(error)) = allowed {
+            let refusal = Outcome::because(Status::PreconditionFailed, error.to_string());
+            return answer(Some(to), refusal, cx);
+        }
+        self.want(Task::Edit(keyspace, edit), Some(to), cx);
     }
 
     fn want(&mut self, task: Task, to: Option<Waiter>, cx: &mut JobContext<'_, '_>) {
@@ -381,11 +398,15 @@ impl Reconfigurer {
             Losses::with_only(topology, |node| peers.is_alive(node)).missing_quorums()
         };
         let raise = wanted.to.and_then(|waiter| waiter.raise);
+        let extend = |next| extending::extend(whole, next, raise);
         let next = match &wanted.task {
-            Task::Change(change, regions) => next_topology_with(present, change, regions),
-            Task::Chore(chore) => chore.next_topology(present),
+            Task::Change(change, regions) => {
+                next_topology_with(present, change, regions).map(extend)
+            }
+            Task::Edit(keyspace, edit) => extending::edit(whole, *keyspace, edit),
+            Task::Chore(chore) => chore.next_topology(present).map(extend),
         };
-        match next.map(|next| extending::extend(whole, next, raise)) {
+        match next {
             Ok(None) => self.end_change(Outcome::because(Status::Ok, "nothing changes"), cx),
             Err(error) => {
                 let outcome = Outcome::because(error.status(), error.to_string());

@@ -135,6 +135,11 @@ fn write_requests(page: &mut Page, node: &NodeMetrics) {
         "Replies to clients and nodes that wait for the disk",
         node.waiting_replies as f64,
     );
+    page.gauge(
+        "dunlin_watches",
+        "Requests of watches and backups that wait for changes, or for their page",
+        node.watches as f64,
+    );
 }
 
 fn labels_of(kind: &RequestKind) -> Labels {

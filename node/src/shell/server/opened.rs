@@ -8,7 +8,7 @@ use dunlin_storage::{Disk, Engine, FileError, OpenError, Recovery, load_blob, st
 
 use super::ServeError;
 use crate::config::Config;
-use crate::core::{CURSORS, Lives, Standing};
+use crate::core::{CURSORS, DROPPED, Lives, Standing};
 use crate::data_directory::{ClockFile, Identity, LIVES, TOPOLOGY};
 
 /// Name of the clock file.
@@ -194,6 +194,8 @@ fn load_lives(disk: &dyn Disk) -> Result<Lives, ServeError> {
             // The cluster may have been restored from copies. Cuts of the peers then name places
             // in their logs that will be written anew.
             if !matches!(load_blob(disk, CURSORS), Ok(None)) {
+                // So do the cuts of watches and backups.
+                store_blob(disk, DROPPED, &[])?;
                 store_blob(disk, CURSORS, &[])?;
             }
             return Ok(Lives::default());

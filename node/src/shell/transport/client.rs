@@ -28,6 +28,8 @@ const MAX_IN_FLIGHT: usize = 1_024;
 /// Maximum size in bytes of the replies that wait for a client. The node reads no request beyond
 /// it.
 const WAITING_BYTES: usize = 1 << 20;
+/// What a request that waits for changes counts for beside its bytes.
+const POLL_BYTES: usize = 512;
 /// Expected size in bytes of a stream's first replies.
 const FIRST_EXPECTED_BYTES: usize = 1 << 20;
 /// How long an invited machine, whose certificate has no rights, keeps its connection after the
@@ -45,6 +47,8 @@ pub(super) struct ClientStream {
     end: CertificateEnd,
     /// Unanswered requests, by the number that the node gets as request id.
     in_flight: RefCell<Slab<Asked>>,
+    /// How many of them wait for changes. Only their memory limits these.
+    polls: Cell<usize>,
     /// The size of the largest recent reply, decaying.
     reply_bytes: Cell<usize>,
     /// Notified with every reply.
@@ -56,7 +60,8 @@ struct Asked {
     /// The client's id of the request.
     request_id: u64,
     /// Memory for the request and its expected reply.
-    held: Held,
+    _held: Held,
+    is_poll: bool,
 }
 
 impl ClientStream {
@@ -65,10 +70,12 @@ impl ClientStream {
         let asked = usize::try_from(number)
             .ok()
             .and_then(|number| self.in_flight.borrow_mut().try_remove(number));
-        let Some(Asked { request_id, held }) = asked else {
+        let Some(asked) = asked else {
             return false;
         };
-        drop(held);
+        let request_id = asked.request_id;
+        self.polls.update(|it| it - usize::from(asked.is_poll));
+        drop(asked);
         let mut size = self.push(request_id, reply);
         if is_dispensable(reply) && !self.client.budget.fits(0) {
             // The reply is larger than expected, and exceeds the client's memory. The client can
@@ -103,7 +110,7 @@ impl ClientStream {
     /// read its replies, or has too many requests under way.
     async fn reserve(&self, len: usize) -> Held {
         self.queue.below(WAITING_BYTES).await;
-        while self.in_flight.borrow().len() >= MAX_IN_FLIGHT {
+        while self.in_flight.borrow().len() - self.polls.get() >= MAX_IN_FLIGHT {
             self.answered.notified().await;
         }
         self.client.budget.take(len + self.reply_bytes.get()).await
@@ -123,6 +130,7 @@ fn is_dispensable(reply: &ClientReply) -> bool {
         ReplyBody::Outcome(outcome) | ReplyBody::Receipted(outcome, _) => outcome.content.is_some(),
         ReplyBody::Page(_)
         | ReplyBody::ReplicaPage(_)
+        | ReplyBody::Feed(_)
         | ReplyBody::Topology(_)
         | ReplyBody::Status { .. } => true,
         ReplyBody::Admission(_) | ReplyBody::Versions(_) | ReplyBody::Repair(_) => false,
@@ -180,6 +188,7 @@ async fn serve_stream(
         rights,
         end,
         in_flight: RefCell::default(),
+        polls: Cell::new(0),
         reply_bytes: Cell::new(FIRST_EXPECTED_BYTES),
         answered: Notify::new(),
     });
@@ -274,7 +283,7 @@ async fn read_requests(
         };
         shared.limits.note_request(&stream.client);
         let waiting = stream.client.wait();
-        let held = stream.reserve(len).await;
+        let mut held = stream.reserve(len).await;
         drop(waiting);
         let frame = match frames.next(version).await? {
             Some(Ok(frame)) => frame,
@@ -290,10 +299,17 @@ async fn read_requests(
             return Ok(());
         }
         let request = ClientRequest::read(&frame)?;
+        let is_poll = matches!(&request, ClientRequest::Feed(asked) if asked.wait_millis > 0);
+        if is_poll {
+            // Room for its reply would keep other requests waiting for as long as it waits.
+            held.resize(len + POLL_BYTES);
+            stream.polls.update(|it| it + 1);
+        }
         shared.asked();
         let asked = stream.in_flight.borrow_mut().insert(Asked {
             request_id: frame.request_id,
-            held,
+            _held: held,
+            is_poll,
         });
         let reply_to = ReplyTo {
             stream: number,

@@ -275,3 +275,51 @@ fn relays_are_what_they_were() {
         PeerRequest::read,
     );
 }
+
+#[test]
+fn the_change_feed_is_what_it_was() {
+    let set = PartitionSet::from_iter([UNIT.partition]).encode();
+    let cursor = ScanCursor {
+        partition: UNIT.partition,
+        after: Some(key()),
+    };
+    let mut asked = AskFeed::default();
+    let all = [Since::Start, Since::Now, Since::Cut(Epoch(5), CUT)];
+    (asked.keyspace, asked.sets) = (UNIT.keyspace, all.map(|it| (set.clone(), it)).into());
+    (asked.prefix, asked.is_exact, asked.resume) = ("k".into(), true, Some(cursor.clone()));
+    (asked.limit_bytes, asked.wait_millis, asked.fresh_millis) = (6, 7, Some(8));
+    let edit = |edit| ClientRequest::EditKeyspace(UNIT.keyspace, edit, Epoch(2));
+    let requests = [
+        ClientRequest::Feed(asked),
+        edit(KeyspaceEdit::Rename("name".into())),
+        edit(KeyspaceEdit::KeepDeleted(3)),
+    ];
+    check(
+        (GOLDEN, "ClientFeed"),
+        &requests,
+        ClientRequest::write,
+        ClientRequest::read,
+    );
+
+    let mut page = FeedPage::default();
+    (page.next, page.epoch, page.fresh_millis) = (Some(cursor), Epoch(5), Some(6));
+    page.cuts = vec![(NodeId(7), CUT)];
+    let declined = FeedReply::Declined {
+        refused: set,
+        stale: PartitionSet::default().encode(),
+        reset: PartitionSet::from_iter((0..64).step_by(2).map(PartitionId)).encode(),
+    };
+    let replies = [FeedReply::Page(page), declined].map(|reply| ClientReply {
+        now: Millis(1),
+        held_micros: 2,
+        quorum_micros: 3,
+        epoch: Epoch(4),
+        body: ReplyBody::Feed(reply.into()),
+    });
+    check(
+        (GOLDEN, "FeedReply"),
+        &replies,
+        ClientReply::write,
+        ClientReply::read,
+    );
+}

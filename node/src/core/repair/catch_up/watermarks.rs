@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use dunlin_membership::Placement;
-use dunlin_protocol::message::{KeyspaceRepair, Unit};
-use dunlin_protocol::{Canary, NodeId, ReplicaSet, Tick};
+use dunlin_protocol::message::{Cut, KeyspaceRepair, Unit};
+use dunlin_protocol::{Canary, Epoch, NodeId, ReplicaSet, Tick};
 use dunlin_protocol::{PreferenceList, Quorums};
 
 use super::CatchUp;
@@ -119,6 +119,12 @@ impl CatchUp {
     pub(crate) fn watermarks(&self, unit: Unit) -> Option<(Option<Tick>, Option<Tick>)> {
         let state = self.cursors.units.get(&unit)?;
         Some((state.fresh, state.complete))
+    }
+
+    /// Returns the last cut of a peer that this node has whole, under this number of a unit.
+    pub(crate) fn cursor(&self, unit: Unit, number: Epoch, peer: NodeId) -> Option<Cut> {
+        let state = self.cursors.units.get(&unit);
+        state.filter(|it| it.number == number)?.cursor(peer)?.cut
     }
 
     /// Returns how far each keyspace is. `holds_back` names the replica that keeps a unit's

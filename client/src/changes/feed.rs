@@ -1,0 +1,468 @@
+//! `Feed`: asks one replica of each partition for its changes, and goes on at another one if that
+//! fails. It works only while it is polled, so a slow reader holds one page of each node.
+
+use std::collections::BTreeMap;
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use dunlin_protocol::message::{AskFeed, EntryView, FeedPage, FeedReply, ScanCursor};
+use dunlin_protocol::{NodeId, PartitionSet, Status};
+use tokio::time::{Instant, Sleep, sleep_until};
+
+use super::groups::{Failure, Group, Holders, Origin};
+use super::token::{ChangeToken, Mark};
+use crate::core::{Core, Miss};
+use crate::error::Error;
+
+/// How long a node may hold a request of a watch.
+const WAIT: Duration = Duration::from_secs(10);
+/// Pause before a replica that has failed is asked again.
+const AFTER_FAILURE: Duration = Duration::from_secs(1);
+/// Pause while a watermark or a quota has to advance.
+const PAUSE: Duration = Duration::from_millis(200);
+/// A watch leaves a replica whose watermark is older than this for so long. It may be cut off.
+const BEHIND: Duration = Duration::from_secs(15);
+/// How long a pass waits for the watermark of one replica.
+const CATCHING_UP: Duration = Duration::from_secs(8);
+/// How long a reader waits for the replicas that know its place, before it lists anew at another.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+/// How a reader follows the changes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Mode {
+    /// For ever, at all nodes at once.
+    Watch,
+    /// Once, one partition after the other, at replicas whose watermark has passed this time.
+    Pass(Option<Instant>),
+}
+
+/// What a feed has got.
+pub(super) enum Got {
+    /// Hand these entries out, and then [end the page](Feed::end_page).
+    Page(Vec<EntryView>),
+    /// The reader has to list some partitions anew.
+    Reset(PartitionSet),
+}
+
+type Answer = Result<(FeedReply, Instant), Miss>;
+
+struct Flight {
+    /// Whether the node holds it until something changes.
+    waits: bool,
+    answer: Pin<Box<dyn Future<Output = Answer> + Send>>,
+}
+
+pub(super) struct Feed {
+    core: Arc<Core>,
+    mode: Mode,
+    /// What all requests have in common.
+    asked: AskFeed,
+    partitions: PartitionSet,
+    pub(super) holders: Holders,
+    /// The partitions that are still to be read, and those that a pass has behind it.
+    pub(super) groups: Vec<Group>,
+    pub(super) done: Vec<Group>,
+    flights: BTreeMap<NodeId, Flight>,
+    /// The node of the page that is being handed out, and where its next one begins.
+    page: Option<(NodeId, Option<ScanCursor>)>,
+    /// The node whose answer was taken last.
+    turn: NodeId,
+    timer: Pin<Box<Sleep>>,
+    /// Why a request has failed last.
+    pub(super) trouble: Option<Error>,
+}
+
+impl Feed {
+    /// Creates a feed whose reader has nothing.
+    pub(super) fn new(core: Arc<Core>, mode: Mode, asked: AskFeed, of: PartitionSet) -> Self {
+        let mut feed = Self {
+            holders: Holders::new(core.topology(), asked.keyspace, &of),
+            core,
+            mode,
+            asked,
+            partitions: of,
+            groups: Vec::new(),
+            done: Vec::new(),
+            flights: BTreeMap::new(),
+            page: None,
+            turn: NodeId(0),
+            timer: Box::pin(sleep_until(Instant::now())),
+            trouble: None,
+        };
+        feed.begin(Origin::Start);
+        feed
+    }
+
+    /// Begins all partitions anew.
+    pub(super) fn begin(&mut self, origin: Origin) {
+        self.groups = vec![Group::new(self.partitions.clone(), origin, Instant::now())];
+        self.flights.clear();
+        self.tidy();
+    }
+
+    /// Goes on from a token. One of another keyspace says nothing.
+    pub(super) fn resume(&mut self, token: &ChangeToken) -> Result<(), Error> {
+        let own = self.empty_token();
+        if token.keys != own.keys {
+            let why = "the token belongs to a watch of another key or prefix";
+            return Err(Error::refused(Status::InvalidArgument, why));
+        }
+        let (mut rest, now) = (self.partitions.clone(), Instant::now());
+        let marks = token
+            .marks
+            .iter()
+            .filter(|_| token.keyspace == own.keyspace);
+        let group = |(set, mark): &(_, Arc<Mark>)| {
+            Group::new(rest.take(set), Origin::Mark(mark.clone()), now)
+        };
+        self.groups = marks.map(group).collect();
+        self.groups.push(Group::new(rest, Origin::Start, now));
+        self.groups.retain(|it| !it.partitions.is_empty());
+        Ok(())
+    }
+
+    pub(super) fn empty_token(&self) -> ChangeToken {
+        ChangeToken::empty(self.holders.topology.cluster, &self.asked)
+    }
+
+    pub(super) fn partitions(&self) -> &PartitionSet {
+        &self.partitions
+    }
+
+    /// Lets the reader have nothing of some partitions.
+    pub(super) fn forget(&mut self, partitions: &PartitionSet) {
+        for group in &mut self.groups {
+            group.partitions.take(partitions);
+        }
+        let group = Group::new(partitions.clone(), Origin::Start, Instant::now());
+        self.groups.push(group);
+        self.tidy();
+    }
+
+    /// Waits for what comes next. Fails only for a reason that will stay.
+    pub(super) fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Result<Got, Error>> {
+        debug_assert!(self.page.is_none(), "pages are handed out one by one");
+        loop {
+            let wake_at = match self.ask_idle() {
+                Ok(wake_at) => wake_at,
+                Err(got) => return Poll::Ready(got),
+            };
+            let (turn, mut answered) = (self.turn, None);
+            let mut nodes: Vec<_> = self.flights.iter_mut().collect();
+            nodes.sort_by_key(|(node, _)| **node <= turn);
+            for (node, flight) in nodes {
+                if let Poll::Ready(answer) = flight.answer.as_mut().poll(context) {
+                    answered = Some((*node, answer));
+                    break;
+                }
+            }
+            if let Some((node, answer)) = answered {
+                self.turn = node;
+                self.flights.remove(&node);
+                match self.take(node, answer).transpose() {
+                    Some(got) => return Poll::Ready(got),
+                    None => continue,
+                }
+            }
+            let Some(wake_at) = wake_at else {
+                return Poll::Pending;
+            };
+            self.timer.as_mut().reset(wake_at);
+            std::task::ready!(self.timer.as_mut().poll(context));
+        }
+    }
+
+    /// Asks for the groups that nobody is asked for. Returns when to try that again.
+    fn ask_idle(&mut self) -> Result<Option<Instant>, Result<Got, Error>> {
+        let is_pass = self.mode != Mode::Watch;
+        if self.groups.iter().all(|it| it.asked_of.is_some()) || is_pass && !self.flights.is_empty()
+        {
+            return Ok(None);
+        }
+        let (topology, now) = (self.core.topology(), Instant::now());
+        if topology.keyspace(self.asked.keyspace).is_none() {
+            let why = "the keyspace was dropped";
+            return Err(Err(Error::refused(Status::UnknownKeyspace, why)));
+        }
+        if topology.epoch != self.holders.topology.epoch {
+            self.holders = Holders::new(topology, self.asked.keyspace, &self.partitions);
+        }
+        let (members, near) = self.core.members_to_follow(&self.holders.topology);
+        // A watch begins in all partitions at once, and a pass ends the one that it has begun.
+        let is_first = |it: &Group| it.origin == Origin::Now || is_pass && it.after.is_some();
+        let has_first = self.groups.iter().any(is_first);
+        let (mut chosen, mut wake_at) = (BTreeMap::<NodeId, Vec<usize>>::new(), None);
+        for at in 0..self.groups.len() {
+            let group = &mut self.groups[at];
+            if group.asked_of.is_some() || has_first && !is_first(group) {
+                continue;
+            }
+            let order = group.order((&members, near), now);
+            for node in &order {
+                let group = &mut self.groups[at];
+                let failed_until = group.failures.get(node).map(|it| it.until);
+                if Some(group.paused_until).max(failed_until) > Some(now) {
+                    continue;
+                }
+                let known = self.holders.known(*node, group);
+                if !known.is_empty() {
+                    let part = group.partitions.take(&known);
+                    let part = group.with(part);
+                    chosen.entry(*node).or_default().push(self.groups.len());
+                    self.groups.push(part);
+                }
+            }
+            if !self.groups[at].partitions.is_empty() {
+                if let Some(got) = self.without_replica(&self.groups[at], &order, now) {
+                    self.groups.retain(|it| !it.partitions.is_empty());
+                    return Err(got);
+                }
+                wake_at = Some(now + PAUSE);
+            }
+        }
+        // A pass stays with one node for as long as it can.
+        let first = members
+            .iter()
+            .find(|node| chosen.contains_key(node))
+            .copied();
+        for (node, groups) in chosen {
+            if !is_pass || Some(node) == first {
+                self.ask(node, groups, now);
+            }
+        }
+        self.groups.retain(|it| !it.partitions.is_empty());
+        Ok(wake_at)
+    }
+
+    /// Decides what becomes of partitions that no replica can be asked for, unless they wait.
+    fn without_replica(
+        &self,
+        group: &Group,
+        members: &[NodeId],
+        now: Instant,
+    ) -> Option<Result<Got, Error>> {
+        let (mut waited_for, mut open, mut ready) = <(PartitionSet, _, _)>::default();
+        for node in members {
+            let (held, failure) = (
+                self.holders.held(*node, &group.partitions),
+                group.failures.get(node),
+            );
+            if now < group.well_at + PATIENCE || now < group.paused_until {
+                waited_for.insert_all(&self.holders.known(*node, group));
+            }
+            if failure.is_none_or(|it| !it.is_shut_out) {
+                PartitionSet::insert_all(&mut open, &held);
+            }
+            if failure.is_none_or(|it| it.until <= now) {
+                PartitionSet::insert_all(&mut ready, &held);
+            }
+        }
+        if open.is_empty() && !group.failures.is_empty() {
+            return self.trouble.clone().map(Err);
+        }
+        ready.take(&waited_for);
+        (!ready.is_empty()).then_some(Ok(Got::Reset(ready)))
+    }
+
+    /// Sends a node one request for as many of these groups as go together.
+    fn ask(&mut self, node: NodeId, mut chosen: Vec<usize>, now: Instant) {
+        match self.flights.get(&node) {
+            // They get their turn when its answer is there.
+            Some(flight) if !flight.waits => return,
+            Some(_) => {
+                for (at, group) in self.groups.iter_mut().enumerate() {
+                    chosen.extend(group.asked_of.take_if(|it| *it == node).map(|_| at));
+                }
+            }
+            None => {}
+        }
+        // Those that have had all pages wait for the others, so that no partition starves.
+        let groups = &mut self.groups;
+        if chosen.iter().any(|at| groups[*at].pass.is_some()) {
+            chosen.retain(|at| groups[*at].pass.is_some());
+        }
+        chosen.truncate(AskFeed::MAX_SETS - 1);
+        let cursor = |group: &Group| {
+            let (partition, after) = (group.partitions.iter().next()?, group.after.clone());
+            after.is_some().then_some(ScanCursor { partition, after })
+        };
+        let mut asked = self.asked.clone();
+        let cursors = chosen.iter().filter_map(|at| cursor(&groups[*at]));
+        asked.resume = cursors.min_by_key(|it| it.partition);
+        if let (Mode::Pass(_), Some(resume)) = (self.mode, &asked.resume) {
+            // The others that this node has read so far follow the partition that was begun.
+            for (at, group) in groups.iter().enumerate() {
+                let is_behind = group.partitions.iter().next() > Some(resume.partition);
+                let is_begun = group.pass.is_some() && group.followed() == Some(node);
+                let is_new = !chosen.contains(&at) && chosen.len() < AskFeed::MAX_SETS;
+                if is_behind && is_begun && is_new && group.failures.is_empty() {
+                    chosen.push(at);
+                }
+            }
+        }
+        // The first answer comes at once, and shows that the watch is allowed.
+        let mut waits = self.mode == Mode::Watch && self.turn != NodeId(0);
+        for at in chosen {
+            let group = &mut groups[at];
+            waits &= group.pass.is_none() && group.followed() == Some(node);
+            group.asked_of = Some(node);
+            asked
+                .sets
+                .push((group.partitions.encode(), group.since(node)));
+        }
+        asked.wait_millis = if waits { WAIT.as_millis() as u32 } else { 0 };
+        if let Mode::Pass(Some(since)) = self.mode {
+            // The node's monotonic clock may run a little slower.
+            let millis = now.saturating_duration_since(since).as_millis() as u64;
+            asked.fresh_millis = Some(millis - millis.div_ceil(64));
+        }
+        let answer = Box::pin(self.core.clone().poll_feed(node, asked));
+        self.flights.insert(node, Flight { waits, answer });
+    }
+
+    /// Takes a node's answer.
+    fn take(&mut self, node: NodeId, answer: Answer) -> Result<Option<Got>, Error> {
+        let (now, mut got) = (Instant::now(), None);
+        let all = self.partitions.clone();
+        let failed = |is_shut_out| {
+            let until = now + AFTER_FAILURE;
+            move |it: &mut Group| it.failures.extend([(node, Failure { until, is_shut_out })])
+        };
+        match answer {
+            Ok((FeedReply::Page(page), at)) => return Ok(Some(self.begin_page(node, page, at))),
+            Ok((
+                FeedReply::Declined {
+                    refused,
+                    stale,
+                    reset,
+                },
+                _,
+            )) => {
+                let [refused, stale, reset] =
+                    [refused, stale, reset].map(|it| PartitionSet::decode(&it).unwrap_or_default());
+                self.change(node, &refused, failed(false));
+                self.change(node, &stale, |it| match now < it.well_at + CATCHING_UP {
+                    true => it.paused_until = now + PAUSE,
+                    false => failed(false)(it),
+                });
+                let why = match stale.is_empty() {
+                    true => format!("node {node} does not answer for some partitions"),
+                    false => format!("node {node} cannot tell that it has all recent writes"),
+                };
+                self.trouble = Some(Error::refused(Status::Unavailable, why));
+                got = (!reset.is_empty()).then(|| Got::Reset(all.clone().take(&reset)));
+            }
+            Ok(_) => self.change(node, &all, failed(false)),
+            Err(Miss { error, is_shut_out }) => {
+                match error.status() {
+                    Status::TooManyRequests => {
+                        self.change(node, &all, |it| it.paused_until = now + PAUSE);
+                    }
+                    Status::Forbidden
+                    | Status::UnknownKeyspace
+                    | Status::InvalidArgument
+                    | Status::VersionMismatch
+                    | Status::PreconditionFailed
+                        if !is_shut_out =>
+                    {
+                        self.release(node);
+                        return Err(error);
+                    }
+                    _ => self.change(node, &all, failed(is_shut_out)),
+                }
+                self.trouble = Some(error);
+            }
+        }
+        self.release(node);
+        Ok(got)
+    }
+
+    /// Changes those of the partitions that a node was asked for.
+    fn change(&mut self, node: NodeId, partitions: &PartitionSet, change: impl Fn(&mut Group)) {
+        for at in 0..self.groups.len() {
+            let group = &mut self.groups[at];
+            if group.asked_of == Some(node) && group.partitions.meets(partitions) {
+                let part = group.partitions.take(partitions);
+                let mut part = group.with(part);
+                change(&mut part);
+                self.groups.push(part);
+            }
+        }
+    }
+
+    fn begin_page(&mut self, node: NodeId, page: FeedPage, at: Instant) -> Got {
+        let (epoch, cuts, now) = (page.epoch, page.cuts, Instant::now());
+        let fresh = page.fresh_millis.map(Duration::from_millis);
+        let is_level = fresh.is_some_and(|it| it < BEHIND);
+        let fresh = fresh.and_then(|it| at.checked_sub(it));
+        let vouched = (Arc::new(Mark { node, epoch, cuts }), fresh);
+        for group in self
+            .groups
+            .iter_mut()
+            .filter(|it| it.asked_of == Some(node))
+        {
+            group.failures.remove(&node);
+            if is_level || group.followed() != Some(node) {
+                group.well_at = now;
+            } else if group.well_at + BEHIND < now {
+                let (until, is_shut_out) = (now, false);
+                group.failures.insert(node, Failure { until, is_shut_out });
+                group.well_at = now;
+            }
+            group.begin_page(&vouched);
+        }
+        self.page = Some((node, page.next));
+        Got::Page(page.entries)
+    }
+
+    /// The groups of the page that is being handed out, and where the next page begins.
+    pub(super) fn page(&self) -> Option<(impl Iterator<Item = &Group>, Option<&ScanCursor>)> {
+        let (node, next) = self.page.as_ref()?;
+        let groups = self.groups.iter().filter(|it| it.asked_of == Some(*node));
+        Some((groups, next.as_ref()))
+    }
+
+    /// Notes that the reader has had the whole page, if there is one.
+    pub(super) fn end_page(&mut self) {
+        let Some((node, next)) = self.page.take() else {
+            return;
+        };
+        let mut ended = self.partitions.clone();
+        if let Some(ScanCursor { partition, after }) = next {
+            ended = ended.take_before(partition);
+            let begun = PartitionSet::from_iter(after.is_some().then_some(partition));
+            self.change(node, &begun, |it| it.after.clone_from(&after));
+        }
+        self.change(node, &ended, Group::end_pass);
+        if self.mode != Mode::Watch {
+            let is_done = |it: &mut Group| it.asked_of == Some(node) && it.pass.is_none();
+            for mut group in self.groups.extract_if(.., is_done) {
+                (group.asked_of, group.failures) = (None, BTreeMap::new());
+                if !self.done.iter_mut().any(|it| it.absorb(&group)) {
+                    self.done.push(group);
+                }
+            }
+        }
+        self.release(node);
+    }
+
+    /// Notes that a node is not asked any more.
+    fn release(&mut self, node: NodeId) {
+        for group in &mut self.groups {
+            group.asked_of.take_if(|it| *it == node);
+        }
+        self.tidy();
+    }
+
+    /// Joins the groups that are equally far.
+    fn tidy(&mut self) {
+        for group in std::mem::take(&mut self.groups) {
+            if !group.partitions.is_empty() && !self.groups.iter_mut().any(|it| it.absorb(&group)) {
+                self.groups.push(group);
+            }
+        }
+    }
+}

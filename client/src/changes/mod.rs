@@ -1,0 +1,14 @@
+//! What has changed in a keyspace: watches, and passes for backups (docs/protocol.md 2.11).
+//!
+//! Both follow one replica of each partition. `token.rs` says how far a reader is, `groups.rs`
+//! keeps that for all partitions and chooses the replicas, and `feed.rs` asks them.
+
+mod feed;
+mod groups;
+mod pass;
+mod token;
+mod watch;
+
+pub use pass::{ChangePage, Changed, Changes};
+pub use token::{ChangeToken, ParseTokenError};
+pub use watch::{Watch, WatchEvent, WatchRequest};

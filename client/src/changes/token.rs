@@ -1,0 +1,185 @@
+//! `ChangeToken`: how far a reader of changes is.
+
+use std::fmt;
+use std::str::FromStr;
+use std::sync::Arc;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use bytes::Bytes;
+use dunlin_protocol::message::{AskFeed, Cut};
+use dunlin_protocol::{ClusterId, Epoch, KeyspaceId, NodeId, PartitionSet};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use twox_hash::XxHash3_64;
+
+/// The first byte of a token. Backups store tokens, so later releases must read this form.
+const FORM: u8 = 1;
+/// Maximum size in bytes of a token's sets of partitions.
+const MAX_SET_BYTES: usize = 4 << 20;
+
+/// What a reader has of some partitions: for each of these replicas, all that it held at a cut.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(super) struct Mark {
+    /// The node that the reader has followed last.
+    pub(super) node: NodeId,
+    /// A cut counts only for the partitions that its node had in this epoch.
+    pub(super) epoch: Epoch,
+    pub(super) cuts: Vec<(NodeId, Cut)>,
+}
+
+impl Mark {
+    pub(super) fn cut_of(&self, node: NodeId) -> Option<Cut> {
+        let found = self.cuts.iter().find(|(of, _)| *of == node);
+        found.map(|(_, cut)| *cut)
+    }
+
+    /// What holds once the states of `later` have replaced some of the reader's. Another replica
+    /// may show an older state of a key than the reader had.
+    pub(super) fn mixed_with(&self, later: &Self) -> Self {
+        let both = |(node, cut): &(NodeId, Cut)| Some((*node, self.cut_of(*node)?.min(*cut)));
+        Self {
+            node: later.node,
+            epoch: self.epoch.min(later.epoch),
+            cuts: later.cuts.iter().filter_map(both).collect(),
+        }
+    }
+}
+
+/// The place from which a [`Watch`](crate::Watch) or a [pass](crate::Changes) can go on, also in
+/// another process. As text, it is safe in addresses and headers.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ChangeToken {
+    /// Digests of the cluster and the keyspace, and of the keys that are followed there.
+    pub(super) keyspace: u64,
+    pub(super) keys: u32,
+    /// The reader has nothing of the other partitions.
+    pub(super) marks: Vec<(PartitionSet, Arc<Mark>)>,
+}
+
+type Encoded = (u64, u32, Vec<(Bytes, Arc<Mark>)>);
+
+/// The error for a text that is no [`ChangeToken`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("this is no token of a watch: copy it whole, or begin without one")]
+#[non_exhaustive]
+pub struct ParseTokenError;
+
+impl ChangeToken {
+    /// The token of a reader that has nothing.
+    pub(super) fn empty(cluster: ClusterId, asked: &AskFeed) -> Self {
+        let KeyspaceId(keyspace) = asked.keyspace;
+        Self {
+            keyspace: XxHash3_64::oneshot_with_seed(keyspace.into(), &cluster.0.to_le_bytes()),
+            keys: XxHash3_64::oneshot_with_seed(asked.is_exact.into(), &asked.prefix) as u32,
+            marks: Vec::new(),
+        }
+    }
+}
+
+fn checksum(bytes: &[u8]) -> [u8; 4] {
+    (XxHash3_64::oneshot(bytes) as u32).to_le_bytes()
+}
+
+impl fmt::Display for ChangeToken {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let marks = self.marks.iter();
+        let marks = marks.map(|(set, mark)| (set.encode(), mark.clone()));
+        let encoded: Encoded = (self.keyspace, self.keys, marks.collect());
+        let mut bytes = vec![FORM];
+        rmp_serde::encode::write(&mut bytes, &encoded).map_err(|_| fmt::Error)?;
+        bytes.extend(checksum(&bytes));
+        f.write_str(&URL_SAFE_NO_PAD.encode(bytes))
+    }
+}
+
+impl FromStr for ChangeToken {
+    type Err = ParseTokenError;
+
+    fn from_str(text: &str) -> Result<Self, ParseTokenError> {
+        let decode = || {
+            let text = dunlin_protocol::forms::unquote(text);
+            let bytes = URL_SAFE_NO_PAD.decode(text).ok()?;
+            let (checked, sum) = bytes.split_last_chunk()?;
+            let body = checked.strip_prefix(&[FORM]);
+            let body = body.filter(|_| checksum(checked) == *sum)?;
+            let (keyspace, keys, encoded): Encoded = rmp_serde::from_slice(body).ok()?;
+            let (mut marks, mut room) = (Vec::new(), MAX_SET_BYTES);
+            for (set, mark) in encoded {
+                let set = PartitionSet::decode(&set)?;
+                room = room.checked_sub(set.byte_len())?;
+                marks.push((set, mark));
+            }
+            Some(Self {
+                keyspace,
+                keys,
+                marks,
+            })
+        };
+        decode().ok_or(ParseTokenError)
+    }
+}
+
+impl Serialize for ChangeToken {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
+}
+
+impl<'de> Deserialize<'de> for ChangeToken {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let text = String::deserialize(deserializer)?;
+        text.parse().map_err(serde::de::Error::custom)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dunlin_protocol::{Millis, PartitionId};
+
+    use super::*;
+
+    fn mark(node: u64, epoch: u64, cuts: &[(u64, u64)]) -> Mark {
+        let cut = |(node, position): &(u64, u64)| {
+            let (stored_at, position) = (Millis(10 * position), *position);
+            (
+                NodeId(*node),
+                Cut {
+                    stored_at,
+                    position,
+                },
+            )
+        };
+        Mark {
+            node: NodeId(node),
+            epoch: Epoch(epoch),
+            cuts: cuts.iter().map(cut).collect(),
+        }
+    }
+
+    #[test]
+    fn states_of_two_replicas_vouch_only_for_what_both_had() {
+        let (first, later) = (&[(1, 9), (2, 4), (3, 5)], &[(2, 8), (1, 6), (4, 7)]);
+        let mixed = mark(1, 3, first).mixed_with(&mark(2, 4, later));
+        assert_eq!(mixed, mark(2, 3, &[(2, 4), (1, 6)]));
+    }
+
+    #[test]
+    fn a_token_is_what_it_was_and_notices_any_typo() {
+        let mut token = ChangeToken::empty(ClusterId(7), &AskFeed::default());
+        let all = (0..4096).map(PartitionId).collect();
+        token.marks.push((all, mark(1, 3, &[(1, 9)]).into()));
+        let text = token.to_string();
+        assert_eq!(text, "AZPPR9MRmVio277OONOUwpGSxAUBAAD_D5MBA5GSAZJaCSa1ybQ");
+        assert_eq!(format!(" \"{text}\"\n").parse(), Ok(token));
+        for at in 0..text.len() {
+            let (before, behind) = text.split_at(at);
+            let other = if behind.starts_with('x') { 'y' } else { 'x' };
+            for wrong in [
+                before.to_owned(),
+                format!("{before}{other}{}", &behind[1..]),
+            ] {
+                assert_eq!(wrong.parse::<ChangeToken>(), Err(ParseTokenError));
+            }
+        }
+    }
+}

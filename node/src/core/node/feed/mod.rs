@@ -1,0 +1,393 @@
+//! The change feed: tells clients what has changed in this node's replicas, at once or when
+//! something does (docs/protocol.md 2.11).
+//!
+//! `poll.rs` has a request, and `outlook.rs` the cursors and watermarks that go with its page.
+
+mod outlook;
+mod poll;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use dunlin_protocol::message::{
+    AskFeed, ClientReply, Cut, FeedPage, FeedReply, PeerReplyBody, ReplyBody, Since, Unit,
+};
+use dunlin_protocol::{KeyspaceId, Now, Outcome, PartitionId, PartitionSet, Status, Tick, Version};
+use dunlin_storage::Position;
+
+use super::Node;
+use crate::core::outbox::Outbox;
+use crate::core::replica::{FeedRead, Work};
+use crate::core::reply_to::ReplyTo;
+use outlook::{Outlook, Outlooks};
+use poll::{Draft, Poll, State};
+
+/// Maximum size in bytes of the requests that are not answered yet.
+const MAX_POLL_BYTES: usize = 64 << 20;
+/// Maximum number of pages that are read at the same time. Other reads need the threads, too.
+const MAX_READING: usize = 4;
+/// No page is read while this many bytes of others wait for the log.
+const MAX_UNSENT_BYTES: usize = 16 << 20;
+/// How long a request waits at most while the node lacks a cursor for another replica. Without
+/// that, the reader could not go on there.
+const YOUNG_WAIT: Duration = Duration::from_secs(1);
+
+/// The requests of the change feed.
+#[derive(Default)]
+pub(super) struct Feed {
+    polls: BTreeMap<u64, Poll>,
+    last_id: u64,
+    bytes: usize,
+    queued: VecDeque<u64>,
+    /// When each poll that is parked ends.
+    parked: BTreeSet<(Tick, u64)>,
+    reading: usize,
+    unsent: VecDeque<Unsent>,
+    unsent_bytes: usize,
+    outlooks: Outlooks,
+}
+
+/// A page that waits until the log is durable up to `position`.
+struct Unsent {
+    position: Position,
+    to: ReplyTo,
+    arrived: Tick,
+    draft: Draft,
+    bytes: usize,
+}
+
+impl Feed {
+    /// Number of requests that are not answered yet.
+    pub(super) fn len(&self) -> usize {
+        self.polls.len() + self.unsent.len()
+    }
+
+    pub(super) fn next_timeout(&self) -> Tick {
+        self.parked.first().map_or(Tick::NEVER, |(until, _)| *until)
+    }
+
+    /// Gives a poll that is parked a turn.
+    fn wake(&mut self, id: u64) {
+        if let Some(poll) = self.polls.get_mut(&id)
+            && self.parked.remove(&(poll.until, id))
+        {
+            poll.state = State::Queued;
+            self.queued.push_back(id);
+        }
+    }
+
+    /// Ends all waiting, because readers need the cuts of a new placement.
+    pub(super) fn handle_placement(&mut self, now: Tick) {
+        self.outlooks.clear();
+        while let Some((_, id)) = self.parked.first().copied() {
+            self.wake(id);
+        }
+        self.polls.values_mut().for_each(|poll| poll.until = now);
+    }
+}
+
+impl Node {
+    /// Takes a client's request for changes.
+    pub(super) fn ask_feed(&mut self, now: Now, to: ReplyTo, asked: AskFeed, out: &mut dyn Outbox) {
+        let poll = Poll::new(to, now.tick, asked).and_then(|poll| {
+            let keyspace = poll.asked.keyspace;
+            self.check_feed(keyspace)?;
+            if self.feed.bytes + poll.bytes > MAX_POLL_BYTES {
+                return Err(Outcome::because(Status::Overloaded, "too many watches"));
+            }
+            self.with_coordinator(now, out, |it, cx| it.take_request(keyspace, false, cx))?;
+            Ok(poll)
+        });
+        let poll = match poll {
+            Ok(poll) => poll,
+            Err(refusal) => return self.reply_client(now, to, ReplyBody::Outcome(refusal), out),
+        };
+        let feed = &mut self.feed;
+        feed.last_id += 1;
+        feed.bytes += poll.bytes;
+        self.replica.watchers.add(feed.last_id, &poll.interest());
+        feed.queued.push_back(feed.last_id);
+        feed.polls.insert(feed.last_id, poll);
+    }
+
+    /// Checks that the node may tell the changes of a keyspace.
+    fn check_feed(&self, keyspace: KeyspaceId) -> Result<(), Outcome> {
+        let placement = self.gossip.placement();
+        let topology = placement.topology();
+        let (status, why) = match placement.extension() {
+            _ if self.is_stopping || self.is_drained => (Status::ShuttingDown, String::new()),
+            _ if topology.may_get(keyspace) => (Status::NotReady, String::new()),
+            _ if keyspace.is_chunks() || topology.keyspace(keyspace).is_none() => {
+                (Status::UnknownKeyspace, "it was dropped".to_owned())
+            }
+            None => (Status::NotReady, String::new()),
+            Some(extension) => match extension.require(Version::FEED, "watching and backing up") {
+                Ok(()) => return Ok(()),
+                Err(error) => (Status::PreconditionFailed, error.to_string()),
+            },
+        };
+        Err(Outcome::because(status, why))
+    }
+
+    /// Takes all steps that are due. Call it after every input.
+    pub(super) fn advance_feed(&mut self, now: Now, out: &mut dyn Outbox) {
+        self.wake_polls();
+        let is_ending = self.is_stopping || self.is_drained;
+        while let Some((until, id)) = self.feed.parked.first().copied()
+            && (until <= now.tick || is_ending)
+        {
+            self.feed.wake(id);
+        }
+        self.send_pages(now, out);
+        while self.feed.reading < MAX_READING
+            && self.feed.unsent_bytes < MAX_UNSENT_BYTES
+            && let Some(id) = self.feed.queued.pop_front()
+        {
+            if let Err(body) = self.look(id, now)
+                && let Some(poll) = self.end_poll(id)
+            {
+                self.reply_client(now, poll.to, body, out);
+            }
+            self.send_pages(now, out);
+        }
+    }
+
+    /// Tells the polls of changes to their keys.
+    fn wake_polls(&mut self) {
+        while let Some((id, mut changed)) = self.replica.watchers.pop_woken() {
+            if let Some(poll) = self.feed.polls.get_mut(&id)
+                && let Some(woken) = &mut poll.woken
+                && changed.meets(&poll.partitions)
+            {
+                woken.insert_all(&changed.take(&poll.partitions));
+                self.feed.wake(id);
+            }
+        }
+    }
+
+    /// Makes a cut for a poll, and has what may have changed before it read. Fails with the answer
+    /// if there will be no page.
+    fn look(&mut self, id: u64, now: Now) -> Result<(), ReplyBody> {
+        let poll = &self.feed.polls[&id];
+        let (keyspace, partitions) = (poll.asked.keyspace, poll.partitions.clone());
+        self.check_feed(keyspace).map_err(ReplyBody::Outcome)?;
+        let outlook = match poll.asked.fresh_millis {
+            Some(_) => Arc::new(self.outlook(keyspace, &partitions)),
+            None => self.recent_outlook(keyspace, &partitions, now.tick),
+        };
+        let cut = self.replica.cut_for_reader(now.wall);
+        let poll = &self.feed.polls[&id];
+        let (stale, reset) = (
+            self.stale(poll, &outlook),
+            self.unknown(poll, &outlook, cut),
+        );
+        if !stale.is_empty() {
+            self.machines.jobs.catch_up.hurry();
+        }
+        declined(&outlook.refused, &stale, &reset)?;
+        let changed = self.changed(poll);
+        let mut page = FeedPage::default();
+        page.epoch = self.gossip.placement().epoch();
+        page.cuts = [&[(self.id, cut)], &outlook.cursors[..]].concat();
+        let fresh = outlook.fresh;
+        let draft = Draft { page, cut, fresh };
+
+        let poll = self.feed.polls.get_mut(&id).expect("it is queued");
+        poll.woken = Some(PartitionSet::default());
+        if outlook.is_young {
+            poll.until = poll.until.min(poll.arrived + YOUNG_WAIT);
+        }
+        if changed.is_empty() {
+            self.take_page(id, draft, FeedRead::default(), now.tick);
+            return Ok(());
+        }
+        let work = poll.work(changed, cut);
+        self.replica
+            .defer(Work::Feed { id, work })
+            .map_err(refusal)?;
+        poll.state = State::Reading(draft);
+        self.feed.reading += 1;
+        Ok(())
+    }
+
+    /// Returns the partitions whose watermark is older than the reader allows.
+    fn stale(&self, poll: &Poll, outlook: &Outlook) -> PartitionSet {
+        let Some(millis) = poll.asked.fresh_millis else {
+            return PartitionSet::default();
+        };
+        let is_fresh = |fresh: Option<Tick>| {
+            fresh.is_some_and(|it| poll.arrived.since(it) <= Duration::from_millis(millis))
+        };
+        let is_stale = |partition: &PartitionId| {
+            let unit = Unit {
+                keyspace: poll.asked.keyspace,
+                partition: *partition,
+            };
+            !outlook.refused.contains(*partition) && !is_fresh(self.watermarks(unit).0)
+        };
+        match is_fresh(outlook.fresh) {
+            true => PartitionSet::default(),
+            false => poll.partitions.iter().filter(is_stale).collect(),
+        }
+    }
+
+    /// Returns the partitions for which the reader's cut is none of this replica. `now` is a new one.
+    fn unknown(&self, poll: &Poll, outlook: &Outlook, now: Cut) -> PartitionSet {
+        let (topology, mut unknown) = (self.gossip.placement().topology(), PartitionSet::default());
+        for (set, since) in &poll.sets {
+            let Since::Cut(epoch, cut) = *since else {
+                continue;
+            };
+            let is_newer = |partition: &PartitionId| {
+                let replicas = topology.replicas(poll.asked.keyspace, *partition);
+                replicas.and_then(|it| it.since(self.id)) > Some(epoch)
+            };
+            if cut.stored_at > now.stored_at || cut.position > now.position {
+                // The data directory is an older copy of the one that made the cut.
+                unknown.insert_all(set);
+            } else if outlook.newest_since > epoch {
+                unknown.insert_all(&set.iter().filter(is_newer).collect());
+            }
+        }
+        unknown
+    }
+
+    /// Returns the partitions that have to be read, in their order, each with the reader's cut.
+    fn changed(&self, poll: &Poll) -> Vec<(PartitionId, Option<Cut>)> {
+        let mut changed = Vec::new();
+        for (set, since) in &poll.sets {
+            let (partitions, cut) = match (*since, &poll.woken) {
+                (Since::Cut(_, cut), Some(woken)) => (woken.clone().take(set), Some(cut)),
+                (Since::Cut(_, cut), None) => {
+                    let keyspace = poll.asked.keyspace;
+                    (self.replica.changed_since(keyspace, set, cut), Some(cut))
+                }
+                (Since::Now, _) => continue,
+                _ => (set.clone(), None),
+            };
+            changed.extend(partitions.iter().map(|partition| (partition, cut)));
+        }
+        changed.sort_unstable();
+        changed
+    }
+
+    /// Goes on with a poll whose page was read.
+    pub(super) fn feed_read(
+        &mut self,
+        now: Now,
+        (id, read): (u64, Result<FeedRead, PeerReplyBody>),
+        out: &mut dyn Outbox,
+    ) {
+        self.feed.reading -= 1;
+        let poll = self.feed.polls.get_mut(&id).expect("it is being read");
+        let State::Reading(draft) = std::mem::replace(&mut poll.state, State::Queued) else {
+            unreachable!("a poll has one read at a time");
+        };
+        // What the node has given up or lost meanwhile may be missing from the page.
+        let suspects = self.replica.engine().suspect_partitions();
+        let is_damaged = !suspects.is_empty() && {
+            let mut partitions = poll.partitions.iter();
+            partitions.any(|partition| suspects.contains(partition))
+        };
+        if is_damaged || draft.page.epoch != self.gossip.placement().epoch() {
+            poll.woken = None;
+            self.feed.outlooks.clear();
+            return self.feed.queued.push_back(id);
+        }
+        let none = PartitionSet::default();
+        let read = read.map_err(refusal);
+        match read.and_then(|read| declined(&none, &none, &read.reset).map(|()| read)) {
+            Ok(read) => self.take_page(id, draft, read, now.tick),
+            Err(body) => {
+                if let Some(poll) = self.end_poll(id) {
+                    self.reply_client(now, poll.to, body, out);
+                }
+            }
+        }
+    }
+
+    /// Answers a poll, unless its page is empty and it may wait for a change.
+    fn take_page(&mut self, id: u64, mut draft: Draft, read: FeedRead, now: Tick) {
+        let feed = &mut self.feed;
+        let poll = feed.polls.get_mut(&id).expect("it has no answer yet");
+        if read.entries.is_empty() && read.next.is_none() && now < poll.until {
+            poll.has_all(&draft);
+            poll.state = State::Parked;
+            feed.parked.insert((poll.until, id));
+            if poll.woken.as_ref().is_some_and(|it| !it.is_empty()) {
+                feed.wake(id);
+            }
+            return;
+        }
+        (draft.page.entries, draft.page.next) = (read.entries, read.next);
+        feed.unsent_bytes += read.bytes + poll.bytes;
+        feed.unsent.push_back(Unsent {
+            position: self.replica.engine().end(),
+            to: poll.to,
+            arrived: poll.arrived,
+            draft,
+            bytes: read.bytes + poll.bytes,
+        });
+        self.end_poll(id);
+    }
+
+    fn end_poll(&mut self, id: u64) -> Option<Poll> {
+        let poll = self.feed.polls.remove(&id)?;
+        self.feed.bytes -= poll.bytes;
+        self.replica.watchers.remove(id, &poll.interest());
+        Some(poll)
+    }
+
+    /// Sends the pages for which the log is durable far enough.
+    fn send_pages(&mut self, now: Now, out: &mut dyn Outbox) {
+        let engine = self.replica.engine();
+        let is_due = |it: &mut Unsent| it.position <= engine.durable_upto() || engine.is_poisoned();
+        while let Some(unsent) = self.feed.unsent.pop_front_if(is_due) {
+            self.feed.unsent_bytes -= unsent.bytes;
+            let Draft {
+                mut page, fresh, ..
+            } = unsent.draft;
+            page.fresh_millis = fresh.map(|it| now.tick.since(it).as_millis() as u64 + 1);
+            let body = match engine.is_poisoned() {
+                true => ReplyBody::Outcome(Outcome::of(Status::StorageFailed)),
+                false => ReplyBody::Feed(Box::new(FeedReply::Page(page))),
+            };
+            let held = now.tick.since(unsent.arrived).as_micros();
+            let reply = ClientReply {
+                now: now.wall,
+                held_micros: u32::try_from(held).unwrap_or(u32::MAX),
+                quorum_micros: self.peers.quorum_micros(),
+                epoch: self.gossip.placement().epoch(),
+                body,
+            };
+            out.reply_client(unsent.to, &reply);
+        }
+    }
+}
+
+/// Fails with the answer that names these partitions, if there are any.
+fn declined(
+    refused: &PartitionSet,
+    stale: &PartitionSet,
+    reset: &PartitionSet,
+) -> Result<(), ReplyBody> {
+    match [refused, stale, reset].iter().all(|it| it.is_empty()) {
+        true => Ok(()),
+        false => Err(ReplyBody::Feed(Box::new(FeedReply::Declined {
+            refused: refused.encode(),
+            stale: stale.encode(),
+            reset: reset.encode(),
+        }))),
+    }
+}
+
+/// Turns the replica's refusal into one for a client.
+fn refusal(body: PeerReplyBody) -> ReplyBody {
+    ReplyBody::Outcome(match body {
+        PeerReplyBody::Refused {
+            status, message, ..
+        } => Outcome::because(status, message),
+        _ => Outcome::of(Status::Overloaded),
+    })
+}

@@ -1,0 +1,110 @@
+//! [`Poll`]: a reader's request for changes, from its arrival to its answer.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use dunlin_protocol::message::{AskFeed, Cut, FeedPage, Since};
+use dunlin_protocol::{Key, Outcome, PartitionId, PartitionSet, Status, Tick};
+
+use crate::core::replica::{FeedWork, Interest};
+use crate::core::reply_to::ReplyTo;
+
+/// The longest time for which a request waits for a change.
+const LONGEST_WAIT: Duration = Duration::from_secs(30);
+/// What a poll takes in memory beside its sets and keys.
+const POLL_BYTES: usize = 512;
+
+/// A request that is not answered yet.
+pub(super) struct Poll {
+    pub(super) to: ReplyTo,
+    pub(super) arrived: Tick,
+    /// When it is answered even without a change.
+    pub(super) until: Tick,
+    /// The request, without its sets.
+    pub(super) asked: AskFeed,
+    pub(super) sets: Vec<(PartitionSet, Since)>,
+    /// All partitions of the sets.
+    pub(super) partitions: PartitionSet,
+    /// Those in which a wanted key has changed since the last look, or `None` before the first one.
+    pub(super) woken: Option<PartitionSet>,
+    pub(super) state: State,
+    /// The memory that it counts for.
+    pub(super) bytes: usize,
+}
+
+pub(super) enum State {
+    /// It waits for its turn.
+    Queued,
+    /// Its page is being read. The cuts are from before that.
+    Reading(Draft),
+    /// It waits for a change.
+    Parked,
+}
+
+/// A page without its entries.
+pub(super) struct Draft {
+    pub(super) page: FeedPage,
+    /// The node's own cut.
+    pub(super) cut: Cut,
+    pub(super) fresh: Option<Tick>,
+}
+
+impl Poll {
+    /// Checks a request that may come from anywhere.
+    pub(super) fn new(to: ReplyTo, now: Tick, mut asked: AskFeed) -> Result<Self, Outcome> {
+        let invalid = |why| Outcome::because(Status::InvalidArgument, why);
+        if asked.sets.len() > AskFeed::MAX_SETS || asked.prefix.len() > Key::MAX_LEN {
+            return Err(invalid("too many sets of partitions, or too long a prefix"));
+        }
+        let (mut sets, mut partitions) = (Vec::new(), PartitionSet::default());
+        for (set, since) in std::mem::take(&mut asked.sets) {
+            let set = PartitionSet::decode(&set).filter(|it| !it.meets(&partitions));
+            let set = set.ok_or_else(|| invalid("the sets of partitions make no sense"))?;
+            partitions.insert_all(&set);
+            sets.push((set, since));
+        }
+        // The frame that has brought it is not kept.
+        asked.prefix = Bytes::copy_from_slice(&asked.prefix);
+        let resumed = asked.resume.as_ref().and_then(|it| it.after.as_ref());
+        let keys = asked.prefix.len() + resumed.map_or(0, |key| key.as_bytes().len());
+        Ok(Self {
+            to,
+            arrived: now,
+            until: now + Duration::from_millis(asked.wait_millis.into()).min(LONGEST_WAIT),
+            bytes: POLL_BYTES + keys + (sets.len() + 2) * partitions.byte_len(),
+            asked,
+            sets,
+            partitions,
+            woken: None,
+            state: State::Queued,
+        })
+    }
+
+    pub(super) fn interest(&self) -> Interest<'_> {
+        Interest {
+            keyspace: self.asked.keyspace,
+            prefix: &self.asked.prefix,
+            is_exact: self.asked.is_exact,
+        }
+    }
+
+    /// Notes that the reader lacks nothing from before the cut of a draft.
+    pub(super) fn has_all(&mut self, draft: &Draft) {
+        let since = Since::Cut(draft.page.epoch, draft.cut);
+        (self.sets, self.asked.resume) = (vec![(self.partitions.clone(), since)], None);
+    }
+
+    /// What to read of these partitions.
+    pub(super) fn work(&self, partitions: Vec<(PartitionId, Option<Cut>)>, cut: Cut) -> FeedWork {
+        FeedWork {
+            keyspace: self.asked.keyspace,
+            partitions,
+            prefix: self.asked.prefix.clone(),
+            is_exact: self.asked.is_exact,
+            resume: self.asked.resume.clone(),
+            keys_only: self.asked.keys_only,
+            limit_bytes: self.asked.limit_bytes as usize,
+            now: cut.stored_at,
+        }
+    }
+}

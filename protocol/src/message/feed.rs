@@ -1,0 +1,85 @@
+//! Messages of the change feed, on which watches and backups stand (docs/protocol.md 2.11). They
+//! came with version 2.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::id::{Epoch, KeyspaceId, NodeId};
+use crate::message::client::{EntryView, ScanCursor};
+use crate::message::repair::Cut;
+
+/// What a reader has of some partitions.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Since {
+    /// Nothing. It wants all live keys.
+    Start,
+    /// It wants only what changes from now on.
+    Now,
+    /// All that the node held at this cut, in the partitions that it had in this epoch.
+    Cut(Epoch, Cut),
+}
+
+/// Asks a node what has changed in its own replicas.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct AskFeed {
+    /// The keyspace.
+    pub keyspace: KeyspaceId,
+    /// Encoded [sets of partitions](crate::PartitionSet), each with what the reader has of it.
+    pub sets: Vec<(Bytes, Since)>,
+    /// The prefix that all keys must have.
+    pub prefix: Bytes,
+    /// Whether the prefix is the whole key.
+    pub is_exact: bool,
+    /// The key behind which one of the partitions begins.
+    pub resume: Option<ScanCursor>,
+    /// Whether to leave out the values.
+    pub keys_only: bool,
+    /// The size in bytes at which a page is full.
+    pub limit_bytes: u32,
+    /// How many milliseconds the node may wait for a change.
+    pub wait_millis: u32,
+    /// Maximum age in milliseconds of each partition's watermark `fresh`.
+    pub fresh_millis: Option<u64>,
+}
+
+impl AskFeed {
+    /// Maximum number of sets.
+    pub const MAX_SETS: usize = 64;
+}
+
+/// A node's answer to an [`AskFeed`].
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum FeedReply {
+    /// Changes.
+    Page(FeedPage),
+    /// The node lists nothing, because of the partitions in these encoded sets.
+    Declined {
+        /// It does not answer for them.
+        refused: Bytes,
+        /// Their watermark is too old.
+        stale: Bytes,
+        /// It cannot tell all that has changed in them since the reader's cut.
+        reset: Bytes,
+    },
+}
+
+/// The present state of keys that have changed, in the order of partition and key.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct FeedPage {
+    /// The keys. The content of a deleted one is a tombstone.
+    pub entries: Vec<EntryView>,
+    /// Where the next page begins, or `None` if this is the last one.
+    pub next: Option<ScanCursor>,
+    /// The epoch of the cuts.
+    pub epoch: Epoch,
+    /// A cut of the node from before it read the page. And for other replicas of the partitions a
+    /// cut of theirs that it had whole by then.
+    pub cuts: Vec<(NodeId, Cut)>,
+    /// At its cut, the node held every write that was acknowledged at a quorum more than this many
+    /// milliseconds before the reply.
+    pub fresh_millis: Option<u64>,
+}

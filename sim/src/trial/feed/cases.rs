@@ -1,0 +1,234 @@
+//! Single histories of the change feed. Those with a canary must fail when it is planted.
+
+use std::time::Duration;
+
+use dunlin_client::{Client, Setting, Status, WatchEvent};
+use dunlin_protocol::Canary;
+
+use super::{Mirror, SECOND, SHORTEST_GRACE, cluster, insist, stored};
+use crate::cluster::{Cluster, Net, Result};
+
+/// Plays a history, and then again with each canary.
+fn with_canaries(cluster: &Cluster, canaries: &[Canary], play: impl AsyncFn(Net) -> Result + Sync) {
+    cluster.clone().run(&play);
+    for canary in canaries.iter().filter(|_| Canary::ARE_BUILT) {
+        cluster.clone().run(async |net| {
+            Canary::plant(Some(*canary));
+            let played = play(net).await;
+            Canary::plant(None);
+            let why = played.err().ok_or("the canary is not caught")?.to_string();
+            assert!(why.contains("lacks the last state"), "{canary:?}: {why}");
+            Ok(())
+        });
+    }
+}
+
+async fn put_some(net: &Net, client: &Client, keys: std::ops::Range<u32>, value: &str) {
+    for key in keys {
+        insist(net, async || client.put(format!("k{key}"), value).await).await;
+    }
+}
+
+#[test]
+fn a_change_arrives_at_once_and_only_once() {
+    for nodes in [1, 3] {
+        cluster(nodes, nodes as u8).steady().run(async |net| {
+            let client = net.client().await?;
+            client.put("k", "before").await?;
+            let mut key = client.watch("k").await?;
+            let mut keys = client.watch_prefix("k").keys_only().await?;
+            client.put("other", 1).await?;
+            client.put("k2", "two").await?;
+            let mut mirror = Mirror::default();
+            mirror.follow(&mut key, SECOND).await?;
+            assert_eq!(mirror.changes, 0);
+            for value in ["a", "b", "c"] {
+                client.put("k", value).await?;
+                mirror.follow(&mut key, Duration::from_millis(5)).await?;
+                assert_eq!(Vec::from_iter(mirror.values.values()), [value]);
+            }
+            client.delete("k").await?;
+            mirror.follow(&mut key, 30 * SECOND).await?;
+            assert_eq!((mirror.changes, mirror.values.len()), (4, 0));
+
+            let entry = loop {
+                if let WatchEvent::Put(entry) = keys.next().await.ok_or("it has ended")?? {
+                    break entry;
+                }
+            };
+            assert_eq!((entry.value_len, entry.has_value()), (3, false));
+            let other = client.watch_prefix("k").resume(key.token()).await;
+            assert_eq!(
+                other.err().map(|it| it.status()),
+                Some(Status::InvalidArgument)
+            );
+            let mut all = Mirror::default();
+            all.pass(&client, None).await;
+            all.check("a pass", &stored(&client, "").await?)
+        });
+    }
+}
+
+#[test]
+fn another_replica_takes_over_without_a_gap() {
+    let canaries = [Canary::ReaderTakesOverLate, Canary::FeedSkipsTombstones];
+    with_canaries(&cluster(3, 3), &canaries, async |net| {
+        let (client, mut mirror) = (net.client().await?, Mirror::default());
+        put_some(&net, &client, 0..10, "old").await;
+        let mut watch = client.watch_prefix("").initial().await?;
+        mirror.follow(&mut watch, 5 * SECOND).await?;
+        net.crash(client.contacted_node().0 as usize);
+        put_some(&net, &client, 5..15, "new").await;
+        client.delete("k0").await?;
+        mirror.follow(&mut watch, 10 * SECOND).await?;
+        assert_eq!(mirror.resets, 1, "only the first listing");
+        mirror.check("the watch", &stored(&client, "").await?)
+    });
+}
+
+#[test]
+fn a_watch_leaves_a_replica_that_is_cut_off_from_the_others() {
+    cluster(3, 3).run(async |net| {
+        let (client, mut mirror) = (net.client().await?, Mirror::default());
+        let mut watch = client.watch_prefix("").await?;
+        mirror.follow(&mut watch, 5 * SECOND).await?;
+        let node = client.contacted_node().0 as usize;
+        let others = (1..=3).filter(|it| *it != node).map(crate::Site::Node);
+        let (others, loss, by) = (others.collect(), 1.0, Duration::ZERO);
+        let kind = crate::Kind::BadLinks {
+            node,
+            others,
+            loss,
+            by,
+        };
+        let mut fault = crate::Fault::crash(node).lasting(600 * SECOND);
+        fault.kind = kind;
+        net.inject(fault);
+        put_some(&net, &client, 0..5, "new").await;
+        mirror.follow(&mut watch, 40 * SECOND).await?;
+        assert_eq!((mirror.values.len(), mirror.resets), (5, 0));
+        Ok(())
+    });
+}
+
+#[test]
+fn a_reader_that_has_missed_a_collection_lists_anew() {
+    with_canaries(&cluster(2, 2), &[Canary::FeedNeverResets], async |net| {
+        let admin = net.client().await?;
+        admin.create_keyspace("kept", &[]).await?;
+        admin.keep_deleted("kept", Some(4 * SHORTEST_GRACE)).await?;
+        let mut readers = Vec::new();
+        for client in [admin.clone(), admin.in_keyspace("kept")] {
+            put_some(&net, &client, 0..4, "value").await;
+            let (mut watched, mut passed) = (Mirror::default(), Mirror::default());
+            let mut watch = client.watch_prefix("").initial().await?;
+            watched.follow(&mut watch, 3 * SECOND).await?;
+            let tokens = (watch.token(), passed.pass(&client, None).await);
+            client.delete("k1").await?;
+            readers.push((client, watched, passed, tokens));
+        }
+        net.sleep(2 * SHORTEST_GRACE).await;
+        for node in [1, 2] {
+            net.crash(node);
+            net.restart(node);
+        }
+        net.healed().await;
+        for (client, mut watched, mut passed, tokens) in readers {
+            (watched.resets, passed.resets) = (0, 0);
+            let resume = async || client.watch_prefix("").resume(tokens.0.clone()).await;
+            watched
+                .follow(&mut insist(&net, resume).await, 5 * SECOND)
+                .await?;
+            passed.pass(&client, Some(tokens.1)).await;
+            for mirror in [watched, passed] {
+                mirror.check("a reader", &stored(&client, "").await?)?;
+                assert_eq!(mirror.resets == 0, client.keyspace() == "kept");
+            }
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn a_watch_outlasts_its_only_replica() {
+    cluster(2, 1).run(async |net| {
+        let (client, mut mirror) = (net.client().await?, Mirror::default());
+        put_some(&net, &client, 0..20, "old").await;
+        let mut watch = client.watch_prefix("").initial().await?;
+        mirror.follow(&mut watch, 3 * SECOND).await?;
+        net.world().join(None).await;
+        net.world().leave(1).await;
+        for key in 0..10 {
+            insist(&net, async || client.delete(format!("k{key}")).await).await;
+            net.sleep(SECOND).await;
+        }
+        mirror.follow(&mut watch, 20 * SECOND).await?;
+        assert!(client.topology().member(dunlin_client::NodeId(1)).is_none());
+        mirror.check("the watch", &stored(&client, "").await?)
+    });
+}
+
+#[test]
+fn many_watches_keep_no_request_waiting() {
+    cluster(1, 1).steady().run(async |net| {
+        let (client, mut watches) = (net.client().await?, Vec::new());
+        for number in 0..1_100 {
+            let mut watch = client.watch(format!("k{number}")).await?;
+            watches.push(tokio::task::spawn_local(async move {
+                let mut mirror = Mirror::default();
+                mirror.follow(&mut watch, 5 * SECOND).await.map(|()| mirror)
+            }));
+        }
+        let began = net.elapsed();
+        client.put("k7", "seven").await?;
+        assert!(net.elapsed() - began < SECOND / 10);
+        for (number, watch) in watches.into_iter().enumerate() {
+            assert_eq!(watch.await??.changes, usize::from(number == 7));
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn a_watch_keeps_to_the_quota_and_goes_with_its_keyspace() {
+    cluster(1, 1).steady().run(async |net| {
+        let admin = net.client().await?;
+        admin
+            .create_keyspace("a", &[Setting::MaxRequests(2)])
+            .await?;
+        let client = admin.in_keyspace("a");
+        let began = net.elapsed();
+        for _ in 0..6 {
+            client.watch("k").await?;
+        }
+        assert!(net.elapsed() - began >= 2 * SECOND);
+
+        let (mut watch, mut mirror) = (client.watch("k").await?, Mirror::default());
+        for (from, to, status) in [
+            ("a", "default", Status::PreconditionFailed),
+            ("default", "b", Status::InvalidArgument),
+            ("a", "b c", Status::InvalidArgument),
+        ] {
+            let refused = admin.rename_keyspace(from, to).await;
+            assert_eq!(refused.err().map(|it| it.status()), Some(status));
+        }
+        admin.rename_keyspace("a", "b").await?;
+        admin.keep_deleted("b", Some(SECOND)).await?;
+        let listed = admin.keyspaces().await?.pop().ok_or("no keyspace")?;
+        assert_eq!(
+            (&*listed.keyspace.name, listed.keep_deleted),
+            ("b", Some(SECOND))
+        );
+        let gone = client.get("k").await.err().map(|it| it.status());
+        assert_eq!(gone, Some(Status::UnknownKeyspace));
+        admin.in_keyspace("b").put("k", 1).await?;
+        mirror.follow(&mut watch, 3 * SECOND).await?;
+        assert_eq!(mirror.changes, 1);
+
+        admin.drop_keyspace("b").await?;
+        let ended = mirror.follow(&mut watch, SECOND).await.err();
+        assert_eq!(ended.map(|it| it.status()), Some(Status::UnknownKeyspace));
+        assert!(watch.next().await.is_none());
+        Ok(())
+    });
+}
