@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dunlin_protocol::{BootNumber, Epoch, NodeId, SplitMix, Tick};
-use foca::{Foca, Message, State};
+use foca::{Foca, Message, State, Timer};
 
 use self::datagram::{Codec, Datagram, DatagramError, encode_epoch};
 use self::driver::{Driver, EpochRelay};
@@ -210,6 +210,13 @@ impl Swim {
         datagram
             .updates
             .retain(|m| self.driver.is_known(m.id().node));
+        // The library ignores what is sent to an earlier generation. A sender that has missed the
+        // renewal would then get no answer, and take this node for dead. Only a verdict on that
+        // generation is out of date.
+        let (own, header) = (*self.foca.identity(), &mut datagram.header);
+        if header.dst.generation < own.generation && header.message != Message::TurnUndead {
+            header.dst = own;
+        }
         let mut trusted = Vec::with_capacity(bytes.len());
         datagram.encode(&mut trusted).map_err(malformed)?;
         self.driver.now = now;
@@ -231,14 +238,31 @@ impl Swim {
         }
         self.driver.now = now;
         while let Some(timer) = self.driver.due(now) {
-            let result = self.foca.handle_timer(timer, &mut self.driver);
-            self.driver.note(result);
+            if !self.is_refuted(&timer) {
+                let result = self.foca.handle_timer(timer, &mut self.driver);
+                self.driver.note(result);
+            }
         }
         if self.announce_at <= now {
             self.announce_to_absent();
             self.announce_at = now + self.announce_period();
         }
         self.after_change(now);
+    }
+
+    /// Whether a timer ends a suspicion that its member has refuted. The library would still tell
+    /// that member that it is down, and so make it take a new generation.
+    fn is_refuted(&self, timer: &Timer<Identity>) -> bool {
+        let Timer::ChangeSuspectToDown {
+            member_id,
+            incarnation,
+            ..
+        } = timer
+        else {
+            return false;
+        };
+        let mut members = self.foca.iter_members();
+        members.any(|it| it.id() == member_id && it.incarnation() > *incarnation)
     }
 
     /// The time at which to call [`handle_timeout`](Self::handle_timeout), or `None` if the node
@@ -371,6 +395,11 @@ impl Swim {
         );
         if std::mem::take(&mut self.driver.renewed) {
             self.announce_at = self.announce_at.min(now + RENEWED_ANNOUNCE_DELAY);
+            // The library stops probing at a renewal, until it next applies updates.
+            let resumed = self
+                .foca
+                .apply_many(std::iter::empty(), false, &mut self.driver);
+            self.driver.note(resumed);
         }
         self.announce_at = self.announce_at.min(now + self.announce_period());
     }

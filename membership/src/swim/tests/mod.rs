@@ -375,3 +375,89 @@ fn cut_that_is_shorter_than_a_suspicion_rarely_passes_for_an_absence() {
     let wrong = (0..200).filter(is_taken_for_down).count();
     assert!(wrong <= 10, "{wrong} of 200");
 }
+
+fn identity(net: &mut Net, id: u64) -> Identity {
+    net.act(node(id), |swim, _| *swim.foca.identity())
+}
+
+/// Hands a message of node 1 to a generation of node 5. Returns the number of datagrams that this
+/// sends.
+fn tell(net: &mut Net, dst: Identity, message: Message<Identity>) -> u64 {
+    let header = foca::Header {
+        src: identity(net, 1),
+        src_incarnation: 0,
+        dst,
+        message,
+    };
+    let datagram = Datagram {
+        header,
+        updates: Vec::new(),
+        epochs: Vec::new(),
+    };
+    let (mut bytes, before) = (Vec::new(), net.sent);
+    datagram.encode(&mut bytes).expect("it has room");
+    let taken = net.act(node(5), |swim, now| {
+        swim.handle_datagram(now, node(1), &bytes)
+    });
+    assert_eq!(taken, Ok(()));
+    net.sent - before
+}
+
+/// Lets node 5 take a new generation of which nobody hears, and leaves it cut off. Returns its old
+/// identity.
+fn renew_unheard(net: &mut Net) -> Identity {
+    net.run(seconds(5));
+    net.sides = [(node(5), 1)].into();
+    let old = identity(net, 5);
+    tell(net, old, Message::TurnUndead);
+    assert_ne!(identity(net, 5), old);
+    old
+}
+
+#[test]
+fn member_whose_renewal_was_lost_is_not_taken_for_down() {
+    for seed in 0..20 {
+        let mut net = settled(seed);
+        renew_unheard(&mut net);
+        net.run(Duration::from_millis(500));
+        net.sides.clear();
+        net.run(seconds(15));
+        assert!(!was_down(&net, Tick(0)), "seed {seed}");
+    }
+}
+
+#[test]
+fn renewed_member_answers_for_its_old_generation_and_ignores_verdicts_on_it() {
+    let mut net = settled(1);
+    let old = renew_unheard(&mut net);
+    let new = identity(&mut net, 5);
+    assert_eq!(tell(&mut net, old, Message::Ping(7)), 1);
+    assert_eq!(tell(&mut net, old, Message::TurnUndead), 0);
+    assert_eq!(identity(&mut net, 5), new);
+}
+
+#[test]
+fn renewed_member_goes_on_probing() {
+    let mut net = settled(1);
+    renew_unheard(&mut net);
+    net.run(seconds(20));
+    assert_eq!(net.view(5), [5]);
+}
+
+#[test]
+fn member_that_refutes_a_suspicion_keeps_its_generation() {
+    let mut refuted = 0;
+    for seed in 0..20 {
+        let mut net = settled(seed);
+        net.run(seconds(3));
+        let before = identity(&mut net, 5);
+        net.pause(node(5), Duration::from_millis(2_500));
+        net.run(seconds(10));
+        assert_eq!(identity(&mut net, 5), before, "seed {seed}");
+        refuted += net.act(node(1), |swim, _| {
+            let members = swim.foca.iter_members();
+            members.filter(|it| it.incarnation() > 0).count()
+        });
+    }
+    assert!(refuted >= 10, "{refuted}");
+}
