@@ -13,6 +13,9 @@ use crate::core::avoidance::Avoidance;
 
 /// How much longer than its distance a node may take, where replicas are in several regions.
 const SLACK: Duration = Duration::from_millis(100);
+/// How long a reply outweighs the failure detector's verdict that its node is down. A verdict on a
+/// node that has crashed takes longer than this and a round of gossip.
+const REPLY_COUNTS: Duration = Duration::from_secs(2);
 
 /// The other nodes as this one sees them.
 #[derive(Debug)]
@@ -20,7 +23,10 @@ pub(crate) struct Peers {
     me: NodeId,
     pub(crate) avoidance: Avoidance,
     connected: BTreeMap<NodeId, BootNumber>,
+    /// Nodes that the failure detector says are down. That may be a rumour.
     down: BTreeSet<NodeId>,
+    /// The nodes that have replied lately, and when they last did.
+    replied: BTreeMap<NodeId, Tick>,
     latencies: BTreeMap<NodeId, Latency>,
     quorum_micros: u32,
     /// When each node was heard last.
@@ -44,6 +50,7 @@ impl Peers {
             avoidance: Avoidance::new(me),
             connected: BTreeMap::new(),
             down: BTreeSet::new(),
+            replied: BTreeMap::new(),
             latencies: BTreeMap::new(),
             quorum_micros: 0,
             heard: BTreeMap::new(),
@@ -63,6 +70,7 @@ impl Peers {
 
     pub(crate) fn disconnect(&mut self, node: NodeId) {
         self.connected.remove(&node);
+        self.replied.remove(&node);
         self.latencies.remove(&node);
         self.avoidance.reset(node);
     }
@@ -98,19 +106,38 @@ impl Peers {
         }
     }
 
+    /// Notes that a node has replied to a request, which proves that both directions work.
+    pub(crate) fn hear_reply(&mut self, node: NodeId, now: Tick) {
+        self.replied.insert(node, now);
+    }
+
+    /// Forgets the replies that are too old to count. Returns the nodes that are alive only by
+    /// their replies. They have to be asked again to stay so.
+    pub(crate) fn review_replies(&mut self, now: Tick) -> Vec<NodeId> {
+        self.replied.retain(|_, at| now.since(*at) < REPLY_COUNTS);
+        let down = self.down.iter().copied();
+        down.filter(|node| self.is_alive(*node)).collect()
+    }
+
+    /// Whether a node is said to be down, and has not shown otherwise.
+    fn is_down(&self, node: NodeId) -> bool {
+        self.down.contains(&node) && !self.replied.contains_key(&node)
+    }
+
     /// The boot number of a connected node, or zero.
     pub(crate) fn boot(&self, node: NodeId) -> BootNumber {
         self.connected.get(&node).copied().unwrap_or_default()
     }
 
-    /// Returns whether a request to the node has a chance: it is connected and not said to be down.
+    /// Returns whether a request to the node has a chance: it is connected and not down.
     pub(crate) fn is_alive(&self, node: NodeId) -> bool {
-        node == self.me || self.connected.contains_key(&node) && !self.down.contains(&node)
+        node == self.me || self.connected.contains_key(&node) && !self.is_down(node)
     }
 
     /// The number of nodes that are alive, with this one.
     pub(crate) fn count_alive(&self) -> usize {
-        let down = self.down.iter().filter(|n| self.connected.contains_key(n));
+        let down = self.down.iter().copied();
+        let down = down.filter(|n| self.connected.contains_key(n) && self.is_down(*n));
         1 + self.connected.len() - down.count()
     }
 

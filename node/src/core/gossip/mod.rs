@@ -377,7 +377,7 @@ impl Gossip {
         self.lives.see(node, life);
         self.swim.join(&[node]);
         self.ask(node, now, out);
-        self.flush(peers, out);
+        self.flush(now, peers, out);
     }
 
     /// Handles the end of a life that was a copy of a running node.
@@ -400,7 +400,7 @@ impl Gossip {
         if let Err(error) = self.swim.handle_datagram(now.tick, from, bytes) {
             tracing::debug!(%from, %error, "a gossip datagram was refused");
         }
-        self.flush(peers, out);
+        self.flush(now, peers, out);
     }
 
     pub(crate) fn handle_timeout(&mut self, now: Now, peers: &mut Peers, out: &mut dyn Outbox) {
@@ -412,6 +412,9 @@ impl Gossip {
             self.next_round = now.tick + if is_eager { EAGER_ROUND } else { ROUND };
             self.asked
                 .retain(|_, (_, at)| now.tick.since(*at) < ROUND * 5);
+            for node in peers.review_replies(now.tick) {
+                self.ask(node, now, out);
+            }
             let has_regions = self.placement.topology().regions().len() > 1;
             peers.estimate_quorum(&members(&self.placement), has_regions);
             let others: Vec<NodeId> = members(&self.placement)
@@ -437,7 +440,7 @@ impl Gossip {
                 self.ask(others[self.turn], now, out);
             }
         }
-        self.flush(peers, out);
+        self.flush(now, peers, out);
     }
 
     /// Logs why the node is not ready, if that lasts.
@@ -535,7 +538,7 @@ impl Gossip {
     }
 
     /// Carries out what the failure detector wants done.
-    fn flush(&mut self, peers: &mut Peers, out: &mut dyn Outbox) {
+    fn flush(&mut self, now: Now, peers: &mut Peers, out: &mut dyn Outbox) {
         while let Some(effect) = self.swim.poll_effect() {
             match effect {
                 SwimEffect::Send { to, bytes } => out.datagram(to, &bytes),
@@ -546,6 +549,10 @@ impl Gossip {
                 SwimEffect::Down(node) => {
                     tracing::info!(%node, "is down");
                     peers.set_down(node, true);
+                    // A reply would outweigh the verdict.
+                    if self.placement.topology().member(node).is_some() {
+                        self.ask(node, now, out);
+                    }
                 }
                 SwimEffect::Epoch(epoch) => {
                     self.heard = self.heard.max(epoch);

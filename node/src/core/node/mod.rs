@@ -311,6 +311,7 @@ impl Node {
                 request_id,
                 reply,
             } => {
+                self.peers.hear_reply(from, now.tick);
                 let epoch = reply.epoch;
                 let id = RequestId(request_id);
                 if id.owner() == Owner::Gossip {

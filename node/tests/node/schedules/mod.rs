@@ -27,6 +27,7 @@ mod plain;
 mod promises;
 mod recovery;
 mod regions;
+mod rumours;
 mod scans;
 mod slow;
 mod unused_chunks;
