@@ -48,9 +48,12 @@ impl Attempts {
 
     pub(super) fn judge(&mut self, now: Tick, outcome: Outcome) {
         match outcome.status {
-            // An earlier attempt found a condition false, and its answer was lost. Nothing takes
-            // effect under this id any more, so the write begins anew and gets a real answer.
-            Status::NotApplied if self.kind == Kind::Write(Drawn::Here) && self.is_tried() => {
+            // An earlier attempt found a condition false, and its answer was lost. The nodes make
+            // such attempts, too, when a proposer is outbid or replaced. Nothing takes effect under
+            // this id any more, so the write begins anew and gets a real answer.
+            Status::NotApplied
+                if matches!(self.kind, Kind::Write(Drawn::Here | Drawn::ByCoordinator)) =>
+            {
                 (self.counted, self.timed_out) = (0, None);
                 self.refusal = Some(outcome);
             }

@@ -81,6 +81,25 @@ fn write_begins_anew_if_its_refusal_was_lost() {
 }
 
 #[test]
+fn write_begins_anew_if_the_nodes_lost_the_refusal_of_its_first_attempt() {
+    // After two refused ids, the coordinator draws one.
+    for redraws in [0, 2] {
+        let mut run = Run::new(cas());
+        for _ in 0..redraws {
+            let (_, attempt, _) = run.sent();
+            run.answer(attempt, Status::Redraw);
+        }
+        let (_, attempt, first) = run.sent();
+        assert_eq!(first.op_id.is_zero(), redraws > 0);
+        run.answer(attempt, Status::NotApplied);
+        let (_, attempt, anew) = run.sent();
+        assert!(!anew.tried && (anew.op_id > first.op_id || anew.op_id.is_zero()));
+        run.answer(attempt, Status::PreconditionFailed);
+        assert_eq!(run.ending().status, Status::PreconditionFailed);
+    }
+}
+
+#[test]
 fn a_late_attempt_does_not_count() {
     let mut run = Run::new(cas());
     let (_, attempt, first) = run.sent();
