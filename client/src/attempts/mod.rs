@@ -101,6 +101,8 @@ pub struct Attempts {
     nodes: Vec<NodeId>,
     /// How many of them are in the client's region, or 0 if regions do not matter.
     near: usize,
+    /// The round trip to the replicas in other regions that the operation needs, or zero.
+    crossing: Duration,
     /// Index in `nodes` of the next node to ask.
     next: usize,
     /// The attempt whose answer decides.
@@ -204,6 +206,7 @@ impl Attempts {
             deadline: now + timeout,
             nodes,
             near: 0,
+            crossing: Duration::ZERO,
             next: 0,
             current: None,
             unanswered: Vec::new(),
@@ -228,6 +231,13 @@ impl Attempts {
     #[must_use]
     pub(crate) fn with_near(self, near: usize) -> Self {
         Self { near, ..self }
+    }
+
+    /// Says how far away the replicas are that the operation needs. A node tells only how far a
+    /// majority of the members is, which may be in its own region.
+    #[must_use]
+    pub(crate) fn with_crossing(self, crossing: Duration) -> Self {
+        Self { crossing, ..self }
     }
 
     /// Returns the operation to send, as prepared by the latest [`Step::Send`].

@@ -42,12 +42,14 @@ impl Attempts {
         let doubled = 1 << (self.counted + self.too_short).min(10);
         let transfer = Duration::from_secs(1)
             .mul_f64(self.operation.byte_len() as f64 / f64::from(SLOWEST_LINK));
-        let slow_start = (round_trip + session.clock().quorum_round_trip(node))
-            * (self.operation.byte_len() / FIRST_WINDOW + 1).ilog2();
-        let mut usual = session.clock().usual_duration(node) + slow_start;
+        let quorum = session.clock().quorum_round_trip(node).max(self.crossing);
+        let slow_start =
+            (round_trip + quorum) * (self.operation.byte_len() / FIRST_WINDOW + 1).ilog2();
+        let usual = session.clock().usual_duration(node);
+        let mut usual = usual.max(2 * round_trip + 4 * self.crossing) + slow_start;
         if self.near > 0 && self.operation.level != Some(Level::One) {
             // The operation may be handed to another region, and wait there for a round.
-            usual += 2 * session.clock().quorum_round_trip(node);
+            usual += 2 * quorum;
         }
         let mut attempt_timeout = SHORTEST.max(usual) * doubled + transfer;
         match self.kind {

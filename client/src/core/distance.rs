@@ -6,12 +6,10 @@ use std::time::Duration;
 use dunlin_protocol::NodeId;
 
 use super::Core;
+use super::nearness::LEAST_CROSSING;
 
 /// The fixed time limits are enough for round trips below this.
 const FAR: Duration = Duration::from_millis(60);
-/// The least that a chunk's way between regions counts as. Nodes tell only their round trip to a
-/// majority, and a level may need more than that.
-const LEAST_CROSSING: Duration = Duration::from_millis(100);
 
 impl Core {
     /// Returns the round trip to the nearest of these nodes that has a connection, or zero if that

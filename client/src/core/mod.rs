@@ -314,7 +314,9 @@ impl Core {
         let (nodes, near) = self.route((&operation, terms), &topology, turn);
         operation.epoch = topology.epoch;
         let seed = self.seed.fetch_add(1, Ordering::Relaxed);
-        let mut attempts = Attempts::new(operation, timeout, nodes, start, seed).with_near(near);
+        let crossing = self.crossing(&operation, terms.and_then(|it| it.consistency), &topology);
+        let attempts = Attempts::new(operation, timeout, nodes, start, seed);
+        let mut attempts = attempts.with_near(near).with_crossing(crossing);
         let mut flights = Flights::default();
         loop {
             let now = self.ticks.now();

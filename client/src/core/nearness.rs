@@ -1,10 +1,10 @@
 //! `Nearness`: in which region a client is, and how far the others are.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
-use dunlin_protocol::{Consistency, NodeId, Status, Topology};
+use dunlin_protocol::{Consistency, Level, NodeId, Operation, PreferenceList, Status, Topology};
 use tokio::task::JoinSet;
 
 use super::Core;
@@ -16,6 +16,9 @@ use crate::route::Route;
 const NEAR: Duration = Duration::from_millis(5);
 /// How many nodes of a region are dialled to measure it. Some may be down.
 const PROBED: usize = 2;
+/// What the round trip to another region counts as if it is not measured. Nodes tell only their
+/// round trip to a majority, and a level may need more than that.
+pub(super) const LEAST_CROSSING: Duration = Duration::from_millis(100);
 
 /// The regions, as a client sees them.
 #[derive(Debug)]
@@ -23,6 +26,8 @@ pub(super) struct Nearness {
     own: String,
     /// The shortest round trip that was seen to each region.
     round_trips: BTreeMap<String, Duration>,
+    /// The regions that were dialled to measure them.
+    dialed: BTreeSet<String>,
 }
 
 impl Nearness {
@@ -31,6 +36,7 @@ impl Nearness {
         Self {
             own: own.unwrap_or_default(),
             round_trips: BTreeMap::new(),
+            dialed: BTreeSet::new(),
         }
     }
 
@@ -158,6 +164,83 @@ impl Core {
         far.extend(others);
         near.append(&mut far);
         (near, count)
+    }
+
+    /// Returns the round trip to the farthest replica that an operation has to wait for. It is zero
+    /// if those in the client's region are enough.
+    pub(super) fn crossing(
+        &self,
+        operation: &Operation,
+        consistency: Option<Consistency>,
+        topology: &Topology,
+    ) -> Duration {
+        if !has_regions(topology) || consistency.is_some_and(Consistency::is_local) {
+            return Duration::ZERO;
+        }
+        let partition = topology.partition_of(operation.keyspace, operation.key.as_bytes());
+        let keyspace = topology.keyspace(operation.keyspace);
+        let replicas = topology.replicas(operation.keyspace, partition);
+        let Some((keyspace, replicas)) = keyspace.zip(replicas) else {
+            return Duration::ZERO;
+        };
+        let PreferenceList { nodes, quorums, .. } = PreferenceList::new(replicas);
+        let members = || nodes.iter().filter_map(|node| topology.member(*node));
+        let times: Vec<Duration> = members()
+            .map(|it| self.round_trip_to(&it.region, topology))
+            .collect();
+        let level = match consistency {
+            Some(Consistency::EachQuorum) => Level::All,
+            Some(Consistency::Session | Consistency::Bounded(_)) => Level::Quorum,
+            _ => operation.level_in(keyspace),
+        };
+        let is_enough = |time: &Duration| {
+            let within = (0..times.len()).filter(|it| times[*it] <= *time).collect();
+            match level {
+                Level::All => false,
+                Level::Count(count) if !operation.action.is_conditional() => {
+                    let count = usize::from(count.get());
+                    quorums.has(within, count) && within.len() >= count
+                }
+                _ => quorums.is_quorum(within),
+            }
+        };
+        let nearest = times.iter().copied().filter(is_enough).min();
+        let crossing = nearest.or(times.iter().copied().max()).unwrap_or_default();
+        // A connection to another region is worth making only if the nodes' estimate is too low.
+        if crossing > self.session().clock().quorum_round_trip(self.contacted) {
+            members().for_each(|it| self.measure(&it.region, topology));
+        }
+        crossing
+    }
+
+    /// Returns the round trip to a region, which is zero for the client's own.
+    fn round_trip_to(&self, region: &str, topology: &Topology) -> Duration {
+        let mut nearness = self.nearness();
+        if region == nearness.own {
+            return Duration::ZERO;
+        }
+        if let Some(known) = nearness.round_trips.get(region) {
+            return *known;
+        }
+        let mut members = topology.members.iter().filter(|it| it.region == region);
+        let Some(connection) = members.find_map(|it| self.pool.live(it.id)) else {
+            return LEAST_CROSSING;
+        };
+        let measured = connection.shortest_round_trip();
+        nearness.round_trips.insert(region.to_owned(), measured);
+        measured
+    }
+
+    /// Dials another region whose round trip is not known, once. No request waits for that.
+    fn measure(&self, region: &str, topology: &Topology) {
+        let mut nearness = self.nearness();
+        let is_known = region == nearness.own || nearness.round_trips.contains_key(region);
+        if !is_known && nearness.dialed.insert(region.to_owned()) {
+            let members = topology.members.iter().filter(|it| it.region == region);
+            for member in members.take(PROBED) {
+                drop(self.dial(&self.pool, member.id));
+            }
+        }
     }
 
     /// Puts the nodes first to which there is a connection. Otherwise requests would wait for one

@@ -25,13 +25,23 @@ fn cluster() -> Cluster {
 
 /// Creates a keyspace with a replica on each node, and returns a client of it.
 async fn keyspace(net: &Net, client: &Client, serial: Serial) -> Result<Client> {
-    let name = serial.to_string();
+    let replicas = REGIONS.map(|region| (region, net.nodes_in(region).len() as u8));
+    keyspace_in(client, &serial.to_string(), &replicas, serial).await
+}
+
+/// Creates a keyspace with so many replicas in each region, and returns a client of it.
+async fn keyspace_in(
+    client: &Client,
+    name: &str,
+    replicas: &[(&str, u8)],
+    serial: Serial,
+) -> Result<Client> {
     let mut regions = RegionSettings::default().serial(serial);
-    for region in REGIONS {
-        regions = regions.replicas_in(region, net.nodes_in(region).len() as u8);
+    for (region, count) in replicas {
+        regions = regions.replicas_in(*region, *count);
     }
-    client.create_keyspace_in(&name, &[], &regions).await?;
-    Ok(client.in_keyspace(&name))
+    client.create_keyspace_in(name, &[], &regions).await?;
+    Ok(client.in_keyspace(name))
 }
 
 async fn timed<T>(net: &Net, request: impl IntoFuture<Output = T>) -> (T, Duration) {
@@ -237,6 +247,30 @@ fn attempts_get_enough_time_while_a_region_is_down() {
 }
 
 #[test]
+fn first_attempts_get_enough_time_for_far_replicas_in_a_region_with_most_members() {
+    // São Paulo is more than 300 ms from Singapore.
+    let (own, far) = ("sa-east-1", REGIONS[2]);
+    let cluster = Cluster::new(5).regions([own, own, own, far, far]);
+    cluster.steady().seeds(0..1).run(async |net| {
+        let client = net.client_in(own).await?;
+        let home = keyspace_in(&client, "home", &[(own, 3), (far, 1)], far.into()).await?;
+        let most = keyspace_in(&client, "most", &[(own, 1), (far, 2)], Serial::Global).await?;
+        net.sleep(3 * SECOND).await;
+        // The first operation crosses once, before the client has measured anything. Those in
+        // `most` cross twice, which takes longer than its guess allows.
+        for client in [home, most] {
+            for key in 0..4 {
+                let before = client.attempts_sent();
+                client.increment(key, 1).await?;
+                assert_eq!(client.attempts_sent() - before, 1, "{}", client.keyspace());
+                net.sleep(SECOND).await;
+            }
+        }
+        Ok(())
+    });
+}
+
+#[test]
 fn a_lost_home_is_given_up_and_its_followers_go_on() {
     cluster().run(async |net| {
         let client = keyspace(&net, &net.client_in(US).await?, EU.into()).await?;
@@ -251,7 +285,7 @@ fn a_lost_home_is_given_up_and_its_followers_go_on() {
 
 #[test]
 fn a_regional_level_gets_more_time_if_its_far_replicas_are_only_slow() {
-    // Ireland is a majority by itself, so its nodes give first attempts the shortest time.
+    // The replicas are farther from each other than a new client in Ireland guesses.
     let far = ["sa-east-1", "ap-southeast-1"];
     let cluster = Cluster::new(5).regions([EU, EU, EU, far[0], far[1]]);
     cluster.steady().seeds(0..1).run(async |net| {
@@ -259,14 +293,17 @@ fn a_regional_level_gets_more_time_if_its_far_replicas_are_only_slow() {
         let regions = RegionSettings::default().replicas_in(far[0], 1);
         let regions = regions.replicas_in(far[1], 1);
         client.create_keyspace_in("far", &[], &regions).await?;
-        let client = client.in_keyspace("far");
         let other = net.client_in(far[0]).await?.in_keyspace("far");
+        let mut retries = 0;
         for key in 0..6 {
             // The put crosses twice: it is refused as a plain write, and then has to prepare.
             other.increment(key, 1).await?;
             net.sleep(SECOND).await;
+            let client = net.client_in(EU).await?.in_keyspace("far");
             client.put(key, "far").consistency(EachQuorum).await?;
+            retries += client.attempts_sent() - 1;
         }
+        assert!(retries > 0, "no attempt was too short");
         Ok(())
     });
 }

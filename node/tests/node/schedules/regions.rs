@@ -148,3 +148,21 @@ fn only_an_operator_gives_up_the_one_replica_that_has_a_local_write() {
     );
     assert_eq!(value(&found), Some(&b"7"[..]));
 }
+
+/// Otherwise a client takes its region for cut off, and gives up instead of allowing more time.
+#[test]
+fn replicas_that_are_only_slow_are_reported_as_alive() {
+    let mut net = cluster("abc", 3);
+    assert_eq!(net.operate(1, increment("k")).status, Status::Ok);
+    // The put is refused as a plain write, and then has to prepare.
+    net.hold(|message| matches!(message.register(), Some(RegisterRequest::Prepare { .. })));
+    let terms = Terms::of(Some(Consistency::EachQuorum));
+    let write = ClientRequest::OperateAt(put("k", "7", Level::Quorum), terms);
+    let request = net.send(0, write);
+    net.run();
+    let outcome = net.wait_for(request);
+    assert_eq!(outcome.status, Status::Unavailable, "{}", outcome.message);
+    let counts = outcome.counts;
+    assert!(counts.got < counts.need, "{counts:?}");
+    assert!(counts.alive >= counts.need, "{counts:?}");
+}
