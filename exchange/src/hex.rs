@@ -30,7 +30,7 @@ pub(crate) fn decode(text: &str) -> Option<Vec<u8>> {
     for (byte, [high, low]) in bytes.iter_mut().zip(pairs) {
         let (high, low) = (VALUES[*high as usize], VALUES[*low as usize]);
         seen |= high | low;
-        *byte = high << 4 | low;
+        *byte = (high << 4) | low;
     }
     (rest.is_empty() && seen < 16).then_some(bytes)
 }

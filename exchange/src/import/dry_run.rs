@@ -51,7 +51,7 @@ pub fn dry_run<W: Write>(
         if written == len {
             imported.rows += 1;
             imported.bytes += len;
-            if imported.rows % TOLD_ROWS == 0 {
+            if imported.rows.is_multiple_of(TOLD_ROWS) {
                 tell(Event::Advanced(imported));
             }
         }

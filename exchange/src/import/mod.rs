@@ -278,9 +278,10 @@ impl<F: FnMut(Event)> Import<F> {
         let (sender, parts) = mpsc::channel::<Bytes>(1);
         let store = self.store.clone();
         let mut shown = self.imported;
-        let feed = async {
-            let sender = sender;
-            let mut left = pending.row.value_len - pending.row.value.len() as u64;
+        let mut left = pending.row.value_len - pending.row.value.len() as u64;
+        let tell = &mut self.tell;
+        // The value ends when this drops the sender.
+        let feed = async move {
             while left > 0 {
                 let part = match items.recv().await?.0 {
                     Ok(Item::Part(part)) => part,
@@ -288,7 +289,7 @@ impl<F: FnMut(Event)> Import<F> {
                 };
                 left -= part.len() as u64;
                 shown.bytes += part.len() as u64;
-                (self.tell)(Event::Advanced(shown));
+                tell(Event::Advanced(shown));
                 // After an upload has ended early, its parts are passed over.
                 let _ = sender.send(part).await;
             }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dunlin_client::{Client, Consistency, Error, Write};
-use dunlin_protocol::{Status, WHOLE_LEN};
+use dunlin_protocol::{Counts, Status, WHOLE_LEN};
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio::sync::mpsc;
 
@@ -95,26 +95,19 @@ impl Store {
         may_repeat: bool,
         put: impl Fn() -> F,
     ) -> Result<Stored, Error> {
-        let (mut patience, mut is_exact) = (Patience::default(), true);
+        let mut patience = Patience::default();
         let mut successes = self.successes.load(Ordering::Relaxed);
         loop {
             if self.has_expired(row) {
                 return Ok(Stored::Expired);
             }
-            let attempt = async { self.complete(put().await?, row, is_exact).await };
+            let attempt = async { self.complete(put().await?, row)?.await };
             let Err(error) = attempt.await else {
                 self.successes.fetch_add(1, Ordering::Relaxed);
                 return Ok(Stored::Yes);
             };
             if error.is_indefinite() && !may_repeat {
                 return Err(error);
-            }
-            let is_about_id = matches!(
-                error.status(),
-                Status::Redraw | Status::ClockSkew | Status::NotApplied | Status::OpExpired
-            );
-            if is_about_id && std::mem::take(&mut is_exact) {
-                continue;
             }
             // Under a quota, a row waits for its turn as long as other rows get theirs.
             let before = std::mem::replace(&mut successes, self.successes.load(Ordering::Relaxed));
@@ -127,23 +120,26 @@ impl Store {
 
     /// Adds the attributes and the expiry of a row to its write.
     ///
-    /// A time to live counts from the time in the operation id. So the time of expiry is exact only
-    /// if the id is drawn here. But then the client cannot draw a new one for a write that is late.
-    fn complete(&self, write: Write, row: &Row, is_exact: bool) -> Write {
+    /// A time to live counts from the time in the operation id, which the client draws next. An id
+    /// from here would make the time of expiry exact, but also the write serial.
+    fn complete(&self, write: Write, row: &Row) -> Result<Write, Error> {
         let mut write = write.consistency(self.level);
         for (name, value) in &row.attributes.0 {
             write = write.attribute(name, value);
         }
-        match row.expiry {
+        Ok(match row.expiry {
             Expiry::Unnamed => write,
             Expiry::Never => write.ttl(Duration::ZERO),
             Expiry::After(ttl) => write.ttl(ttl),
             Expiry::At(time) => {
-                let op_id = self.client.draw_op_id();
-                let write = write.ttl(time.since(op_id.wall()).max(Duration::from_millis(1)));
-                if is_exact { write.op_id(op_id) } else { write }
+                let now = self.client.cluster_time().ok_or_else(|| Error::Refused {
+                    status: Status::NotReady,
+                    message: "the cluster's time is not known yet".to_owned(),
+                    counts: Counts::default(),
+                })?;
+                write.ttl(time.since(now).max(Duration::from_millis(1)))
             }
-        }
+        })
     }
 }
 

@@ -219,8 +219,14 @@ fn bytes<'a>(fields: &[Field<'a>], [plain, hex, base64]: [&str; 3]) -> Result<By
 }
 
 fn key_of(name: &str, content: Content<'_>) -> Result<Key, String> {
-    if matches!(content, Content::Json(raw) if raw.get().starts_with(['{', '['])) {
-        return Err(format!("the key `{name}` must be a string or a number"));
+    // 12, 12.0 and 1.2e1 are one number, but would be three keys.
+    let is_plain = |json: &str| {
+        json.starts_with(['"', 'n']) || json.bytes().all(|b| b == b'-' || b.is_ascii_digit())
+    };
+    if matches!(content, Content::Json(raw) if !is_plain(raw.get())) {
+        return Err(format!(
+            "the key `{name}` must be a string or a whole number"
+        ));
     }
     match value_of(name, content)? {
         bytes if bytes.is_empty() => Err(format!("the key `{name}` is empty")),
@@ -318,16 +324,31 @@ impl<'a> Content<'a> {
     }
 }
 
-/// Removes the white space between the tokens of valid JSON.
+/// Returns valid JSON in one spelling: without white space between its tokens, and without the
+/// escapes that only some programs write.
 pub(super) fn compact(json: &str) -> String {
     let mut compact = String::with_capacity(json.len());
-    let (mut is_string, mut is_escaped, mut copied) = (false, false, 0);
+    let (mut is_escaped, mut has_optional, mut copied) = (false, false, 0);
+    // Where the present string begins.
+    let mut string = None;
     for (at, byte) in json.bytes().enumerate() {
-        match byte {
-            _ if is_escaped => is_escaped = false,
-            b'\\' => is_escaped = true,
-            b'"' => is_string = !is_string,
-            b' ' | b'\t' | b'\n' | b'\r' if !is_string => {
+        match (byte, string) {
+            _ if is_escaped => {
+                has_optional |= matches!(byte, b'u' | b'/');
+                is_escaped = false;
+            }
+            (b'\\', _) => is_escaped = true,
+            (b'"', None) => (string, has_optional) = (Some(at), false),
+            (b'"', Some(start)) => {
+                string = None;
+                if has_optional && let Ok(text) = serde_json::from_str::<String>(&json[start..=at])
+                {
+                    compact.push_str(&json[copied..start]);
+                    compact.push_str(&serde_json::Value::from(text).to_string());
+                    copied = at + 1;
+                }
+            }
+            (b' ' | b'\t' | b'\n' | b'\r', None) => {
                 compact.push_str(&json[copied..at]);
                 copied = at + 1;
             }

@@ -17,6 +17,8 @@ pub(super) const BOM: &[u8] = b"\xef\xbb\xbf";
 /// The cause for a row with bytes that are not UTF-8.
 pub(super) const NO_TEXT: &str = "it has bytes that are no text in this encoding. Save the file \
                                   as UTF-8, or name its encoding, as in --encoding windows-1252";
+/// The cause for a row of a table with a zero byte.
+pub(super) const ZERO_BYTE: &str = "it has a zero byte, so it is no text";
 
 /// How files of other kinds begin, and what to say about them.
 const FOREIGN: [(&[u8], &str); 9] = [

@@ -8,7 +8,7 @@ use std::cmp::Reverse;
 use dunlin_protocol::forms::trim;
 
 use super::fields::Mapping;
-use super::input::{Input, NO_TEXT};
+use super::input::{Input, NO_TEXT, ZERO_BYTE};
 use super::options::{Header, ReadOptions};
 use super::records::{Dialect, Record};
 use super::{ReadError, listed};
@@ -16,7 +16,7 @@ use crate::format::Format;
 
 /// Number of lines that are looked at.
 const HEAD_LINES: usize = 100;
-const DELIMITERS: [u8; 4] = [b',', b';', b'\t', b'|'];
+const DELIMITERS: [u8; 4] = *b",;\t|";
 
 pub(super) struct Layout {
     pub(super) dialect: Dialect,
@@ -112,6 +112,9 @@ impl Layout {
             false if header.cells().any(|cell| str::from_utf8(cell).is_err()) => {
                 return Err(ReadError::invalid(header.line, NO_TEXT));
             }
+            false if header.cells().any(|cell| cell.contains(&0)) => {
+                return Err(ReadError::invalid(header.line, ZERO_BYTE));
+            }
             false => names_of(header),
         };
         let layout = Self {
@@ -172,19 +175,15 @@ impl Sample {
             rows,
             error,
         };
-        // People type `a, b, c`. The spaces are no data if every row has them.
-        let is_spaced = |row: &Record| {
-            row.cells()
-                .skip(1)
-                .all(|cell| cell.is_empty() || cell.starts_with(b" "))
-        };
+        // People type `a, b, c`. The spaces are no data if the header has them, too.
         let has_space = |row: &&Record| row.cells().skip(1).any(|cell| cell.starts_with(b" "));
+        let is_spaced = |row: &Record| {
+            let mut cells = row.cells().skip(1);
+            has_space(&row) && cells.all(|cell| cell.is_empty() || cell.starts_with(b" "))
+        };
+        let first = sample.rows.iter().find(|row| filled(&names_of(row)) > 1);
         let spaced = sample.rows.iter().filter(has_space).count();
-        let is_typed = 2 * spaced > sample.rows.len()
-            && sample
-                .rows
-                .iter()
-                .all(|row| is_spaced(row) || row.cells().any(|c| c.starts_with(b" \"")));
+        let is_typed = first.is_some_and(is_spaced) && 2 * spaced > sample.rows.len();
         if is_typed && !dialect.skips_spaces && dialect.delimiter != b' ' {
             let skips_spaces = true;
             return Self::of(

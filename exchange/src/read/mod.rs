@@ -133,11 +133,13 @@ impl Reader {
                 false => Source::Table(Box::new(Table::new(&mut input, options)?)),
             }
         };
+        // That is also what a program leaves that has failed.
+        let note = matches!(source, Source::Empty).then(|| Remark::new(0, "it is empty"));
         Ok(Self {
             input,
             source,
             joiner: Joiner::default(),
-            items: VecDeque::new(),
+            items: note.map(Item::Note).into_iter().collect(),
             end: None,
             expiry: options.ttl.map(Expiry::of_ttl),
         })

@@ -6,7 +6,7 @@ use std::collections::{BTreeSet, VecDeque};
 use dunlin_protocol::forms::trim;
 
 use super::fields::{Content, Field, Mapping, Piece, foreign, is_own};
-use super::input::{Input, NO_TEXT};
+use super::input::{Input, NO_TEXT, ZERO_BYTE};
 use super::layout::{Layout, column, names_of};
 use super::options::ReadOptions;
 use super::records::Record;
@@ -112,7 +112,7 @@ impl Table {
             });
         }
         if layout.dialect.skips_spaces && !options.trims {
-            let text = "each delimiter is followed by a space, which is left out";
+            let text = "the spaces that follow the delimiters are left out";
             notes.add(Oddity::Spaced, layout.header_line, || text.to_owned());
         }
         Ok(Self {
@@ -208,7 +208,7 @@ impl Table {
         for cell in self.record.cells().take(self.columns.len()) {
             let text = str::from_utf8(cell).map_err(|_| NO_TEXT)?;
             if text.contains('\0') {
-                return Err("it has a zero byte, so it is no text".to_owned());
+                return Err(ZERO_BYTE.to_owned());
             }
             let mut text = if self.trims { trim(text) } else { text };
             if self.is_export {

@@ -10,7 +10,7 @@ pub(crate) fn read(bytes: &[u8]) {
     let Some((choice, bytes)) = bytes.split_first() else {
         return;
     };
-    let is_set = |bit: u8| choice >> bit & 1 == 1;
+    let is_set = |bit: u8| (choice >> bit) & 1 == 1;
     let (key, value) = if is_set(2) {
         ("1", "2")
     } else {

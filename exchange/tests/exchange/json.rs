@@ -24,6 +24,7 @@ fn objects_are_the_same_however_they_were_saved() {
         rows.join("\n\n \n"),
         rows.join(",\n"),
         rows.join(""),
+        rows.join("\n").replace('ä', "\\u00e4"),
         format!("[{}]", rows.join(", ")),
         indented.join("\n"),
         format!("[\n{}\n]", indented.join(",\n")),
@@ -51,7 +52,7 @@ fn a_bad_row_costs_no_other_one() {
         (r#"{"k":"x","v":null}"#, "`v` is null"),
         (
             r#"{"k":[1],"v":1}"#,
-            "the key `k` must be a string or a number",
+            "the key `k` must be a string or a whole number",
         ),
         (
             r#"{"k":"x","v":"\ud800"}"#,
@@ -60,6 +61,10 @@ fn a_bad_row_costs_no_other_one() {
         (
             r#"{"K":"x","v":1}"#,
             "there is no field `k`. The row has `K`, `v`",
+        ),
+        (
+            r#"{"k":1.0,"v":1}"#,
+            "the key `k` must be a string or a whole number",
         ),
         ("[1,2]", "it is no JSON object"),
         ("# a {comment", "it is no JSON object"),

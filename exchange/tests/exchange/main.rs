@@ -108,8 +108,8 @@ fn other_files_are_refused_with_the_cause() {
         &own,
         &["stop it is packed with zstd.."],
     );
-    check("", &own, &[]);
-    check("\u{feff}\r\n", &own, &[]);
+    check("", &own, &["note it is empty"]);
+    check("\u{feff}\r\n", &own, &["note it is empty"]);
     let packed = &saved("{\"key\":\"a\",\"value\":\"1\"}\n")[5];
     let found = told(Cursor::new(packed[..packed.len() - 4].to_vec()), &own);
     assert!(

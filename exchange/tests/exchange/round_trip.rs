@@ -67,6 +67,7 @@ fn read(file: Vec<u8>) -> Vec<Row> {
         match item.expect("readable") {
             Item::Row(_, row) => rows.push((row.clone(), row.value.into())),
             Item::Part(part) => rows.last_mut().expect("a row").1.extend_from_slice(&part),
+            Item::Note(note) if rows.is_empty() && note.text == "it is empty" => {}
             other => panic!("{other:?}"),
         }
     }

@@ -25,12 +25,16 @@ fn the_header_is_found() {
         ("id;\n;\nid;price\na;1,5\nb;2,5\n", Some(title)),
         ("sep=:\nid:price\na:1,5\nb:2,5\n", None),
         (" ID ;Price\na;1,5\nb;2,5\n", None),
+        (
+            "id; price; x\na; 1,5;\"y\"\nb; 2,5; z\n",
+            Some("note line 1: the spaces.."),
+        ),
         ("id;price;;\na;1,5;;\nb;2,5\n", None),
         ("id;price\na;1,5;\nb;2,5;\n", None),
         (";id;price\n0;a;1,5\n1;b;2,5\n", None),
         (
             "id, price\na, \"1,5\"\nb, \"2,5\"\n",
-            Some("note line 1: each delimiter.."),
+            Some("note line 1: the spaces.."),
         ),
     ] {
         let expected: Vec<_> = note.into_iter().chain(["a=1,5", "b=2,5"]).collect();

@@ -159,7 +159,9 @@ impl TryFrom<RawImport> for Import {
 }
 
 fn delimiter(text: &str) -> Option<u8> {
-    match *if text.len() == 1 { text } else { unquote(text) }.as_bytes() {
+    // Unquoting would also remove a tab or a space.
+    let bare = if text.len() == 1 { text } else { unquote(text) };
+    match *bare.as_bytes() {
         _ if is_word(text, "tab") || is_word(text, "\\t") => Some(b'\t'),
         _ if is_word(text, "space") => Some(b' '),
         [byte] if !b"\"\r\n".contains(&byte) => Some(byte),
