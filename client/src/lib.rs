@@ -41,26 +41,21 @@
 //! # }
 //! ```
 //!
-//! **A lock that expires.** A paused holder may wake up after its lock has expired, and still
-//! write. A fencing token prevents that. The token is the version of the lock, which is higher for
-//! each later holder. It is stored with the protected data, and writes with a lower one are
-//! refused.
+//! **A lock.** Its lease is renewed for as long as the [`Lock`] lives. A paused holder may wake up
+//! after its lease has ended, and still write. A fencing token prevents that. It is higher for each
+//! later holder. It is stored with the protected data, and writes with a lower one are refused. An
+//! [`Election`] is a lock that tells others who holds it.
 //!
 //! ```no_run
-//! # use std::time::Duration;
 //! # use dunlin_client::{Client, Error, Json, Stamp};
 //! # async fn example(client: Client) -> Result<(), Error> {
-//! let lock = client.put("lock:report", "worker 3").if_absent().ttl(Duration::from_secs(10));
-//! let token = match lock.await {
-//!     Ok(lock) => lock.version,
-//!     Err(Error::Precondition { .. }) => return Ok(()), // somebody else has the lock
-//!     Err(error) => return Err(error),
-//! };
+//! let lock = client.lock("report").await?; // waits until it is free
+//! let token = lock.token();
 //! client.update("report", |report: Option<Json<(Stamp, String)>>| match report {
 //!     Some(Json((newest, text))) if newest > token => Some(Json((newest, text))), // too late
 //!     _ => Some(Json((token, "Sales went up.".to_owned()))),
 //! }).await?;
-//! client.delete("lock:report").if_version(token).await?;
+//! lock.release().await?;
 //! # Ok(())
 //! # }
 //! ```
@@ -158,6 +153,7 @@ mod jitter;
 mod keyspaces;
 #[cfg(feature = "load")]
 pub mod load;
+mod lock;
 mod net;
 mod observer;
 mod options;
@@ -199,6 +195,7 @@ pub use deprecated::{CaError, Route};
 pub use error::{ConnectError, Error, InDoubt, ProtocolError};
 pub use found::{Entry, Found};
 pub use keyspaces::KeyspaceStatus;
+pub use lock::{Election, Leader, Leaders, Lock, LockLost, LockRequest};
 pub use net::tls::{Credentials, CredentialsError};
 pub use observer::Observer;
 pub use options::Options;

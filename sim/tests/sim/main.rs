@@ -6,6 +6,7 @@ mod examples;
 mod far;
 mod large;
 mod local;
+mod locks;
 mod overlap;
 mod regions;
 mod repeat;

@@ -1,4 +1,7 @@
 //! Workers that take turns to publish a report. A lock with a fencing token protects it.
+//!
+//! The lock is made by hand and never renewed, so that a slow worker loses it. Services use
+//! `Client::lock`, whose holders need the same fence.
 
 use std::time::Duration;
 
