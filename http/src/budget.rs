@@ -1,4 +1,4 @@
-//! `Budget`: the memory that the values of all requests share.
+//! `Budget`: the memory that the values of all requests share, and the places for watches.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,6 +27,8 @@ pub(crate) struct Budget {
     /// The part of `little` that may be borrowed.
     spare: Pool,
     much: Pool,
+    /// One unit for each watch.
+    watches: Pool,
     deadline: Option<Deadline>,
 }
 
@@ -59,7 +61,16 @@ impl Budget {
             spare: Pool::new(little.total / 2, &little.units),
             much: Pool::new(total - little.total, &[]),
             little,
+            watches: Pool::new(0, &[]),
             deadline: None,
+        }
+    }
+
+    /// Adds places for this many watches.
+    pub(crate) fn with_watches(self, count: usize) -> Self {
+        Self {
+            watches: Pool::new(count, &[]),
+            ..self
         }
     }
 
@@ -72,6 +83,7 @@ impl Budget {
             spare: Pool::new(part(&self.spare), &outer),
             much: Pool::new(part(&self.much), &self.much.units),
             little,
+            watches: Pool::new(part(&self.watches).max(1), &self.watches.units),
             deadline: None,
         }
     }
@@ -87,6 +99,27 @@ impl Budget {
     /// Returns the number of bytes that are reserved.
     pub(crate) fn used(&self) -> usize {
         (self.little.used() + self.much.used()) * UNIT
+    }
+
+    /// Returns the number of watches.
+    pub(crate) fn watches(&self) -> usize {
+        self.watches.used()
+    }
+
+    /// Reserves the place of a watch. Fails at once if there is none: watches last long.
+    pub(crate) fn reserve_watch(&self) -> Result<Reserved, Problem> {
+        self.watches.try_acquire(1).ok_or_else(|| {
+            let message = "the HTTP interface has as many watches as `http.max_watches` allows, \
+                           or the share of them that one address may have";
+            Problem::of(Status::Overloaded, message)
+        })
+    }
+
+    /// Reserves memory that nobody needs soon. Returns `None` unless the budget is ample, so that
+    /// such reservations leave most of it to transfers.
+    pub(crate) fn reserve_if_ample(&self, bytes: usize) -> Option<Reserved> {
+        let count = bytes.div_ceil(UNIT);
+        self.is_ample().then(|| self.much.try_acquire(count))?
     }
 
     /// Whether transfers take so little that a new one may have more than it needs.
@@ -142,6 +175,16 @@ impl Pool {
 
     fn used(&self) -> usize {
         self.total - self.units[0].available_permits()
+    }
+
+    fn try_acquire(&self, count: usize) -> Option<Reserved> {
+        let count = u32::try_from(count).ok()?;
+        let take = |units: &Arc<Semaphore>| units.clone().try_acquire_many_owned(count).ok();
+        self.units
+            .iter()
+            .map(take)
+            .collect::<Option<_>>()
+            .map(Reserved)
     }
 
     async fn acquire(&self, bytes: usize) -> Result<Reserved, AcquireError> {

@@ -3,6 +3,7 @@
 use std::convert::Infallible;
 use std::fmt;
 use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
@@ -52,6 +53,8 @@ impl fmt::Debug for Liveness {
 pub(crate) struct Link {
     nodes: Vec<NodeId>,
     state: Arc<RwLock<Result<Client, String>>>,
+    /// How often the state was replaced.
+    generation: Arc<AtomicU64>,
     liveness: Liveness,
 }
 
@@ -122,6 +125,7 @@ impl Link {
         Self {
             nodes: cluster.nodes.clone(),
             state: Arc::new(RwLock::new(Err(reason))),
+            generation: Arc::default(),
             liveness: cluster.liveness.clone(),
         }
     }
@@ -132,6 +136,11 @@ impl Link {
         state
             .clone()
             .map_err(|reason| Problem::of(Status::NotReady, reason))
+    }
+
+    /// Returns a number that changes when the client is replaced by one with newer credentials.
+    pub(crate) fn generation(&self) -> u64 {
+        self.generation.load(Ordering::Relaxed)
     }
 
     /// Returns a client for a keyspace, with a session of its own. Fails if somebody with these
@@ -258,6 +267,7 @@ impl Link {
 
     fn set(&self, state: Result<Client, String>) {
         *self.state.write().unwrap_or_else(PoisonError::into_inner) = state;
+        self.generation.fetch_add(1, Ordering::Relaxed);
     }
 }
 

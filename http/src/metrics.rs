@@ -29,6 +29,7 @@ pub(crate) struct Metrics {
     /// Connections that found no slot.
     pub(crate) refused: Counter,
     memory: Gauge,
+    watches: Gauge,
     node: Option<ReadNode>,
 }
 
@@ -54,12 +55,15 @@ impl Metrics {
             "Memory that the values of HTTP requests take",
             memory.clone(),
         );
+        let watches = Gauge::default();
+        registry.register("watches", "Open watches over HTTP", watches.clone());
         Self {
             registry: Arc::new(registry),
             requests,
             connections,
             refused,
             memory,
+            watches,
             node,
         }
     }
@@ -78,7 +82,8 @@ impl Metrics {
 
     /// Writes all metrics in the text format of Prometheus. `memory` is what the values of requests
     /// take, in bytes.
-    pub(crate) async fn show(&self, memory: usize) -> Result<String, fmt::Error> {
+    pub(crate) async fn show(&self, memory: usize, watches: usize) -> Result<String, fmt::Error> {
+        self.watches.set(i64::try_from(watches).unwrap_or(i64::MAX));
         self.memory.set(i64::try_from(memory).unwrap_or(i64::MAX));
         let mut text = String::new();
         if let Some(read) = &self.node {

@@ -1,9 +1,10 @@
-//! `Pulse`: tells whether a connection has stalled.
+//! `Pulse`: tells whether a connection has stalled, and whether it waits for responses without end.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::settings::Settings;
@@ -19,6 +20,8 @@ pub(crate) struct Pulse(Arc<Mutex<Beats>>);
 struct Beats {
     /// When each request under way last moved, by its number.
     requests: BTreeMap<u64, Instant>,
+    /// Numbers of the requests whose responses are [`Endless`].
+    endless: BTreeSet<u64>,
     /// Number of the latest request.
     latest: u64,
     /// When the latest request ended, or when the connection began.
@@ -32,10 +35,27 @@ pub(crate) struct Busy {
     number: u64,
 }
 
+/// Marks a response that goes on until its connection is [`Closing`].
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Endless;
+
+/// Tells a request that its connection takes no further ones.
+#[derive(Clone, Debug)]
+pub(crate) struct Closing(pub(crate) watch::Receiver<bool>);
+
+impl Closing {
+    /// Waits until the connection is closing, or closed.
+    pub(crate) async fn begun(&mut self) {
+        // An error means that it is closed.
+        let _ = self.0.wait_for(|is_closing| *is_closing).await;
+    }
+}
+
 impl Pulse {
     pub(crate) fn new() -> Self {
         Self(Arc::new(Mutex::new(Beats {
             requests: BTreeMap::new(),
+            endless: BTreeSet::new(),
             latest: 0,
             idle_since: Instant::now(),
         })))
@@ -63,6 +83,17 @@ impl Pulse {
         beats.requests.is_empty().then_some(beats.idle_since)
     }
 
+    /// Whether an [`Endless`] response is under way.
+    pub(crate) fn has_endless(&self) -> bool {
+        !self.beats().endless.is_empty()
+    }
+
+    /// Whether requests are under way, and all their responses are [`Endless`].
+    pub(crate) fn has_only_endless(&self) -> bool {
+        let beats = self.beats();
+        !beats.endless.is_empty() && beats.endless.len() == beats.requests.len()
+    }
+
     /// Returns when to give the connection up, unless something moves before. While a request is
     /// under way, the cluster may take its time as well.
     pub(crate) fn end(&self, settings: &Settings) -> Instant {
@@ -76,6 +107,11 @@ impl Pulse {
 }
 
 impl Busy {
+    /// Notes that the response is [`Endless`].
+    pub(crate) fn never_ends(&self) {
+        self.pulse.beats().endless.insert(self.number);
+    }
+
     /// Notes that the client has sent or read a part of this request.
     pub(crate) fn moved(&self) {
         self.pulse
@@ -89,6 +125,7 @@ impl Drop for Busy {
     fn drop(&mut self) {
         let mut beats = self.pulse.beats();
         beats.requests.remove(&self.number);
+        beats.endless.remove(&self.number);
         beats.idle_since = Instant::now();
     }
 }

@@ -18,6 +18,9 @@ pub struct Settings {
     pub max_connections: usize,
     /// Maximum number of connections from one address, or from one /64 network of IPv6.
     pub max_connections_per_address: usize,
+    /// Maximum number of watches. A connection that has one does not count as a connection. The
+    /// clients of one address get the same share as of the memory.
+    pub max_watches: usize,
     /// Memory in bytes for the values of all requests under way. Further requests wait for a
     /// moment, and are then refused. A quarter is for requests that need at most 256 KiB.
     /// The clients of one address get half, or their share of the connections if that is more.
@@ -41,6 +44,7 @@ impl Settings {
             is_open: false,
             max_connections: 1_024,
             max_connections_per_address: 512,
+            max_watches: 2_048,
             memory: 256 << 20,
             stall_timeout: Duration::from_secs(30),
             idle_timeout: Duration::from_secs(620),

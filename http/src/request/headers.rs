@@ -10,9 +10,17 @@ use super::{attributes, session};
 use crate::problem::Problem;
 use crate::receipt;
 
+/// The id of the last event that a client of a watch has got.
+pub(crate) const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 /// Headers that have one value. If there are two, nobody knows which one was meant. Those that
 /// are stored with a value are checked as [`attributes`].
-const SINGLE: [HeaderName; 4] = [AUTHORIZATION, RANGE, IF_RANGE, session::HEADER];
+const SINGLE: [HeaderName; 5] = [
+    AUTHORIZATION,
+    RANGE,
+    IF_RANGE,
+    LAST_EVENT_ID,
+    session::HEADER,
+];
 
 /// Checks what holds for the headers of all requests.
 pub(crate) fn check(method: &Method, headers: &HeaderMap) -> Result<(), Problem> {

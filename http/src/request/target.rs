@@ -21,7 +21,12 @@ pub(crate) struct Target {
 impl Target {
     /// Reads a path as it stands in the request.
     pub(crate) fn of(path: &str) -> Result<Self, Problem> {
-        let rest = path.strip_prefix(ROOT).unwrap_or_default();
+        Self::below(ROOT, path)
+    }
+
+    /// Reads a path in which the keyspace follows `root`.
+    pub(crate) fn below(root: &str, path: &str) -> Result<Self, Problem> {
+        let rest = path.strip_prefix(root).unwrap_or_default();
         let (keyspace, key) = rest.split_once('/').unwrap_or((rest, ""));
         let keyspace = String::from_utf8(percent_decoded(keyspace)?)
             .map_err(|_| Problem::invalid("the name of the keyspace is not UTF-8"))?;

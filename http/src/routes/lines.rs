@@ -49,7 +49,7 @@ struct Summary {
 }
 
 /// The lines that wait to be sent.
-struct Queue(mpsc::Receiver<io::Result<Bytes>>);
+pub(super) struct Queue(pub(super) mpsc::Receiver<io::Result<Bytes>>);
 
 /// The line of an error. Its sender learns when the server has taken all of it.
 struct LastLine {

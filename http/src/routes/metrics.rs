@@ -25,7 +25,10 @@ use crate::problem::Problem;
     )
 )]
 pub(super) async fn show(State(app): State<App>) -> Result<Response, Problem> {
-    let shown = app.metrics.show(app.budget.used()).await;
+    let shown = app
+        .metrics
+        .show(app.budget.used(), app.budget.watches())
+        .await;
     let text = shown.map_err(|error| Problem::of(Status::Local, error.to_string()))?;
     let kind = HeaderValue::from_static(prometheus_text::CONTENT_TYPE);
     Ok(([(CONTENT_TYPE, kind)], text).into_response())

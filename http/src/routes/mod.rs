@@ -3,6 +3,7 @@
 mod access;
 mod batch;
 mod cluster;
+mod events;
 mod health;
 mod item;
 mod key;
@@ -15,6 +16,7 @@ mod scan;
 mod session;
 mod unheeded;
 mod value;
+mod watch;
 mod write;
 
 use std::time::Duration;
@@ -44,6 +46,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Clone, Debug)]
 pub(crate) struct App {
     link: Link,
+    access: Access,
     metrics: Metrics,
     /// The memory that the values of all clients share.
     budget: Budget,
@@ -61,6 +64,7 @@ pub(crate) fn router(
 ) -> Router {
     let app = App {
         link,
+        access: access.clone(),
         metrics,
         budget,
         stall_timeout: settings.stall_timeout,
@@ -72,6 +76,9 @@ pub(crate) fn router(
         // Without a key, it says what is wrong.
         .route("/v1/kv/{keyspace}/", key)
         .route("/v1/kv/{keyspace}", get(scan::list).post(post::post))
+        .route("/v1/watch/{keyspace}/{*key}", get(watch::key))
+        .route("/v1/watch/{keyspace}/", get(watch::key))
+        .route("/v1/watch/{keyspace}", get(watch::prefix))
         .route("/v1/keyspaces", get(keyspaces::list))
         .route(
             "/v1/keyspaces/{keyspace}",

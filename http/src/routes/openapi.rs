@@ -21,6 +21,8 @@ use crate::problem::Problem;
         super::scan::list,
         super::post::batch,
         super::post::write,
+        super::watch::key,
+        super::watch::prefix,
         super::keyspaces::list,
         super::keyspaces::create,
         super::keyspaces::alter,

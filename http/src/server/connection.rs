@@ -17,10 +17,11 @@ use hyper_util::service::TowerToHyperService;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::body::{Download, Framing, Upload};
 use crate::problem::Problem;
+use crate::pulse::{Closing, Endless};
 use crate::routes::Certified;
 use crate::settings::Settings;
 use crate::wire::{Tap, Wire};
@@ -38,6 +39,8 @@ const MAX_FIELDS: usize = 100;
 const MAX_STREAMS: u32 = 128;
 /// An idle connection stays open this much longer than was announced, for a request on its way.
 const GRACE: Duration = Duration::from_secs(1);
+/// How long a connection that closes waits for its client to read the end of a watch.
+const FAREWELL: Duration = Duration::from_millis(200);
 const KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
 
 /// Serves a connection until either side closes it, or the client stalls. It takes no further
@@ -124,6 +127,7 @@ async fn talk(
 ) {
     let (pulse, router) = (&slot.pulse, TowerToHyperService::new(router));
     let has_asked = AtomicBool::new(false);
+    let closing = watch::Sender::new(false);
     let service = service_fn(|mut request: Request<Incoming>| {
         has_asked.store(true, Ordering::Relaxed);
         let (version, tap, idle_timeout) = (request.version(), tap.clone(), settings.idle_timeout);
@@ -131,6 +135,9 @@ async fn talk(
             request.extensions_mut().insert(certified.clone());
         }
         request.extensions_mut().insert(slot.budget.clone());
+        request
+            .extensions_mut()
+            .insert(Closing(closing.subscribe()));
         let busy = Arc::new(pulse.begin());
         let is_short = request.headers().len() <= MAX_FIELDS;
         let answering = is_short.then(|| router.call(Upload::of(request, busy.clone())));
@@ -139,6 +146,9 @@ async fn talk(
                 Some(answering) => answering.await?,
                 None => too_many_fields(),
             };
+            if response.extensions().get::<Endless>().is_some() {
+                busy.never_ends();
+            }
             if [StatusCode::NO_CONTENT, StatusCode::NOT_MODIFIED].contains(&response.status()) {
                 // The router says 0, which a cache would take for the length of the value. HTTP/1.1
                 // leaves this out by itself.
@@ -174,6 +184,7 @@ async fn talk(
         // The end comes nearer when a request or a rest begins, and neither wakes this loop.
         let soonest = settings.stall_timeout.min(settings.idle_timeout + GRACE);
         let look = end(is_outdated).min(Instant::now() + soonest);
+        let sees_watches_off = *closing.borrow() && pulse.has_endless();
         tokio::select! {
             biased;
             served = connection.as_mut() => {
@@ -184,6 +195,7 @@ async fn talk(
             }
             () = outdated.as_mut(), if !is_outdated => {
                 is_outdated = true;
+                closing.send_replace(true);
                 connection.as_mut().graceful_shutdown();
             }
             () = slot.lost.notified() => {
@@ -192,7 +204,14 @@ async fn talk(
                     return;
                 }
                 // A request has just begun.
+                closing.send_replace(true);
                 connection.as_mut().graceful_shutdown();
+            }
+            () = sleep(FAREWELL), if sees_watches_off => {
+                if pulse.has_only_endless() {
+                    tracing::debug!("an HTTP client does not read the end of its watch");
+                    return;
+                }
             }
             () = sleep_until(look) => {
                 if end(is_outdated) > Instant::now() {

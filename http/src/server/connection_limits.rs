@@ -13,7 +13,7 @@ use crate::pulse::Pulse;
 use crate::settings::Settings;
 
 /// The connections of each address. If there are too many, the one that has been idle longest makes
-/// way for a new one.
+/// way for a new one. Those that have a watch do not count: the budget limits watches.
 #[derive(Clone, Debug)]
 pub(super) struct ConnectionLimits {
     taken: Arc<Mutex<BTreeMap<IpAddr, Taken>>>,
@@ -67,13 +67,13 @@ impl ConnectionLimits {
     pub(super) fn take(&self, address: IpAddr) -> Option<Slot> {
         let address = network_of(address);
         let mut taken = self.taken.lock().unwrap_or_else(PoisonError::into_inner);
-        let own = taken.get(&address).map_or(0, |own| own.connections.len());
-        if own >= self.per_address && !close_idle(&mut taken, Some(address)) {
+        if is_full(taken.get(&address).into_iter(), self.per_address)
+            && !close_idle(&mut taken, Some(address))
+        {
             self.metrics.refused.inc();
             return None;
         }
-        let all: usize = taken.values().map(|taken| taken.connections.len()).sum();
-        if all >= self.total && !close_idle(&mut taken, None) {
+        if is_full(taken.values(), self.total) && !close_idle(&mut taken, None) {
             self.metrics.refused.inc();
             return None;
         }
@@ -95,6 +95,13 @@ impl ConnectionLimits {
             lost,
         })
     }
+}
+
+/// Whether these addresses have `limit` connections without a watch.
+fn is_full<'a>(addresses: impl Iterator<Item = &'a Taken> + Clone, limit: usize) -> bool {
+    let all: usize = addresses.clone().map(|own| own.connections.len()).sum();
+    let connections = addresses.flat_map(|own| &own.connections);
+    all >= limit && connections.filter(|one| !one.pulse.has_endless()).count() >= limit
 }
 
 /// Closes the connection that has been idle longest, of this address or of all. Returns `false` if

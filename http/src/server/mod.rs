@@ -142,7 +142,7 @@ async fn serve(
         true => Access::Open,
         false => Access::Checked(tokens.clone()),
     };
-    let budget = Budget::new(settings.memory);
+    let budget = Budget::new(settings.memory).with_watches(settings.max_watches);
     let router = routes::router(
         &settings,
         link.clone(),

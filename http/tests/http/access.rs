@@ -9,7 +9,7 @@ use crate::client::{Connection, Response, Setup, settings};
 
 const KEY: &str = "/v1/kv/default/a";
 
-fn closed() -> Settings {
+pub(crate) fn closed() -> Settings {
     Settings {
         is_open: false,
         ..settings()
@@ -17,13 +17,13 @@ fn closed() -> Settings {
 }
 
 /// Creates a token and returns its text. Stores it together with `others`.
-fn token(others: &mut Tokens, name: &str, rights: Rights) -> String {
+pub(crate) fn token(others: &mut Tokens, name: &str, rights: Rights) -> String {
     let secret = *blake3::hash(name.as_bytes()).as_bytes();
     let made = others.create(name, secret, rights, Millis(1), Millis::NONE);
     made.expect("the name is free")
 }
 
-async fn store(client: &Client, tokens: &Tokens) {
+pub(crate) async fn store(client: &Client, tokens: &Tokens) {
     let record = tokens.to_bytes().expect("it is small");
     let stored = client.in_keyspace("system").put(Tokens::KEY, record).await;
     stored.expect("it is stored");
@@ -64,6 +64,9 @@ async fn each_request_needs_its_right() {
         (("GET", "/v1/kv/default/large", range, b""), read),
         (("GET", "/v1/kv/default", &[], b""), read),
         (("GET", "/v1/kv/default", stream, b""), read),
+        (("GET", "/v1/watch/default/a?duration=1ms", &[], b""), read),
+        (("GET", "/v1/watch/default?duration=1ms", &[], b""), read),
+        (("GET", "/v1/watch/system?duration=1ms", &[], b""), never),
         (
             ("POST", "/v1/kv/default:batch", json, reads.as_bytes()),
             read,

@@ -16,3 +16,4 @@ mod sessions;
 mod streams;
 mod time_limits;
 mod unheeded;
+mod watches;

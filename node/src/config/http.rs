@@ -34,6 +34,14 @@ pub struct HttpSection {
         deserialize_with = "field::integer::<_, usize, _>"
     )]
     pub max_connections_per_address: usize,
+    /// Maximum number of watches, from 1. A connection that has one does not count as a
+    /// connection. The clients of one address get the same share as of the memory. Default: 2,048.
+    #[serde(
+        default = "default_watches",
+        deserialize_with = "field::integer::<_, usize, _>",
+        skip_serializing_if = "is_default_watches"
+    )]
+    pub max_watches: usize,
     /// Memory for the values of all requests under way, from 16 MiB. A quarter is for requests that
     /// need at most 256 KiB. The clients of one address get half, or their share of the
     /// connections if that is more. Default: 256 MiB.
@@ -72,6 +80,10 @@ fn default_connections_per_address() -> usize {
     512
 }
 
+fn default_watches() -> usize {
+    2_048
+}
+
 fn default_memory_bytes() -> usize {
     256 << 20
 }
@@ -89,6 +101,10 @@ fn is_default_idle_timeout(millis: &u64) -> bool {
     *millis == default_idle_timeout_millis()
 }
 
+fn is_default_watches(watches: &usize) -> bool {
+    *watches == default_watches()
+}
+
 impl HttpSection {
     /// Returns the section of an interface with the default limits.
     pub fn new(listen: SocketAddr) -> Self {
@@ -98,6 +114,7 @@ impl HttpSection {
             open_to_everybody: false,
             max_connections: default_connections(),
             max_connections_per_address: default_connections_per_address(),
+            max_watches: default_watches(),
             memory_bytes: default_memory_bytes(),
             stall_timeout_millis: default_stall_timeout_millis(),
             idle_timeout_millis: default_idle_timeout_millis(),
@@ -109,6 +126,7 @@ impl HttpSection {
         in_range("http.max_connections", connections, 1, 1 << 20)?;
         let connections = self.max_connections_per_address as u64;
         in_range("http.max_connections_per_address", connections, 1, 1 << 20)?;
+        in_range("http.max_watches", self.max_watches as u64, 1, 1 << 20)?;
         let memory = self.memory_bytes as u64;
         in_range("http.memory_bytes", memory, 16 << 20, 1 << 40)?;
         let stall = self.stall_timeout_millis;

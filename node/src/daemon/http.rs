@@ -31,6 +31,7 @@ pub(super) fn start(
         is_open: section.open_to_everybody,
         max_connections: section.max_connections,
         max_connections_per_address: section.max_connections_per_address,
+        max_watches: section.max_watches,
         memory: section.memory_bytes,
         stall_timeout: Duration::from_millis(section.stall_timeout_millis),
         idle_timeout: Duration::from_millis(section.idle_timeout_millis),

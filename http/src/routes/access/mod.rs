@@ -12,7 +12,7 @@ use axum::http::{HeaderValue, StatusCode};
 use axum::middleware::Next;
 use axum::response::Response;
 use dunlin_client::Status;
-use dunlin_protocol::Rights;
+use dunlin_protocol::{Right, Rights};
 
 use crate::deadline::Deadline;
 use crate::problem::Problem;
@@ -31,6 +31,36 @@ pub(crate) enum Access {
     Open,
     /// A client needs a token or a certificate.
     Checked(TokenCache),
+}
+
+/// The token of a request that lasts long, and may outlive it. A certificate needs none, because
+/// its connection closes when it ends.
+#[derive(Debug)]
+pub(super) struct Pass {
+    tokens: TokenCache,
+    token: String,
+}
+
+impl Access {
+    /// Returns the pass of a request that was let in for its token.
+    pub(super) fn pass(&self, request: &Request) -> Option<Pass> {
+        let Self::Checked(tokens) = self else {
+            return None;
+        };
+        Some(Pass {
+            tokens: tokens.clone(),
+            token: bearer(request.headers().get(AUTHORIZATION)?)?.to_owned(),
+        })
+    }
+}
+
+impl Pass {
+    /// Fails unless the token still has this right.
+    pub(super) fn check(&self, keyspace: &str, needed: Right) -> Result<(), Problem> {
+        let ended = || stranger("the token was revoked, has ended, or cannot be checked any more");
+        let rights = self.tokens.known(&self.token).ok_or_else(ended)?;
+        Ok(rights.check(keyspace, needed)?)
+    }
 }
 
 /// Finds out the rights of a client for the handlers. Refuses clients that the cluster does not

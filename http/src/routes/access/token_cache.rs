@@ -123,7 +123,8 @@ impl TokenCache {
         Err(Problem::of(Status::NotReady, message))
     }
 
-    fn known(&self, token: &str) -> Option<Rights> {
+    /// Returns the rights of a token by the latest read.
+    pub(super) fn known(&self, token: &str) -> Option<Rights> {
         let now = self.link.client().ok()?.cluster_time()?;
         let latest = self.latest.borrow();
         let is_usable = latest.renewed?.elapsed() < GRACE;

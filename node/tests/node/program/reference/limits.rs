@@ -139,6 +139,7 @@ fn the_page_has_the_real_limits() {
     section(page, "HTTP", &[
         ("Connections", count(http.max_connections), "`http.max_connections`"),
         ("Connections from one address", count(http.max_connections_per_address), "`http.max_connections_per_address`"),
+        ("Watches", count(http.max_watches), "`http.max_watches`. One address gets half. `OVERLOADED`"),
         ("Memory for the values of all requests", bytes(http.memory_bytes), "`http.memory_bytes`"),
         ("Requests at once on a connection of HTTP/2", count(constant("http/src", "MAX_STREAMS")), ""),
         ("Headers of a request", format!("{}, with {}", count(constant("http/src", "MAX_FIELDS")), bytes(constant("http/src", "MAX_HEADER_BYTES"))), ""),

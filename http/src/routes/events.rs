@@ -1,0 +1,202 @@
+//! `Events`: a watch as a stream of Server-Sent Events.
+//!
+//! A task takes the next event only when the client has taken the one before. So nothing piles up
+//! here, and the watch itself holds one page for each node at most.
+
+use std::io;
+use std::time::Duration;
+
+use axum::body::Body;
+use bytes::Bytes;
+use dunlin_client::{ChangeToken, Status, Watch, WatchEvent};
+use dunlin_protocol::{Right, WHOLE_LEN};
+use serde::Serialize;
+use tokio::sync::mpsc::{self, Permit, Sender};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use super::App;
+use super::access::Pass;
+use super::lines::Queue;
+use super::scan::Entry;
+use crate::budget::{Budget, Reserved};
+use crate::json;
+use crate::problem::{Problem, json_line};
+use crate::pulse::Closing;
+
+/// Longest silence of a stream. Proxies give up after a minute, and some after half of one.
+const HEARTBEAT: Duration = Duration::from_secs(15);
+/// How often a stream without events checks its token.
+const CHECK_PERIOD: Duration = Duration::from_secs(2);
+/// A client that takes no event for this long is slow, and the pages that wait for it count in the
+/// budget.
+const SLOW_AFTER: Duration = Duration::from_secs(1);
+/// Memory for the page of one node: 128 KiB, and the value that fills it.
+const PAGE_MEMORY: usize = (128 << 10) + WHOLE_LEN;
+/// Pages that are reserved at most. More would not fit into the share of one address.
+const MOST_PAGES: usize = 64;
+
+type Out = Sender<io::Result<Bytes>>;
+
+/// What a request says about its stream.
+pub(super) struct Terms {
+    pub(super) keyspace: String,
+    pub(super) keys_only: bool,
+    /// Number of changes after which the stream ends.
+    pub(super) limit: Option<u64>,
+    /// Time after which the stream ends.
+    pub(super) duration: Option<Duration>,
+    pub(super) pass: Option<Pass>,
+    /// The [generation](crate::link::Link::generation) of the watch's client.
+    pub(super) generation: u64,
+}
+
+/// The source of a stream.
+pub(super) struct Events {
+    app: App,
+    terms: Terms,
+    budget: Budget,
+    closing: Closing,
+}
+
+/// The data of a `delete`.
+#[derive(Serialize)]
+struct Deleted {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key_base64: Option<String>,
+    version: String,
+}
+
+/// The data of a `progress`, and without its field that of `ready` and `reset`.
+#[derive(Serialize, Default)]
+struct Progress {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    fresh_millis: Option<u128>,
+}
+
+impl Events {
+    pub(super) fn new(app: App, terms: Terms, budget: Budget, closing: Closing) -> Self {
+        Self {
+            app,
+            terms,
+            budget,
+            closing,
+        }
+    }
+
+    /// Starts the task of the stream, and returns its body. The stream keeps its `place` until it
+    /// ends.
+    pub(super) fn start(self, watch: Watch, place: Reserved) -> Body {
+        let (out, queue) = mpsc::channel(1);
+        let (mut closing, duration) = (self.closing.clone(), self.terms.duration);
+        let began = event("ready", Some(watch.token()), &Progress::default());
+        // The queue is empty.
+        let _ = out.try_send(Ok(began));
+        tokio::spawn(async move {
+            let _place = place;
+            let ended = tokio::select! {
+                biased;
+                () = out.closed() => Ok(()),
+                // The client reconnects, and misses nothing.
+                () = closing.begun() => Ok(()),
+                () = sleep(duration.unwrap_or_default()), if duration.is_some() => Ok(()),
+                ended = Box::pin(self.send(watch, &out)) => ended,
+            };
+            if let Err(problem) = ended {
+                // The connection ends if the client stalls.
+                let _ = out.send(Ok(event("failure", None, &problem))).await;
+            }
+        });
+        Body::from_stream(Queue(queue))
+    }
+
+    /// Sends events and heartbeats until the stream ends.
+    async fn send(&self, mut watch: Watch, out: &Out) -> Result<(), Problem> {
+        // Heartbeats also tell the connection that it has not stalled.
+        let heartbeat = HEARTBEAT.min(self.app.stall_timeout / 2);
+        let period = self.terms.pass.as_ref().map_or(heartbeat, |_| CHECK_PERIOD);
+        let (mut changes, mut beat) = (0, Instant::now() + heartbeat);
+        while Some(changes) != self.terms.limit {
+            let Some(room) = self.room(out).await? else {
+                break;
+            };
+            let next = tokio::select! {
+                biased;
+                next = watch.next() => Some(next),
+                () = sleep_until(beat.min(Instant::now() + period)) => None,
+            };
+            if let Some(pass) = &self.terms.pass {
+                pass.check(&self.terms.keyspace, Right::Read)?;
+            }
+            // The certificate of the old client ends sooner or later.
+            if self.app.link.generation() != self.terms.generation {
+                break;
+            }
+            let text = match next {
+                Some(Some(next)) => {
+                    let next = next?;
+                    let is_change = matches!(next, WatchEvent::Put(_) | WatchEvent::Delete { .. });
+                    changes += u64::from(is_change);
+                    self.text_of(next, watch.token())
+                }
+                Some(None) => break,
+                None => (Instant::now() >= beat).then_some(Bytes::from_static(b":\n\n")),
+            };
+            if let Some(text) = text {
+                room.send(Ok(text));
+                beat = Instant::now() + heartbeat;
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits until the client has taken the last event. Returns `None` if it has gone. Fails if it
+    /// is slow, and there is no memory to spare for it.
+    async fn room<'a>(
+        &self,
+        out: &'a Out,
+    ) -> Result<Option<Permit<'a, io::Result<Bytes>>>, Problem> {
+        if let Ok(room) = timeout(SLOW_AFTER, out.reserve()).await {
+            return Ok(room.ok());
+        }
+        let nodes = self.app.link.client()?.topology().members.len();
+        let pages = nodes.min(MOST_PAGES) * PAGE_MEMORY;
+        let Some(_pages) = self.budget.reserve_if_ample(pages) else {
+            let message = "the client reads its watch too slowly, and others need the memory: \
+                           resume it with Last-Event-ID";
+            return Err(Problem::of(Status::Overloaded, message));
+        };
+        Ok(out.reserve().await.ok())
+    }
+
+    /// Returns the text of an event, or `None` for a kind that HTTP does not have.
+    fn text_of(&self, next: WatchEvent, token: ChangeToken) -> Option<Bytes> {
+        let id = Some(token);
+        Some(match next {
+            WatchEvent::Put(entry) => event("put", id, &Entry::of(&entry, self.terms.keys_only)),
+            WatchEvent::Delete { key, version, .. } => {
+                let (key, key_base64) = json::write(key.as_bytes());
+                let deleted = Deleted {
+                    key,
+                    key_base64,
+                    version: version.to_string(),
+                };
+                event("delete", id, &deleted)
+            }
+            WatchEvent::Reset => event("reset", id, &Progress::default()),
+            WatchEvent::Progress { fresh, .. } => {
+                let fresh_millis = fresh.map(|fresh| fresh.as_millis());
+                event("progress", id, &Progress { fresh_millis })
+            }
+            _ => return None,
+        })
+    }
+}
+
+/// Returns one event. JSON escapes every line end, so no value can end its event or add another.
+fn event(name: &str, id: Option<ChangeToken>, data: &impl Serialize) -> Bytes {
+    let id = id.map(|id| format!("id: {id}\n")).unwrap_or_default();
+    let head = format!("event: {name}\n{id}data: ");
+    [head.as_bytes(), &json_line(data), b"\n"].concat().into()
+}
