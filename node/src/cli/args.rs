@@ -61,6 +61,7 @@ Exit codes:
   6  The outcome is unknown. A write may still take effect
   7  The request was refused, for example because a disk is full
   8  Stored data is damaged, or replicas differ
+  9  `dunlin lock` has lost its lock, and has stopped its command
 If `cp` or `delete` fails for some of several files or keys, the code is that of
 the first error, and the message says how many are done.";
 
@@ -180,6 +181,8 @@ pub(crate) enum RawTask {
     Expire(super::edit::RawExpire),
     #[command(visible_alias = "ls")]
     Scan(super::scan::RawScan),
+    Watch(super::watch::RawWatch),
+    Lock(super::lock::RawLock),
     Cp(super::cp::RawCopy),
     Export(super::export::RawExport),
     Import(super::import::RawImport),
@@ -305,8 +308,8 @@ their own files. These settings are optional:
              stall_timeout_millis, shutdown_millis, copy_rate
   [values]   max_bytes, replaced_grace_seconds, unfinished_grace_seconds
   [http]     listen, tls, open_to_everybody, max_connections,
-             max_connections_per_address, memory_bytes, stall_timeout_millis,
-             idle_timeout_millis
+             max_connections_per_address, max_watches, memory_bytes,
+             stall_timeout_millis, idle_timeout_millis
   [wan]      round_trips, loss
 Sizes and times may have units, in quotes: cache_bytes = \"1GiB\",
 keep_alive_millis = \"1.5s\".

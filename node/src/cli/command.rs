@@ -53,6 +53,8 @@ pub(crate) enum Task {
     Request(Request),
     /// The options of the shell, as they were typed.
     Shell(RawCommon),
+    /// It ends with the exit code of another program, and cannot run in the shell.
+    Lock(super::lock::Lock),
     Completions(clap_complete::Shell),
     Verify(super::verify::Verify),
     Certificate(super::certificate::Certificate),
@@ -67,6 +69,7 @@ pub(crate) enum Request {
     Batch(super::batch::Batch),
     Edit(Edit),
     Scan(super::scan::Scan),
+    Watch(super::watch::Watch),
     Copy(super::cp::Copy, Option<Consistency>),
     Export(super::export::Export),
     Import(super::import::Import),
@@ -195,6 +198,8 @@ impl TryFrom<Args> for Command {
             RawTask::Append(raw) => Task::Request(Request::Edit(raw.try_into()?)),
             RawTask::Expire(raw) => Task::Request(Request::Edit(raw.try_into()?)),
             RawTask::Scan(raw) => Task::Request(Request::Scan(raw.try_into()?)),
+            RawTask::Watch(raw) => Task::Request(Request::Watch(raw.try_into()?)),
+            RawTask::Lock(raw) => Task::Lock(raw.try_into()?),
             RawTask::Cp(raw) => {
                 let level = level(raw.level.clone())?;
                 Task::Request(Request::Copy(raw.try_into()?, level))

@@ -19,7 +19,7 @@ pub(super) fn notes(typed: &RawCommon, task: &Task) -> Vec<String> {
     note(typed.json && is_text, "--output text", "--json counts");
     let has_keyspace = typed.keyspace.is_some();
     match task {
-        Task::Shell(_) => {}
+        Task::Shell(_) | Task::Lock(_) => {}
         Task::Request(Request::Copy(copy, _)) => {
             let is_other = typed
                 .keyspace

@@ -26,6 +26,7 @@ mod forms;
 mod ignored;
 mod import;
 mod keyspace;
+mod lock;
 mod members;
 mod output;
 mod progress;
@@ -50,6 +51,7 @@ mod token;
 mod upgrade;
 mod values;
 mod verify;
+mod watch;
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -102,6 +104,7 @@ fn run(command: Command) -> Result<u8, Failure> {
     let output = &mut Output::new(common.json);
     match task {
         Task::Shell(options) => return prompt::run(common, options),
+        Task::Lock(task) => return runtime()?.block_on(Box::pin(lock::run(&common, &task))),
         Task::Request(request) => {
             let runtime = runtime()?;
             let sent = runtime.block_on(Box::pin(send(&common, request, output)));
@@ -128,6 +131,7 @@ async fn send(common: &Common, request: Request, output: &mut Output) -> Result<
         Request::Edit(change) => edit::run(common, change, output).await,
         Request::Outcome(outcome) => data::outcome(common, outcome, output).await,
         Request::Scan(scan) => scan::run(common, scan, output).await,
+        Request::Watch(task) => watch::run(common, task).await,
         Request::Copy(copy, level) => cp::run(common, copy, level, output).await,
         Request::Export(export) => export::run(common, export, output).await,
         Request::Import(import) => Box::pin(import::run(common, import, output)).await,

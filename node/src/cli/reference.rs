@@ -31,6 +31,10 @@ const VARIABLES: &[(&str, &str)] = &[
         "What a node logs: `error`, `warn`, `info` (the default) or `debug`, or levels of modules, such as `info,dunlin_node=debug`",
     ),
     (
+        "DUNLIN_LOCK_TOKEN",
+        "`dunlin lock` sets it for its command: the [fencing token](docs/watch.md#fencing-tokens)",
+    ),
+    (
         "DUNLIN_SEED",
         "Only for [tests with `dunlin-sim`](docs/testing-your-app.md): the seeds to run, such as `42` or `0..1000`",
     ),

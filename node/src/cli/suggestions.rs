@@ -7,11 +7,11 @@ use super::args::Args;
 /// Commands of `redis-cli` and `etcdctl`, and what does the same here.
 const COMMANDS: [(&str, &str); 12] = [
     ("decr", "incr KEY -1"),
+    ("elect", "lock NAME --holder TEXT -- COMMAND"),
     ("endpoint", "status"),
     ("exists", "get KEY --version"),
     ("info", "status"),
     ("keys", "scan PREFIX --keys-only"),
-    ("lock", "cas KEY VALUE --if-absent --ttl TIME"),
     ("member", "node"),
     ("persist", "expire KEY never"),
     ("ping", "status"),

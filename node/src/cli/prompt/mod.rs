@@ -190,6 +190,10 @@ impl Prompt {
         let Some(Command { mut common, task }) = parse(typed, &self.options)? else {
             return Ok(());
         };
+        if matches!(task, Task::Lock(_)) {
+            let message = "`lock` runs another program: run it outside of `dunlin shell`";
+            return Err(Failure::usage(message));
+        }
         let Task::Request(request) = task else {
             return Err(Failure::usage(
                 "this command does not use the connection: run it outside of `dunlin shell`",
@@ -201,9 +205,10 @@ impl Prompt {
         let own = self.link.common();
         let is_same = (&common.context, &common.at, &common.region, common.timeout)
             == (&own.context, &own.at, &own.region, own.timeout);
-        // `bench` ends by itself at Ctrl-C, and prints what it has measured. Without a terminal,
-        // Ctrl-C ends the whole shell.
-        let is_awaited = io::stdin().is_terminal() && !matches!(request, Request::Bench(_));
+        // `watch` ends by itself at Ctrl-C. So does `bench`, and prints what it has measured.
+        // Without a terminal, Ctrl-C ends the whole shell.
+        let is_awaited =
+            io::stdin().is_terminal() && !matches!(request, Request::Bench(_) | Request::Watch(_));
         let mut output = Output::new(common.json);
         let work = async {
             if is_same {

@@ -14,6 +14,7 @@ mod files;
 mod forms;
 mod keyspaces;
 mod library;
+mod locks;
 mod logging;
 mod machines;
 mod maintenance;
@@ -29,6 +30,7 @@ mod shell_idioms;
 mod surroundings;
 mod terminal;
 mod uploads;
+mod watches;
 
 use std::ffi::OsStr;
 use std::io::{BufRead, BufReader, Read, Write};

@@ -1,0 +1,231 @@
+//! `dunlin lock`: runs a command while it holds a lock.
+//!
+//! This file takes the lock, and decides when the command has to stop. [`job`] starts and signals
+//! its processes, and [`signals`] receives those of this one.
+
+mod job;
+mod signals;
+
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStrExt;
+use std::time::Duration;
+
+use dunlin_client::{Client, Status};
+use rustix::process::Signal;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use self::job::Job;
+use self::signals::Signals;
+use super::command::{Common, duration};
+use super::context::with_client;
+use super::failure::Failure;
+use super::output::{Output, say};
+
+/// Exit code if the lock was lost.
+const LOST: u8 = 9;
+/// A wait is mentioned after this time.
+const QUIET_WAIT: Duration = Duration::from_secs(1);
+
+/// Run a command while holding a lock
+///
+/// Waits for the lock, runs the command, renews the lease meanwhile, and releases the lock when the
+/// command ends. The lock is the key `lock:NAME`, whose value says who holds it.
+///
+/// The command finds the fencing token in DUNLIN_LOCK_TOKEN. It is higher for each later holder,
+/// also when it is compared as text. Signals are passed on to the command.
+///
+/// If the lease cannot be renewed, the command and all its children get SIGTERM a quarter of --ttl
+/// before the lease ends, and SIGKILL shortly before that end.
+#[derive(clap::Args, Debug)]
+#[command(after_help = "\
+Exit codes:
+  That of the command, or 128 plus the number of the signal that ended it
+  4    Somebody else holds the lock, and the command did not run
+  9    The lock was lost, and the command was stopped
+  126  The command cannot be run
+  127  The command was not found
+
+Examples:
+  dunlin lock migration -- ./migrate.sh
+  dunlin lock nightly --no-wait -- make report
+  dunlin lock deploy --wait 5m --ttl 30s -- sh -c 'echo $DUNLIN_LOCK_TOKEN'")]
+pub(crate) struct RawLock {
+    /// Name of the lock
+    name: OsString,
+    /// The command and its arguments
+    #[arg(last = true, required = true, value_name = "COMMAND")]
+    command: Vec<OsString>,
+    /// Length of the lease. A waiter gets the lock this long after its holder has crashed
+    /// [default: 15s]
+    #[arg(long, value_name = "TIME")]
+    ttl: Option<String>,
+    /// Wait for the lock for at most this long [default: for ever]
+    #[arg(long, value_name = "TIME", conflicts_with = "no_wait")]
+    wait: Option<String>,
+    /// Do not wait if somebody else holds the lock
+    #[arg(long)]
+    no_wait: bool,
+    /// What others see as the holder [default: this host's name and the process id]
+    #[arg(long, value_name = "TEXT")]
+    holder: Option<String>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Lock {
+    name: OsString,
+    command: Vec<OsString>,
+    ttl: Option<Duration>,
+    wait: Duration,
+    holder: Option<String>,
+}
+
+impl TryFrom<RawLock> for Lock {
+    type Error = Failure;
+
+    fn try_from(raw: RawLock) -> Result<Self, Failure> {
+        let wait = match raw.wait {
+            Some(text) => duration("--wait", &text)?,
+            None if raw.no_wait => Duration::ZERO,
+            None => Duration::MAX,
+        };
+        Ok(Self {
+            name: raw.name,
+            command: raw.command,
+            ttl: raw.ttl.map(|text| duration("--ttl", &text)).transpose()?,
+            wait,
+            holder: raw.holder,
+        })
+    }
+}
+
+/// Runs the command under its lock, and returns the exit code.
+pub(crate) async fn run(common: &Common, task: &Lock) -> Result<u8, Failure> {
+    let ended = with_client(common, async |client| {
+        let mut signals = Signals::listen()?;
+        let lock = tokio::select! {
+            biased;
+            signal = signals.ending() => return Ok(Ok(job::code_of(signal.as_raw()))),
+            lock = Box::pin(acquire(client, task)) => lock?,
+        };
+        let ended = match Job::start(&task.command, lock.token()) {
+            Ok(job) => supervise(job, &lock, &mut signals).await,
+            Err(refusal) => {
+                say(&format!("error: {}", refusal.message));
+                Ok(refusal.code)
+            }
+        };
+        // A cluster that took no renewal would only keep the message waiting.
+        let patience = match ended {
+            Ok(_) => Duration::MAX,
+            Err(_) => QUIET_WAIT,
+        };
+        if let Ok(Err(error)) = tokio::time::timeout(patience, lock.release()).await {
+            let code = error.status();
+            say(&format!(
+                "note: the lock cannot be released ({code}), and ends with its lease"
+            ));
+        }
+        Ok(ended)
+    });
+    Box::pin(ended).await?.or_else(|why| {
+        let name = task.name.display();
+        let message = format!("the lock `{name}` is lost, and the command was stopped: {why}");
+        say(&format!("error: {message} (LOCK_LOST)"));
+        if common.json {
+            let fields = [("code", "LOCK_LOST".to_owned()), ("message", message)];
+            let fields = fields.map(|(name, text)| (name.to_owned(), text.into()));
+            // The exit code matters more than a stdout that nobody reads.
+            let _ = Output::new(true).object(fields.into_iter().collect());
+        }
+        Ok(LOST)
+    })
+}
+
+async fn acquire(client: &Client, task: &Lock) -> Result<dunlin_client::Lock, Failure> {
+    let (name, election) = (task.name.display(), client.election(task.name.as_bytes()));
+    let mut request = election.campaign(task.holder.clone().unwrap_or_else(this_process));
+    if let Some(ttl) = task.ttl {
+        request = request.ttl(ttl);
+    }
+    let holder = async || match election.leader().await {
+        Ok(Some(leader)) if !leader.value.is_empty() => {
+            Some(String::from_utf8_lossy(&leader.value).replace('\n', " "))
+        }
+        _ => None,
+    };
+    let mention = async {
+        sleep(QUIET_WAIT).await;
+        let whose = holder().await.map(|it| format!(", which `{it}` holds"));
+        let whose = whose.unwrap_or_default();
+        say(&format!("waiting for the lock `{name}`{whose}"));
+        std::future::pending::<std::convert::Infallible>().await
+    };
+    let acquired = tokio::select! {
+        biased;
+        acquired = request.within(task.wait) => acquired,
+        never = mention, if task.wait > QUIET_WAIT => match never {},
+    };
+    match acquired {
+        Ok(Some(lock)) => Ok(lock),
+        Ok(None) => {
+            let holder = holder().await;
+            let who = holder
+                .as_ref()
+                .map_or("somebody else".to_owned(), |it| format!("`{it}`"));
+            let message = format!("{who} holds the lock `{name}`, and the command did not run");
+            let failure = Failure::new(Status::PreconditionFailed, message);
+            Err(holder
+                .into_iter()
+                .fold(failure, |it, holder| it.fact("holder", holder)))
+        }
+        Err(error) => Err(Failure::from(error).advice("The command did not run.")),
+    }
+}
+
+fn this_process() -> String {
+    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    format!("{} pid {}", host.trim(), std::process::id())
+}
+
+/// Waits for the end of the command, and returns its exit code. If the lock is lost or about to be,
+/// stops the command and returns the reason.
+///
+/// Nothing is printed meanwhile: a stderr that blocks would hold up the renewals and the stop.
+async fn supervise(
+    mut job: Job,
+    lock: &dunlin_client::Lock,
+    signals: &mut Signals,
+) -> Result<u8, String> {
+    // A renewal begins after a third of the lease, and has until three quarters.
+    let term_at = || lock.valid_until() - lock.ttl() / 4;
+    let kill_at = || (lock.valid_until() - lock.ttl() / 20).min(Instant::now() + lock.ttl() / 5);
+    let mut is_interrupted = false;
+    let why = loop {
+        tokio::select! {
+            biased;
+            lost = lock.lost() => break match lost {
+                dunlin_client::LockLost::Removed => "somebody has deleted or overwritten its key",
+                _ => "its lease has ended",
+            },
+            signal = signals.next() => {
+                if signal != Signal::CHILD {
+                    is_interrupted |= signals::is_ending(signal);
+                    job.forward(signal);
+                } else if let Some(end) = job.reap() {
+                    // A shell that is ended leaves its children running, which need the lock, too.
+                    if is_interrupted || end.is_by_signal {
+                        job.stop(kill_at()).await;
+                    }
+                    job.leave();
+                    return Ok(end.code);
+                }
+            }
+            () = sleep_until(term_at()) => if Instant::now() >= term_at() {
+                break "the cluster did not renew its lease in time";
+            },
+        }
+    };
+    job.stop(kill_at()).await;
+    job.leave();
+    Err(why.to_owned())
+}
