@@ -97,3 +97,20 @@ tests:
           - { labels: '{alertname="DunlinReplicasLag", peer="2"}', value: 1 }
           - { labels: '{alertname="DunlinCollectionHeldBack", peer="3"}', value: 1 }
           - { labels: '{alertname="DunlinNodeBehind"}', value: 1 }
+
+  - name: --follow has stopped for a, the daily backup of b is late, and one replica lags for c
+    interval: 1m
+    input_series:
+      - { series: 'dunlin_backup_age_seconds{job="dunlin", node="1", keyspace="a"}', values: 0+60x20 }
+      - { series: 'dunlin_backup_follows{job="dunlin", node="1", keyspace="a"}', values: 1x20 }
+      - { series: 'dunlin_backup_age_seconds{job="dunlin", node="1", keyspace="b"}', values: 93600+60x20 }
+      - { series: 'dunlin_backup_follows{job="dunlin", node="1", keyspace="b"}', values: 0x20 }
+      - { series: 'dunlin_backup_age_seconds{job="dunlin", node="1", keyspace="c"}', values: 93600+60x20 }
+      - { series: 'dunlin_backup_age_seconds{job="dunlin", node="2", keyspace="c"}', values: 7200+60x20 }
+      - { series: 'dunlin_backup_follows{job="dunlin", node="2", keyspace="c"}', values: 0x20 }
+    promql_expr_test:
+      - expr: count by (alertname, keyspace) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{alertname="DunlinBackupOld", keyspace="a"}', value: 1 }
+          - { labels: '{alertname="DunlinBackupOld", keyspace="b"}', value: 1 }

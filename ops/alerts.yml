@@ -85,6 +85,18 @@ groups:
           summary: Node {{ $labels.peer }} keeps the tombstones of {{ $labels.keyspace }} from being collected.
           description: They take space until it answers. Start the node, or replace it with `dunlin node replace`.
 
+      - alert: DunlinBackupOld
+        # A keyspace that never had a backup has no such metric.
+        expr: |
+          min by (job, keyspace) (dunlin_backup_age_seconds) > 26 * 3600
+            or min by (job, keyspace) (dunlin_backup_age_seconds) > 300
+              and min by (job, keyspace) (dunlin_backup_follows) == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: The last backup of {{ $labels.keyspace }} is {{ $value | humanizeDuration }} old.
+          description: Check that `dunlin backup create` still runs, and read what it has printed.
+
       - alert: DunlinDiskFillsUp
         expr: dunlin_disk_free_bytes / dunlin_disk_size_bytes < 0.1
         for: 10m

@@ -1,1 +1,39 @@
-//! Backups of a Dunlin cluster, and restores from them.
+//! Backups of a Dunlin cluster, and restores from them. docs/backup.md is the guide.
+//!
+//! A [`Backup`] makes **runs**. Each run reads what has changed through a client, adds it as a
+//! **layer** to each keyspace, and ends with a **manifest** that names all layers. A [`Restore`]
+//! merges the layers of a run, and writes the result through a client. [`list`], [`verify`] and
+//! [`prune`] need only the [`Store`].
+//!
+//! The crate prints nothing, and starts no thread. It takes its times from tokio and from the
+//! cluster, so it runs in the simulator.
+
+mod catalog;
+mod create;
+mod error;
+mod format;
+#[doc(hidden)]
+pub mod fuzzing;
+mod layer;
+mod lease;
+mod moment;
+mod pace;
+mod progress;
+mod prune;
+mod restore;
+mod store;
+#[cfg(feature = "targets")]
+mod target;
+mod verify;
+
+pub use catalog::{Listing, Run, list};
+pub use create::{Backup, BackupOptions};
+pub use error::{Damage, Error};
+pub use moment::{Moment, ParseMomentError, utc};
+pub use progress::{Counts, Progress};
+pub use prune::{Pruned, Retention, prune};
+pub use restore::{Planned, Restore, RestoreOptions, Start};
+pub use store::Store;
+#[cfg(feature = "targets")]
+pub use target::Target;
+pub use verify::{Verified, verify};

@@ -169,7 +169,8 @@ impl Client {
     }
 
     /// Asks a node for how many milliseconds the keyspaces keep deleted keys, and for its epoch.
-    async fn kept(&self) -> Result<(Epoch, BTreeMap<KeyspaceId, u64>), Error> {
+    #[doc(hidden)]
+    pub async fn kept(&self) -> Result<(Epoch, BTreeMap<KeyspaceId, u64>), Error> {
         #[derive(Default, Deserialize)]
         #[serde(default)]
         struct Whole {

@@ -282,7 +282,12 @@ impl Origin {
     }
 
     /// Reads a chunk, or finds out why no replica has it.
-    async fn fetch(&self, manifest: &Manifest, index: u32, version: Stamp) -> Result<Bytes, Error> {
+    pub(crate) async fn fetch(
+        &self,
+        manifest: &Manifest,
+        index: u32,
+        version: Stamp,
+    ) -> Result<Bytes, Error> {
         loop {
             let topology = self.core.topology();
             if let Some(bytes) = self.ask_replicas(&topology, manifest, index).await? {

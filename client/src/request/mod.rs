@@ -1,5 +1,6 @@
 //! Requests on one key. Configure them with methods, and await them to send them.
 
+mod chunk;
 mod get;
 mod get_stream;
 mod many;

@@ -225,6 +225,8 @@ Examples:
     Recover(super::members::Recover),
     Upgrade(super::upgrade::Upgrade),
     Keyspace(super::keyspace::RawKeyspace),
+    Backup(super::backup::RawBackup),
+    Restore(super::backup::RawRestore),
     Bench(super::bench::RawBench),
     Serve(RawServe),
     Certificate(super::certificate::RawCertificate),

@@ -14,6 +14,7 @@ use dunlin_protocol::{Key, OpId, Stamp, Status, UploadId, parse_duration, parse_
 use super::args::{
     Args, Format, RawCas, RawCommon, RawDev, RawGet, RawOutcome, RawPut, RawServe, RawTask,
 };
+use super::backup::{Backup, Restore};
 use super::edit::Edit;
 use super::failure::Failure;
 use super::session::Session;
@@ -88,6 +89,8 @@ pub(crate) enum Request {
     Delegate(super::certificate::Delegate),
     Recover(super::members::Recover),
     Keyspace(super::keyspace::Keyspace),
+    Backup(Backup),
+    Restore(Restore),
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -216,6 +219,8 @@ impl TryFrom<Args> for Command {
             RawTask::Region(raw) => Task::Request(Request::Region(raw.into())),
             RawTask::Recover(recover) => Task::Request(Request::Recover(recover)),
             RawTask::Keyspace(raw) => Task::Request(Request::Keyspace(raw.try_into()?)),
+            RawTask::Backup(raw) => Task::Request(Request::Backup(Backup::new(raw, named)?)),
+            RawTask::Restore(raw) => Task::Request(Request::Restore(Restore::new(raw, named)?)),
             RawTask::Shell(_) => Task::Shell(args.common.clone()),
             RawTask::Completions(raw) => Task::Completions(raw.shell),
             RawTask::Repair(_) => Task::Request(Request::Repair(named)),

@@ -45,6 +45,13 @@ pub(super) fn notes(typed: &RawCommon, task: &Task) -> Vec<String> {
             "--keyspace",
             "the command concerns all of them",
         ),
+        Task::Request(Request::Backup(backup)) if !backup.is_client() => {
+            note(
+                has_keyspace,
+                "--keyspace",
+                "the command concerns whole runs",
+            );
+        }
         Task::Request(Request::Put(put)) => {
             let is_whole = put.resume.is_some() && put.comparison.is_some();
             note(

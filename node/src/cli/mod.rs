@@ -5,6 +5,7 @@
 //! decides the exit code.
 
 mod args;
+mod backup;
 mod batch;
 mod bench;
 mod certificate;
@@ -147,6 +148,8 @@ async fn send(common: &Common, request: Request, output: &mut Output) -> Result<
         Request::Recover(recover) => members::recover(common, recover, output).await,
         Request::Upgrade(task) => upgrade::run(common, task, output).await,
         Request::Keyspace(task) => keyspace::run(common, task, output).await,
+        Request::Backup(task) => Box::pin(backup::run(common, task, output)).await,
+        Request::Restore(task) => Box::pin(backup::restore(common, task, output)).await,
     }
 }
 

@@ -21,12 +21,20 @@ pub(crate) struct Progress {
 impl Progress {
     /// `noun` says what is counted, in the plural.
     pub(crate) fn new(quiet: bool, noun: &str) -> Self {
+        Self::showing(quiet, &format!("{{pos}}/{{len}} {noun}  {{rate}}"))
+    }
+
+    /// Shows only the share that is done.
+    pub(crate) fn percent(quiet: bool) -> Self {
+        Self::showing(quiet, "{percent}%")
+    }
+
+    fn showing(quiet: bool, counts: &str) -> Self {
         let shown = !quiet && std::io::stderr().is_terminal();
         let bar = shown.then(|| {
             let bar = ProgressBar::new(0);
-            let style = ProgressStyle::with_template(&format!(
-                "{{bar:30}} {{pos}}/{{len}} {noun}  {{rate}}  {{elapsed}}  {{msg}}"
-            ));
+            let style =
+                ProgressStyle::with_template(&format!("{{bar:30}} {counts}  {{elapsed}}  {{msg}}"));
             let rate = |state: &ProgressState, text: &mut dyn Write| {
                 // Writing to a text does not fail.
                 let _ = write!(text, "{:.0}/s", state.per_sec());

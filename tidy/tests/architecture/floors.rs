@@ -19,7 +19,7 @@ const FLOORS: &[(&str, &[&str])] = &[
             "operation",
             "condition mutation receipt",
             "record",
-            "outliers tokens topology",
+            "outliers system tokens topology",
             "time",
         ],
     ),
@@ -89,6 +89,16 @@ const FLOORS: &[(&str, &[&str])] = &[
             "context error net observer options",
             "found",
             "value",
+        ],
+    ),
+    (
+        "backup/src",
+        &[
+            "create fuzzing",
+            "prune restore verify",
+            "catalog layer lease target",
+            "store",
+            "format",
         ],
     ),
     (

@@ -1,5 +1,6 @@
 //! The state of the cluster: `dunlin status` and `dunlin ring`.
 
+mod backups;
 mod lags;
 mod moves;
 pub(crate) mod plan;
@@ -32,7 +33,11 @@ pub(crate) async fn status(common: &Common, output: &mut Output) -> Result<(), F
         let answering = answers.iter().filter(|(_, answer)| answer.is_ok());
         let answering: Vec<_> = answering.map(|(node, _)| *node).collect();
         warn_of_ends(common, client, answering.iter().copied()).await?;
-        let lags = Lags::ask(client, answering, common.timeout).await;
+        let (lags, ages) = tokio::join!(
+            biased;
+            Lags::ask(client, answering, common.timeout),
+            backups::Ages::ask(client, common.timeout)
+        );
         let mut topology = client.topology();
         if seen.epoch > topology.epoch {
             topology = client.refresh_topology().await?;
@@ -42,9 +47,9 @@ pub(crate) async fn status(common: &Common, output: &mut Output) -> Result<(), F
             Some((member.node, Expiry::of_der(&certificate).ok()?))
         });
         let ends: BTreeMap<_, _> = ends.collect();
-        Ok((seen, answers, topology, ends, lags))
+        Ok((seen, answers, topology, ends, lags, ages))
     });
-    let (seen, answers, topology, ends, lags) = asked.await?;
+    let (seen, answers, topology, ends, lags, ages) = asked.await?;
     let all = States::new(
         answers
             .iter()
@@ -76,6 +81,7 @@ pub(crate) async fn status(common: &Common, output: &mut Output) -> Result<(), F
     if output.is_json() {
         let mut object = status_object(&seen, &own, &ends, &states, &topology);
         lags::add_fields(&lags, &topology, &mut object);
+        ages.add_fields(&topology, &mut object);
         object.insert("quorum_writes".to_owned(), writes.word().into());
         object.insert("moving_partitions".to_owned(), moves.partitions.into());
         object.insert("obstacles".to_owned(), obstacles.into());
@@ -130,6 +136,7 @@ pub(crate) async fn status(common: &Common, output: &mut Output) -> Result<(), F
         ))?;
     }
     lags::print(&lags, &topology, output)?;
+    ages.print(&topology, output)?;
     moves::print(&moves, output)?;
     obstacles.iter().try_for_each(|line| output.line(line))?;
     failure.map_or(Ok(()), Err)

@@ -36,8 +36,7 @@ impl Coordinator {
             return Err(no_keyspace(operation.keyspace, topology));
         };
         let is_reserved = operation.keyspace.owner() == KeyspaceId::SYSTEM
-            && (operation.keyspace.is_chunks()
-                || !system::WRITABLE.contains(&operation.key.as_bytes()));
+            && (operation.keyspace.is_chunks() || !system::is_writable(operation.key.as_bytes()));
         if is_reserved && !matches!(operation.action, Action::Read { .. }) {
             return Err(Outcome::because(
                 Status::InvalidArgument,

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use dunlin_protocol::message::{Health, RepairStatus};
-use dunlin_protocol::{ClusterId, Epoch, KeyspaceId, NodeId, Now};
+use dunlin_protocol::system::Backups;
+use dunlin_protocol::{ClusterId, Epoch, KeyspaceId, NodeId, Now, PartitionId};
 
 use crate::core::counters::Counters;
 use crate::core::job::JobStatus;
@@ -45,6 +46,8 @@ pub struct NodeMetrics {
     pub jobs: Vec<JobStatus>,
     /// How far it is with catch-up and collection.
     pub repair: RepairStatus,
+    /// Where its engine has the record of the backups, if it is a replica of that.
+    pub backups_at: Option<(KeyspaceId, PartitionId)>,
 }
 
 /// What a node knows of another one.
@@ -82,6 +85,9 @@ impl Node {
                 clock_offset: offsets.get(&node).copied(),
             });
         let keyspaces = topology.live_keyspaces();
+        let partition = topology.partition_of(KeyspaceId::SYSTEM, Backups::KEY);
+        let replicas = topology.replicas(KeyspaceId::SYSTEM, partition);
+        let has_backups = replicas.is_some_and(|it| it.nodes().any(|node| node == self.id));
         NodeMetrics {
             node: self.id,
             cluster: topology.cluster,
@@ -101,6 +107,8 @@ impl Node {
             avoidances: self.peers.avoidance.ejections(),
             jobs: self.jobs(),
             repair: self.repair_status(now),
+            backups_at: has_backups
+                .then(|| (self.stored(KeyspaceId::SYSTEM, partition), partition)),
         }
     }
 }

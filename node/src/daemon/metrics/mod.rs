@@ -4,6 +4,7 @@
 //! docs/operations.md says how to use it. The dashboard and the alerts in `ops/` use these names,
 //! and a test checks that each one is served.
 
+mod backups;
 mod page;
 mod repair;
 mod running;
@@ -12,6 +13,7 @@ mod usage;
 
 use std::fmt;
 
+use dunlin_protocol::system::Backups;
 use dunlin_protocol::{Millis, NodeId};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
@@ -33,7 +35,7 @@ pub(super) struct Reader {
 /// What the process shows at one moment.
 #[derive(Debug)]
 struct Shown {
-    nodes: Vec<(NodeId, Metrics, NodeUsage)>,
+    nodes: Vec<(NodeId, Metrics, Option<Backups>, NodeUsage)>,
     usage: Usage,
 }
 
@@ -53,9 +55,11 @@ impl Reader {
         for node in self.running.all() {
             reading.spawn(async move {
                 let metrics = node.meter.read().await;
+                let backups = backups::read(node.meter.clone(), &metrics).await;
                 (
                     node.config.id,
                     metrics,
+                    backups,
                     blocking(move || NodeUsage::read(&node)).await,
                 )
             });
@@ -77,11 +81,12 @@ async fn blocking<T: Send + 'static>(read: impl FnOnce() -> T + Send + 'static) 
 impl Collector for Shown {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let page = &mut Page::default();
-        for (node, metrics, usage) in &self.nodes {
+        for (node, metrics, backups, usage) in &self.nodes {
             page.node = Some(*node);
             if let Some((node, transport)) = &metrics.running {
                 running::write(page, node, transport);
                 repair::write(page, node);
+                backups::write(page, node, backups.as_ref());
                 running::write_keys(page, node, &metrics.values);
             }
             storage::write(page, &metrics.storage);

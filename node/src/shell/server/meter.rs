@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use dunlin_protocol::KeyspaceId;
-use dunlin_storage::{Engine, Stats};
+use dunlin_protocol::system::Backups;
+use dunlin_protocol::{KeyspaceId, PartitionId};
+use dunlin_storage::{Engine, KeyRef, Stats};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
@@ -69,6 +70,17 @@ impl Meter {
             storage: self.engine.stats(),
             values,
         }
+    }
+
+    /// Reads the node's own copy of the record of the backups. This may wait for the disk.
+    pub fn backups(&self, (keyspace, partition): (KeyspaceId, PartitionId)) -> Option<Backups> {
+        let key = Backups::KEY;
+        let read = self.engine.get(KeyRef {
+            partition,
+            keyspace,
+            key,
+        });
+        Some(Backups::from_bytes(read.ok()?.1?.content.bytes()?))
     }
 }
 

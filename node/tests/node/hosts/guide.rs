@@ -3,7 +3,7 @@
 use std::fs;
 
 /// Returns the code blocks of a section, in order.
-pub(super) fn blocks(file: &str, section: &str) -> Vec<String> {
+pub(crate) fn blocks(file: &str, section: &str) -> Vec<String> {
     let path = format!("{}/../{file}", env!("CARGO_MANIFEST_DIR"));
     let text = fs::read_to_string(&path).unwrap_or_else(|e| panic!("{path}: {e}"));
     let start = text

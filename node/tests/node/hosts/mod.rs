@@ -1,6 +1,6 @@
 //! Clusters on several hosts, which follow the guides in `docs/` and lose their connections.
 
-mod guide;
+pub(crate) mod guide;
 mod names;
 mod network;
 

@@ -2,6 +2,7 @@
 //! line, kill nodes, damage their data and start them again.
 
 mod access;
+mod backup;
 mod compatibility;
 mod contention;
 mod copying;

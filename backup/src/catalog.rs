@@ -1,0 +1,131 @@
+//! [`Catalog`]: the runs that a store has.
+
+use std::collections::BTreeSet;
+
+use dunlin_protocol::{ClusterId, Millis, Stamp};
+use futures_util::{Stream, StreamExt, stream};
+
+use crate::error::{Damage, Error};
+use crate::format::{Manifest, RunName, Saved};
+use crate::store::{READS, Store};
+
+/// The names of the runs, the newest first.
+#[derive(Debug)]
+pub(crate) struct Catalog(pub(crate) Vec<RunName>);
+
+/// A run that has ended.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Run {
+    /// The id. Later runs have higher ones.
+    pub id: Stamp,
+    /// The cluster.
+    pub cluster: ClusterId,
+    /// The run has every write that a quorum acknowledged before this time.
+    pub began: Millis,
+    /// It has no write that began after this time.
+    pub ended: Millis,
+    /// Whether it has read all keys, and not only their changes.
+    pub is_full: bool,
+    /// The number of values and deletions that it has read.
+    pub changes: u64,
+    /// The length of the segments and chunks that it has written.
+    pub written_bytes: u64,
+    /// The length of the segments and large values that it names, also those of earlier runs.
+    pub total_bytes: u64,
+    /// The names of its keyspaces.
+    pub keyspaces: Vec<String>,
+}
+
+/// The newest runs of a store.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub struct Listing {
+    /// The runs, the oldest first.
+    pub runs: Vec<Run>,
+    /// The manifests among the newest that cannot be read.
+    pub damaged: Vec<Damage>,
+    /// The number of all runs.
+    pub count: u64,
+    /// When the oldest run ended.
+    pub oldest: Option<Millis>,
+}
+
+/// Lists the `most` newest runs. It reads no others.
+///
+/// # Errors
+/// Fails if the store does.
+pub async fn list(store: &Store, most: usize) -> Result<Listing, Error> {
+    let Catalog(mut names) = Catalog::load(store).await?;
+    let mut listing = Listing {
+        count: names.len() as u64,
+        oldest: names.iter().map(|name| name.ended).min(),
+        ..Listing::default()
+    };
+    names.truncate(most);
+    names.reverse();
+    let mut read = manifests(store, names);
+    while let Some((_, manifest)) = read.next().await {
+        match manifest {
+            Ok(manifest) => listing.runs.extend(manifest.as_ref().map(Run::of)),
+            Err(Error::Damaged(damage)) => listing.damaged.push(damage),
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(listing)
+}
+
+/// Reads manifests in order, several at a time. One that has been pruned meanwhile is `None`.
+pub(crate) fn manifests(
+    store: &Store,
+    names: Vec<RunName>,
+) -> impl Stream<Item = (RunName, Result<Option<Manifest>, Error>)> + Unpin {
+    let read = move |name| async move { (name, store.manifest(name).await) };
+    stream::iter(names).map(read).buffered(READS)
+}
+
+impl Run {
+    pub(crate) fn of(manifest: &Manifest) -> Self {
+        let weights = manifest.keyspaces.iter().map(Saved::weight);
+        Self {
+            id: manifest.name.id,
+            cluster: manifest.cluster,
+            began: manifest.began,
+            ended: manifest.name.ended,
+            is_full: manifest.is_full,
+            changes: manifest.changes,
+            written_bytes: manifest.written_bytes,
+            total_bytes: weights.fold(0, u64::saturating_add),
+            keyspaces: manifest.keyspaces.iter().map(|k| k.name.clone()).collect(),
+        }
+    }
+}
+
+impl Catalog {
+    pub(crate) async fn load(store: &Store) -> Result<Self, Error> {
+        let listed = store.list::<RunName>().await?;
+        Ok(Self(listed.iter().rev().map(|file| file.name).collect()))
+    }
+
+    /// Like [`load`](Self::load), and fails unless there are runs, all of one cluster.
+    pub(crate) async fn of_one_cluster(store: &Store) -> Result<Self, Error> {
+        let catalog = Self::load(store).await?;
+        let clusters: BTreeSet<_> = catalog.0.iter().map(|name| name.cluster).collect();
+        let patterns = clusters.iter().map(|tag| format!("runs/*-{tag:08x}-*"));
+        match clusters.len() {
+            0 => Err(Error::NoRun("there is no finished backup".to_owned())),
+            1 => Ok(catalog),
+            _ => Err(Error::OtherCluster(format!(
+                "runs of several clusters are mixed here: keep only one of {}",
+                patterns.collect::<Vec<_>>().join(", ")
+            ))),
+        }
+    }
+
+    /// Returns the newest run of each choice of keyspaces, the newest first.
+    pub(crate) fn heads(&self) -> Vec<RunName> {
+        let mut scopes = BTreeSet::new();
+        let heads = self.0.iter().filter(|name| scopes.insert(name.scope));
+        heads.copied().collect()
+    }
+}

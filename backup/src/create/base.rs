@@ -1,0 +1,151 @@
+//! [`Base`]: what a run builds on.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use dunlin_protocol::{ClusterId, KeyspaceId, Stamp};
+use object_store::path::Path;
+use tokio::time::Instant;
+
+use super::BackupOptions;
+use crate::catalog::Catalog;
+use crate::error::Error;
+use crate::format::{Claim, LeaseName, Name, RunName, Saved};
+use crate::store::{Listed, Store};
+
+/// How often a backup that follows looks for the full runs of others.
+const LOOK_PERIOD: Duration = Duration::from_secs(60);
+
+/// What a run builds on. Any stored state of a keyspace would do, also that of an unfinished run,
+/// because its cursors say what it lacks.
+#[derive(Debug)]
+pub(super) struct Base {
+    pub(super) keyspaces: BTreeMap<KeyspaceId, Saved>,
+    /// The manifests and leases that protect all this from a prune.
+    pub(super) sources: Vec<Path>,
+    /// The unfinished runs whose chunks may be used.
+    pub(super) owners: Vec<Stamp>,
+    /// Whether nothing of it comes from a finished run.
+    pub(super) is_full: bool,
+    /// The id of the newest run, finished or not.
+    pub(super) newest: Stamp,
+    /// When the runs were last listed, and `newest` at that time.
+    looked: (Instant, Stamp),
+}
+
+impl Base {
+    pub(super) async fn find(
+        store: &Store,
+        cluster: ClusterId,
+        options: &BackupOptions,
+    ) -> Result<Self, Error> {
+        let catalog = Catalog::load(store).await?;
+        check_cluster(&catalog.0, cluster)?;
+        let finished = catalog.0.first().map_or(Stamp::ZERO, |name| name.id);
+        let mut base = Self {
+            keyspaces: BTreeMap::new(),
+            sources: Vec::new(),
+            owners: Vec::new(),
+            is_full: options.is_full || catalog.0.is_empty(),
+            newest: finished,
+            looked: (Instant::now(), finished),
+        };
+        for name in catalog.heads() {
+            let manifest = match store.manifest(name).await {
+                Err(Error::Damaged(_)) if options.is_full => None,
+                read => read?,
+            };
+            if let Some(manifest) = manifest {
+                base.take_higher(manifest.keyspaces, name.path());
+            }
+        }
+        let mut last_full = Stamp::ZERO;
+        if options.is_full {
+            let origins = base.keyspaces.values().map(|saved| saved.origin);
+            last_full = origins.max().unwrap_or_default();
+            (base.keyspaces, base.sources) = Default::default();
+        }
+        for Listed { name, .. } in store.list::<LeaseName>().await? {
+            let claim = match store.read::<Claim>(name).await {
+                Err(Error::Damaged(_)) => None,
+                read => read?,
+            };
+            let Some(claim) = claim.filter(|claim| claim.cluster.is_some()) else {
+                continue;
+            };
+            if claim.cluster != Some(cluster) {
+                return Err(other_cluster(&name.path()));
+            }
+            if options.is_full && !(claim.is_full && name.0 > last_full) {
+                continue;
+            }
+            let is_taken = base.take_higher(claim.reached, name.path());
+            if is_taken || name.0 > finished {
+                base.newest = base.newest.max(name.0);
+                base.owners.push(name.0);
+                base.sources.push(name.path());
+            }
+        }
+        base.sources.dedup();
+        Ok(base)
+    }
+
+    /// Goes on from the full runs that others have made. They may replace damaged files.
+    pub(super) async fn adopt_full_runs(
+        &mut self,
+        store: &Store,
+        cluster: ClusterId,
+    ) -> Result<(), Error> {
+        if self.looked.0.elapsed() < LOOK_PERIOD {
+            return Ok(());
+        }
+        let offset = RunName::before(self.looked.1.wall().minus(LOOK_PERIOD));
+        let listed = store.list_after::<RunName>(&offset).await?;
+        let names: Vec<_> = listed.iter().map(|file| file.name).collect();
+        check_cluster(&names, cluster)?;
+        let own = self.newest.origin();
+        for name in names.into_iter().filter(|it| it.id.origin() != own) {
+            let manifest = match store.manifest(name).await {
+                Err(Error::Damaged(_)) => None,
+                read => read?,
+            };
+            let mut found = manifest.map_or(Vec::new(), |manifest| manifest.keyspaces);
+            found.retain(|saved| {
+                let own = self.keyspaces.get(&saved.id);
+                own.is_some_and(|own| own.origin < saved.origin)
+            });
+            self.take_higher(found, name.path());
+        }
+        self.looked = (Instant::now(), self.newest);
+        Ok(())
+    }
+
+    /// Takes the states that rank above the present ones. Returns whether there were any.
+    fn take_higher(&mut self, mut found: Vec<Saved>, source: Path) -> bool {
+        found.retain(|saved| {
+            let own = self.keyspaces.get(&saved.id);
+            own.is_none_or(|own| own.rank() < saved.rank())
+        });
+        let is_any = !found.is_empty();
+        self.keyspaces
+            .extend(found.into_iter().map(|saved| (saved.id, saved)));
+        self.sources.extend(is_any.then_some(source));
+        is_any
+    }
+}
+
+fn check_cluster(names: &[RunName], cluster: ClusterId) -> Result<(), Error> {
+    match names
+        .iter()
+        .find(|it| it.cluster != RunName::tag_of(cluster))
+    {
+        Some(other) => Err(other_cluster(&other.path())),
+        None => Ok(()),
+    }
+}
+
+fn other_cluster(file: &Path) -> Error {
+    Error::OtherCluster(format!(
+        "the target has a backup of another cluster ({file}): give each cluster a folder or a prefix of its own"
+    ))
+}

@@ -1,0 +1,253 @@
+//! [`Pass`]: reads the changes of one keyspace, and adds them as a layer.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use dunlin_client::{ChangeToken, Changed, Client, Content, Key, KeyspaceId, Status};
+use dunlin_protocol::PartitionId;
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+use super::Work;
+use crate::error::Error;
+use crate::format::{Body, Layer, Record, Saved, Value};
+use crate::layer::Writer;
+use crate::pace::{Throttle, joined};
+use crate::progress::Progress;
+
+/// One pass over a keyspace. Each **lane** reads a range of partitions, and one writer takes the
+/// pages of all, so that a small run has one file.
+#[derive(Clone)]
+pub(super) struct Pass {
+    pub(super) client: Client,
+    pub(super) keyspace: KeyspaceId,
+    pub(super) work: Arc<Work>,
+    pub(super) throttle: Arc<Throttle>,
+    pub(super) progress: Progress,
+    /// When the run began.
+    pub(super) started: Instant,
+    pub(super) checkpoint_period: Duration,
+}
+
+/// What a lane tells the writer.
+enum Told {
+    Page(Page),
+    /// This token stands for all earlier pages of this lane. It never comes within a partition.
+    Cursor(usize, ChangeToken),
+    Failed(Error),
+}
+
+/// Records whose chunks are stored.
+struct Page {
+    partition: u16,
+    is_reset: bool,
+    is_last: bool,
+    records: Vec<Record>,
+}
+
+/// What the writer has made of the pages so far.
+struct Written {
+    writer: Writer,
+    /// The keyspace with the lanes' cursors, and without the new layer.
+    saved: Saved,
+    /// The partitions whose last page has not come, with their last keys.
+    open: BTreeMap<u16, Option<Key>>,
+    resets: BTreeSet<u16>,
+    /// The partitions with pages that their lane's cursor does not know of.
+    uncovered: BTreeSet<u16>,
+}
+
+impl Pass {
+    /// Brings `saved` up to date, and puts it into `keyspaces`. It does the same at each
+    /// checkpoint, and notes when that was.
+    pub(super) async fn run(
+        self,
+        saved: Saved,
+        keyspaces: &mut BTreeMap<KeyspaceId, Saved>,
+        checkpointed: &mut Instant,
+    ) -> Result<(), Error> {
+        let was_whole = keyspaces.get(&saved.id).is_some_and(|it| it.is_whole);
+        let (sender, mut receiver) = mpsc::channel(saved.cursors.len());
+        let mut lanes = JoinSet::new();
+        let width = self.client.topology().partitioning.count() as usize / saved.cursors.len();
+        for (lane, cursor) in saved.cursors.iter().enumerate() {
+            // Without a token that this program can read, all keys are read again.
+            let since = cursor.as_ref().and_then(|text| text.parse().ok());
+            let (pass, sender) = (self.clone(), sender.clone());
+            lanes.spawn(async move {
+                if let Err(error) = Box::pin(pass.read(lane, width, since, &sender)).await {
+                    // The writer has ended if nobody listens.
+                    let _ = sender.send(Told::Failed(error)).await;
+                }
+            });
+        }
+        drop(sender);
+        let mut written = Written {
+            writer: Writer::new(self.work.segments.clone()),
+            saved,
+            open: BTreeMap::new(),
+            resets: BTreeSet::new(),
+            uncovered: BTreeSet::new(),
+        };
+        while let Some(told) = receiver.recv().await {
+            match told {
+                Told::Page(page) => {
+                    self.progress.step(page.is_last.into());
+                    written.add(page).await?;
+                }
+                Told::Cursor(lane, token) => {
+                    written.saved.cursors[lane] = Some(token.to_string());
+                    written
+                        .uncovered
+                        .retain(|it| usize::from(*it) / width != lane);
+                }
+                Told::Failed(error) => {
+                    if error.status() == Status::UnknownKeyspace {
+                        self.client.refresh_topology().await?;
+                        self.check_name()?;
+                    }
+                    return Err(error);
+                }
+            }
+            if checkpointed.elapsed() >= self.checkpoint_period {
+                self.check_name()?;
+                keyspaces.insert(self.keyspace, written.so_far().await?);
+                let reached = keyspaces.values().cloned().collect();
+                self.work.lease.renew(|it| it.reached = reached).await?;
+                *checkpointed = Instant::now();
+            }
+        }
+        while let Some(lane) = lanes.join_next().await {
+            joined(lane);
+        }
+        self.check_name()?;
+        assert!(written.open.is_empty(), "each partition has a last page");
+        let saved = written.so_far().await?;
+        if was_whole && !written.resets.is_empty() {
+            self.progress.note(format!(
+                "{} of the partitions of `{1}` had to be read whole, because their replicas could not list all deletions since the last run. If runs are more than 3 hours apart, keep deletions longer than that: `dunlin keyspace alter {1} --keep-deleted 2d`",
+                written.resets.len(),
+                saved.name
+            ));
+        }
+        let is_whole = true;
+        keyspaces.insert(self.keyspace, Saved { is_whole, ..saved });
+        Ok(())
+    }
+
+    /// Fails if the name, by which the client asks, no longer means this keyspace.
+    fn check_name(&self) -> Result<(), Error> {
+        let (topology, name) = (self.client.topology(), self.client.keyspace());
+        match topology.keyspace_named(name) {
+            Some(keyspace) if keyspace.id == self.keyspace => Ok(()),
+            _ => Err(Error::Overtaken(format!(
+                "the keyspace `{name}` was dropped or renamed meanwhile"
+            ))),
+        }
+    }
+
+    async fn read(
+        &self,
+        lane: usize,
+        width: usize,
+        since: Option<ChangeToken>,
+        sender: &mpsc::Sender<Told>,
+    ) -> Result<(), Error> {
+        let partitions = (lane * width..(lane + 1) * width).map(|it| PartitionId(it as u16));
+        let changes = self.client.changes().partitions(partitions).since(since);
+        let mut changes = changes.fresh_since(self.started);
+        let mut told = Instant::now();
+        while let Some(page) = changes.next().await? {
+            let (mut records, mut bytes) = (Vec::with_capacity(page.changes.len()), 0);
+            for changed in page.changes {
+                let carried = changed.content.as_ref().map_or(0, Content::byte_len);
+                bytes += (changed.key.as_bytes().len() + carried) as u64;
+                records.push(self.record_of(changed).await?);
+            }
+            self.progress.count(records.len() as u64, bytes);
+            let page = Page {
+                partition: page.partition.0,
+                is_reset: page.is_reset,
+                is_last: page.is_last,
+                records,
+            };
+            let is_cursor_due = page.is_last && told.elapsed() >= self.checkpoint_period / 8;
+            let _ = sender.send(Told::Page(page)).await;
+            if is_cursor_due {
+                let _ = sender.send(Told::Cursor(lane, changes.token())).await;
+                told = Instant::now();
+            }
+            self.throttle.pay(bytes).await;
+        }
+        let _ = sender.send(Told::Cursor(lane, changes.token())).await;
+        Ok(())
+    }
+
+    async fn record_of(&self, changed: Changed) -> Result<Record, Error> {
+        let (key, expires_at) = (changed.key, changed.expires_at);
+        let value = match changed.content {
+            None | Some(Content::Tombstone) => None,
+            Some(Content::Value(bytes, attributes)) => Some(Value {
+                expires_at,
+                attributes,
+                body: Body::Whole(bytes),
+            }),
+            Some(Content::Chunked(manifest, attributes)) => {
+                match Box::pin(self.copy_chunks(&key, changed.version, &manifest)).await {
+                    Ok(chunks) => Some(Value {
+                        expires_at,
+                        attributes,
+                        body: Body::Chunks(chunks),
+                    }),
+                    Err(Error::Cluster(error)) if error.status() == Status::Replaced => {
+                        Box::pin(self.copy_present(&key)).await?
+                    }
+                    Err(error) => return Err(error),
+                }
+            }
+        };
+        Ok(Record { key, value })
+    }
+}
+
+impl Written {
+    async fn add(&mut self, page: Page) -> Result<(), Error> {
+        let partition = page.partition;
+        let last = self.open.entry(partition).or_default();
+        if page.is_reset || !page.records.is_empty() {
+            self.uncovered.insert(partition);
+        }
+        if page.is_reset {
+            *last = None;
+            self.writer.reset(partition);
+            self.resets.insert(partition);
+        }
+        for record in page.records {
+            if last.as_ref().is_some_and(|last| record.key <= *last) {
+                let message = format!("partition {partition} was listed out of order");
+                return Err(Error::Overtaken(message));
+            }
+            if record.value.is_some() || !self.resets.contains(&partition) {
+                self.writer.push(partition, &record);
+            }
+            *last = Some(record.key);
+        }
+        if page.is_last {
+            self.open.remove(&partition);
+        }
+        self.writer.flush_if_full().await
+    }
+
+    /// Stores all pages, and returns the keyspace with exactly those that its cursors stand for.
+    async fn so_far(&mut self) -> Result<Saved, Error> {
+        let unfinished = self.uncovered.iter().copied().collect();
+        let layer = self.writer.layer().await?;
+        let mut saved = self.saved.clone();
+        saved
+            .layers
+            .extend(layer.map(|it| Layer { unfinished, ..it }));
+        Ok(saved)
+    }
+}

@@ -1,0 +1,97 @@
+//! [`Error`]: why a backup or a restore fails.
+
+use dunlin_protocol::Status;
+
+/// A file of a backup that is missing, or is not what was written.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, thiserror::Error)]
+#[error("{file} {reason}")]
+#[non_exhaustive]
+pub struct Damage {
+    /// The path of the file within the backup.
+    pub file: String,
+    /// What is wrong, such as `is missing`.
+    pub reason: String,
+}
+
+/// Why a backup or a restore fails.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum Error {
+    /// The cluster has refused a request, or has not answered.
+    #[error(transparent)]
+    Cluster(#[from] dunlin_client::Error),
+    /// The folder or the bucket cannot be used.
+    #[error("cannot {action}: {reason}")]
+    Store {
+        /// What was tried, such as `read runs/..`.
+        action: String,
+        /// The error of the store, with its causes.
+        reason: String,
+    },
+    /// A file is damaged.
+    #[error("the backup is damaged: {0}")]
+    Damaged(#[from] Damage),
+    /// A file is of a newer format.
+    #[error("{file} has format {version}, which a newer program has written: use that one")]
+    Newer {
+        /// The path of the file within the backup.
+        file: String,
+        /// Its format.
+        version: u16,
+    },
+    /// The store has backups of another cluster, or of several.
+    #[error("{0}")]
+    OtherCluster(String),
+    /// No run has what was asked for.
+    #[error("{0}")]
+    NoRun(String),
+    /// A restore would overwrite these keyspaces.
+    #[error("a restore overwrites nothing, and the cluster has {}", quoted(.0))]
+    Exists(Vec<String>),
+    /// The request is not valid.
+    #[error("{0}")]
+    Invalid(String),
+    /// Something that the work relies on has changed meanwhile. It can be tried again.
+    #[error("{0}")]
+    Overtaken(String),
+}
+
+impl Error {
+    /// Returns the stable code of the error.
+    pub fn status(&self) -> Status {
+        match self {
+            Self::Cluster(error) => error.status(),
+            Self::Store { .. } => Status::Local,
+            Self::Damaged(_) => Status::Corruption,
+            Self::Newer { .. } => Status::VersionMismatch,
+            Self::OtherCluster(_) => Status::ClusterMismatch,
+            Self::NoRun(_) => Status::NotFound,
+            Self::Exists(_) => Status::PreconditionFailed,
+            Self::Invalid(_) => Status::InvalidArgument,
+            Self::Overtaken(_) => Status::Replaced,
+        }
+    }
+
+    pub(crate) fn damaged(file: impl ToString, reason: impl Into<String>) -> Self {
+        Self::Damaged(Damage {
+            file: file.to_string(),
+            reason: reason.into(),
+        })
+    }
+
+    pub(crate) fn store(action: String, error: &dyn std::error::Error) -> Self {
+        let mut reason = error.to_string();
+        for cause in std::iter::successors(error.source(), |cause| cause.source()) {
+            let cause = cause.to_string();
+            if !reason.contains(&cause) {
+                reason = format!("{reason}: {cause}");
+            }
+        }
+        Self::Store { action, reason }
+    }
+}
+
+fn quoted(names: &[String]) -> String {
+    let ending = if names.len() == 1 { "" } else { "s" };
+    format!("the keyspace{ending} `{}`", names.join("`, `"))
+}

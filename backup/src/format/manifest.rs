@@ -1,0 +1,120 @@
+//! [`Manifest`] and [`Claim`]: what a finished run has, and what unfinished work needs.
+
+use dunlin_protocol::{ClusterId, Keyspace, KeyspaceId, Millis, Stamp};
+use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
+
+use super::seal::{Kind, Sealed};
+use super::{Extent, RunName, Settings};
+
+/// A run. It names all that a restore needs, and no other run.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub(crate) struct Manifest {
+    pub(crate) name: RunName,
+    pub(crate) cluster: ClusterId,
+    /// The run has every write that a quorum acknowledged before this time.
+    pub(crate) began: Millis,
+    /// Whether it has read all keys, and not only their changes.
+    pub(crate) is_full: bool,
+    /// The number of values and deletions that it has read.
+    pub(crate) changes: u64,
+    /// The length of the segments and chunks that it has written.
+    pub(crate) written_bytes: u64,
+    pub(crate) keyspaces: Vec<Saved>,
+    /// The record of the tokens, if the cluster has one and the run could read it.
+    pub(crate) tokens: Option<ByteBuf>,
+}
+
+/// A keyspace in a backup.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub(crate) struct Saved {
+    pub(crate) id: KeyspaceId,
+    pub(crate) name: String,
+    pub(crate) settings: Settings,
+    /// The last run that read all keys.
+    pub(crate) origin: Stamp,
+    /// The last run that read changes.
+    pub(crate) run: Stamp,
+    /// Whether that run has read all partitions. Only in a claim may it not have.
+    pub(crate) is_whole: bool,
+    /// For each of so many equal ranges of partitions, the token from which the next run goes on.
+    pub(crate) cursors: Vec<Option<String>>,
+    /// The layers, the oldest first. A later record of a key replaces an earlier one.
+    pub(crate) layers: Vec<Layer>,
+}
+
+/// Segments that together have at most one record of each key.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Layer {
+    /// The last segment, which names the others.
+    pub(crate) head: Extent,
+    /// The length of the segments.
+    pub(crate) bytes: u64,
+    /// The length of the large values.
+    pub(crate) large_bytes: u64,
+    /// Partitions that an interrupted run had not finished. The layer does not count for them.
+    pub(crate) unfinished: Vec<u16>,
+}
+
+/// What unfinished work needs, beside the files that it owns.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Claim {
+    /// The cluster, if the work is a run.
+    pub(crate) cluster: Option<ClusterId>,
+    /// Whether the run was told to read all keys.
+    pub(crate) is_full: bool,
+    /// How far the run is. Another one can go on from here.
+    pub(crate) reached: Vec<Saved>,
+    /// The layers on which it builds.
+    pub(crate) layers: Vec<Layer>,
+    /// The unfinished runs whose chunks it may use.
+    pub(crate) owners: Vec<Stamp>,
+    /// The runs that it restores.
+    pub(crate) runs: Vec<RunName>,
+}
+
+impl Layer {
+    /// Returns the length of all that it has.
+    pub(crate) fn weight(&self) -> u64 {
+        self.bytes.saturating_add(self.large_bytes)
+    }
+}
+
+impl Saved {
+    /// Returns the length of all layers.
+    pub(crate) fn weight(&self) -> u64 {
+        let weights = self.layers.iter().map(Layer::weight);
+        weights.fold(0, u64::saturating_add)
+    }
+
+    /// Orders the states of a keyspace. A run builds on the highest one.
+    pub(crate) fn rank(&self) -> (Stamp, Stamp, bool) {
+        (self.origin, self.run, self.is_whole)
+    }
+
+    fn is_sound(&self) -> bool {
+        // A cluster has at least 64 partitions, and a power of two.
+        Keyspace::check_name(&self.name).is_ok()
+            && self.cursors.len().is_power_of_two()
+            && self.cursors.len() <= 64
+            && self.layers.iter().all(|layer| layer.head.is_sound())
+    }
+}
+
+impl Sealed for Manifest {
+    const KIND: Kind = Kind::Manifest;
+
+    fn is_sound(&self) -> bool {
+        let is_sound = |saved: &Saved| saved.is_whole && saved.is_sound();
+        self.keyspaces.iter().all(is_sound)
+    }
+}
+
+impl Sealed for Claim {
+    const KIND: Kind = Kind::Claim;
+
+    fn is_sound(&self) -> bool {
+        self.reached.iter().all(Saved::is_sound)
+            && self.layers.iter().all(|layer| layer.head.is_sound())
+    }
+}

@@ -1,0 +1,150 @@
+//! The names of the files. A file with any other name is left alone.
+
+use dunlin_protocol::{ClusterId, Millis, Stamp};
+use object_store::path::Path;
+use serde::{Deserialize, Serialize};
+
+use super::hash;
+
+/// The name of a file of some kind.
+pub(crate) trait Name: Copy + Ord {
+    /// The folder that has all files of this kind.
+    const FOLDER: &str;
+
+    /// Returns the path below the folder.
+    fn text(&self) -> String;
+
+    /// Parses the path below the folder. It may accept other spellings.
+    fn parse(text: &str) -> Option<Self>;
+
+    fn path(&self) -> Path {
+        Path::from(format!("{}/{}", Self::FOLDER, self.text()))
+    }
+
+    fn of_path(path: &Path) -> Option<Self> {
+        let text = path
+            .as_ref()
+            .strip_prefix(Self::FOLDER)?
+            .strip_prefix('/')?;
+        Self::parse(text).filter(|name| name.text() == text)
+    }
+}
+
+/// The name of a manifest. It tells enough to choose a run without reading the others.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub(crate) struct RunName {
+    /// Orders the runs by their beginning.
+    pub(crate) id: Stamp,
+    pub(crate) ended: Millis,
+    /// The [tag](Self::tag_of) of the cluster.
+    pub(crate) cluster: u32,
+    /// The [tag](Self::scope_of) of the keyspaces that were asked for.
+    pub(crate) scope: u32,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub(crate) struct SegmentName {
+    pub(crate) owner: Stamp,
+    pub(crate) number: u32,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub(crate) struct ChunkName {
+    /// BLAKE3 of the content.
+    #[serde(with = "serde_bytes")]
+    pub(crate) hash: [u8; 32],
+    pub(crate) owner: Stamp,
+}
+
+/// The name of a lease, which has the id of its owner.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct LeaseName(pub(crate) Stamp);
+
+impl RunName {
+    /// The scope of a run of all keyspaces.
+    pub(crate) const ALL: u32 = 0;
+
+    pub(crate) fn tag_of(cluster: ClusterId) -> u32 {
+        (cluster.0 >> 96) as u32
+    }
+
+    /// Returns the scope of a run of these keyspaces, or of all if there are none.
+    pub(crate) fn scope_of(keyspaces: &[String]) -> u32 {
+        let mut names = keyspaces.to_vec();
+        names.sort();
+        names.dedup();
+        let [a, b, c, d, ..] = hash(names.join(",").as_bytes());
+        match names.is_empty() {
+            true => Self::ALL,
+            false => u32::from_le_bytes([a, b, c, d]).max(1),
+        }
+    }
+
+    /// Returns a path that sorts before all runs that ended from this time on.
+    pub(crate) fn before(ended: Millis) -> Path {
+        Path::from(format!("{}/{:015}", Self::FOLDER, ended.0))
+    }
+}
+
+impl Name for RunName {
+    const FOLDER: &str = "runs";
+
+    fn text(&self) -> String {
+        let (ended, id, cluster, scope) = (self.ended.0, self.id, self.cluster, self.scope);
+        format!("{ended:015}-{id}-{cluster:08x}-{scope:08x}.run")
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        let mut parts = text.strip_suffix(".run")?.split('-');
+        Some(Self {
+            ended: Millis(parts.next()?.parse().ok()?),
+            id: parts.next()?.parse().ok()?,
+            cluster: u32::from_str_radix(parts.next()?, 16).ok()?,
+            scope: u32::from_str_radix(parts.next()?, 16).ok()?,
+        })
+    }
+}
+
+impl Name for SegmentName {
+    const FOLDER: &str = "data";
+
+    fn text(&self) -> String {
+        format!("{}-{}.segment", self.owner, self.number)
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        let (owner, number) = text.strip_suffix(".segment")?.split_once('-')?;
+        Some(Self {
+            owner: owner.parse().ok()?,
+            number: number.parse().ok()?,
+        })
+    }
+}
+
+impl Name for ChunkName {
+    const FOLDER: &str = "chunks";
+
+    fn text(&self) -> String {
+        format!("{}/{}", self.owner, blake3::Hash::from_bytes(self.hash))
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        let (owner, hash) = text.split_once('/')?;
+        Some(Self {
+            hash: blake3::Hash::from_hex(hash).ok()?.into(),
+            owner: owner.parse().ok()?,
+        })
+    }
+}
+
+impl Name for LeaseName {
+    const FOLDER: &str = "leases";
+
+    fn text(&self) -> String {
+        format!("{}.lease", self.0)
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        text.strip_suffix(".lease")?.parse().ok().map(Self)
+    }
+}

@@ -1,0 +1,147 @@
+//! The envelope of manifests, indexes, chunks and leases. It stays the same in all formats, so a
+//! reader can tell a newer format from damage.
+//!
+//! | Bytes | Field |
+//! |---|---|
+//! | 8 | `DUNLINBK` |
+//! | 2 | the format, little-endian |
+//! | 1 | the [`Kind`] |
+//! | n | a zstd frame that states its length. Its content is a chunk, or else MessagePack |
+//! | 32 | BLAKE3 of all before |
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::{Flaw, hash};
+
+const MAGIC: &[u8; 8] = b"DUNLINBK";
+/// The format that this program writes, and the newest one that it reads.
+const VERSION: u16 = 1;
+const ZSTD_LEVEL: i32 = 3;
+
+/// What an envelope has.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Kind {
+    Manifest = 1,
+    Index = 2,
+    Chunk = 3,
+    Claim = 4,
+}
+
+impl Kind {
+    /// Maximum length of the content in bytes.
+    fn max_len(self) -> usize {
+        match self {
+            Self::Chunk => super::Chunk::MAX_LEN,
+            Self::Manifest | Self::Claim => 16 << 20,
+            Self::Index => 64 << 20,
+        }
+    }
+
+    /// Maximum length of the envelope in bytes.
+    pub(crate) fn max_sealed_len(self) -> u64 {
+        zstd::zstd_safe::compress_bound(self.max_len()) as u64 + 64
+    }
+}
+
+/// A structure that is stored in an envelope.
+pub(crate) trait Sealed: Serialize + DeserializeOwned {
+    const KIND: Kind;
+
+    /// Whether it is free of contradictions. Readers rely on that.
+    fn is_sound(&self) -> bool;
+
+    fn encode(&self) -> Vec<u8> {
+        let content = rmp_serde::to_vec_named(self).expect("memory takes every structure");
+        seal(Self::KIND, &content)
+    }
+
+    fn decode(sealed: &[u8]) -> Result<Self, Flaw> {
+        let decoded: Self = rmp_serde::from_slice(&unseal(Self::KIND, sealed)?)
+            .map_err(|error| Flaw::damaged(format!("cannot be decoded: {error}")))?;
+        match decoded.is_sound() {
+            true => Ok(decoded),
+            false => Err(Flaw::damaged("contradicts itself")),
+        }
+    }
+}
+
+pub(crate) fn seal(kind: Kind, content: &[u8]) -> Vec<u8> {
+    seal_frame(kind, &compress(content))
+}
+
+pub(crate) fn seal_frame(kind: Kind, frame: &[u8]) -> Vec<u8> {
+    let mut sealed = Vec::with_capacity(frame.len() + 64);
+    for part in [MAGIC, &VERSION.to_le_bytes()[..], &[kind as u8], frame] {
+        sealed.extend_from_slice(part);
+    }
+    sealed.extend(hash(&sealed));
+    sealed
+}
+
+pub(crate) fn unseal(kind: Kind, sealed: &[u8]) -> Result<Vec<u8>, Flaw> {
+    let checked = sealed.split_last_chunk::<32>();
+    let Some((bytes, _)) = checked.filter(|(bytes, sum)| hash(bytes) == **sum) else {
+        return Err(Flaw::damaged("does not match its checksum"));
+    };
+    let Some([low, high, found, frame @ ..]) = bytes.strip_prefix(MAGIC) else {
+        return Err(Flaw::damaged("is no file of a backup"));
+    };
+    match u16::from_le_bytes([*low, *high]) {
+        version if version > VERSION => Err(Flaw::Newer(version)),
+        VERSION if *found == kind as u8 => decompress(frame, kind.max_len()),
+        _ => Err(Flaw::damaged("has the content of another file")),
+    }
+}
+
+pub(crate) fn compress(content: &[u8]) -> Vec<u8> {
+    zstd::bulk::compress(content, ZSTD_LEVEL).expect("the buffer fits every input")
+}
+
+/// Decompresses a frame, unless it has more than `max_len` bytes.
+pub(crate) fn decompress(frame: &[u8], max_len: usize) -> Result<Vec<u8>, Flaw> {
+    let stated = zstd::zstd_safe::get_frame_content_size(frame);
+    let Some(len) = stated.ok().flatten().filter(|len| *len <= max_len as u64) else {
+        let reason = format!("has compressed data without a length of at most {max_len} bytes");
+        return Err(Flaw::damaged(reason));
+    };
+    zstd::bulk::decompress(frame, len as usize)
+        .map_err(|error| Flaw::damaged(format!("cannot be decompressed: {error}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_flipped_bit_and_every_cut_is_damage() {
+        let sealed = seal(Kind::Chunk, b"content");
+        assert_eq!(unseal(Kind::Chunk, &sealed), Ok(b"content".to_vec()));
+        let is_damage = |bytes: &[u8]| matches!(unseal(Kind::Chunk, bytes), Err(Flaw::Damaged(_)));
+        for bit in 0..sealed.len() * 8 {
+            let mut flipped = sealed.clone();
+            flipped[bit / 8] ^= 1 << (bit % 8);
+            assert!(is_damage(&flipped) && is_damage(&sealed[..bit / 8]));
+        }
+        assert!(is_damage(&seal(Kind::Index, b"content")));
+    }
+
+    #[test]
+    fn a_newer_format_is_no_damage() {
+        let mut sealed = [&MAGIC[..], &[2, 0, 9], b"anything"].concat();
+        sealed.extend(hash(&sealed));
+        assert_eq!(unseal(Kind::Manifest, &sealed), Err(Flaw::Newer(2)));
+    }
+
+    #[test]
+    fn a_frame_cannot_grow_beyond_its_limit() {
+        let zeros = vec![0; 2_000];
+        let stated = compress(&zeros);
+        assert_eq!(decompress(&stated, 2_000).as_ref(), Ok(&zeros));
+        assert!(decompress(&stated, 1_999).is_err());
+        let unstated = zstd::stream::encode_all(&zeros[..], 1).expect("it is in memory");
+        assert!(decompress(&unstated, 9_000).is_err());
+        let hidden = [compress(b"a"), stated].concat();
+        assert!(decompress(&hidden, 9_000).is_err());
+    }
+}

@@ -1,0 +1,44 @@
+//! [`Settings`]: those of a keyspace, as a backup stores them.
+
+use std::collections::BTreeMap;
+
+use dunlin_protocol::{KeyPrefix, Keyspace, Level, Serial, Topology};
+use serde::{Deserialize, Serialize};
+
+/// The settings of a keyspace. 0 means that there is no such limit or time.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub(crate) struct Settings {
+    pub(crate) replicas: u8,
+    /// The replicas in each region, if the keyspace names them.
+    pub(crate) regions: BTreeMap<String, u8>,
+    pub(crate) serial: Serial,
+    pub(crate) partition_by: Option<KeyPrefix>,
+    pub(crate) read_level: Level,
+    pub(crate) write_level: Level,
+    pub(crate) ttl_millis: u64,
+    pub(crate) keep_deleted_millis: u64,
+    pub(crate) max_value_len: u64,
+    pub(crate) max_requests: u64,
+    pub(crate) max_keys: u64,
+    pub(crate) max_bytes: u64,
+}
+
+impl Settings {
+    pub(crate) fn of(topology: &Topology, keyspace: &Keyspace, keep_deleted_millis: u64) -> Self {
+        let assignment = &topology.assignments[usize::from(keyspace.assignment)];
+        Self {
+            replicas: assignment.factor,
+            regions: assignment.replication.regions.clone(),
+            serial: assignment.replication.serial.clone(),
+            partition_by: keyspace.partition_by,
+            read_level: keyspace.read_level,
+            write_level: keyspace.write_level,
+            ttl_millis: keyspace.ttl_millis,
+            keep_deleted_millis,
+            max_value_len: keyspace.max_value_len,
+            max_requests: keyspace.max_requests,
+            max_keys: keyspace.max_keys,
+            max_bytes: keyspace.max_bytes,
+        }
+    }
+}

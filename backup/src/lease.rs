@@ -1,0 +1,104 @@
+//! [`Lease`]: keeps a prune from removing what unfinished work needs.
+//!
+//! Stores have no locks, so the order of steps makes this safe. Work first stores its lease, and
+//! then checks that the manifests and leases on which it builds are still there. A prune first
+//! deletes manifests, and then reads the leases. So one of the two sees the other.
+
+use std::time::Duration;
+
+use dunlin_protocol::Stamp;
+use object_store::path::Path;
+use tokio::sync::Mutex;
+use tokio::time::sleep;
+
+use crate::error::Error;
+use crate::format::seal::Sealed;
+use crate::format::{Claim, LeaseName, Name};
+use crate::store::Store;
+
+/// How often long work shows that it is alive.
+const RENEWAL: Duration = Duration::from_secs(3_600);
+
+/// A stored [`Claim`]. If it is dropped without a release, a prune removes it after a day.
+#[derive(Debug)]
+pub(crate) struct Lease {
+    store: Store,
+    name: LeaseName,
+    claim: Mutex<Claim>,
+}
+
+impl Lease {
+    /// Stores a claim. `sources` are the files that have protected its content until now.
+    pub(crate) async fn take(
+        store: &Store,
+        owner: Stamp,
+        claim: Claim,
+        sources: &[Path],
+    ) -> Result<Self, Error> {
+        let name = LeaseName(owner);
+        store.put(name, claim.encode()).await?;
+        let lease = Self {
+            store: store.clone(),
+            name,
+            claim: Mutex::new(claim),
+        };
+        for source in sources {
+            if let Err(error) = require(store, source).await {
+                lease.release().await;
+                return Err(error);
+            }
+        }
+        Ok(lease)
+    }
+
+    pub(crate) fn owner(&self) -> Stamp {
+        self.name.0
+    }
+
+    pub(crate) fn path(&self) -> Path {
+        self.name.path()
+    }
+
+    /// Fails if a prune has taken the work for abandoned.
+    pub(crate) async fn check(&self) -> Result<(), Error> {
+        require(&self.store, &self.path()).await
+    }
+
+    /// Stores the claim again, as `change` leaves it.
+    pub(crate) async fn renew(&self, change: impl FnOnce(&mut Claim)) -> Result<(), Error> {
+        let mut claim = self.claim.lock().await;
+        change(&mut claim);
+        self.check().await?;
+        self.store.put(self.name, claim.encode()).await
+    }
+
+    /// Renews the lease while `work` runs.
+    pub(crate) async fn during<T>(&self, work: impl Future<Output = T>) -> T {
+        let renewing = async {
+            loop {
+                sleep(RENEWAL).await;
+                // The next renewal may succeed, and a run checks its leases at the end.
+                let _ = self.renew(|_| ()).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            done = work => done,
+            never = renewing => never,
+        }
+    }
+
+    pub(crate) async fn release(&self) {
+        // A lease that stays only delays a prune.
+        let _ = self.store.delete(&[self.name]).await;
+    }
+}
+
+async fn require(store: &Store, path: &Path) -> Result<(), Error> {
+    match store.exists(path).await? {
+        true => Ok(()),
+        false => Err(Error::Overtaken(format!(
+            "the backup's {path} was removed meanwhile"
+        ))),
+    }
+}

@@ -1,0 +1,91 @@
+//! How fast the cluster is asked, and how often.
+
+use std::future::IntoFuture;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use dunlin_client::{Error, Status};
+use tokio::task::JoinError;
+use tokio::time::{Instant, sleep, sleep_until};
+
+/// How long a request is repeated while the cluster cannot serve it.
+pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+/// How much unused time a [`Throttle`] saves up.
+const BURST: Duration = Duration::from_millis(100);
+
+/// Bounds the bytes in a second, for all tasks together.
+#[derive(Debug)]
+pub(crate) struct Throttle {
+    /// 0 means that there is no bound.
+    bytes_per_second: u64,
+    paid_until: Mutex<Instant>,
+}
+
+impl Throttle {
+    pub(crate) fn new(bytes_per_second: u64) -> Self {
+        Self {
+            bytes_per_second,
+            paid_until: Mutex::new(Instant::now()),
+        }
+    }
+
+    /// Waits for as long as these bytes take.
+    pub(crate) async fn pay(&self, bytes: u64) {
+        if self.bytes_per_second == 0 {
+            return;
+        }
+        let cost = Duration::from_secs_f64(bytes as f64 / self.bytes_per_second as f64);
+        let now = Instant::now();
+        let until = {
+            let mut until = self
+                .paid_until
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner);
+            *until = (*until).max(now.checked_sub(BURST).unwrap_or(now)) + cost;
+            *until
+        };
+        if until > now {
+            sleep_until(until).await;
+        }
+    }
+}
+
+/// Whether the same request may succeed later.
+pub(crate) fn is_passing(status: Status) -> bool {
+    // These exit codes say that the cluster could not serve the request, or not in time.
+    matches!(status.exit_code(), 5 | 6)
+        || matches!(
+            status,
+            Status::Overloaded
+                | Status::TooManyRequests
+                | Status::ClockSkew
+                | Status::Redraw
+                | Status::OpExpired
+                | Status::MissingChunks
+                | Status::StorageFailed
+        )
+}
+
+/// Sends a request until it succeeds, fails for good, or has failed for [`PATIENCE`]. It must do no
+/// harm if it takes effect twice.
+pub(crate) async fn patiently<T, R>(mut request: impl FnMut() -> R) -> Result<T, Error>
+where
+    R: IntoFuture<Output = Result<T, Error>>,
+{
+    let (mut first_failure, mut pause) = (None, Duration::from_millis(50));
+    loop {
+        match request().await {
+            Err(error)
+                if is_passing(error.status())
+                    && first_failure.get_or_insert_with(Instant::now).elapsed() < PATIENCE => {}
+            ended => return ended,
+        }
+        sleep(pause).await;
+        pause = (2 * pause).min(Duration::from_secs(1));
+    }
+}
+
+/// Returns the result of a task, and passes its panic on.
+pub(crate) fn joined<T>(result: Result<T, JoinError>) -> T {
+    result.unwrap_or_else(|join| std::panic::resume_unwind(join.into_panic()))
+}

@@ -1,0 +1,61 @@
+//! [`Progress`]: how far the work is, and what it has to say.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// How far the work is, and what it has to say. Clones show the same work.
+#[derive(Clone, Debug, Default)]
+pub struct Progress(Arc<Mutex<(Counts, Vec<String>)>>);
+
+/// How far the work is.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub struct Counts {
+    /// The steps that are done. Only their share of all has a meaning.
+    pub done: u64,
+    /// The number of all steps.
+    pub total: u64,
+    /// The keys that were read from the cluster, or written to it.
+    pub keys: u64,
+    /// Their length with their values, or that of the files that were checked.
+    pub bytes: u64,
+}
+
+impl Progress {
+    /// Returns how far the work is.
+    pub fn counts(&self) -> Counts {
+        self.lock().0
+    }
+
+    /// Returns the sentences for the operator that were not taken yet.
+    pub fn take_notes(&self) -> Vec<String> {
+        std::mem::take(&mut self.lock().1)
+    }
+
+    pub(crate) fn begin(&self, total: u64) {
+        self.lock().0 = Counts {
+            total,
+            ..Counts::default()
+        };
+    }
+
+    pub(crate) fn step(&self, steps: u64) {
+        self.lock().0.done += steps;
+    }
+
+    pub(crate) fn count(&self, keys: u64, bytes: u64) {
+        let counts = &mut self.lock().0;
+        counts.keys += keys;
+        counts.bytes += bytes;
+    }
+
+    pub(crate) fn note(&self, note: String) {
+        let notes = &mut self.lock().1;
+        if !notes.contains(&note) {
+            notes.push(note);
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, (Counts, Vec<String>)> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

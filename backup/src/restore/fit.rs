@@ -1,0 +1,154 @@
+//! [`Fitted`]: the settings of a keyspace, as far as a cluster can give them.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use dunlin_protocol::{Level, RegionSettings, Serial, Setting};
+
+use crate::format::Settings;
+
+/// The settings that a restored keyspace gets.
+#[derive(Clone, PartialEq, Debug)]
+pub(super) struct Fitted {
+    /// Those that it has from the beginning.
+    pub(super) first: Vec<Setting>,
+    pub(super) regions: RegionSettings,
+    /// Those that it gets when it is whole, because they could stop or change the restore's writes.
+    pub(super) last: Vec<Setting>,
+    pub(super) keep_deleted: Option<Duration>,
+}
+
+/// Fits settings to a cluster that has so many nodes with data in each region. Also returns a
+/// sentence for each one that changes.
+pub(super) fn fit(
+    saved: &Settings,
+    nodes: &BTreeMap<&str, usize>,
+    is_in_place: bool,
+) -> (Fitted, Vec<String>) {
+    let mut changed = Vec::new();
+    let at_most = |replicas: u8, nodes: usize| usize::from(replicas).min(nodes).max(1) as u8;
+    let known = saved.regions.iter().filter_map(|(region, replicas)| {
+        Some((region.clone(), at_most(*replicas, *nodes.get(&**region)?)))
+    });
+    let regions: BTreeMap<_, _> = known.collect();
+    let replicas = match regions.is_empty() {
+        true => at_most(saved.replicas, nodes.values().sum()),
+        false => regions
+            .values()
+            .fold(0, |sum: u8, it| sum.saturating_add(*it)),
+    };
+    let (before, after) = (
+        rule(saved.replicas, &saved.regions),
+        rule(replicas, &regions),
+    );
+    if before != after {
+        changed.push(format!(
+            "--replicas is {after} instead of {before}, because the cluster lacks the nodes"
+        ));
+    }
+    let serial = match &saved.serial {
+        Serial::Home(home) if !regions.contains_key(home) => {
+            changed.push(format!(
+                "--serial is global instead of {home}, because that region has no replicas"
+            ));
+            Serial::Global
+        }
+        Serial::Off if is_in_place => {
+            changed.push("--serial is global instead of off, which `default` cannot be".to_owned());
+            Serial::Global
+        }
+        serial => serial.clone(),
+    };
+    let mut level = |option: &str, level: Level| {
+        if level.need(replicas.into()) <= replicas.into() {
+            return level;
+        }
+        changed.push(format!(
+            "{option} is all instead of {level}, which needs more replicas"
+        ));
+        Level::All
+    };
+    let mut first = vec![
+        Setting::ReadLevel(level("--read-level", saved.read_level)),
+        Setting::WriteLevel(level("--write-level", saved.write_level)),
+        Setting::MaxValueLen(0),
+        Setting::MaxRequests(0),
+        Setting::MaxKeys(0),
+        Setting::MaxBytes(0),
+    ];
+    match saved.partition_by {
+        Some(_) if is_in_place => {
+            changed.push("--partition-by is left out, which `default` cannot have".to_owned());
+        }
+        prefix => first.extend(prefix.map(Setting::PartitionBy)),
+    }
+    let mut settings = RegionSettings::default().serial(serial);
+    match regions.is_empty() {
+        true => first.push(Setting::Replicas(replicas)),
+        false => settings.regions = Some(regions),
+    }
+    let keep_deleted = Duration::from_millis(saved.keep_deleted_millis);
+    let fitted = Fitted {
+        first,
+        regions: settings,
+        last: vec![
+            Setting::Ttl(saved.ttl_millis),
+            Setting::MaxValueLen(saved.max_value_len),
+            Setting::MaxRequests(saved.max_requests),
+            Setting::MaxKeys(saved.max_keys),
+            Setting::MaxBytes(saved.max_bytes),
+        ],
+        keep_deleted: Some(keep_deleted).filter(|time| !time.is_zero()),
+    };
+    (fitted, changed)
+}
+
+/// Writes replicas as the option `--replicas` takes them.
+fn rule(replicas: u8, regions: &BTreeMap<String, u8>) -> String {
+    let each = regions
+        .iter()
+        .map(|(name, count)| format!("{name}={count}"));
+    match regions.is_empty() {
+        true => replicas.to_string(),
+        false => each.collect::<Vec<_>>().join(","),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replicas_home_and_levels_follow_the_nodes() {
+        let saved = Settings {
+            replicas: 5,
+            regions: [("eu".to_owned(), 3), ("us".to_owned(), 2)].into(),
+            serial: Serial::Home("eu".to_owned()),
+            partition_by: None,
+            read_level: Level::Three,
+            write_level: Level::Quorum,
+            ttl_millis: 0,
+            keep_deleted_millis: 0,
+            max_value_len: 0,
+            max_requests: 0,
+            max_keys: 0,
+            max_bytes: 0,
+        };
+        let (home, level) = ("--serial is global", "--read-level is all");
+        for (nodes, expected) in [
+            (&[("eu", 3), ("us", 9)][..], &[][..]),
+            (&[("eu", 2), ("us", 2)], &["--replicas is eu=2,us=2"]),
+            (
+                &[("us", 3), ("ap", 3)],
+                &["--replicas is us=2", home, level],
+            ),
+            (&[("ap", 4)], &["--replicas is 4", home]),
+        ] {
+            let (fitted, changed) = fit(&saved, &nodes.iter().copied().collect(), false);
+            let said = changed.iter().filter_map(|it| it.split(" instead").next());
+            assert_eq!(said.collect::<Vec<_>>(), expected);
+            let has_number = fitted.first.contains(&Setting::Replicas(4));
+            assert_eq!(has_number, fitted.regions.regions.is_none());
+        }
+    }
+}

@@ -1,0 +1,275 @@
+//! [`Load`]: writes the keys of one keyspace.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::pin::Pin;
+use std::sync::{Arc, OnceLock};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::Bytes;
+use dunlin_client::{Client, Key, Level, Write};
+use futures_util::stream::BoxStream;
+use futures_util::{StreamExt, stream};
+use tokio::io::{AsyncRead, ReadBuf};
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+use super::Planned;
+use super::journal::{self, Entry};
+use crate::error::Error;
+use crate::format::{Body, Chunk, Record, Value};
+use crate::layer::Merged;
+use crate::pace::{Throttle, joined, patiently};
+use crate::progress::Progress;
+use crate::store::Store;
+
+/// Maximum number of writes under way.
+const MOST_WRITES: usize = 256;
+/// Maximum length of their values in memory.
+const MOST_BYTES: u64 = 32 << 20;
+/// What a large value holds in memory, however long it is.
+const LARGE_BYTES: u64 = 8 << 20;
+/// A batch of records ends at this length, and so many batches are read ahead.
+const BATCH_BYTES: u64 = 256 << 10;
+const BATCHES: usize = 16;
+
+/// Writes the keys of one keyspace, partition by partition of the backup.
+#[derive(Clone)]
+pub(super) struct Load {
+    pub(super) client: Client,
+    pub(super) store: Store,
+    pub(super) progress: Progress,
+    pub(super) throttle: Arc<Throttle>,
+    /// Whether keys that have a value stay as they are.
+    pub(super) keeps_present: bool,
+}
+
+/// Values of one partition.
+type Batch = (u16, Vec<(Key, Value)>);
+
+/// The writes under way.
+#[derive(Default)]
+struct UnderWay {
+    tasks: JoinSet<Result<(u16, u64), Error>>,
+    bytes: u64,
+    /// Their number in each partition.
+    partitions: BTreeMap<u16, usize>,
+}
+
+impl Load {
+    /// The steps of progress that a keyspace has.
+    pub(super) const STEPS: u64 = 1 << 16;
+
+    /// Writes all from the partition that `entry` names, and moves that on in the journal.
+    pub(super) async fn run(
+        self,
+        planned: &Planned,
+        entry: &mut Entry,
+        checkpoint_period: Duration,
+    ) -> Result<(), Error> {
+        let (sender, mut receiver) = mpsc::channel::<Batch>(BATCHES);
+        let reading = self.read(planned, entry.next, entry.prefix.to_vec(), sender);
+        let writing = async {
+            let (load, mut under_way) = (Arc::new(self.clone()), UnderWay::default());
+            let mut checkpointed = Instant::now();
+            while let Some((partition, values)) = receiver.recv().await {
+                for (key, value) in values {
+                    let held = held_by(&key, &value);
+                    while under_way.tasks.len() >= MOST_WRITES
+                        || under_way.bytes + held > MOST_BYTES && under_way.bytes > 0
+                    {
+                        under_way.join().await?;
+                    }
+                    under_way.bytes += held;
+                    *under_way.partitions.entry(partition).or_default() += 1;
+                    let whole = if let Body::Whole(_) = value.body {
+                        held
+                    } else {
+                        0
+                    };
+                    self.throttle.pay(whole).await;
+                    let load = load.clone();
+                    under_way.tasks.spawn(async move {
+                        load.write(key, value).await.map(|()| (partition, held))
+                    });
+                }
+                let next = u32::from(under_way.lowest()?.unwrap_or(partition));
+                if next > entry.next && checkpointed.elapsed() >= checkpoint_period {
+                    entry.next = next;
+                    journal::write(&self.client, &planned.name, entry).await?;
+                    checkpointed = Instant::now();
+                }
+            }
+            while !under_way.tasks.is_empty() {
+                under_way.join().await?;
+            }
+            Ok(())
+        };
+        futures_util::future::try_join(reading, writing).await?;
+        Ok(())
+    }
+
+    async fn read(
+        &self,
+        planned: &Planned,
+        first: u32,
+        prefix: Vec<u8>,
+        sender: mpsc::Sender<Batch>,
+    ) -> Result<(), Error> {
+        let mut merged = Merged::open(&self.store, &planned.layers).await?;
+        let (partitions, mut steps) = (merged.partitions(), 0);
+        for (at, &partition) in partitions.iter().enumerate() {
+            if u32::from(partition) >= first {
+                merged.enter(partition).await?;
+                let (mut batch, mut bytes) = (Vec::new(), 0);
+                while let Some(Record { key, value }) = merged.next().await? {
+                    if let Some(value) = value.filter(|_| key.as_bytes().starts_with(&prefix)) {
+                        bytes += held_by(&key, &value) + size_of::<Record>() as u64;
+                        batch.push((key, value));
+                    }
+                    if bytes >= BATCH_BYTES {
+                        // The receiver lives as long as this future.
+                        let _ = sender.send((partition, std::mem::take(&mut batch))).await;
+                        bytes = 0;
+                    }
+                }
+                let _ = sender.send((partition, batch)).await;
+            }
+            let reached = Self::STEPS * at as u64 / partitions.len() as u64;
+            self.progress
+                .step(reached - std::mem::replace(&mut steps, reached));
+        }
+        self.progress.step(Self::STEPS - steps);
+        Ok(())
+    }
+
+    async fn write(&self, key: Key, value: Value) -> Result<(), Error> {
+        let (client, key) = (&self.client, key.to_bytes());
+        let now = || client.cluster_time().unwrap_or_default();
+        let look = || client.get(key.clone()).head_only().level(Level::Quorum);
+        if value.has_expired(now()) || self.keeps_present && patiently(look).await?.is_some() {
+            return Ok(());
+        }
+        let mut write = match &value.body {
+            Body::Whole(bytes) => client.put(key.clone(), bytes.clone()).level(Level::Quorum),
+            Body::Chunks(chunks) => Box::pin(self.upload(&key, chunks, value.len())).await?,
+        };
+        for (name, text) in &value.attributes.0 {
+            write = write.attribute(name, text);
+        }
+        let ttl = || match value.expires_at.is_some() {
+            true => value.expires_at.since(now()).max(Duration::from_millis(1)),
+            false => Duration::ZERO,
+        };
+        patiently(|| write.clone().ttl(ttl())).await?;
+        let whole = if let Body::Whole(bytes) = &value.body {
+            bytes.len()
+        } else {
+            0
+        };
+        self.progress.count(1, (key.len() + whole) as u64);
+        Ok(())
+    }
+
+    /// Uploads the chunks of a large value, and returns the write that makes it visible.
+    async fn upload(&self, key: &Bytes, chunks: &[Chunk], len: u64) -> Result<Write, Error> {
+        let failure = Arc::new(OnceLock::new());
+        let mut earlier = None;
+        let attempt = || {
+            let source = self.source(chunks.to_vec(), failure.clone());
+            let mut put = self.client.put_stream(key.clone(), source);
+            match earlier {
+                Some(upload) => put = put.resume(upload),
+                None => earlier = Some(put.upload_id()),
+            }
+            async move { Ok(put.len(len).level(Level::Quorum).upload().await?) }
+        };
+        let uploaded = patiently(attempt).await;
+        match Arc::into_inner(failure).and_then(OnceLock::into_inner) {
+            Some(failure) => Err(failure),
+            None => Ok(uploaded?),
+        }
+    }
+
+    /// Returns a reader of a large value. It leaves its error in `failure`.
+    fn source(&self, chunks: Vec<Chunk>, failure: Arc<OnceLock<Error>>) -> Source {
+        let load = self.clone();
+        let fetch = move |chunk: Chunk| {
+            let load = load.clone();
+            async move {
+                load.throttle.pay(chunk.len.into()).await;
+                let bytes = load.store.chunk(chunk.name).await?;
+                load.progress.count(0, bytes.len() as u64);
+                Ok(bytes)
+            }
+        };
+        Source {
+            chunks: stream::iter(chunks).map(fetch).buffered(2).fuse().boxed(),
+            left: Bytes::new(),
+            failure,
+        }
+    }
+}
+
+/// Returns how many bytes the write of a value holds in memory.
+fn held_by(key: &Key, value: &Value) -> u64 {
+    match &value.body {
+        Body::Whole(bytes) => (key.as_bytes().len() + bytes.len()) as u64,
+        Body::Chunks(_) => value.len().min(LARGE_BYTES),
+    }
+}
+
+impl UnderWay {
+    /// Waits for one write.
+    async fn join(&mut self) -> Result<(), Error> {
+        let task = self.tasks.join_next().await;
+        task.map_or(Ok(()), |task| joined(task).map(|it| self.end(it)))
+    }
+
+    /// Returns the lowest partition with a write that has not ended.
+    fn lowest(&mut self) -> Result<Option<u16>, Error> {
+        while let Some(task) = self.tasks.try_join_next() {
+            self.end(joined(task)?);
+        }
+        Ok(self.partitions.keys().next().copied())
+    }
+
+    fn end(&mut self, (partition, held): (u16, u64)) {
+        self.bytes -= held;
+        match self.partitions.get_mut(&partition) {
+            Some(count) if *count > 1 => *count -= 1,
+            _ => drop(self.partitions.remove(&partition)),
+        }
+    }
+}
+
+/// The bytes of a large value.
+struct Source {
+    chunks: BoxStream<'static, Result<Bytes, Error>>,
+    left: Bytes,
+    failure: Arc<OnceLock<Error>>,
+}
+
+impl AsyncRead for Source {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        if self.left.is_empty() {
+            match ready!(self.chunks.poll_next_unpin(context)) {
+                Some(Ok(chunk)) => self.left = chunk,
+                Some(Err(error)) => {
+                    let error = self.failure.get_or_init(|| error);
+                    return Poll::Ready(Err(io::Error::other(error.to_string())));
+                }
+                None => {}
+            }
+        }
+        let len = self.left.len().min(buffer.remaining());
+        buffer.put_slice(&self.left.split_to(len));
+        Poll::Ready(Ok(()))
+    }
+}

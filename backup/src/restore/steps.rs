@@ -1,0 +1,147 @@
+//! The steps of a restore that change the cluster.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use dunlin_client::{KeyspaceId, Status};
+use dunlin_protocol::Tokens;
+
+use super::load::Load;
+use super::{Planned, Restore, Start, journal};
+use crate::error::Error;
+use crate::format::{Claim, Name};
+use crate::lease::Lease;
+use crate::pace::{Throttle, patiently};
+use crate::progress::Counts;
+
+impl Restore {
+    /// Does what was planned, and returns how much it has written. The future can be dropped at any
+    /// time, and a new plan then goes on from there.
+    ///
+    /// # Errors
+    /// Fails if the backup is damaged, or if the cluster cannot take a write for a minute. A
+    /// keyspace that is not whole keeps its temporary name.
+    pub async fn run(self) -> Result<Counts, Error> {
+        let runs: BTreeSet<_> = self.keyspaces.iter().map(|it| it.run_name).collect();
+        let sources: Vec<_> = runs.iter().map(Name::path).collect();
+        let layers = self.keyspaces.iter().flat_map(|it| it.layers.clone());
+        let claim = Claim {
+            layers: layers.collect(),
+            runs: runs.into_iter().collect(),
+            ..Claim::default()
+        };
+        let (owner, work) = (self.client.draw_op_id(), Box::pin(self.restore_all()));
+        match Lease::take(&self.store, owner, claim, &sources).await {
+            Ok(lease) => {
+                let restored = lease.during(work).await;
+                // After a failure it stays, and keeps the run for the next attempt.
+                if restored.is_ok() {
+                    lease.release().await;
+                }
+                restored
+            }
+            Err(error @ Error::Store { .. }) => {
+                self.progress.note(format!(
+                    "do not prune this backup now, because the restore could not mark its run as in use: {error}"
+                ));
+                work.await
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn restore_all(&self) -> Result<Counts, Error> {
+        let open = || self.keyspaces.iter().filter(|it| it.start != Start::Done);
+        self.progress.begin(open().count() as u64 * Load::STEPS);
+        let throttle = Arc::new(Throttle::new(self.options.bytes_per_second));
+        for planned in open() {
+            Box::pin(self.restore(planned, &throttle)).await?;
+        }
+        self.restore_tokens().await?;
+        let is_own = |name: &String| self.keyspaces.iter().any(|it| it.name == *name);
+        journal::change(&self.client, |it| it.retain(|name, _| !is_own(name))).await?;
+        Ok(self.progress.counts())
+    }
+
+    async fn restore(&self, planned: &Planned, throttle: &Arc<Throttle>) -> Result<(), Error> {
+        let (client, name, fitted) = (&self.client, &planned.name, &planned.fitted);
+        if let Some(leftover) = &planned.leftover {
+            match patiently(|| client.drop_keyspace(leftover)).await {
+                Err(error) if error.status() == Status::UnknownKeyspace => {}
+                dropped => dropped?,
+            }
+        }
+        let mut entry = planned.entry.clone();
+        let holder = match planned.is_in_place {
+            true => name.clone(),
+            false => entry.temporary(name),
+        };
+        // The journal names the keyspace before it exists, so that no crash leaves it unnoticed.
+        journal::write(client, name, &entry).await?;
+        let (first, regions) = (&fitted.first, &fitted.regions);
+        match self.id_of(&holder).await? {
+            Some(_) => patiently(|| client.alter_keyspace_in(&holder, first, regions)).await?,
+            None => patiently(|| client.create_keyspace_in(&holder, first, regions)).await?,
+        }
+        let id = self.id_of(&holder).await?;
+        if id != entry.keyspace {
+            (entry.keyspace, entry.next) = (id, 0);
+            journal::write(client, name, &entry).await?;
+        }
+        let load = Load {
+            client: client.in_keyspace(&holder),
+            store: self.store.clone(),
+            progress: self.progress.clone(),
+            throttle: throttle.clone(),
+            // Applications may have begun to use it since the interruption.
+            keeps_present: planned.is_in_place && planned.start == Start::Resumed,
+        };
+        Box::pin(load.run(planned, &mut entry, self.options.checkpoint_period)).await?;
+        if id.is_none() || self.id_of(&holder).await? != id {
+            let message = format!("the keyspace `{holder}` was dropped or renamed meanwhile");
+            return Err(Error::Overtaken(message));
+        }
+        patiently(|| client.alter_keyspace(&holder, &fitted.last)).await?;
+        patiently(|| client.keep_deleted(&holder, fitted.keep_deleted)).await?;
+        if !planned.is_in_place
+            && let Err(error) = patiently(|| client.rename_keyspace(&holder, name)).await
+        {
+            // An attempt whose answer was lost may have renamed it.
+            match self.id_of(name).await? {
+                found if found == id => {}
+                Some(_) => return Err(Error::Exists(vec![name.clone()])),
+                None => return Err(error.into()),
+            }
+        }
+        entry.is_done = true;
+        Ok(journal::write(client, name, &entry).await?)
+    }
+
+    async fn id_of(&self, keyspace: &str) -> Result<Option<KeyspaceId>, Error> {
+        let topology = patiently(|| self.client.refresh_topology()).await?;
+        Ok(topology.keyspace_named(keyspace).map(|it| it.id))
+    }
+
+    async fn restore_tokens(&self) -> Result<(), Error> {
+        if self.tokens.0.is_empty() {
+            return Ok(());
+        }
+        let add = |record: Option<Bytes>| {
+            let present = record.as_deref().map(Tokens::from_bytes).transpose();
+            let added = present.and_then(|present| {
+                let mut tokens = self.tokens.clone();
+                tokens.0.extend(present.unwrap_or_default().0);
+                tokens.to_bytes()
+            });
+            let refused = |error| {
+                self.progress
+                    .note(format!("no token was restored: {error}"))
+            };
+            added.map_err(refused).ok().map(Bytes::from).or(record)
+        };
+        let system = self.client.in_keyspace("system");
+        patiently(|| system.update(Tokens::KEY, add)).await?;
+        Ok(())
+    }
+}

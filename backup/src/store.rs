@@ -1,0 +1,220 @@
+//! [`Store`]: the place that has the files of a backup.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use bytes::Bytes;
+use dunlin_protocol::Stamp;
+use futures_util::future::ready;
+use futures_util::stream::BoxStream;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use object_store::path::Path;
+use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt};
+
+use crate::error::Error;
+use crate::format::seal::{Kind, Sealed, unseal};
+use crate::format::{ChunkName, Extent, Index, Manifest, Name, Records, RunName, hash};
+
+/// Maximum number of small files that are read at the same time.
+pub(crate) const READS: usize = 16;
+/// Maximum number of files that one request deletes.
+const DELETES: usize = 1_000;
+/// How often a list or a delete is begun.
+const ATTEMPTS: u32 = 3;
+
+/// A file in a list.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Listed<N> {
+    pub(crate) name: N,
+    pub(crate) len: u64,
+    /// When it was last written, by the store's clock.
+    pub(crate) written: SystemTime,
+}
+
+/// The place that has the files of a backup. Cloning is cheap.
+#[derive(Clone, Debug)]
+pub struct Store(Arc<dyn ObjectStore>);
+
+impl Store {
+    /// Keeps a backup at the top of an object store. A file that it has confirmed must be durable,
+    /// and must show in every later list.
+    pub fn new(objects: Arc<dyn ObjectStore>) -> Self {
+        Self(objects)
+    }
+
+    pub(crate) async fn put(&self, name: impl Name, bytes: Vec<u8>) -> Result<(), Error> {
+        let path = name.path();
+        let put = self.0.put(&path, bytes.into()).await;
+        put.map(drop).map_err(|e| failed("write", &path, &e))
+    }
+
+    pub(crate) async fn exists(&self, path: &Path) -> Result<bool, Error> {
+        Ok(self.len(path).await?.is_some())
+    }
+
+    /// Returns the length of a file, or `None` if there is none.
+    pub(crate) async fn len(&self, path: &Path) -> Result<Option<u64>, Error> {
+        Ok(self.meta(path).await?.map(|meta| meta.size))
+    }
+
+    pub(crate) async fn meta(&self, path: &Path) -> Result<Option<ObjectMeta>, Error> {
+        optional(self.0.head(path).await).map_err(|e| failed("read", path, &e))
+    }
+
+    /// Deletes files. It is no error if one is gone already.
+    pub(crate) async fn delete<N: Name>(&self, names: &[N]) -> Result<(), Error> {
+        for names in names.chunks(DELETES) {
+            let attempt = || {
+                let paths: Vec<_> = names.iter().map(|name| Ok(name.path())).collect();
+                let deleted = self.0.delete_stream(stream::iter(paths).boxed());
+                deleted.map(optional).try_collect::<Vec<_>>()
+            };
+            let deleted = repeated(attempt).await;
+            deleted.map_err(|e| failed("delete in", &N::FOLDER.into(), &e))?;
+        }
+        Ok(())
+    }
+
+    /// Lists the files of a kind, in order.
+    pub(crate) async fn list<N: Name>(&self) -> Result<Vec<Listed<N>>, Error> {
+        named(|| self.0.list(Some(&N::FOLDER.into()))).await
+    }
+
+    /// Lists the files of a kind whose paths sort after `offset`.
+    pub(crate) async fn list_after<N: Name>(&self, offset: &Path) -> Result<Vec<Listed<N>>, Error> {
+        named(|| self.0.list_with_offset(Some(&N::FOLDER.into()), offset)).await
+    }
+
+    /// Lists the chunks that an owner has written, in order.
+    pub(crate) async fn chunks_of(&self, owner: Stamp) -> Result<Vec<Listed<ChunkName>>, Error> {
+        let folder = Path::from(ChunkName::FOLDER).join(owner.to_string());
+        named(|| self.0.list(Some(&folder))).await
+    }
+
+    /// Reads a sealed file. Returns `None` if there is none.
+    pub(crate) async fn read<T: Sealed>(&self, name: impl Name) -> Result<Option<T>, Error> {
+        let path = name.path();
+        let sealed = self.whole(&path, T::KIND).await?;
+        let decoded = sealed.map(|sealed| T::decode(&sealed)).transpose();
+        decoded.map_err(|flaw| flaw.of(path))
+    }
+
+    /// Reads a manifest. Returns `None` if the run has been pruned.
+    pub(crate) async fn manifest(&self, name: RunName) -> Result<Option<Manifest>, Error> {
+        match self.read::<Manifest>(name).await? {
+            Some(manifest) if manifest.name != name => {
+                Err(Error::damaged(name.path(), "has another run"))
+            }
+            found => Ok(found),
+        }
+    }
+
+    pub(crate) async fn chunk(&self, name: ChunkName) -> Result<Bytes, Error> {
+        let path = name.path();
+        let sealed = self.whole(&path, Kind::Chunk).await?;
+        let sealed = sealed.ok_or_else(|| missing(&path))?;
+        match unseal(Kind::Chunk, &sealed).map_err(|flaw| flaw.of(&path))? {
+            content if hash(&content) == name.hash => Ok(content.into()),
+            _ => Err(Error::damaged(path, "has another chunk")),
+        }
+    }
+
+    pub(crate) async fn index(&self, extent: Extent) -> Result<Index, Error> {
+        let path = extent.segment.path();
+        let sealed = self.range(&path, extent.range()).await?;
+        if hash(&sealed) != extent.hash {
+            let reason = "has an index that does not match its checksum";
+            return Err(Error::damaged(path, reason));
+        }
+        let index = Index::decode(&sealed).map_err(|flaw| flaw.of(&path))?;
+        match index.places().last().map_or(0, |(range, _)| range.end) {
+            end if end == extent.range().start => Ok(index),
+            _ => Err(Error::damaged(path, "contradicts itself")),
+        }
+    }
+
+    pub(crate) async fn block(
+        &self,
+        path: &Path,
+        range: Range<u64>,
+        expected: &[u8; 32],
+    ) -> Result<Records, Error> {
+        let frame = self.range(path, range.clone()).await?;
+        Records::open(&frame, expected, range.start).map_err(|flaw| flaw.of(path))
+    }
+
+    pub(crate) async fn range(&self, path: &Path, range: Range<u64>) -> Result<Bytes, Error> {
+        let error = match optional(self.0.get_range(path, range.clone()).await) {
+            Ok(None) => return Err(missing(path)),
+            Ok(Some(bytes)) if bytes.len() as u64 == range.end - range.start => return Ok(bytes),
+            Ok(Some(_)) => None,
+            Err(error) => Some(error),
+        };
+        // Stores have no error of its own for a range beyond the end.
+        match (self.len(path).await, error) {
+            (Ok(Some(len)), _) if len < range.end => {
+                Err(Error::damaged(path, format!("is cut off at byte {len}")))
+            }
+            (_, Some(error)) => Err(failed("read", path, &error)),
+            (_, None) => Err(Error::damaged(path, "has arrived in part")),
+        }
+    }
+
+    async fn whole(&self, path: &Path, kind: Kind) -> Result<Option<Bytes>, Error> {
+        let unreadable = |error| failed("read", path, &error);
+        let Some(found) = optional(self.0.get(path).await).map_err(unreadable)? else {
+            return Ok(None);
+        };
+        if found.meta.size > kind.max_sealed_len() {
+            return Err(Error::damaged(path, "is too long"));
+        }
+        found.bytes().await.map(Some).map_err(unreadable)
+    }
+}
+
+async fn named<N: Name>(
+    list: impl Fn() -> BoxStream<'static, object_store::Result<ObjectMeta>>,
+) -> Result<Vec<Listed<N>>, Error> {
+    let listed = |meta: ObjectMeta| {
+        ready(Ok(N::of_path(&meta.location).map(|name| Listed {
+            name,
+            len: meta.size,
+            written: meta.last_modified.into(),
+        })))
+    };
+    let files = repeated(|| list().try_filter_map(listed).try_collect::<Vec<_>>()).await;
+    let mut files = files.map_err(|error| failed("list", &N::FOLDER.into(), &error))?;
+    files.sort_unstable_by_key(|file| file.name);
+    Ok(files)
+}
+
+/// Repeats a list or a delete. The client of S3 repeats most requests by itself, but not these two
+/// if their answers break off.
+async fn repeated<T, F>(attempt: impl Fn() -> F) -> object_store::Result<T>
+where
+    F: Future<Output = object_store::Result<T>>,
+{
+    for _ in 1..ATTEMPTS {
+        match attempt().await {
+            Err(object_store::Error::Generic { .. }) => {}
+            ended => return ended,
+        }
+    }
+    attempt().await
+}
+
+fn optional<T>(result: object_store::Result<T>) -> object_store::Result<Option<T>> {
+    match result {
+        Err(object_store::Error::NotFound { .. }) => Ok(None),
+        other => other.map(Some),
+    }
+}
+
+fn failed(verb: &str, path: &Path, error: &object_store::Error) -> Error {
+    Error::store(format!("{verb} the backup's {path}"), error)
+}
+
+pub(crate) fn missing(path: &Path) -> Error {
+    Error::damaged(path, "is missing")
+}

@@ -1,0 +1,261 @@
+//! [`Target`]: a folder or a place in S3, as people name it.
+
+use std::ffi::OsStr;
+use std::fs::{self, DirBuilder, File};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fmt, io};
+
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::local::LocalFileSystem;
+use object_store::prefix::PrefixStore;
+use object_store::{BackoffConfig, ClientConfigKey, RetryConfig};
+
+use crate::error::Error;
+use crate::store::Store;
+
+/// A folder, or a place in S3.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Target(Place);
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+enum Place {
+    Folder(PathBuf),
+    S3 {
+        bucket: String,
+        prefix: object_store::path::Path,
+        asks_instance: bool,
+    },
+}
+
+impl Target {
+    /// Parses the name of a folder, or `s3://BUCKET/PREFIX`. With `asks_instance`, S3 may be used
+    /// with the credentials that the cloud gives this machine.
+    ///
+    /// # Errors
+    /// Fails for an empty name, and for any other kind of address.
+    pub fn parse(name: &OsStr, asks_instance: bool) -> Result<Self, Error> {
+        let wrong = |why: &str| {
+            let name = name.display();
+            Error::Invalid(format!(
+                "`{name}` is no folder and no s3://BUCKET/PREFIX{why}"
+            ))
+        };
+        let text = name.to_str().unwrap_or_default();
+        let Some((scheme, rest)) = text.split_once("://") else {
+            // A lost slash must not turn a bucket into a folder on this machine.
+            return match name.is_empty() || text.to_lowercase().starts_with("s3:") {
+                true => Err(wrong("")),
+                false => Ok(Self(Place::Folder(name.into()))),
+            };
+        };
+        if !scheme.eq_ignore_ascii_case("s3") {
+            return Err(wrong(": AWS_ENDPOINT_URL names the server of a bucket"));
+        }
+        let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
+        let is_part = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+        if bucket.is_empty() || !bucket.bytes().all(is_part) {
+            return Err(wrong(": a bucket has letters, digits, `-`, `_` and `.`"));
+        }
+        let prefix = object_store::path::Path::parse(prefix);
+        Ok(Self(Place::S3 {
+            bucket: bucket.to_owned(),
+            prefix: prefix.map_err(|error| wrong(&format!(": {error}")))?,
+            asks_instance,
+        }))
+    }
+
+    /// Like [`open`](Self::open), and first creates a missing folder. Only its owner can read it.
+    ///
+    /// # Errors
+    /// Fails likewise.
+    pub fn create(&self) -> Result<Store, Error> {
+        if let Place::Folder(folder) = &self.0 {
+            create_folder(folder).map_err(|e| Error::store(format!("create {self}"), &e))?;
+        }
+        self.open()
+    }
+
+    /// Returns the store, and sends nothing yet. The variables `AWS_*` say how to reach S3.
+    ///
+    /// # Errors
+    /// Fails if there is no such folder, or if S3 has no credentials.
+    pub fn open(&self) -> Result<Store, Error> {
+        let cannot = |e: &dyn std::error::Error| Error::store(format!("open {self}"), e);
+        match &self.0 {
+            Place::Folder(folder) => {
+                match fs::read_dir(folder) {
+                    Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                        return Err(Error::NoRun(format!("there is no folder {self}")));
+                    }
+                    found => found.map_err(|e| cannot(&e))?,
+                };
+                let files = LocalFileSystem::new_with_prefix(folder).map_err(|e| cannot(&e))?;
+                let files = files.with_fsync(true).with_automatic_cleanup(true);
+                Ok(Store::new(Arc::new(files)))
+            }
+            Place::S3 {
+                bucket,
+                prefix,
+                asks_instance,
+            } => {
+                let variables = std::env::vars_os();
+                let variables = variables.filter_map(|(name, value)| {
+                    Some((name.into_string().ok()?, value.into_string().ok()?))
+                });
+                let builder = s3(variables, *asks_instance)?.with_bucket_name(bucket);
+                // This fails only if the process has a provider already.
+                let _ = rustls::crypto::ring::default_provider().install_default();
+                let bucket = builder.build().map_err(|e| cannot(&e))?;
+                Ok(Store::new(Arc::new(PrefixStore::new(
+                    bucket,
+                    prefix.clone(),
+                ))))
+            }
+        }
+    }
+}
+
+/// Creates a folder, and syncs the entries that lead to it.
+fn create_folder(folder: &Path) -> io::Result<()> {
+    let folder = std::path::absolute(folder)?;
+    let missing = folder.ancestors().take_while(|it| !it.exists()).count();
+    DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(&folder)?;
+    let mut parents = folder.ancestors().skip(1).take(missing);
+    parents.try_for_each(|parent| File::open(parent)?.sync_all())
+}
+
+/// Returns the settings that these variables make.
+fn s3(
+    variables: impl Iterator<Item = (String, String)>,
+    asks_instance: bool,
+) -> Result<AmazonS3Builder, Error> {
+    let mut builder = AmazonS3Builder::new().with_retry(RetryConfig {
+        backoff: BackoffConfig {
+            max_backoff: Duration::from_secs(3),
+            ..BackoffConfig::default()
+        },
+        ..RetryConfig::default()
+    });
+    for (name, value) in variables.filter(|(name, _)| name.starts_with("AWS_")) {
+        let value = dunlin_protocol::forms::unquote(&value);
+        if let (Ok(key), false) = (name.to_ascii_lowercase().parse(), value.is_empty()) {
+            builder = builder.with_config(key, value);
+        }
+    }
+    let has = |key| builder.get_config_value(&key);
+    // Without keys, the library would ask the cloud's metadata service.
+    let keys = has(AmazonS3ConfigKey::AccessKeyId).and(has(AmazonS3ConfigKey::SecretAccessKey));
+    if keys.is_none() && !asks_instance {
+        return Err(Error::Invalid(
+            "S3 needs credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or add --instance-credentials to use the role of this machine".to_owned(),
+        ));
+    }
+    match has(AmazonS3ConfigKey::S3Endpoint).or(has(AmazonS3ConfigKey::Endpoint)) {
+        Some(endpoint) if !is_endpoint(&endpoint) => Err(Error::Invalid(format!(
+            "AWS_ENDPOINT_URL must be an address such as https://s3.example:9000, not `{endpoint}`"
+        ))),
+        Some(endpoint) if endpoint.starts_with("http://") => Ok(builder.with_config(
+            AmazonS3ConfigKey::Client(ClientConfigKey::AllowHttp),
+            "true",
+        )),
+        _ => Ok(builder),
+    }
+    .and_then(check_headers)
+}
+
+fn is_endpoint(text: &str) -> bool {
+    let has_scheme = text.starts_with("http://") || text.starts_with("https://");
+    has_scheme && text.bytes().all(|it| it.is_ascii_graphic()) && reqwest::Url::parse(text).is_ok()
+}
+
+/// Refuses what cannot be part of a request, since the library would panic when it signs one.
+fn check_headers(builder: AmazonS3Builder) -> Result<AmazonS3Builder, Error> {
+    let in_header: fn(u8) -> bool = |byte| byte.is_ascii_graphic();
+    let in_host: fn(u8) -> bool = |byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+    for (key, variable, is_part) in [
+        (
+            AmazonS3ConfigKey::AccessKeyId,
+            "AWS_ACCESS_KEY_ID",
+            in_header,
+        ),
+        (AmazonS3ConfigKey::Token, "AWS_SESSION_TOKEN", in_header),
+        (AmazonS3ConfigKey::Region, "AWS_REGION", in_host),
+    ] {
+        let value = builder.get_config_value(&key).unwrap_or_default();
+        if !value.bytes().all(is_part) {
+            let message =
+                format!("{variable} has a space, or another character that it cannot have");
+            return Err(Error::Invalid(message));
+        }
+    }
+    Ok(builder)
+}
+
+impl fmt::Display for Target {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.0 {
+            Place::Folder(folder) => folder.display().fmt(f),
+            Place::S3 { bucket, prefix, .. } => write!(f, "s3://{bucket}/{prefix}"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_is_a_folder_or_a_bucket_and_never_a_guess() {
+        let parse = |name: &str| Target::parse(name.as_ref(), false).map(|it| it.to_string());
+        for (name, shown) in [
+            ("a/b", "a/b"),
+            ("S3://b/x/y/", "s3://b/x/y"),
+            ("s3://b", "s3://b/"),
+        ] {
+            assert_eq!(parse(name).expect(name), shown);
+        }
+        for name in [
+            "",
+            "s3://",
+            "s3:/b/x",
+            "s3://a b",
+            "s3://b/x/../y",
+            "gs://b",
+        ] {
+            assert!(matches!(parse(name), Err(Error::Invalid(_))), "{name}");
+        }
+    }
+
+    /// No client is built, so nothing can be sent.
+    #[test]
+    fn s3_needs_both_keys_and_sound_variables() {
+        let check = |variables: &str| {
+            let pairs = variables.split(',').filter_map(|pair| pair.split_once('='));
+            let pairs = pairs.map(|(name, value)| (format!("AWS_{name}"), value.to_owned()));
+            s3(pairs, false).err().map(|error| error.to_string())
+        };
+        let keys = "ACCESS_KEY_ID=a,SECRET_ACCESS_KEY=b";
+        assert_eq!(check(keys), None);
+        for (variables, said) in [
+            ("", "needs credentials"),
+            ("ACCESS_KEY_ID=a", "needs credentials"),
+            ("ACCESS_KEY_ID=,SECRET_ACCESS_KEY= ", "needs credentials"),
+            (
+                &format!("{keys},ENDPOINT_URL=127.0.0.1:9"),
+                "AWS_ENDPOINT_URL",
+            ),
+            (&format!("{keys},REGION=eu west"), "AWS_REGION"),
+        ] {
+            assert!(
+                check(variables).is_some_and(|it| it.contains(said)),
+                "{variables}"
+            );
+        }
+    }
+}

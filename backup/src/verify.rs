@@ -1,0 +1,158 @@
+//! [`verify`]: reads all that runs name, and checks it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use dunlin_protocol::Stamp;
+use futures_util::{StreamExt, stream};
+
+use crate::catalog::{Catalog, manifests};
+use crate::error::{Damage, Error};
+use crate::format::{Block, ChunkName, Extent, Index, Name, Records};
+use crate::progress::Progress;
+use crate::store::{READS, Store};
+
+/// What [`verify`] has found.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub struct Verified {
+    /// The number of runs that were checked.
+    pub runs: u64,
+    /// The length of the segments and chunks that were read.
+    pub bytes: u64,
+    /// The files that are damaged or missing.
+    pub damaged: Vec<Damage>,
+    /// The runs that need such a file, the newest first.
+    pub broken_runs: Vec<Stamp>,
+    /// The newest run that needs none.
+    pub newest_sound_run: Option<Stamp>,
+}
+
+/// What is known of the files that were read. Each is read once, however many runs name it.
+struct Checker<'a> {
+    store: &'a Store,
+    progress: &'a Progress,
+    /// The damage in each layer, by its head.
+    layers: BTreeMap<Extent, Vec<Damage>>,
+    chunks: BTreeMap<ChunkName, Option<Box<Damage>>>,
+}
+
+/// Reads and decodes every byte that the `most` newest runs need.
+///
+/// # Errors
+/// Fails if the store does, or has no run. Damage is no error.
+pub async fn verify(store: &Store, most: usize, progress: &Progress) -> Result<Verified, Error> {
+    let Catalog(mut names) = Catalog::of_one_cluster(store).await?;
+    names.truncate(most);
+    progress.begin(names.len() as u64);
+    let mut checker = Checker {
+        store,
+        progress,
+        layers: BTreeMap::new(),
+        chunks: BTreeMap::new(),
+    };
+    let (mut verified, mut damaged) = (Verified::default(), BTreeSet::new());
+    let mut read = manifests(store, names);
+    while let Some((name, manifest)) = read.next().await {
+        progress.step(1);
+        let mut found = Vec::new();
+        match sort_out(manifest)? {
+            Ok(None) => continue,
+            Ok(Some(manifest)) => {
+                for layer in manifest.keyspaces.iter().flat_map(|saved| &saved.layers) {
+                    found.extend_from_slice(checker.layer(layer.head).await?);
+                }
+            }
+            Err(damage) => found.push(damage),
+        }
+        if found.is_empty() {
+            verified.newest_sound_run.get_or_insert(name.id);
+        } else if store.exists(&name.path()).await? {
+            verified.broken_runs.push(name.id);
+            damaged.extend(found);
+        } else {
+            // A prune has removed the run meanwhile, with its files.
+            continue;
+        }
+        verified.runs += 1;
+    }
+    verified.damaged = damaged.into_iter().collect();
+    verified.bytes = progress.counts().bytes;
+    Ok(verified)
+}
+
+/// Tells damage from the errors that end the check.
+fn sort_out<T>(result: Result<T, Error>) -> Result<Result<T, Damage>, Error> {
+    match result {
+        Err(Error::Damaged(damage)) => Ok(Err(damage)),
+        other => other.map(Ok),
+    }
+}
+
+impl Checker<'_> {
+    async fn layer(&mut self, head: Extent) -> Result<&[Damage], Error> {
+        if !self.layers.contains_key(&head) {
+            let (mut found, mut extents) = (Vec::new(), vec![head]);
+            while let Some(extent) = extents.pop() {
+                match sort_out(self.store.index(extent).await)? {
+                    Ok(index) => {
+                        extents.extend(index.earlier.iter().filter(|_| extent == head));
+                        found.extend(sort_out(self.segment(extent, &index).await)?.err());
+                        self.chunks(&index.chunks, &mut found).await?;
+                    }
+                    Err(damage) => found.push(damage),
+                }
+            }
+            self.layers.insert(head, found);
+        }
+        Ok(&self.layers[&head])
+    }
+
+    async fn segment(&self, extent: Extent, index: &Index) -> Result<(), Error> {
+        let (store, path) = (self.store, &extent.segment.path());
+        if store.len(path).await? > Some(extent.range().end) {
+            return Err(Error::damaged(path, "has bytes behind its end"));
+        }
+        let read = |(range, block): (_, &Block)| {
+            let hash = block.hash;
+            async move { store.block(path, range, &hash).await }
+        };
+        let mut blocks = stream::iter(index.places()).map(read).buffered(READS / 2);
+        let mut last = None;
+        for block in &index.blocks {
+            let mut records: Records = blocks.next().await.expect("each block is read")?;
+            while let Some(partition) = records.partition().map_err(|it| it.of(path))? {
+                let record = records.take().map_err(|it| it.of(path))?;
+                let is_named = |chunk| index.chunks.binary_search(chunk).is_ok();
+                let is_indexed = block.partitions.binary_search(&partition).is_ok()
+                    && record.chunks().iter().all(|chunk| is_named(&chunk.name));
+                let place = Some((partition, record.key.clone()));
+                if !is_indexed || place <= last {
+                    return Err(Error::damaged(path, "contradicts itself"));
+                }
+                last = place;
+            }
+        }
+        self.progress.count(0, extent.range().end);
+        Ok(())
+    }
+
+    async fn chunks(&mut self, names: &[ChunkName], found: &mut Vec<Damage>) -> Result<(), Error> {
+        let store = self.store;
+        let new = names.iter().filter(|name| !self.chunks.contains_key(name));
+        let read = |name| async move { (name, store.chunk(name).await.map(|it| it.len())) };
+        let mut read = stream::iter(Vec::from_iter(new.copied()))
+            .map(read)
+            .buffered(READS / 2);
+        while let Some((name, len)) = read.next().await {
+            let len = sort_out(len)?;
+            self.progress.count(0, *len.as_ref().unwrap_or(&0) as u64);
+            self.chunks.insert(name, len.err().map(Box::new));
+        }
+        found.extend(
+            names
+                .iter()
+                .filter_map(|it| self.chunks[it].as_deref().cloned()),
+        );
+        Ok(())
+    }
+}

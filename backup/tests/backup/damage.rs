@@ -1,0 +1,99 @@
+//! Damaged files are named, never restored, and replaced by a full run.
+
+use dunlin_backup::{Error, Progress, Retention, prune};
+use object_store::ObjectStoreExt;
+
+use crate::{Shelf, cluster, connect, contents, fill, fixture, noise};
+
+#[tokio::test]
+async fn any_damage_of_any_file_is_named() -> dunlin_sim::Result {
+    let shelf = fixture::load().await?;
+    assert_eq!(shelf.verify().await?.damaged, []);
+    let files = shelf.files("").await?;
+    for (at, file) in files.iter().enumerate() {
+        let sound = shelf.read(file).await?;
+        let flipped = |at: usize| {
+            let mut bytes = sound.clone();
+            bytes[at] ^= 4;
+            Some(bytes)
+        };
+        let mut cases = [0, 8, sound.len() / 3, sound.len() - 1]
+            .map(flipped)
+            .to_vec();
+        cases.extend([0, sound.len() - 1].map(|len| Some(sound[..len].to_vec())));
+        cases.push(Some([&sound[..], b"more"].concat()));
+        cases.push(Some(shelf.read(&files[(at + 1) % files.len()]).await?));
+        // A run without its manifest does not exist.
+        cases.extend((!file.as_ref().starts_with("runs")).then_some(None));
+        for (case, bytes) in cases.into_iter().enumerate() {
+            match bytes {
+                Some(bytes) => shelf.write(file, &bytes).await?,
+                None => shelf.objects.delete(file).await?,
+            }
+            let found = shelf.verify().await?;
+            let named = Vec::from_iter(found.damaged.iter().map(|it| it.file.as_str()));
+            assert_eq!(named, [file.as_ref()], "case {case}");
+            assert!(!found.broken_runs.is_empty());
+        }
+        shelf.write(file, &sound).await?;
+    }
+    Ok(())
+}
+
+#[test]
+fn damage_stops_a_restore_and_a_prune_until_a_full_run() {
+    cluster(1).run(async |net| {
+        let (client, shelf) = (connect(&net).await?, Shelf::new());
+        fill(&client, 0..9, "a").await?;
+        client.put("large", noise(2_000, 0)).await?;
+        shelf.save(&client).await?;
+        let run = shelf.save(&client).await?;
+        let chunk = shelf.files("chunks").await?.remove(0);
+        shelf.objects.delete(&chunk).await?;
+        let names_it = |error: Option<Error>| matches!(error, Some(Error::Damaged(it)) if it.file == chunk.as_ref());
+        assert!(names_it(shelf.restore_as(&client, &run, "copy").await.err()));
+        assert!(client.refresh_topology().await?.keyspace_named("copy").is_none());
+        let (mut retention, progress) = (Retention::default(), Progress::default());
+        assert!(names_it(prune(&shelf.store, &retention, &progress).await.err()));
+        assert_eq!(shelf.files("runs").await?.len(), 2);
+
+        let full = shelf.backup(&client, |it| it.is_full = true).once().await?;
+        assert_eq!(shelf.verify().await?.newest_sound_run, Some(full.id));
+        // A run also finds out by itself that it has nothing to build on.
+        let manifest = shelf.files("runs").await?.remove(2);
+        shelf.write(&manifest, b"rot").await?;
+        let healed = shelf.save(&client).await?;
+        assert!(healed.is_full);
+        // The failed restore has left its lease.
+        retention.abandoned_after = Default::default();
+        assert_eq!(prune(&shelf.store, &retention, &progress).await?.runs, 3);
+        assert_eq!(shelf.files("").await?.len(), 4, "a manifest, a segment, two chunks");
+        assert_eq!(shelf.contents(&client, &healed).await?, contents(&client, "default").await?);
+        Ok(())
+    });
+}
+
+/// The target of `fuzz/` meets what is behind the checksums, with one byte changed at a time.
+#[tokio::test]
+async fn no_mutation_makes_a_decoder_panic() -> dunlin_sim::Result {
+    let shelf = fixture::load().await?;
+    let mut decoded = 0;
+    for file in [shelf.files("runs").await?, shelf.files("data").await?].concat() {
+        dunlin_backup::fuzzing::decode(file.filename().unwrap_or_default().as_bytes());
+        let bytes = shelf.read(&file).await?;
+        let frames = (0..bytes.len()).filter(|at| bytes[*at..].starts_with(b"\x28\xb5\x2f\xfd"));
+        for start in frames {
+            let len = zstd::zstd_safe::find_frame_compressed_size(&bytes[start..]);
+            let frame = &bytes[start..start + len.map_err(|_| "it is no frame")?];
+            let content = zstd::decode_all(frame)?;
+            for at in (0..content.len()).step_by(7) {
+                let mut mutated = content.clone();
+                mutated[at] = [0, 0x7f, 0xdd, 0xff][at % 4];
+                dunlin_backup::fuzzing::decode(&mutated);
+                decoded += 1;
+            }
+        }
+    }
+    assert!(decoded > 200, "{decoded}");
+    Ok(())
+}

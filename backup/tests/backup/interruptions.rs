@@ -1,0 +1,135 @@
+//! Runs and restores that are interrupted, and go on.
+
+use dunlin_backup::{Error, Progress, RestoreOptions, Retention, Start, list, prune};
+use dunlin_sim::Net;
+
+use crate::{SECOND, Shelf, cluster, connect, contents, default_as, fill, noise};
+
+/// Drops `work` once it has handled this many keys.
+async fn interrupt<T>(net: &Net, progress: Progress, keys: u64, work: impl Future<Output = T>) {
+    let watching = async {
+        while progress.counts().keys < keys {
+            net.sleep(SECOND / 100).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        _ = Box::pin(work) => panic!("it has ended before {keys} keys"),
+        () = watching => {}
+    }
+}
+
+#[test]
+fn an_interrupted_run_does_not_exist_and_the_next_one_goes_on() {
+    cluster(1).run(async |net| {
+        let (client, shelf) = (connect(&net).await?, Shelf::new());
+        fill(&client, 0..200, "old").await?;
+        for seed in 0..8 {
+            client
+                .put(format!("large{seed}"), noise(2_000, seed))
+                .await?;
+        }
+        net.sleep(5 * SECOND).await;
+        let slow = shelf.backup(&client, |it| {
+            (it.bytes_per_second, it.checkpoint_period) = (2_000, SECOND);
+            it.segment_bytes = 300;
+        });
+        interrupt(&net, slow.progress(), 150, slow.once()).await;
+        assert_eq!(list(&shelf.store, 9).await?.count, 0);
+        let refused = shelf.plan(&client, |_| ()).await;
+        assert!(matches!(refused, Err(Error::NoRun(_))), "{refused:?}");
+
+        // The promise counts from the second beginning, also where the first had finished.
+        fill(&client, 0..10, "new").await?;
+        for key in 10..20 {
+            client.delete(format!("k{key}")).await?;
+        }
+        let run = shelf.save(&client).await?;
+        assert!((20..140).contains(&run.changes), "{run:?}");
+        assert_eq!(shelf.files("chunks").await?.len(), 16);
+        assert_eq!(
+            shelf.contents(&client, &run).await?,
+            contents(&client, "default").await?
+        );
+        Ok(())
+    });
+}
+
+#[test]
+fn an_interrupted_restore_shows_nothing_and_goes_on_with_its_own_run() {
+    cluster(1).run(async |net| {
+        let (client, shelf) = (connect(&net).await?, Shelf::new());
+        fill(&client, 0..400, "old").await?;
+        let (run, old) = (
+            shelf.save(&client).await?,
+            contents(&client, "default").await?,
+        );
+        let slowly = |options: &mut RestoreOptions| {
+            default_as(options, "copy");
+            (options.bytes_per_second, options.checkpoint_period) = (1_000, SECOND / 4);
+        };
+        // The restore of other keys leaves a keyspace, which the next one drops.
+        for (prefix, keys) in [("k1", 20), ("", 300)] {
+            let plan = shelf.plan(&client, |it| {
+                slowly(it);
+                it.prefix = prefix.into();
+            });
+            let plan = plan.await?;
+            assert_eq!(plan.keyspaces()[0].start, Start::Anew);
+            interrupt(&net, plan.progress(), keys, plan.run()).await;
+            assert!(
+                client
+                    .refresh_topology()
+                    .await?
+                    .keyspace_named("copy")
+                    .is_none()
+            );
+        }
+
+        client.put("k0", "new").await?;
+        assert_eq!(shelf.save(&client).await?.keyspaces, ["default"]);
+        let pruned = prune(&shelf.store, &Retention::default(), &Progress::default()).await?;
+        assert_eq!(pruned.runs, 0, "the restore keeps its run");
+        let plan = shelf.plan(&client, slowly).await?;
+        let planned = &plan.keyspaces()[0];
+        assert_eq!((planned.start, planned.run), (Start::Resumed, run.id));
+        let written = plan.run().await?.keys;
+        assert!(written < 200, "{written}");
+        assert_eq!(contents(&client, "copy").await?, old);
+        let topology = client.refresh_topology().await?;
+        let names = topology.keyspaces.iter().map(|it| &it.name);
+        assert_eq!(Vec::from_iter(names), ["system", "default", "copy"]);
+        Ok(())
+    });
+}
+
+#[test]
+fn an_interrupted_restore_of_default_keeps_what_was_written_since() {
+    cluster(1).run(async |net| {
+        let (client, shelf) = (connect(&net).await?, Shelf::new());
+        fill(&client, 0..30, "old").await?;
+        shelf.save(&client).await?;
+        let mut expected = contents(&client, "default").await?;
+        for deleted in client
+            .write_many(expected.keys().map(|it| client.delete(it.clone())))
+            .await
+        {
+            deleted?;
+        }
+        let plan = shelf.plan(&client, |it| it.bytes_per_second = 100).await?;
+        assert!(plan.keyspaces()[0].is_in_place);
+        interrupt(&net, plan.progress(), 10, plan.run()).await;
+        let so_far = contents(&client, "default").await?;
+        let mut missing = expected
+            .iter_mut()
+            .filter(|(key, _)| !so_far.contains_key(*key));
+        let (key, value) = missing.next().ok_or("all are there")?;
+        *value = "new".into();
+        client.put(key.clone(), value.clone()).await?;
+        shelf.plan(&client, |_| ()).await?.run().await?;
+        assert_eq!(contents(&client, "default").await?, expected);
+        let again = shelf.plan(&client, |_| ()).await;
+        assert!(matches!(again, Err(Error::Exists(_))), "{again:?}");
+        Ok(())
+    });
+}

@@ -1,0 +1,135 @@
+//! `dunlin backup create`.
+
+use dunlin_backup::{Backup, BackupOptions, Run, Target, utc};
+use dunlin_protocol::Status;
+use serde_json::{Map, Value, json};
+
+use super::{RawTarget, Task, shown};
+use crate::cli::command::{Common, duration};
+use crate::cli::context::with_client;
+use crate::cli::failure::Failure;
+use crate::cli::output::{Output, counted, done, human_bytes, say};
+
+/// Save what has changed since the last run, or everything if there is none
+///
+/// A run has every write that a quorum acknowledged before it began, with attributes, times of
+/// expiry, the keyspaces' settings and the tokens. It saves all keyspaces, or those of --keyspace,
+/// separated by commas.
+///
+/// A run exists only once it has ended. If it is interrupted, the next one goes on from there.
+#[derive(clap::Args, Debug)]
+pub(super) struct RawCreate {
+    #[command(flatten)]
+    target: RawTarget,
+    /// Make runs until Ctrl-C, so that at most 15 s are lost. After the first one, a run that fails
+    /// is reported and tried again
+    #[arg(long, short)]
+    follow: bool,
+    /// Time from one run of --follow to the next [default: 8s]
+    #[arg(long, value_name = "TIME", requires = "follow")]
+    every: Option<String>,
+    /// Read all keys, and use no file of an earlier run
+    #[arg(long)]
+    full: bool,
+    /// Read at most this much from the cluster in a second. 0 means no limit [default: 64MiB]
+    #[arg(long, value_name = "BYTES")]
+    rate: Option<u64>,
+}
+
+#[derive(Debug)]
+pub(super) struct Create {
+    options: BackupOptions,
+    follows: bool,
+}
+
+impl RawCreate {
+    pub(super) fn check(self, keyspaces: Vec<String>) -> Result<(RawTarget, Task), Failure> {
+        let mut options = BackupOptions::default();
+        (options.keyspaces, options.is_full) = (keyspaces, self.full);
+        options.bytes_per_second = self.rate.unwrap_or(options.bytes_per_second);
+        if let Some(every) = &self.every {
+            options.period = duration("--every", every)?;
+        }
+        let follows = self.follow;
+        Ok((self.target, Task::Create(Create { options, follows })))
+    }
+}
+
+pub(super) async fn run(
+    common: &Common,
+    target: &Target,
+    Create { options, follows }: Create,
+    output: &mut Output,
+) -> Result<(), Failure> {
+    let store = target.create()?;
+    with_client(common, async |client| {
+        let mut backup = Backup::new(client, &store, options);
+        let progress = backup.progress();
+        if !follows {
+            return print(
+                &shown(common, true, &progress, backup.once()).await?,
+                output,
+            );
+        }
+        let mut has_run = false;
+        loop {
+            match shown(common, !has_run, &progress, backup.next()).await {
+                Ok(run) => {
+                    has_run = true;
+                    print(&run, output)?;
+                }
+                Err(failure) if failure.facts.contains_key("interrupted") => {
+                    return if has_run { Ok(()) } else { Err(failure) };
+                }
+                Err(failure) if !has_run && !is_passing(failure.status) => return Err(failure),
+                Err(failure) => {
+                    let code = failure.status.code();
+                    say(&format!("warning: a run has failed ({code}): {failure}"));
+                    if output.is_json() {
+                        output.object(failure.to_json())?;
+                    }
+                }
+            }
+        }
+    })
+    .await
+}
+
+/// Whether the cluster could not serve a request just now.
+fn is_passing(status: Status) -> bool {
+    matches!(status.exit_code(), 5 | 6)
+}
+
+fn print(run: &Run, output: &mut Output) -> Result<(), Failure> {
+    let line = format!(
+        "run {} ended at {}: {} in {}, {} written in {:.1} s",
+        run.id,
+        utc(run.ended),
+        counted(run.changes, if run.is_full { "key" } else { "change" }),
+        counted(run.keyspaces.len() as u64, "keyspace"),
+        human_bytes(run.written_bytes),
+        run.ended.since(run.began).as_secs_f64(),
+    );
+    if !output.is_json() {
+        return output.line(line);
+    }
+    let mut object = done(&line);
+    object.extend(facts(run));
+    output.object(object)
+}
+
+pub(super) fn facts(run: &Run) -> Map<String, Value> {
+    let facts = [
+        ("run", json!(run.id.to_string())),
+        ("cluster", json!(run.cluster.to_string())),
+        ("began_at_millis", json!(run.began.0)),
+        ("ended_at_millis", json!(run.ended.0)),
+        ("full", json!(run.is_full)),
+        ("changes", json!(run.changes)),
+        ("written_bytes", json!(run.written_bytes)),
+        ("total_bytes", json!(run.total_bytes)),
+        ("keyspaces", json!(run.keyspaces)),
+    ];
+    let facts = facts.map(|(name, value)| (name.to_owned(), value));
+    facts.into_iter().collect()
+}

@@ -1,0 +1,190 @@
+//! `dunlin backup` and `dunlin restore`. They parse, call the crate `dunlin-backup`, and print.
+
+mod create;
+mod restore;
+mod upkeep;
+
+use std::ffi::OsString;
+use std::time::Duration;
+
+use dunlin_backup::{Error, Target};
+use dunlin_protocol::forms::trim;
+use tokio::time::sleep;
+
+use super::command::Common;
+use super::failure::Failure;
+use super::output::{Output, counted, human_bytes};
+use super::progress::Progress;
+
+pub(crate) use self::restore::{RawRestore, Restore, run as restore};
+
+/// Time between two looks at the progress.
+const LOOK: Duration = Duration::from_millis(200);
+
+/// Save the cluster in a folder or in S3, while it runs
+///
+/// A TARGET is a folder, or s3://BUCKET/PREFIX. S3 takes its keys from AWS_ACCESS_KEY_ID and
+/// AWS_SECRET_ACCESS_KEY, its region from AWS_REGION, and the address of any server but Amazon's
+/// from AWS_ENDPOINT_URL. `dunlin restore` brings a backup back.
+#[derive(clap::Args, Debug)]
+#[command(after_help = "\
+Examples:
+  dunlin backup create /mnt/backups/shop
+  dunlin backup create s3://backups/shop --follow
+  dunlin backup list s3://backups/shop
+  dunlin backup verify s3://backups/shop
+  dunlin backup prune s3://backups/shop --keep 1d --keep-daily 30")]
+pub(crate) struct RawBackup {
+    #[command(subcommand)]
+    task: RawTask,
+}
+
+#[derive(clap::Subcommand, Debug)]
+enum RawTask {
+    Create(create::RawCreate),
+    #[command(alias = "ls")]
+    List(upkeep::RawList),
+    Verify(upkeep::RawVerify),
+    Prune(upkeep::RawPrune),
+}
+
+#[derive(clap::Args, Debug)]
+struct RawTarget {
+    /// A folder, or s3://BUCKET/PREFIX
+    target: OsString,
+    /// Without keys in the environment, ask the cloud for the credentials of this machine, pod or
+    /// task
+    #[arg(long)]
+    instance_credentials: bool,
+}
+
+#[derive(Debug)]
+pub(crate) struct Backup {
+    target: Target,
+    task: Task,
+}
+
+#[derive(Debug)]
+enum Task {
+    Create(create::Create),
+    /// Lists this many runs.
+    List(usize),
+    /// Checks this many runs.
+    Verify(usize),
+    Prune(dunlin_backup::Retention),
+}
+
+impl Backup {
+    /// `keyspaces` is the text of `--keyspace`.
+    pub(crate) fn new(raw: RawBackup, keyspaces: Option<String>) -> Result<Self, Failure> {
+        let (target, task) = match raw.task {
+            RawTask::Create(raw) => raw.check(names(keyspaces)?)?,
+            RawTask::List(raw) => raw.check(),
+            RawTask::Verify(raw) => raw.check()?,
+            RawTask::Prune(raw) => raw.check()?,
+        };
+        let target = target.try_into()?;
+        Ok(Self { target, task })
+    }
+
+    /// Whether the command reads a cluster, and not only the target.
+    pub(crate) fn is_client(&self) -> bool {
+        matches!(self.task, Task::Create(_))
+    }
+}
+
+impl TryFrom<RawTarget> for Target {
+    type Error = Failure;
+
+    fn try_from(raw: RawTarget) -> Result<Self, Failure> {
+        Ok(Self::parse(&raw.target, raw.instance_credentials)?)
+    }
+}
+
+/// Splits the text of `--keyspace` at its commas.
+fn names(keyspaces: Option<String>) -> Result<Vec<String>, Failure> {
+    let names = keyspaces.iter().flat_map(|text| text.split(','));
+    let names: Vec<_> = names.map(|name| trim(name).to_owned()).collect();
+    match names.iter().any(String::is_empty) {
+        true => Err(Failure::usage(
+            "--keyspace contains an empty name: separate the names by single commas",
+        )),
+        false => Ok(names),
+    }
+}
+
+pub(crate) async fn run(
+    common: &Common,
+    Backup { target, task }: Backup,
+    output: &mut Output,
+) -> Result<(), Failure> {
+    match task {
+        Task::Create(task) => Box::pin(create::run(common, &target, task, output)).await,
+        Task::List(most) => upkeep::list(&target, most, output).await,
+        Task::Verify(most) => upkeep::verify(common, &target, most, output).await,
+        Task::Prune(retention) => upkeep::prune(common, &target, &retention, output).await,
+    }
+}
+
+/// Runs `work` until it ends, or until Ctrl-C. Shows how far it is, and prints its notes.
+async fn shown<T>(
+    common: &Common,
+    has_bar: bool,
+    progress: &dunlin_backup::Progress,
+    work: impl Future<Output = Result<T, Error>>,
+) -> Result<T, Failure> {
+    let bar = Progress::percent(common.json || !has_bar);
+    let show = || {
+        for note in progress.take_notes() {
+            bar.note(&format!("note: {note}"));
+        }
+        let counts = progress.counts();
+        let remark = match (counts.keys, counts.bytes) {
+            (0, 0) => String::new(),
+            (0, bytes) => human_bytes(bytes),
+            (keys, bytes) => format!("{}, {}", counted(keys, "key"), human_bytes(bytes)),
+        };
+        bar.set(counts.done, counts.total.max(1), remark);
+    };
+    let showing = async {
+        loop {
+            show();
+            sleep(LOOK).await;
+        }
+    };
+    let interrupted = async {
+        // The shell handles Ctrl-C by itself.
+        if common.at_prompt || tokio::signal::ctrl_c().await.is_err() {
+            std::future::pending::<()>().await;
+        }
+    };
+    let ended = tokio::select! {
+        biased;
+        () = interrupted => Err(Failure::local(
+            "interrupted, which does no harm. Run the same command again to go on",
+        )
+        .fact("interrupted", true)),
+        ended = Box::pin(work) => ended.map_err(Failure::from),
+        never = showing => never,
+    };
+    show();
+    bar.finish();
+    ended
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        let failure = Self::new(error.status(), error.to_string());
+        match error {
+            Error::Cluster(error) => error.into(),
+            Error::Damaged(damage) => failure.fact("file", damage.file).advice(
+                "`dunlin backup verify` names the runs that are sound, and `dunlin backup create --full` makes one that needs no old file",
+            ),
+            Error::Exists(names) => failure.fact("keyspaces", names).advice(
+                "Restore a keyspace beside it with `--keyspace NAME --as OTHER`. `default` can be restored while it has no keys",
+            ),
+            Error::Overtaken(_) => failure.advice("Run the same command again"),
+            _ => failure,
+        }
+    }
+}

@@ -1,0 +1,186 @@
+//! `dunlin restore`.
+
+use std::ffi::OsString;
+use std::io::IsTerminal;
+use std::os::unix::ffi::OsStringExt;
+
+use dunlin_backup::{Planned, RestoreOptions, Start, Target, utc};
+use dunlin_membership::abridge;
+use dunlin_protocol::forms::trim;
+use serde_json::{Value, json};
+
+use super::{RawTarget, names, shown};
+use crate::cli::command::Common;
+use crate::cli::context::with_client;
+use crate::cli::failure::Failure;
+use crate::cli::output::{Output, counted, human_bytes, say};
+use crate::cli::question::ask;
+
+/// Bring keyspaces back from a backup, into the same cluster or another one of any size
+///
+/// It restores all keyspaces, or those of --keyspace, separated by commas. It says first what it
+/// will do, and overwrites nothing: a keyspace must not exist, except for an empty `default`. Any
+/// other one gets its name only when it is whole. Values get new versions.
+///
+/// If it is interrupted, run it again to go on. It needs a certificate that may do everything.
+#[derive(clap::Args, Debug)]
+#[command(
+    // This takes the place of the common `--at`, which names a node.
+    arg = clap::Arg::new("at").long("at-node").hide(true),
+    after_help = "\
+Examples:
+  dunlin restore s3://backups/shop          Everything, into a new cluster
+  dunlin restore ./saved --keyspace orders --as orders-before --at 10m
+  dunlin restore ./saved --keyspace default --as users --prefix user:"
+)]
+pub(crate) struct RawRestore {
+    #[command(flatten)]
+    target: RawTarget,
+    /// Give the keyspace of --keyspace this name
+    #[arg(long = "as", value_name = "NAME")]
+    new_name: Option<String>,
+    /// Use the last run that had ended by then: a time with its zone such as 2026-12-26T14:05Z, an
+    /// age such as 10m, or the id of a run [default: that of an interrupted restore, or the newest]
+    #[arg(long = "at", value_name = "TIME")]
+    moment: Option<String>,
+    /// Restore only the keys that begin with this
+    #[arg(long, value_name = "TEXT")]
+    prefix: Option<OsString>,
+    /// Write at most this much in a second [default: no limit]
+    #[arg(long, value_name = "BYTES")]
+    rate: Option<u64>,
+    /// Only say what would be done
+    #[arg(long)]
+    dry_run: bool,
+    /// Do not ask. Required if stdin is no terminal
+    #[arg(long, short)]
+    yes: bool,
+}
+
+#[derive(Debug)]
+pub(crate) struct Restore {
+    source: Target,
+    options: RestoreOptions,
+    is_dry_run: bool,
+    yes: bool,
+}
+
+impl Restore {
+    /// `keyspaces` is the text of `--keyspace`.
+    pub(crate) fn new(raw: RawRestore, keyspaces: Option<String>) -> Result<Self, Failure> {
+        let mut options = RestoreOptions::default();
+        options.keyspaces = names(keyspaces)?;
+        options.new_name = raw.new_name.map(|name| trim(&name).to_owned());
+        let at = raw.moment.map(|text| text.parse()).transpose();
+        options.at = at.map_err(|error| Failure::usage(format!("--at {error}")))?;
+        options.prefix = raw.prefix.unwrap_or_default().into_vec().into();
+        options.bytes_per_second = raw.rate.unwrap_or_default();
+        Ok(Self {
+            source: raw.target.try_into()?,
+            options,
+            is_dry_run: raw.dry_run,
+            yes: raw.yes,
+        })
+    }
+}
+
+pub(crate) async fn run(
+    common: &Common,
+    task: Restore,
+    output: &mut Output,
+) -> Result<(), Failure> {
+    let store = task.source.open()?;
+    with_client(common, async |client| {
+        let planning = dunlin_backup::Restore::plan(client, &store, task.options.clone());
+        let restore = Box::pin(planning).await?;
+        describe(&restore, &task.options.prefix);
+        let count = counted(restore.keyspaces().len() as u64, "keyspace");
+        output.add(
+            "keyspaces",
+            restore.keyspaces().iter().map(object).collect(),
+        );
+        output.add("tokens", restore.tokens().collect());
+        if task.is_dry_run {
+            let line = format!("would restore {count}");
+            return output.result(&line, [("dry_run", true.into())]);
+        }
+        if !task.yes && !std::io::stdin().is_terminal() {
+            let message =
+                "the command asks before it restores, and there is no terminal: add --yes";
+            return Err(Failure::usage(message));
+        }
+        if !task.yes && !ask("Go on? [y/N] ")? {
+            return Err(Failure::local("nothing was changed"));
+        }
+        let written = shown(common, true, &restore.progress(), restore.run()).await?;
+        let (keys, bytes) = (counted(written.keys, "key"), human_bytes(written.bytes));
+        let facts = [
+            ("keys", written.keys.into()),
+            ("bytes", written.bytes.into()),
+            ("dry_run", false.into()),
+        ];
+        output.result(
+            &format!("restored {count}: wrote {keys} and {bytes}"),
+            facts,
+        )
+    })
+    .await
+}
+
+/// Says what the restore will do.
+fn describe(restore: &dunlin_backup::Restore, prefix: &[u8]) {
+    for planned in restore.keyspaces() {
+        let (source, name) = (&planned.source, &planned.name);
+        let what = match prefix {
+            [] => format!("`{source}`"),
+            _ => format!(
+                "the keys of `{source}` that begin with `{}`",
+                String::from_utf8_lossy(prefix)
+            ),
+        };
+        let how = match planned.start {
+            Start::Done => {
+                say(&format!(
+                    "`{name}` is restored already, from run {}",
+                    planned.run
+                ));
+                continue;
+            }
+            Start::Resumed => "Goes on restoring",
+            _ => "Restores",
+        };
+        say(&format!(
+            "{how} {what} as `{name}`, from run {}, which ended at {} and has {} of it",
+            planned.run,
+            utc(planned.ended),
+            human_bytes(planned.bytes)
+        ));
+        if planned.is_in_place {
+            say(
+                "  `default` cannot be replaced, so its keys show one by one: keep applications away until the end",
+            );
+        }
+        for change in &planned.changed_settings {
+            say(&format!("  {change}"));
+        }
+    }
+    if restore.tokens().next().is_some() {
+        let names = abridge(restore.tokens().map(str::to_owned));
+        say(&format!("Restores the tokens {names}"));
+    }
+    for note in restore.progress().take_notes() {
+        say(&format!("note: {note}"));
+    }
+}
+
+fn object(planned: &Planned) -> Value {
+    json!({
+        "keyspace": planned.name,
+        "source": planned.source,
+        "run": planned.run.to_string(),
+        "began_at_millis": planned.began.0,
+        "ended_at_millis": planned.ended.0,
+        "resumed": planned.start != Start::Anew,
+        "changed_settings": planned.changed_settings,
+    })
+}

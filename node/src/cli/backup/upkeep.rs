@@ -1,0 +1,219 @@
+//! `dunlin backup list`, `verify` and `prune`, which need no cluster.
+
+use dunlin_backup::{Damage, Progress, Retention, Run, Target, utc};
+use dunlin_membership::abridge;
+use dunlin_protocol::Status;
+use serde_json::{Value, json};
+
+use super::create::facts;
+use super::{RawTarget, Task, shown};
+use crate::cli::command::{Common, duration};
+use crate::cli::failure::Failure;
+use crate::cli::output::{Output, counted, done, human_bytes, say};
+
+/// List the newest runs
+///
+/// CHANGES and WRITTEN are what a run has added. TOTAL is the size of all that it needs, with large
+/// values at their full length.
+#[derive(clap::Args, Debug)]
+pub(super) struct RawList {
+    #[command(flatten)]
+    target: RawTarget,
+    /// Number of runs to show
+    #[arg(long, value_name = "COUNT", default_value = "20")]
+    last: usize,
+    /// Show all runs
+    #[arg(long, conflicts_with = "last")]
+    all: bool,
+}
+
+/// Read everything that the runs need, and name the files that are damaged or missing
+///
+/// The exit code is 8 if there are any.
+#[derive(clap::Args, Debug)]
+pub(super) struct RawVerify {
+    #[command(flatten)]
+    target: RawTarget,
+    /// Check only so many of the newest runs [default: all]
+    #[arg(long, value_name = "COUNT")]
+    last: Option<usize>,
+}
+
+/// Remove old runs, and the files that no other run needs
+///
+/// A run stays if any option keeps it, and the newest one always does. Times count back from the
+/// newest run. Backups and restores may go on meanwhile.
+#[derive(clap::Args, Debug)]
+#[command(group = clap::ArgGroup::new("rule").required(true).multiple(true))]
+pub(super) struct RawPrune {
+    #[command(flatten)]
+    target: RawTarget,
+    /// Keep all runs of this time, such as 12h or 7d
+    #[arg(long, value_name = "TIME", group = "rule")]
+    keep: Option<String>,
+    /// Keep so many of the newest runs
+    #[arg(long, value_name = "COUNT", group = "rule")]
+    keep_last: Option<usize>,
+    /// Keep the last run of each of so many hours
+    #[arg(long, value_name = "COUNT", group = "rule")]
+    keep_hourly: Option<usize>,
+    /// Keep the last run of each of so many days, in UTC
+    #[arg(long, value_name = "COUNT", group = "rule")]
+    keep_daily: Option<usize>,
+    /// Only say how much would be removed
+    #[arg(long)]
+    dry_run: bool,
+}
+
+impl RawList {
+    pub(super) fn check(self) -> (RawTarget, Task) {
+        let most = if self.all { usize::MAX } else { self.last };
+        (self.target, Task::List(most))
+    }
+}
+
+impl RawVerify {
+    pub(super) fn check(self) -> Result<(RawTarget, Task), Failure> {
+        match self.last {
+            Some(0) => Err(Failure::usage("--last must be at least 1")),
+            last => Ok((self.target, Task::Verify(last.unwrap_or(usize::MAX)))),
+        }
+    }
+}
+
+impl RawPrune {
+    pub(super) fn check(self) -> Result<(RawTarget, Task), Failure> {
+        let mut retention = Retention::default();
+        if let Some(time) = &self.keep {
+            retention.within = duration("--keep", time)?;
+        }
+        retention.last = self.keep_last.unwrap_or_default();
+        retention.hourly = self.keep_hourly.unwrap_or_default();
+        retention.daily = self.keep_daily.unwrap_or_default();
+        retention.is_dry_run = self.dry_run;
+        Ok((self.target, Task::Prune(retention)))
+    }
+}
+
+pub(super) async fn list(target: &Target, most: usize, output: &mut Output) -> Result<(), Failure> {
+    let listing = dunlin_backup::list(&target.open()?, most).await?;
+    let line = match listing.oldest {
+        None => format!("there is no finished backup in {target}"),
+        Some(oldest) => {
+            let count = counted(listing.count, "run");
+            format!("{count}, of which the oldest ended at {}", utc(oldest))
+        }
+    };
+    for damage in &listing.damaged {
+        say(&format!("warning: {damage}"));
+    }
+    if output.is_json() {
+        let mut object = done(&line);
+        let runs = listing.runs.iter().map(|run| Value::Object(facts(run)));
+        object.insert("count".to_owned(), listing.count.into());
+        object.insert("runs".to_owned(), runs.collect());
+        object.insert("damaged".to_owned(), files(&listing.damaged));
+        return output.object(object);
+    }
+    let row = |run: &Run| {
+        [
+            run.id.to_string(),
+            utc(run.ended),
+            format!("{:.1} s", run.ended.since(run.began).as_secs_f64()),
+            if run.is_full { "full" } else { "changes" }.to_owned(),
+            run.changes.to_string(),
+            human_bytes(run.written_bytes),
+            human_bytes(run.total_bytes),
+            abridge(run.keyspaces.iter().cloned()),
+        ]
+    };
+    let head = [
+        "RUN",
+        "ENDED",
+        "TOOK",
+        "KIND",
+        "CHANGES",
+        "WRITTEN",
+        "TOTAL",
+        "KEYSPACES",
+    ];
+    if !listing.runs.is_empty() {
+        output.table(head, &listing.runs.iter().map(row).collect::<Vec<_>>())?;
+    }
+    output.line(line)
+}
+
+fn files(damaged: &[Damage]) -> Value {
+    let object = |it: &Damage| json!({"file": it.file, "reason": it.reason});
+    damaged.iter().map(object).collect()
+}
+
+pub(super) async fn verify(
+    common: &Common,
+    target: &Target,
+    most: usize,
+    output: &mut Output,
+) -> Result<(), Failure> {
+    let (store, progress) = (target.open()?, Progress::default());
+    let checking = dunlin_backup::verify(&store, most, &progress);
+    let found = shown(common, true, &progress, checking).await?;
+    let (runs, sound) = (counted(found.runs, "run"), found.newest_sound_run);
+    let broken = found.broken_runs.iter().map(ToString::to_string);
+    let facts = [
+        ("runs", json!(found.runs)),
+        ("bytes", json!(found.bytes)),
+        ("damaged", files(&found.damaged)),
+        ("broken_runs", broken.collect()),
+        ("newest_sound_run", json!(sound.map(|id| id.to_string()))),
+    ];
+    if found.damaged.is_empty() {
+        let line = format!("no damage in {runs} and {}", human_bytes(found.bytes));
+        return output.result(&line, facts);
+    }
+    if !output.is_json() {
+        let mut damaged = found.damaged.iter();
+        damaged.try_for_each(|damage| output.line(damage.to_string()))?;
+    }
+    let message = format!(
+        "damage in {} breaks {} of {runs}",
+        counted(found.damaged.len() as u64, "file"),
+        found.broken_runs.len()
+    );
+    let sound = sound.map(|id| format!("The newest sound run is {id}. "));
+    let failure = Failure::new(Status::Corruption, message).advice(&format!(
+        "{}`dunlin backup create --full` makes a run that needs no old file",
+        sound.unwrap_or_default()
+    ));
+    let add = |failure: Failure, (name, value)| failure.fact(name, value);
+    Err(facts.into_iter().fold(failure, add))
+}
+
+pub(super) async fn prune(
+    common: &Common,
+    target: &Target,
+    retention: &Retention,
+    output: &mut Output,
+) -> Result<(), Failure> {
+    let (store, progress) = (target.open()?, Progress::default());
+    let pruning = dunlin_backup::prune(&store, retention, &progress);
+    let pruned = shown(common, true, &progress, pruning).await?;
+    let (removed, kept) = match retention.is_dry_run {
+        true => ("would remove", "keep"),
+        false => ("removed", "kept"),
+    };
+    let line = format!(
+        "{removed} {} and {} of {}, and {kept} {}",
+        counted(pruned.runs, "run"),
+        counted(pruned.files, "file"),
+        human_bytes(pruned.bytes),
+        counted(pruned.kept_runs, "run"),
+    );
+    let facts = [
+        ("runs", pruned.runs.into()),
+        ("files", pruned.files.into()),
+        ("bytes", pruned.bytes.into()),
+        ("kept_runs", pruned.kept_runs.into()),
+        ("dry_run", retention.is_dry_run.into()),
+    ];
+    output.result(&line, facts)
+}

@@ -1,0 +1,64 @@
+//! What `dunlin status` says of backups.
+
+use std::time::Duration;
+
+use dunlin_client::{Client, Keyspace, Level, Millis, Topology};
+use dunlin_membership::abridge;
+use dunlin_protocol::system::Backups;
+use serde_json::{Map, Value};
+
+use super::behind;
+use crate::cli::failure::Failure;
+use crate::cli::output::Output;
+
+/// How long the read may take, beside four round trips. It must not hold up the state of a cluster
+/// that is in trouble.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How old the last backup of each keyspace is.
+pub(super) struct Ages {
+    backups: Backups,
+    now: Millis,
+}
+
+impl Ages {
+    /// Asks any replica. No backup is known without an answer, or without the right to ask.
+    pub(super) async fn ask(client: &Client, timeout: Duration) -> Self {
+        let timeout = timeout.min(ANSWER_TIMEOUT + client.distance() * 4);
+        let read = client.in_keyspace("system").get(Backups::KEY);
+        let found = read.level(Level::One).timeout(timeout).await.ok().flatten();
+        Self {
+            backups: found.map_or_else(Backups::default, |it| Backups::from_bytes(&it.value)),
+            now: client.cluster_time().unwrap_or_default(),
+        }
+    }
+
+    fn millis(&self, keyspace: &Keyspace) -> Option<u64> {
+        let last = self.backups.0.get(&keyspace.id)?;
+        Some(self.now.0.saturating_sub(last.began.0))
+    }
+
+    /// Names the keyspaces without a backup first, and then the oldest. Prints nothing if none has
+    /// one.
+    pub(super) fn print(&self, topology: &Topology, output: &mut Output) -> Result<(), Failure> {
+        let all = topology.live_keyspaces().filter(|it| it.name != "system");
+        let mut all: Vec<_> = all.map(|it| (&it.name, self.millis(it))).collect();
+        if all.iter().all(|(_, age)| age.is_none()) {
+            return Ok(());
+        }
+        all.sort_by_key(|(_, age)| age.map(std::cmp::Reverse));
+        let each = all.iter().map(|(name, age)| match age {
+            Some(_) => format!("{name} {}", behind(*age)),
+            None => format!("{name} never"),
+        });
+        output.line(format!("last backup: {}", abridge(each)))
+    }
+
+    /// Adds a field to the keyspaces in the object of `dunlin status --json`.
+    pub(super) fn add_fields(&self, topology: &Topology, object: &mut Map<String, Value>) {
+        let shown = object.get_mut("keyspaces").and_then(Value::as_array_mut);
+        for (shown, keyspace) in shown.into_iter().flatten().zip(topology.live_keyspaces()) {
+            shown["backup_age_millis"] = self.millis(keyspace).into();
+        }
+    }
+}

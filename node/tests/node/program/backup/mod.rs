@@ -1,0 +1,168 @@
+//! Follows the runbooks of docs/backup.md, with an S3 server that fails, stalls and pages.
+
+mod garage;
+mod proxy;
+
+use std::fs;
+use std::io::{BufRead, BufReader, Write};
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use rustix::process::{Signal, kill_process};
+use serde_json::Value;
+
+use self::garage::Garage;
+use self::proxy::Proxy;
+use super::metrics::scrape;
+use super::{Home, Ran, bytes, pid};
+use crate::hosts::guide::blocks;
+
+/// Runs scripts with no other environment than that of the test.
+struct Operator<'a> {
+    home: &'a Home,
+    /// The address of S3. Without it, a folder takes its place.
+    endpoint: Option<String>,
+}
+
+impl Operator<'_> {
+    fn command(&self, script: &str) -> Command {
+        let programs = Path::new(env!("CARGO_BIN_EXE_dunlin")).parent();
+        let mut command = self.home.command("bash");
+        command
+            .env_clear()
+            .env(
+                "PATH",
+                format!("{}:/usr/bin:/bin", programs.expect("a folder").display()),
+            )
+            .envs(["HOME", "XDG_RUNTIME_DIR"].map(|name| (name, self.home.path(""))))
+            .args(["-euo", "pipefail", "-c"]);
+        match &self.endpoint {
+            Some(endpoint) => command.arg(script).envs([
+                ("AWS_ENDPOINT_URL", endpoint.as_str()),
+                ("AWS_ACCESS_KEY_ID", Garage::KEY_ID),
+                ("AWS_SECRET_ACCESS_KEY", Garage::SECRET),
+                ("AWS_REGION", "garage"),
+                ("AWS_TIMEOUT", "1s"),
+            ]),
+            None => command.arg(script.replace("s3://", "")),
+        };
+        command
+    }
+
+    #[track_caller]
+    fn run(&self, script: &str, code: i32) -> Ran {
+        Ran::from(self.command(script).output().expect("it runs")).expect(code)
+    }
+
+    /// Returns the keys of a keyspace with their values and attributes.
+    fn export(&self, keyspace: &str) -> Vec<[Value; 3]> {
+        let ran = self.run(&format!("dunlin export --keyspace {keyspace} | sort"), 0);
+        let row = |line| {
+            let mut row: Value = serde_json::from_str(line).expect("it is JSON");
+            ["key", "value", "attributes"].map(|field| row[field].take())
+        };
+        ran.text().lines().map(row).collect()
+    }
+}
+
+#[test]
+fn the_runbooks_undo_a_delete_and_bring_a_lost_cluster_back_on_fewer_nodes() {
+    let home = Home::new();
+    let garage = Garage::start(&home.path("garage"), "backups");
+    let proxy = garage.as_ref().map(|garage| Proxy::start(garage.address));
+    if garage.is_none() {
+        // The harness would hide what `eprintln!` prints.
+        let line = "SKIPPED: S3, because Garage is not installed. The runbooks use a folder\n";
+        std::io::stderr()
+            .write_all(line.as_bytes())
+            .expect("it is read");
+    }
+    let endpoint = proxy.as_ref().map(|it| format!("http://{}", it.address));
+    let operator = Operator {
+        home: &home,
+        endpoint,
+    };
+    let dev = home.dev(3);
+    let film = bytes((2 << 20) + 5, 1);
+    fs::write(home.path("film"), &film).expect("it is written");
+    operator.run(
+        "for n in 1 2 3; do dunlin put user:$n name$n --attr n=$n; done
+        dunlin keyspace create films --max-keys 5
+        dunlin put --keyspace films film --file film
+        dunlin token create shop --write default",
+        0,
+    );
+    let users = operator.export("default");
+
+    let mut following =
+        operator.command("exec dunlin backup create s3://backups/shop -f --every 1s");
+    let mut following = Stopped(following.stdout(Stdio::piped()).spawn().expect("it starts"));
+    let mut runs = BufReader::new(following.0.stdout.take().expect("piped")).lines();
+    let mut next_run = || runs.next().expect("a run").expect("it is text");
+    let first = next_run();
+    let ended = first.split(' ').nth(4).and_then(|it| it.strip_suffix(':'));
+    let deleted = "dunlin delete --prefix user: --yes; dunlin put later 1";
+    operator.run(deleted, 0);
+    let undoing = blocks("docs/backup.md", "Runbook: undo a wrong delete").concat();
+    operator.run(
+        &undoing.replace("2026-12-26T14:05Z", ended.expect("a time")),
+        0,
+    );
+    let all = operator.export("default");
+    assert_eq!((users.len(), &all[1..]), (3, &users[..]));
+    let status = operator.run("dunlin status", 0);
+    assert!(
+        status.text().contains("\nlast backup: "),
+        "{}",
+        status.text()
+    );
+    let metric = "dunlin_backup_follows{node=\"1\",keyspace=\"films\"} 1";
+    assert!(scrape(&home, 0).contains(metric));
+
+    // This run goes on beside those of `--follow`, and has all writes so far.
+    let last = operator
+        .run("dunlin backup create s3://backups/shop --json", 0)
+        .json();
+    assert_eq!(last["full"], false);
+    kill_process(pid(following.0.id()), Signal::INT).expect("it ran");
+    assert!(following.0.wait().expect("it ends").success());
+    let pruned = operator.run(
+        "dunlin backup prune s3://backups/shop --keep-last 1 --json",
+        0,
+    );
+    assert!(pruned.json()["runs"].as_u64() > Some(0));
+    let taken = operator.run("dunlin restore s3://backups/shop --yes", 4);
+    assert!(taken.err.contains("`default`, `films`"), "{}", taken.err);
+    dev.stop();
+
+    let dev = home.dev_in("new", 1);
+    let unasked = operator.run("dunlin restore s3://backups/shop", 2).err;
+    assert!(unasked.contains("--replicas is 1 instead of 3") && unasked.contains("--yes"));
+    let foreign = operator.run("dunlin backup create s3://backups/shop", 1);
+    assert!(foreign.err.contains("another cluster"), "{}", foreign.err);
+    operator.run(
+        &blocks("docs/backup.md", "Runbook: a lost cluster").concat(),
+        0,
+    );
+    assert_eq!(operator.export("default"), all);
+    operator.run(
+        "dunlin get --keyspace films film --out copy; cmp film copy",
+        0,
+    );
+    assert!(operator.run("dunlin token list", 0).text().contains("shop"));
+    dev.stop();
+    if let Some(proxy) = proxy {
+        proxy.assert_each_trouble_was_met();
+    }
+}
+
+/// A process that ends with the test.
+struct Stopped(std::process::Child);
+
+impl Drop for Stopped {
+    fn drop(&mut self) {
+        // It may have ended already.
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
