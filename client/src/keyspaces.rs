@@ -145,7 +145,8 @@ impl Client {
     }
 
     /// Lets a keyspace remember its deleted keys for at least this long, instead of three hours.
-    /// A [watch](Self::watch) or a backup that has paused for longer may have to list all keys anew.
+    /// A [watch](Self::watch) or a backup that has paused for longer may have to list all keys
+    /// anew.
     ///
     /// # Errors
     /// Fails with `UNKNOWN_KEYSPACE` if there is no keyspace of this name.

@@ -229,8 +229,8 @@ impl Watch {
     }
 
     /// Returns the place behind the last event, for [`WatchRequest::resume`]. Resume with the token
-    /// of the last event that you have acted on: an older one may leave a key at a state that it has
-    /// stepped back to.
+    /// of the last event that you have acted on: an older one may leave a key at a state that it
+    /// has stepped back to.
     pub fn token(&self) -> ChangeToken {
         let (feed, mut token) = (&self.feed, self.feed.empty_token());
         let mark = feed.holders.common(&feed.groups);

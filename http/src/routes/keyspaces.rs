@@ -11,6 +11,7 @@ use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
 use dunlin_client::{KeyPrefix, KeyspaceStatus, Level, RegionSettings, Serial, Setting};
 use dunlin_protocol::forms::field;
+use dunlin_protocol::forms::parse_duration_or_zero;
 use dunlin_protocol::{Right, Rights, parse_ttl};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -70,6 +71,10 @@ pub(super) struct Settings {
     /// default.
     #[serde(default, deserialize_with = "field::size::<_, u64, _>")]
     max_bytes: Option<u64>,
+    /// Deleted keys are remembered for this time, such as `2d`. A watch or backup that pauses for
+    /// longer has to list all keys anew. `0` is the default, and means three hours.
+    #[serde(default, deserialize_with = "field::text")]
+    keep_deleted: Option<String>,
 }
 
 /// The number of replicas in a region.
@@ -111,6 +116,8 @@ struct Keyspace {
     max_keys: u64,
     /// Quota for the length of all keys and values. 0 means that there is none.
     max_bytes: u64,
+    /// Milliseconds for which deleted keys are remembered. 0 means the usual three hours.
+    keep_deleted_millis: u64,
     /// Number of keys with a value. One that has expired counts until it is replaced. `null` if a
     /// living node has not answered.
     keys: Option<u64>,
@@ -119,6 +126,12 @@ struct Keyspace {
 }
 
 impl Settings {
+    fn keep_deleted(&self) -> Result<Option<Duration>, Problem> {
+        let kept = self.keep_deleted.as_deref().map(parse_duration_or_zero);
+        let wrong = |error| Problem::invalid(format!("`keep_deleted` {error}"));
+        kept.transpose().map_err(wrong)
+    }
+
     fn check(self) -> Result<(Vec<Setting>, RegionSettings), Problem> {
         let level = |name: &str, text: Option<String>| {
             let parsed = text.map(|text| text.parse::<Level>()).transpose();
@@ -174,6 +187,7 @@ impl From<KeyspaceStatus> for Keyspace {
             max_requests: keyspace.max_requests,
             max_keys: keyspace.max_keys,
             max_bytes: keyspace.max_bytes,
+            keep_deleted_millis: status.keep_deleted.unwrap_or_default().as_millis() as u64,
             keys: status.size.map(|size| size.keys),
             bytes: status.size.map(|size| size.bytes),
         }
@@ -250,12 +264,12 @@ pub(super) async fn create(
         false => parse(&receive_json(&app, &budget, &head.headers, body, SETTINGS_LEN).await?)?,
     };
     let client = app.link.client()?;
-    let (settings, regional) = settings.check()?;
-    change_within(
-        limit,
-        client.create_keyspace_in(&name, &settings, &regional),
-    )
-    .await??;
+    let (kept, (settings, regional)) = (settings.keep_deleted()?, settings.check()?);
+    let create = client.create_keyspace_in(&name, &settings, &regional);
+    change_within(limit, create).await??;
+    if kept.is_some() {
+        change_within(limit, client.keep_deleted(&name, kept)).await??;
+    }
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
@@ -294,12 +308,16 @@ pub(super) async fn alter(
     let (head, body) = request.into_parts();
     let limit = check_change(&app, &head)?;
     let body = receive_json(&app, &budget, &head.headers, body, SETTINGS_LEN).await?;
-    let (settings, regional) = parse::<Settings>(&body)?.check()?;
-    if !settings.iter().all(Setting::is_own) || !regional.is_empty() {
+    let settings = parse::<Settings>(&body)?;
+    let (kept, (settings, regional)) = (settings.keep_deleted()?, settings.check()?);
+    if !settings.iter().all(Setting::is_own) || !regional.is_empty() || kept.is_some() {
         rights.check("*", Right::Admin)?;
     }
     let client = app.link.client()?;
     change_within(limit, client.alter_keyspace_in(&name, &settings, &regional)).await??;
+    if kept.is_some() {
+        change_within(limit, client.keep_deleted(&name, kept)).await??;
+    }
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 

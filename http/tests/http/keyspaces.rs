@@ -10,7 +10,8 @@ const JSON: (&str, &str) = ("Content-Type", "application/json");
 fn keyspaces_come_and_go() {
     let setup = Setup::new();
     let mut http = setup.connect();
-    let settings = json!({"replicas": 1, "write_level": "one"}).to_string();
+    let settings = json!({"replicas": 1, "write_level": "one", "keep_deleted": "1d"});
+    let settings = settings.to_string();
     for _ in 0..2 {
         http.send("PUT", "/v1/keyspaces/logs", &[JSON], settings.as_bytes())
             .expect(204);
@@ -28,7 +29,7 @@ fn keyspaces_come_and_go() {
         "keyspace": "logs", "replicas": 1, "read_level": "quorum", "write_level": "one",
         "ttl_millis": 0, "max_value_bytes": 0, "max_requests": 0, "max_keys": 0, "max_bytes": 0,
         "keys": 1, "bytes": 2, "partition_by": null, "partition_depth": null,
-        "regions": {}, "serial": "global"
+        "regions": {}, "serial": "global", "keep_deleted_millis": 86_400_000
     });
     assert_eq!(keyspaces[2], expected);
 

@@ -5,10 +5,11 @@ use std::io::{self, IsTerminal};
 use std::time::Duration;
 
 use dunlin_client::{Client, KeyPrefix, KeyspaceStatus, Level, RegionSettings, Serial, Setting};
+use dunlin_protocol::forms::parse_duration_or_zero;
 use dunlin_protocol::{NodeList, Status};
 use serde_json::{Value, json};
 
-use super::command::{Common, duration, ttl};
+use super::command::{Common, ttl};
 use super::context::with_client;
 use super::failure::Failure;
 use super::output::{Output, counted, done, human_bytes, say};
@@ -222,14 +223,12 @@ impl TryFrom<RawSettings> for Settings {
             size("--max-bytes", raw.max_bytes)?.map(Setting::MaxBytes),
         ];
         let plain = settings.into_iter().flatten().collect();
-        let keep_deleted = raw.keep_deleted.map(|text| match text.trim() {
-            "0" => Ok(Duration::ZERO),
-            text => duration("--keep-deleted", text),
-        });
+        let kept = raw.keep_deleted.as_deref().map(parse_duration_or_zero);
+        let wrong = |error| Failure::usage(format!("--keep-deleted {error}"));
         Ok(Self {
             plain,
             regional,
-            keep_deleted: keep_deleted.transpose()?,
+            keep_deleted: kept.transpose().map_err(wrong)?,
         })
     }
 }

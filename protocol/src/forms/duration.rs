@@ -21,6 +21,14 @@ pub fn parse_ttl(text: &str) -> Result<Duration, ParseDurationError> {
     }
 }
 
+/// Like [`parse_duration`], but takes `0`, too.
+pub fn parse_duration_or_zero(text: &str) -> Result<Duration, ParseDurationError> {
+    match unquote(text) == "0" || sum(text) == Ok(Duration::ZERO) {
+        true => Ok(Duration::ZERO),
+        false => parse_duration(text),
+    }
+}
+
 /// Parses a time of at least a millisecond, and rounds it up to whole milliseconds.
 pub fn parse_duration(text: &str) -> Result<Duration, ParseDurationError> {
     let checked = sum(text).and_then(|time| match time.as_millis() {

@@ -17,8 +17,8 @@ pub(super) fn rounding(grace: Duration) -> Duration {
     (grace / 32).min(Duration::from_secs(600))
 }
 
-/// For each keyspace, a time that no `stored_at` of a collected record exceeds. The changes since an
-/// earlier cut may lack deletions.
+/// For each keyspace, a time that no `stored_at` of a collected record exceeds. The changes since
+/// an earlier cut may lack deletions.
 ///
 /// Only threads that may wait for the disk use it.
 #[derive(Default)]

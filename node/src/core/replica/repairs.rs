@@ -10,6 +10,9 @@ use super::carry_out::{Stop, lost, other_number};
 use super::dropped::rounding;
 use super::{Answered, Asker, Replica, Work, refuse};
 
+/// Tombstones that stay for longer than this stay for ever, and sums of times do not overflow.
+const LONGEST_KEPT: Duration = Duration::from_secs(1 << 40);
+
 impl Replica {
     /// Notes the monotonic time, and whether a majority confirms the physical one. The node calls
     /// it with every input.
@@ -30,7 +33,7 @@ impl Replica {
     pub(crate) fn times_in(&self, keyspace: KeyspaceId, placement: &Placement) -> Times {
         let kept = placement.extension().map(|it| &it.keep_deleted);
         let kept = kept.and_then(|all| all.get(&keyspace)).copied();
-        let kept = Duration::from_millis(kept.unwrap_or(0));
+        let kept = Duration::from_millis(kept.unwrap_or(0)).min(LONGEST_KEPT);
         let grace = self.times.grace.max(kept + 2 * rounding(kept));
         Times {
             grace,

@@ -61,6 +61,17 @@ fn keyspaces_are_created_altered_listed_and_dropped() {
     assert!(refused.err.contains("KEYSPACE_FULL"), "{}", refused.err);
     home.dunlin("delete a --keyspace logs").expect(0);
 
+    home.dunlin("keyspace alter logs --keep-deleted 48h")
+        .expect(0);
+    home.dunlin("keyspace rename logs old").expect(0);
+    let shown = home.dunlin("keyspace show old").expect(0);
+    assert!(
+        shown.text().contains("keep deleted  2d"),
+        "{}",
+        shown.text()
+    );
+    home.dunlin("keyspace rename old logs").expect(0);
+
     let refused = home.dunlin("keyspace drop logs").expect(2);
     assert!(refused.err.contains("--yes"), "{}", refused.err);
     home.dunlin("keyspace drop logs --yes").expect(0);

@@ -232,7 +232,8 @@ impl Node {
         }
     }
 
-    /// Returns the partitions for which the reader's cut is none of this replica. `now` is a new one.
+    /// Returns the partitions for which the reader's cut is none of this replica. `now` is a new
+    /// one.
     fn unknown(&self, poll: &Poll, outlook: &Outlook, now: Cut) -> PartitionSet {
         let (topology, mut unknown) = (self.gossip.placement().topology(), PartitionSet::default());
         for (set, since) in &poll.sets {
