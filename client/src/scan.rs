@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dunlin_protocol::Consistency;
 use dunlin_protocol::message::{ClientRequest, ReplyBody, ScanCursor, ScanPage, ScanRequest};
-use dunlin_protocol::{KeyspaceId, Level, Stamp, Status};
+use dunlin_protocol::{KeyspaceId, Level, Stamp, Status, Topology};
 use futures_core::Stream;
 use tokio::time::Instant;
 
@@ -349,6 +349,7 @@ impl Pages {
 
     async fn fetch_once(&mut self, deadline: Instant) -> Result<ScanPage, Error> {
         let core = &self.client.core;
+        let epoch = core.topology().epoch;
         if !self.known {
             let name = self.client.keyspace();
             self.request.keyspace = core.keyspace(name, time_until(deadline)).await?;
@@ -374,7 +375,18 @@ impl Pages {
             None => ClientRequest::Scan(request),
         };
         let reply = core.ask_page(&request, nodes, timeout).await;
+        let is_renamed = match &reply {
+            Ok(reply) if self.request.cursor.is_none() && reply.epoch > epoch => {
+                let newer = core.refresh(epoch, time_until(deadline)).await;
+                let named = |it: &Topology| Some(it.keyspace_named(self.client.keyspace())?.id);
+                newer.is_ok_and(|it| named(&it) != Some(self.request.keyspace))
+            }
+            _ => false,
+        };
         let page = match reply.map(|reply| reply.body) {
+            Ok(ReplyBody::Page(_)) if is_renamed => {
+                Err(Error::refused(Status::UnknownKeyspace, "it was renamed"))
+            }
             Ok(ReplyBody::Page(page)) => Ok(page),
             Ok(ReplyBody::Outcome(outcome)) => Err(Error::of(outcome)),
             Ok(_) => Err(Error::refused(Status::BadFrame, "the answer is not a page")),

@@ -89,6 +89,12 @@ impl PartitionSet {
         Self { words }
     }
 
+    /// Its highest partition.
+    pub fn last(&self) -> Option<PartitionId> {
+        let bit = self.words.last()?.ilog2() as usize;
+        Some(PartitionId((64 * (self.words.len() - 1) + bit) as u16))
+    }
+
     /// Its partitions, in their order.
     pub fn iter(&self) -> impl Iterator<Item = PartitionId> + use<'_> {
         ones(self.words.iter().copied()).map(|number| PartitionId(number as u16))
@@ -192,6 +198,7 @@ mod tests {
     fn it_is_a_set() {
         for a in samples() {
             assert!(set(&a).iter().map(|it| it.0).eq(a.iter().copied()));
+            assert_eq!(set(&a).last(), a.last().copied().map(PartitionId));
             let mut rest = set(&a);
             assert_eq!(rest.take_before(PartitionId(64)), set(a.range(..64)));
             assert_eq!(rest, set(a.range(64..)));

@@ -70,6 +70,7 @@ pub(super) struct Feed {
     page: Option<(NodeId, Option<ScanCursor>)>,
     /// The node whose answer was taken last.
     turn: NodeId,
+    has_had_page: bool,
     timer: Pin<Box<Sleep>>,
     /// Why a request has failed last.
     pub(super) trouble: Option<Error>,
@@ -89,6 +90,7 @@ impl Feed {
             flights: BTreeMap::new(),
             page: None,
             turn: NodeId(0),
+            has_had_page: false,
             timer: Box::pin(sleep_until(Instant::now())),
             trouble: None,
         };
@@ -134,11 +136,16 @@ impl Feed {
 
     /// Lets the reader have nothing of some partitions.
     pub(super) fn forget(&mut self, partitions: &PartitionSet) {
-        for group in &mut self.groups {
-            group.partitions.take(partitions);
+        for at in 0..self.groups.len() {
+            let group = &mut self.groups[at];
+            let mut anew = Group::new(
+                group.partitions.take(partitions),
+                Origin::Start,
+                Instant::now(),
+            );
+            anew.is_begun = group.is_begun;
+            self.groups.push(anew);
         }
-        let group = Group::new(partitions.clone(), Origin::Start, Instant::now());
-        self.groups.push(group);
         self.tidy();
     }
 
@@ -192,7 +199,7 @@ impl Feed {
         }
         let (members, near) = self.core.members_to_follow(&self.holders.topology);
         // A watch begins in all partitions at once, and a pass ends the one that it has begun.
-        let is_first = |it: &Group| it.origin == Origin::Now || is_pass && it.after.is_some();
+        let is_first = |it: &Group| it.origin == Origin::Now || is_pass && it.is_begun;
         let has_first = self.groups.iter().any(is_first);
         let (mut chosen, mut wake_at) = (BTreeMap::<NodeId, Vec<usize>>::new(), None);
         for at in 0..self.groups.len() {
@@ -272,6 +279,14 @@ impl Feed {
         match self.flights.get(&node) {
             // They get their turn when its answer is there.
             Some(flight) if !flight.waits => return,
+            // Asking again for what it has refused must not end the wait of the others.
+            Some(_)
+                if chosen
+                    .iter()
+                    .all(|at| self.groups[*at].failures.contains_key(&node)) =>
+            {
+                return;
+            }
             Some(_) => {
                 for (at, group) in self.groups.iter_mut().enumerate() {
                     chosen.extend(group.asked_of.take_if(|it| *it == node).map(|_| at));
@@ -304,7 +319,13 @@ impl Feed {
             }
         }
         // The first answer comes at once, and shows that the watch is allowed.
-        let mut waits = self.mode == Mode::Watch && self.turn != NodeId(0);
+        let is_beginning = self.mode == Mode::Watch && !self.has_had_page;
+        let mut waits = self.mode == Mode::Watch && !is_beginning;
+        // Nodes that are only slow get more time at their second turn.
+        let has_others = chosen.iter().all(|at| {
+            let group = &groups[*at];
+            (is_beginning || group.origin == Origin::Now) && group.failures.is_empty()
+        });
         for at in chosen {
             let group = &mut groups[at];
             waits &= group.pass.is_none() && group.followed() == Some(node);
@@ -319,7 +340,7 @@ impl Feed {
             let millis = now.saturating_duration_since(since).as_millis() as u64;
             asked.fresh_millis = Some(millis - millis.div_ceil(64));
         }
-        let answer = Box::pin(self.core.clone().poll_feed(node, asked));
+        let answer = Box::pin(self.core.clone().poll_feed(node, asked, has_others));
         self.flights.insert(node, Flight { waits, answer });
     }
 
@@ -414,7 +435,7 @@ impl Feed {
             }
             group.begin_page(&vouched);
         }
-        self.page = Some((node, page.next));
+        (self.page, self.has_had_page) = (Some((node, page.next)), true);
         Got::Page(page.entries)
     }
 
@@ -434,7 +455,9 @@ impl Feed {
         if let Some(ScanCursor { partition, after }) = next {
             ended = ended.take_before(partition);
             let begun = PartitionSet::from_iter(after.is_some().then_some(partition));
-            self.change(node, &begun, |it| it.after.clone_from(&after));
+            self.change(node, &begun, |it| {
+                (it.after, it.is_begun) = (after.clone(), true)
+            });
         }
         self.change(node, &ended, Group::end_pass);
         if self.mode != Mode::Watch {

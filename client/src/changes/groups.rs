@@ -40,6 +40,8 @@ pub(super) struct Group {
     pub(super) pass: Option<Vouched>,
     /// The last key that these pages had of its only partition.
     pub(super) after: Option<Key>,
+    /// Whether that partition has had pages, also from before a reset.
+    pub(super) is_begun: bool,
     /// The node that it is asked of at the moment.
     pub(super) asked_of: Option<NodeId>,
     /// It is not asked for before this time.
@@ -50,7 +52,7 @@ pub(super) struct Group {
 }
 
 /// A replica has not answered for a group.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, PartialEq, Debug)]
 pub(super) struct Failure {
     /// It is not asked before this time.
     pub(super) until: Instant,
@@ -65,6 +67,7 @@ impl Group {
             fresh: None,
             pass: None,
             after: None,
+            is_begun: false,
             asked_of: None,
             paused_until: now,
             well_at: now,
@@ -130,18 +133,16 @@ impl Group {
     pub(super) fn end_pass(&mut self) {
         if let Some((mark, fresh)) = self.pass.take() {
             (self.origin, self.fresh, self.after) = (Origin::Mark(mark), fresh, None);
+            self.is_begun = false;
         }
     }
 
     /// Takes the partitions of another group if that is as far, and neither is under way.
     pub(super) fn absorb(&mut self, other: &Self) -> bool {
-        let is_idle = |it: &Self| it.asked_of.is_none() && it.after.is_none();
+        let is_idle = |it: &Self| it.asked_of.is_none() && !it.is_begun;
         let is_alike = self.origin == other.origin && self.pass == other.pass;
-        if !(is_idle(self) && is_idle(other) && is_alike) {
-            return false;
-        }
-        if !self.failures.keys().eq(other.failures.keys()) {
-            // A replica may fail for some partitions only.
+        // A replica may fail for some partitions only.
+        if !(is_idle(self) && is_idle(other) && is_alike && self.failures == other.failures) {
             return false;
         }
         self.partitions.insert_all(&other.partitions);

@@ -150,24 +150,13 @@ impl WatchRequest {
         if self.is_exact || !prefix.is_empty() {
             Key::new(prefix.to_vec())?;
         }
-        let (core, name) = (&self.client.core, self.client.keyspace());
-        let (deadline, epoch) = (end_of(core.timeout()), core.topology().epoch);
-        match self.begin_in(prefix.clone(), deadline).await {
-            // There may be a new keyspace of the same name.
-            Err(error) if error.status() == Status::UnknownKeyspace => {
-                let newer = core.refresh(epoch, core.timeout()).await?;
-                newer.keyspace_named(name).ok_or(error)?;
-                self.begin_in(prefix, deadline).await
-            }
-            begun => begun,
-        }
-    }
-
-    async fn begin_in(&self, prefix: Bytes, deadline: Instant) -> Result<Watch, Error> {
         let (client, mut asked) = (self.client.clone(), AskFeed::default());
         let core = &client.core;
-        asked.keyspace = core.keyspace(client.keyspace(), core.timeout()).await?;
-        let topology = core.topology();
+        asked.keyspace = core.keyspace_now(client.keyspace(), core.timeout()).await?;
+        let (topology, deadline) = (
+            core.topology(),
+            end_of(core.timeout() + 8 * core.distance()),
+        );
         let only = match self.is_exact {
             true => Some(topology.partition_of(asked.keyspace, &prefix)),
             false => topology.partition_of_all(asked.keyspace, &prefix),

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_protocol::message::{AskFeed, ClientRequest, FeedReply, ReplyBody};
-use dunlin_protocol::{Epoch, NodeId, Status, Topology};
+use dunlin_protocol::{Epoch, KeyspaceId, NodeId, Status, Topology};
 use tokio::time::Instant;
 
 use super::Core;
@@ -34,16 +34,34 @@ impl Core {
         (members.iter().map(|it| it.id).collect(), near)
     }
 
-    /// Asks a node for changes. Returns its answer, and a time that is not after it was sent.
+    /// Returns the keyspace that has a name now. A reader stays with it for long, so the topology
+    /// that this client has is not enough.
+    pub(crate) async fn keyspace_now(
+        &self,
+        name: &str,
+        limit: Duration,
+    ) -> Result<KeyspaceId, Error> {
+        self.refresh(self.topology().epoch, limit).await?;
+        self.keyspace(name, limit).await
+    }
+
+    /// Asks a node for changes. A reader that `has_others` to ask does not wait for long. Returns
+    /// its answer, and a time that is not after it was sent.
     pub(crate) async fn poll_feed(
         self: Arc<Self>,
         node: NodeId,
         asked: AskFeed,
+        has_others: bool,
     ) -> Result<(FeedReply, Instant), Miss> {
         let wait = Duration::from_millis(asked.wait_millis.into());
-        let limit = wait + self.timeout() + 8 * self.distance();
+        let near = match has_others {
+            true => Self::attempt_timeout(self.timeout(), 3),
+            false => self.timeout(),
+        };
+        let limit = wait + near + 8 * self.distance();
         let polled = tokio::time::timeout(limit, self.poll_once(node, asked)).await;
         polled.unwrap_or_else(|_| {
+            self.session().unanswered(node, self.ticks.now());
             let why = format!("node {node} has not answered in time");
             Err(self.lost(Error::refused(Status::ReadTimeout, why), false))
         })

@@ -182,16 +182,19 @@ impl Draft {
             operation.wants_current = wants_current;
             operation.wants_receipt = self.receipt.is_some();
             let terms = self.terms(&operation);
+            let epoch = core.topology().epoch;
             let ended = core.operate(operation, terms, self.timeout).await;
             if ended.outcome.status != Status::UnknownKeyspace || !is_named {
                 break ended;
             }
-            // There may be a new keyspace of the same name.
+            // Another keyspace may have the name now, or the same one again.
             let Ok(topology) = self.client.refresh_topology().await else {
                 break ended;
             };
             match topology.keyspace_named(self.client.keyspace()) {
-                Some(newer) if newer.id > keyspace => keyspace = newer.id,
+                Some(named) if named.id != keyspace || topology.epoch > epoch => {
+                    keyspace = named.id
+                }
                 _ => break ended,
             }
         };

@@ -108,6 +108,15 @@ impl Lives {
         self.unkept = Unkept::Life;
     }
 
+    /// Knows of no life, and is to be stored even so. A missing file then says that somebody has
+    /// deleted it.
+    pub(crate) fn unstored() -> Self {
+        Self {
+            unkept: Unkept::Life,
+            ..Self::default()
+        }
+    }
+
     /// Encodes what is known if it has to be stored now.
     pub(crate) fn take_unkept(&mut self, now: Tick) -> Option<Bytes> {
         let is_due = match self.unkept {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::Topology;
-use crate::id::KeyspaceId;
+use crate::id::{Epoch, KeyspaceId};
 use crate::version::Version;
 
 /// What versions after the first add to a [`Topology`], which programs build with literals and
@@ -25,6 +25,10 @@ pub struct Extension {
     /// The keyspaces whose tombstones stay for readers of changes, and for how many milliseconds.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub keep_deleted: BTreeMap<KeyspaceId, u64>,
+    /// The keyspaces that were renamed, and in which epoch last. A client that has an older
+    /// topology means another keyspace, or none.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub renamed: BTreeMap<KeyspaceId, Epoch>,
 }
 
 /// A whole topology.
@@ -68,6 +72,7 @@ impl Extension {
             version,
             clients: BTreeMap::new(),
             keep_deleted: BTreeMap::new(),
+            renamed: BTreeMap::new(),
         }
     }
 
@@ -85,8 +90,8 @@ impl Extension {
 
     /// Checks that nothing in it is newer than its version.
     pub fn validate(&self) -> Result<(), NeedsFinish> {
-        if !self.keep_deleted.is_empty() {
-            self.require(Version::FEED, "keeping deleted keys")?;
+        if !self.keep_deleted.is_empty() || !self.renamed.is_empty() {
+            self.require(Version::FEED, "an edit of a keyspace")?;
         }
         let mut needed = self.clients.values();
         needed.try_for_each(|needed| self.require(*needed, "a rule of a keyspace"))
@@ -103,6 +108,7 @@ impl Extension {
         let mut extension = self.clone();
         let exists = |id: &KeyspaceId| topology.keyspace(*id).is_some();
         extension.clients.retain(|id, _| exists(id));
+        extension.renamed.retain(|id, _| exists(id));
         extension.keep_deleted.retain(|id, _| exists(id));
         Extended {
             topology,

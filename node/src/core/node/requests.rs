@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use dunlin_protocol::Terms;
 use dunlin_protocol::message::{
     ClientReply, ClientRequest, PeerReply, PeerReplyBody, PeerRequest, RepairRequest, ReplyBody,
 };
 use dunlin_protocol::register::RegisterRequest;
+use dunlin_protocol::{Action, Terms};
 use dunlin_protocol::{
     Change, Epoch, KeyspaceId, NodeId, Now, Operation, Outcome, Rights, Status, Version,
 };
@@ -177,6 +177,7 @@ impl Node {
                 .gossip
                 .founding()
                 .filter(|_| request != ClientRequest::Status)
+                .or_else(|| self.old_name(&request))
                 .or_else(|| self.missing_right(rights, &request))
                 .or_else(|| self.unknown_rules(version, &request)),
         };
@@ -278,6 +279,24 @@ impl Node {
                 }
             }
         }
+    }
+
+    /// Returns the refusal of an operation whose client has yet to hear that its keyspace was
+    /// renamed. One that may have been applied there has to be finished there.
+    fn old_name(&self, request: &ClientRequest) -> Option<(Status, String)> {
+        let (ClientRequest::Operate(operation) | ClientRequest::OperateAt(operation, _)) = request
+        else {
+            return None;
+        };
+        let extension = self.gossip.placement().extension()?;
+        let renamed = extension.renamed.get(&operation.keyspace.owner())?;
+        let is_new = match operation.action {
+            Action::Read { .. } => !operation.keyspace.is_chunks(),
+            Action::Write { .. } => !operation.tried,
+            Action::Outcome => false,
+        };
+        (is_new && (Epoch(1)..*renamed).contains(&operation.epoch))
+            .then(|| (Status::UnknownKeyspace, "it was renamed".to_owned()))
     }
 
     /// Returns the refusal of a request for which the client lacks the right.

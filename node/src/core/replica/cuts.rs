@@ -25,7 +25,8 @@ pub(super) struct Cuts {
     floor: Millis,
     /// The durable mark of the hybrid clock. No cut lies above it.
     reserve: Millis,
-    /// The `stored_at` of this life's first cut.
+    /// The time of this life's first cut. Those of a directory that a copy has replaced are
+    /// earlier, too.
     first: Option<Millis>,
     /// The epoch for which `shared` holds.
     epoch: Option<Epoch>,
@@ -72,7 +73,7 @@ impl Cuts {
             "a restart begins above every cut"
         );
         let stored_at = Millis(self.floor.0 - 1);
-        self.first.get_or_insert(stored_at);
+        self.first.get_or_insert(stored_at.max(wall));
         stored_at
     }
 

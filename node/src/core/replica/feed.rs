@@ -31,7 +31,7 @@ pub(crate) struct FeedWork {
     pub(crate) resume: Option<ScanCursor>,
     pub(crate) keys_only: bool,
     pub(crate) limit_bytes: usize,
-    /// The time of the cut that goes with the page.
+    /// The cluster's time.
     pub(crate) now: Millis,
 }
 
@@ -113,10 +113,11 @@ impl Reading<'_> {
             ..ScanRange::all(stored, partition, partition)
         };
         let (mut found, mut last) = (Vec::new(), Vec::new());
-        let (limit_bytes, left) = (
+        let (limit_bytes, allowed) = (
             work.limit_bytes.clamp(1, PAGE_BYTES),
             MOST_SKIPPED - *skipped,
         );
+        let mut left = allowed;
         let visit = &mut |visited: &Visited<'_>| {
             if read.bytes >= limit_bytes || *skipped >= MOST_SKIPPED {
                 return false;
@@ -138,7 +139,7 @@ impl Reading<'_> {
         let listed = match since {
             Some(cut) => {
                 let since = (Position::new(cut.position), cut.stored_at);
-                engine.changes_within(range, since, usize::MAX, left, visit)
+                engine.changes_counting(range, since, usize::MAX, &mut left, visit)
             }
             None => engine
                 .scan_with(range, usize::MAX, visit)
@@ -147,6 +148,7 @@ impl Reading<'_> {
                     false => Listed::Stopped,
                 }),
         };
+        *skipped += allowed - left;
         let last = match listed.map_err(|error| self.unread(&error))? {
             Listed::Ended => None,
             Listed::Paused { after, .. } => Some(after),

@@ -178,6 +178,10 @@ impl Reading<'_> {
             if entry.register.record.is_some() && matches!(survey, Survey::Collectable { .. }) {
                 latest = latest.max(entry.register.stored_at);
             }
+            if survey == Survey::Absent {
+                // A reader may have the key from a replica that is about to drop it.
+                latest = latest.max(asked.started_at.min(wall).minus(times.grace));
+            }
             Ok(survey)
         };
         let surveys = asked.keys.iter().take(PAGE_KEYS).map(survey);

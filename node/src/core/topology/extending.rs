@@ -42,7 +42,11 @@ pub(super) fn edit(
     let topology = &present.topology;
     match edit {
         KeyspaceEdit::Rename(name) => {
-            rename_keyspace(topology, keyspace, name).map(|next| extend(present, next, None))
+            let mut next = extend(present, rename_keyspace(topology, keyspace, name)?, None);
+            if let Some(next) = &mut next {
+                next.extension.renamed.insert(keyspace, next.topology.epoch);
+            }
+            Ok(next)
         }
         KeyspaceEdit::KeepDeleted(millis)
             if topology.live_keyspaces().any(|k| k.id == keyspace) =>

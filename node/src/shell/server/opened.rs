@@ -61,7 +61,8 @@ impl Opened {
         if !is_founder && identity.is_none() {
             return Err(ServeError::NoMember(node));
         }
-        let lives = load_lives(&**disk)?;
+        let is_founded = identity.is_some_and(|identity| identity.cluster.is_some());
+        let lives = load_lives(&**disk, is_founded && format > Identity::FIRST_FORMAT)?;
         if let Some(why) = lives.refusal() {
             return Err(ServeError::Disowned {
                 node,
@@ -141,8 +142,7 @@ impl Opened {
             });
         }
         // A node whose cluster is not founded has stored nothing, and may start again.
-        let has_founded =
-            recovery.frames > 0 || identity.is_some_and(|identity| identity.cluster.is_some());
+        let has_founded = recovery.frames > 0 || is_founded;
         if has_founded && !topology.is_founded() {
             return Err(ServeError::Lost {
                 node,
@@ -188,17 +188,19 @@ fn decode_standing(config: &Config, bytes: &[u8]) -> Result<Standing, TopologyEr
 
 /// Loads what is known of the members' lives. A damaged file counts as empty, because the peers
 /// tell the lives again.
-fn load_lives(disk: &dyn Disk) -> Result<Lives, ServeError> {
+fn load_lives(disk: &dyn Disk, has_feed: bool) -> Result<Lives, ServeError> {
     let decoded = match load_blob(disk, LIVES) {
         Ok(None) => {
             // The cluster may have been restored from copies. Cuts of the peers then name places
             // in their logs that will be written anew.
             if !matches!(load_blob(disk, CURSORS), Ok(None)) {
-                // So do the cuts of watches and backups.
-                store_blob(disk, DROPPED, &[])?;
                 store_blob(disk, CURSORS, &[])?;
             }
-            return Ok(Lives::default());
+            // So do the cuts of watches and backups.
+            if has_feed {
+                store_blob(disk, DROPPED, &[])?;
+            }
+            return Ok(Lives::unstored());
         }
         Ok(Some(bytes)) => Lives::decode(&bytes).map_err(|error| error.to_string()),
         Err(FileError::Damaged(damage)) => Err(damage.to_string()),

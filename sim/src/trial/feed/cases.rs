@@ -169,6 +169,67 @@ fn a_watch_outlasts_its_only_replica() {
 }
 
 #[test]
+fn idle_clients_go_by_the_names_that_keyspaces_have_now() {
+    cluster(1, 1).steady().run(async |net| {
+        let (admin, mut idle) = (net.client().await?, Vec::new());
+        for name in ["new", "a"] {
+            admin.create_keyspace(name, &[]).await?;
+            admin.in_keyspace(name).put("k", name).await?;
+        }
+        for _ in 0..6 {
+            idle.push(net.client().await?.in_keyspace("a"));
+        }
+        admin.rename_keyspace("a", "old").await?;
+        admin.rename_keyspace("new", "a").await?;
+        let values = stored(&admin.in_keyspace("a"), "").await?;
+        assert_eq!(stored(&idle[0], "").await?, values);
+        assert_eq!(idle[1].get("k").await?.ok_or("it is gone")?.value, "new");
+        let (mut watched, mut passed) = (Mirror::default(), Mirror::default());
+        watched
+            .follow(&mut idle[2].watch("k").initial().await?, SECOND)
+            .await?;
+        watched.check("the watch", &values)?;
+        passed.pass(&idle[3], None).await;
+        passed.check("the pass", &values)?;
+        idle[4].put("small", 1).await?;
+        idle[5].put("large", vec![7; 1_100_000]).await?;
+        assert_eq!(stored(&admin.in_keyspace("a"), "").await?.len(), 3);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_watch_begins_while_its_first_replica_hangs() {
+    cluster(3, 3).run(async |net| {
+        let (client, mut mirror) = (net.client().await?, Mirror::default());
+        let node = client.contacted_node().0 as usize;
+        net.inject(crate::Fault::slow_disk(node, 60 * SECOND).lasting(60 * SECOND));
+        put_some(&net, &client, 0..3, "old").await;
+        let mut watch = client.watch_prefix("").await?;
+        put_some(&net, &client, 3..5, "new").await;
+        mirror.follow(&mut watch, SECOND).await?;
+        assert_eq!(mirror.values.len(), 2);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_token_outlasts_a_restart() {
+    cluster(1, 1).run(async |net| {
+        let (client, mut mirror) = (net.client().await?, Mirror::default());
+        put_some(&net, &client, 0..3, "old").await;
+        let token = Mirror::default().pass(&client, None).await;
+        net.sleep(SECOND).await;
+        net.crash(1);
+        net.restart(1);
+        put_some(&net, &client, 3..4, "new").await;
+        mirror.pass(&client, Some(token)).await;
+        assert_eq!((mirror.resets, mirror.changes), (0, 1));
+        Ok(())
+    });
+}
+
+#[test]
 fn many_watches_keep_no_request_waiting() {
     cluster(1, 1).steady().run(async |net| {
         let (client, mut watches) = (net.client().await?, Vec::new());

@@ -41,24 +41,40 @@ impl Engine {
     pub fn changes_within(
         &self,
         range: ScanRange<'_>,
+        since: (Position, Millis),
+        limit: usize,
+        mut most_skipped: usize,
+        visit: &mut dyn FnMut(&Visited<'_>) -> bool,
+    ) -> Result<Listed, ReadError> {
+        self.changes_counting(range, since, limit, &mut most_skipped, visit)
+    }
+
+    /// Like [`changes_within`](Self::changes_within), and counts `skips_left` down. So several
+    /// lists can share that bound.
+    ///
+    /// # Errors
+    /// As for a scan.
+    pub fn changes_counting(
+        &self,
+        range: ScanRange<'_>,
         (position, time): (Position, Millis),
         limit: usize,
-        most_skipped: usize,
+        skips_left: &mut usize,
         visit: &mut dyn FnMut(&Visited<'_>) -> bool,
     ) -> Result<Listed, ReadError> {
         let position = match position.0 <= self.log.next() {
             true => position,
             false => Position::ZERO,
         };
-        let (mut visits, mut skipped) = (0, 0);
+        let mut visits = 0;
         let mut paused: Option<(PartitionId, Vec<u8>)> = None;
         let look = &mut |visited: &Visited<'_>| {
             if visited.entry.register.stored_at > time {
                 visits += 1;
                 return visits <= limit && visit(visited);
             }
-            skipped += 1;
-            if skipped >= most_skipped {
+            *skips_left = skips_left.saturating_sub(1);
+            if *skips_left == 0 {
                 paused = Some((visited.partition, visited.key.to_vec()));
             }
             paused.is_none()

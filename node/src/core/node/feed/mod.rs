@@ -6,6 +6,7 @@
 mod outlook;
 mod poll;
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +24,7 @@ use crate::core::reply_to::ReplyTo;
 use outlook::{Outlook, Outlooks};
 use poll::{Draft, Poll, State};
 
-/// Maximum size in bytes of the requests that are not answered yet.
+/// Maximum size in bytes of the requests that are not answered yet. One client gets a quarter.
 const MAX_POLL_BYTES: usize = 64 << 20;
 /// Maximum number of pages that are read at the same time. Other reads need the threads, too.
 const MAX_READING: usize = 4;
@@ -38,7 +39,9 @@ const YOUNG_WAIT: Duration = Duration::from_secs(1);
 pub(super) struct Feed {
     polls: BTreeMap<u64, Poll>,
     last_id: u64,
+    /// The memory that the polls count for, and those of each client's stream.
     bytes: usize,
+    streams: BTreeMap<u64, usize>,
     queued: VecDeque<u64>,
     /// When each poll that is parked ends.
     parked: BTreeSet<(Tick, u64)>,
@@ -90,10 +93,12 @@ impl Feed {
 impl Node {
     /// Takes a client's request for changes.
     pub(super) fn ask_feed(&mut self, now: Now, to: ReplyTo, asked: AskFeed, out: &mut dyn Outbox) {
-        let poll = Poll::new(to, now.tick, asked).and_then(|poll| {
+        let count = self.gossip.placement().topology().partitioning.count();
+        let poll = Poll::new(to, now.tick, asked, count).and_then(|poll| {
             let keyspace = poll.asked.keyspace;
             self.check_feed(keyspace)?;
-            if self.feed.bytes + poll.bytes > MAX_POLL_BYTES {
+            let own = self.feed.streams.get(&to.stream).copied().unwrap_or(0);
+            if self.feed.bytes + poll.bytes > MAX_POLL_BYTES || own > MAX_POLL_BYTES / 4 {
                 return Err(Outcome::because(Status::Overloaded, "too many watches"));
             }
             self.with_coordinator(now, out, |it, cx| it.take_request(keyspace, false, cx))?;
@@ -106,6 +111,7 @@ impl Node {
         let feed = &mut self.feed;
         feed.last_id += 1;
         feed.bytes += poll.bytes;
+        *feed.streams.entry(to.stream).or_default() += poll.bytes;
         self.replica.watchers.add(feed.last_id, &poll.interest());
         feed.queued.push_back(feed.last_id);
         feed.polls.insert(feed.last_id, poll);
@@ -117,7 +123,9 @@ impl Node {
         let topology = placement.topology();
         let (status, why) = match placement.extension() {
             _ if self.is_stopping || self.is_drained => (Status::ShuttingDown, String::new()),
-            _ if topology.may_get(keyspace) => (Status::NotReady, String::new()),
+            _ if topology.may_get(keyspace) || !self.is_ready() => {
+                (Status::NotReady, String::new())
+            }
             _ if keyspace.is_chunks() || topology.keyspace(keyspace).is_none() => {
                 (Status::UnknownKeyspace, "it was dropped".to_owned())
             }
@@ -202,7 +210,7 @@ impl Node {
             self.take_page(id, draft, FeedRead::default(), now.tick);
             return Ok(());
         }
-        let work = poll.work(changed, cut);
+        let work = poll.work(changed, now.wall);
         self.replica
             .defer(Work::Feed { id, work })
             .map_err(refusal)?;
@@ -336,6 +344,12 @@ impl Node {
     fn end_poll(&mut self, id: u64) -> Option<Poll> {
         let poll = self.feed.polls.remove(&id)?;
         self.feed.bytes -= poll.bytes;
+        if let Entry::Occupied(mut own) = self.feed.streams.entry(poll.to.stream) {
+            *own.get_mut() -= poll.bytes;
+            if *own.get() == 0 {
+                own.remove();
+            }
+        }
         self.replica.watchers.remove(id, &poll.interest());
         Some(poll)
     }

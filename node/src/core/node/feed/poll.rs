@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dunlin_protocol::message::{AskFeed, Cut, FeedPage, Since};
-use dunlin_protocol::{Key, Outcome, PartitionId, PartitionSet, Status, Tick};
+use dunlin_protocol::{Key, Millis, Outcome, PartitionId, PartitionSet, Status, Tick};
 
 use crate::core::replica::{FeedWork, Interest};
 use crate::core::reply_to::ReplyTo;
 
 /// The longest time for which a request waits for a change.
-const LONGEST_WAIT: Duration = Duration::from_secs(30);
+const LONGEST_WAIT: Duration = Duration::from_secs(10);
 /// What a poll takes in memory beside its sets and keys.
 const POLL_BYTES: usize = 512;
 
@@ -50,18 +50,27 @@ pub(super) struct Draft {
 }
 
 impl Poll {
-    /// Checks a request that may come from anywhere.
-    pub(super) fn new(to: ReplyTo, now: Tick, mut asked: AskFeed) -> Result<Self, Outcome> {
+    /// Checks a request that may come from anywhere. The cluster has `count` partitions.
+    pub(super) fn new(
+        to: ReplyTo,
+        now: Tick,
+        mut asked: AskFeed,
+        count: u32,
+    ) -> Result<Self, Outcome> {
         let invalid = |why| Outcome::because(Status::InvalidArgument, why);
         if asked.sets.len() > AskFeed::MAX_SETS || asked.prefix.len() > Key::MAX_LEN {
             return Err(invalid("too many sets of partitions, or too long a prefix"));
         }
         let (mut sets, mut partitions) = (Vec::new(), PartitionSet::default());
         for (set, since) in std::mem::take(&mut asked.sets) {
-            let set = PartitionSet::decode(&set).filter(|it| !it.meets(&partitions));
+            let set =
+                PartitionSet::decode(&set).filter(|it| !it.is_empty() && !it.meets(&partitions));
             let set = set.ok_or_else(|| invalid("the sets of partitions make no sense"))?;
             partitions.insert_all(&set);
             sets.push((set, since));
+        }
+        if partitions.last().is_none_or(|it| u32::from(it.0) >= count) {
+            return Err(invalid("it names no partition, or one that does not exist"));
         }
         // The frame that has brought it is not kept.
         asked.prefix = Bytes::copy_from_slice(&asked.prefix);
@@ -95,7 +104,11 @@ impl Poll {
     }
 
     /// What to read of these partitions.
-    pub(super) fn work(&self, partitions: Vec<(PartitionId, Option<Cut>)>, cut: Cut) -> FeedWork {
+    pub(super) fn work(
+        &self,
+        partitions: Vec<(PartitionId, Option<Cut>)>,
+        now: Millis,
+    ) -> FeedWork {
         FeedWork {
             keyspace: self.asked.keyspace,
             partitions,
@@ -104,7 +117,7 @@ impl Poll {
             resume: self.asked.resume.clone(),
             keys_only: self.asked.keys_only,
             limit_bytes: self.asked.limit_bytes as usize,
-            now: cut.stored_at,
+            now,
         }
     }
 }
