@@ -6,12 +6,14 @@ mod sending;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use sending::expire_at;
+
 use std::time::Duration;
 
 use dunlin_protocol::message::{ClientReply, ReplyBody};
 use dunlin_protocol::{
-    Action, Epoch, Key, KeyspaceId, Mark, NodeId, OpId, Operation, Outcome, SplitMix, Stamp,
-    Status, Tick,
+    Action, Epoch, Key, KeyspaceId, Mark, Millis, NodeId, OpId, Operation, Outcome, SplitMix,
+    Stamp, Status, Tick,
 };
 
 use crate::jitter::Jitter;
@@ -101,6 +103,8 @@ pub struct Attempts {
     nodes: Vec<NodeId>,
     /// How many of them are in the client's region, or 0 if regions do not matter.
     near: usize,
+    /// When the value of a put is to expire, whichever id it gets.
+    expires_at: Option<Millis>,
     /// The round trip to the replicas in other regions that the operation needs, or zero.
     crossing: Duration,
     /// Index in `nodes` of the next node to ask.
@@ -206,6 +210,7 @@ impl Attempts {
             deadline: now + timeout,
             nodes,
             near: 0,
+            expires_at: None,
             crossing: Duration::ZERO,
             next: 0,
             current: None,
@@ -231,6 +236,12 @@ impl Attempts {
     #[must_use]
     pub(crate) fn with_near(self, near: usize) -> Self {
         Self { near, ..self }
+    }
+
+    /// Says when the value of a put is to expire. Its time to live then follows its id.
+    #[must_use]
+    pub(crate) fn with_expiry(self, expires_at: Option<Millis>) -> Self {
+        Self { expires_at, ..self }
     }
 
     /// Says how far away the replicas are that the operation needs. A node tells only how far a

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dunlin_protocol::{Level, Mark, NodeId, OpId, Tick};
+use dunlin_protocol::{Action, Level, Mark, Millis, NodeId, OpId, Tick};
 
 use super::{Attempts, Drawn, Kind};
 use crate::session::Session;
@@ -14,6 +14,13 @@ const SHORTEST: Duration = Duration::from_millis(250);
 const SLOWEST_LINK: u32 = 1 << 20;
 /// The bytes that a new connection carries in its first round trip. Each further one doubles them.
 const FIRST_WINDOW: usize = 12_000;
+
+/// Lets a write with this id store a value that expires at a time, or at once if that is past.
+pub(crate) fn expire_at(action: &mut Action, time: Millis, op_id: OpId) {
+    if let Action::Write { mutation, .. } = action {
+        mutation.expire_new(time.0.saturating_sub(op_id.wall().0).max(1));
+    }
+}
 
 impl Attempts {
     /// Returns the index of the node to ask now: the first one from `next` on that did not fail to
@@ -63,6 +70,9 @@ impl Attempts {
             // Nothing happened under an earlier id, so it can be replaced.
             Kind::Write(Drawn::Here) if !self.is_tried() => {
                 self.operation.op_id = session.draw(node, now)?;
+                if let Some(time) = self.expires_at {
+                    expire_at(&mut self.operation.action, time, self.operation.op_id);
+                }
             }
             Kind::Read | Kind::Query | Kind::Write(_) => {}
         }

@@ -352,7 +352,7 @@ impl Origin {
         operation.level = Some(Level::Quorum);
         let outcome = self
             .core
-            .operate(operation, None, self.timeout)
+            .operate(operation, None, (self.timeout, None))
             .await
             .outcome;
         match outcome.status {

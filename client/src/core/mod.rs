@@ -261,16 +261,17 @@ impl Core {
         self: &Arc<Self>,
         operation: Operation,
         terms: Option<Terms>,
-        timeout: Duration,
+        (timeout, expires_at): (Duration, Option<Millis>),
     ) -> Ended {
+        let times = (timeout, expires_at);
         let Some(observer) = &self.options.observer else {
-            return self.carry_out(operation, terms, timeout).await;
+            return self.carry_out(operation, terms, times).await;
         };
         let number = match terms.and_then(|it| it.consistency) {
             Some(consistency) => observer.began_at(&operation, consistency),
             None => observer.began(&operation),
         };
-        let ended = self.carry_out(operation, terms, timeout).await;
+        let ended = self.carry_out(operation, terms, times).await;
         observer.ended(number, ended.op_id, &ended.outcome);
         ended
     }
@@ -279,7 +280,7 @@ impl Core {
         self: &Arc<Self>,
         mut operation: Operation,
         terms: Option<Terms>,
-        timeout: Duration,
+        (timeout, expires_at): (Duration, Option<Millis>),
     ) -> Ended {
         let start = self.ticks.now();
         let deadline = start + timeout;
@@ -315,7 +316,8 @@ impl Core {
         operation.epoch = topology.epoch;
         let seed = self.seed.fetch_add(1, Ordering::Relaxed);
         let crossing = self.crossing(&operation, terms.and_then(|it| it.consistency), &topology);
-        let attempts = Attempts::new(operation, timeout, nodes, start, seed);
+        let attempts =
+            Attempts::new(operation, timeout, nodes, start, seed).with_expiry(expires_at);
         let mut attempts = attempts.with_near(near).with_crossing(crossing);
         let mut flights = Flights::default();
         loop {

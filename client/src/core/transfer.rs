@@ -75,6 +75,7 @@ impl Core {
     ) -> Result<T, Error> {
         let (attempt_timeout, timeout) = self.chunk_timeouts(timeout);
         operation.timeout_millis = u32::try_from(attempt_timeout.as_millis()).unwrap_or(u32::MAX);
+        operation.epoch = self.topology().epoch;
         let mut deadline = end_of(timeout);
         let (mut refusal, mut failure) = (None::<Outcome>, None::<Arc<ConnectError>>);
         let (mut pause, mut refusals) = (PAUSE, 0);

@@ -18,9 +18,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dunlin_protocol::{Action, Content, Key, KeyspaceId, Level, OpId, Outcome, Status};
-use dunlin_protocol::{Consistency, Operation, Terms, Times};
+use dunlin_protocol::{Consistency, Millis, Operation, Terms, Times};
 
-use crate::attempts::Attempts;
+use crate::attempts::{Attempts, expire_at};
 use crate::chunks::{Download, Origin};
 use crate::client::Client;
 use crate::core::Ended;
@@ -52,6 +52,8 @@ struct Draft {
     level: Option<Consistency>,
     /// Whether what the request stores expires as its keyspace says.
     has_default_ttl: bool,
+    /// When it expires, if the request names that instead of a time to live.
+    expires_at: Option<Millis>,
     timeout: Duration,
     /// The first mistake in how the request was made. It is reported when the request is awaited.
     mistake: Option<Error>,
@@ -75,6 +77,7 @@ impl Draft {
             key: Bytes::new(),
             level: None,
             has_default_ttl: false,
+            expires_at: None,
             timeout: client.core.timeout(),
             mistake: None,
             receipt: None,
@@ -176,6 +179,10 @@ impl Draft {
                     ttl => mutation.expire_new(ttl),
                 }
             }
+            if let Some(time) = self.expires_at {
+                let id = Some(op_id).filter(|it| !it.is_zero());
+                expire_at(&mut action, time, id.unwrap_or_else(|| core.draw_op_id()));
+            }
             let mut operation = Attempts::operation_on(keyspace, key.clone(), action);
             operation.level = self.level.map(|it| level_below(it, &operation.action));
             operation.op_id = op_id;
@@ -183,7 +190,9 @@ impl Draft {
             operation.wants_receipt = self.receipt.is_some();
             let terms = self.terms(&operation);
             let epoch = core.topology().epoch;
-            let ended = core.operate(operation, terms, self.timeout).await;
+            let ended = core
+                .operate(operation, terms, (self.timeout, self.expires_at))
+                .await;
             if ended.outcome.status != Status::UnknownKeyspace || !is_named {
                 break ended;
             }

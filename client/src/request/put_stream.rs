@@ -138,6 +138,12 @@ impl<'a> PutStream<'a> {
         self
     }
 
+    /// Lets the value expire at this time, as [`Write::expires_at`] does.
+    pub fn expires_at(mut self, time: dunlin_protocol::Millis) -> Self {
+        self.write = self.write.expires_at(time);
+        self
+    }
+
     /// Adds an attribute to the value.
     pub fn attribute(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
         self.write = self.write.attribute(name, value);

@@ -6,7 +6,7 @@ use dunlin_protocol::{
     Attributes, Bound, Condition, Edit, Expiry, Level, Mutation, OpId, Receipt, Stamp, Status,
     WHOLE_LEN, number_in, parse_idempotency_key,
 };
-use dunlin_protocol::{Consistency, RegionalReceipt};
+use dunlin_protocol::{Consistency, Millis, RegionalReceipt};
 
 use super::{Draft, Settled};
 use crate::client::Client;
@@ -156,7 +156,7 @@ impl Write {
     /// Lets the value expire after this time, in whole milliseconds and at least one. Zero means
     /// never. The default is that of the keyspace.
     pub fn ttl(mut self, ttl: Duration) -> Self {
-        self.draft.has_default_ttl = false;
+        (self.draft.has_default_ttl, self.draft.expires_at) = (false, None);
         match &mut self.mutation {
             Mutation::Put { ttl_millis, .. } | Mutation::PutChunked { ttl_millis, .. } => {
                 *ttl_millis = millis(ttl);
@@ -167,6 +167,19 @@ impl Write {
                 "only a stored value has a time to live",
             ),
         }
+        self
+    }
+
+    /// Lets the value of a put expire at this time of the cluster, such as the
+    /// [`expires_at`](crate::Found::expires_at) of a value that is copied. [`Millis::NONE`] means
+    /// never.
+    pub fn expires_at(mut self, time: Millis) -> Self {
+        if matches!(self.mutation, Mutation::Edit { .. }) {
+            let why = "only a put has a time of expiry: use `ttl`";
+            self.draft.refuse(Status::InvalidArgument, why);
+        }
+        self = self.ttl(Duration::ZERO);
+        self.draft.expires_at = time.is_some().then_some(time);
         self
     }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dunlin_client::{Client, Consistency, Error, Write};
-use dunlin_protocol::{Counts, Status, WHOLE_LEN};
+use dunlin_protocol::{Status, WHOLE_LEN};
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio::sync::mpsc;
 
@@ -101,7 +101,7 @@ impl Store {
             if self.has_expired(row) {
                 return Ok(Stored::Expired);
             }
-            let attempt = async { self.complete(put().await?, row)?.await };
+            let attempt = async { self.complete(put().await?, row).await };
             let Err(error) = attempt.await else {
                 self.successes.fetch_add(1, Ordering::Relaxed);
                 return Ok(Stored::Yes);
@@ -119,27 +119,17 @@ impl Store {
     }
 
     /// Adds the attributes and the expiry of a row to its write.
-    ///
-    /// A time to live counts from the time in the operation id, which the client draws next. An id
-    /// from here would make the time of expiry exact, but also the write serial.
-    fn complete(&self, write: Write, row: &Row) -> Result<Write, Error> {
+    fn complete(&self, write: Write, row: &Row) -> Write {
         let mut write = write.consistency(self.level);
         for (name, value) in &row.attributes.0 {
             write = write.attribute(name, value);
         }
-        Ok(match row.expiry {
+        match row.expiry {
             Expiry::Unnamed => write,
             Expiry::Never => write.ttl(Duration::ZERO),
             Expiry::After(ttl) => write.ttl(ttl),
-            Expiry::At(time) => {
-                let now = self.client.cluster_time().ok_or_else(|| Error::Refused {
-                    status: Status::NotReady,
-                    message: "the cluster's time is not known yet".to_owned(),
-                    counts: Counts::default(),
-                })?;
-                write.ttl(time.since(now).max(Duration::from_millis(1)))
-            }
-        })
+            Expiry::At(time) => write.expires_at(time),
+        }
     }
 }
 

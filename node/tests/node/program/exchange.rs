@@ -48,15 +48,7 @@ fn an_export_comes_back_the_same() {
         );
         home.dunlin(&format!("import {file} --keyspace {keyspace}"))
             .expect(0);
-        let mut after = exported(&home, keyspace);
-        for (row, old) in after.values_mut().zip(before.values()) {
-            let name = "expires_at_millis";
-            if let Some((new, old)) = row[name].as_u64().zip(old[name].as_u64()) {
-                // The time moves by as long as the write has waited, at most its timeout.
-                assert!(new.abs_diff(old) <= 5_000, "{new} instead of {old}");
-                row[name] = old.into();
-            }
-        }
+        let after = exported(&home, keyspace);
         assert!(after == before, "{file}");
     }
 

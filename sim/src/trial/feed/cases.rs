@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dunlin_client::{Client, Setting, Status, WatchEvent};
+use dunlin_client::{Client, Millis, Setting, Status, WatchEvent};
 use dunlin_protocol::Canary;
 
 use super::{Mirror, SECOND, SHORTEST_GRACE, cluster, insist, stored};
@@ -191,8 +191,12 @@ fn idle_clients_go_by_the_names_that_keyspaces_have_now() {
         watched.check("the watch", &values)?;
         passed.pass(&idle[3], None).await;
         passed.check("the pass", &values)?;
-        idle[4].put("small", 1).await?;
-        idle[5].put("large", vec![7; 1_100_000]).await?;
+        let time = Millis(admin.draw_op_id().wall().0 + 60_000);
+        for (client, key, len) in [(&idle[4], "small", 1), (&idle[5], "large", 1_100_000)] {
+            client.put(key, vec![7; len]).expires_at(time).await?;
+            let found = client.get(key).head_only().await?;
+            assert_eq!(found.map(|it| it.expires_at), Some(time));
+        }
         assert_eq!(stored(&admin.in_keyspace("a"), "").await?.len(), 3);
         Ok(())
     });
