@@ -112,6 +112,20 @@ fn node_that_was_away_gets_the_difference_once() {
 }
 
 #[test]
+fn lists_take_turns_at_replicas_that_have_little_room() {
+    let mut net = Net::with(3, |config| config.replica.max_reading = 1);
+    let keys = keys("key", 200);
+    net.cut(&[2]);
+    keys.iter()
+        .for_each(|key| write(&mut net, 0, put(key, "1", Level::Quorum)));
+    rejoin(&mut net);
+    upgrade(&mut net);
+    net.pass_seconds(20);
+    keys.iter().for_each(|key| assert_equal(&net, key));
+    assert!(progress(&net, 2).complete_millis.is_some());
+}
+
+#[test]
 fn write_that_one_replica_confirmed_reaches_all() {
     let mut net = upgraded();
     net.cut(&[2]);

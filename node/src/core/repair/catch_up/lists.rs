@@ -43,6 +43,8 @@ const LONG_AFTER: Duration = Duration::from_secs(10);
 const WITHHELD_AFTER: Duration = Duration::from_secs(2);
 /// The pause after a list has failed.
 const FIRST_PAUSE: Duration = Duration::from_millis(500);
+/// The pause before a replica that had no room for a page is asked again, and how often in a row.
+const WHILE_BUSY: (Duration, u32) = (Duration::from_millis(100), 100);
 /// How often further failures double it, and how often on a full disk. There each list fetches all
 /// that is missing, only to find the deletions in it.
 const DOUBLINGS: (u32, u32) = (6, 11);
@@ -71,6 +73,8 @@ pub(super) struct List {
     /// The last key that is done.
     after: Option<Key>,
     step: Step,
+    /// How often in a row a replica had no room for its page, and when to ask again.
+    refusals: (u32, Tick),
     pub(super) open: BTreeMap<Key, OpenKey>,
     /// Whether a key was given up. The other keys are still installed.
     pub(super) has_failed: bool,
@@ -81,6 +85,8 @@ enum Step {
     Compare,
     /// Waits for the digests of both replicas, and has this one of them.
     Comparing(Option<(NodeId, ReplicaPage)>),
+    /// One replica had no room, and the other one's digest is of no use.
+    Discarding,
     /// A page is asked for next. Digests are compared again behind `until`.
     List {
         until: Option<Key>,
@@ -205,6 +211,7 @@ impl CatchUp {
                 since,
                 after: None,
                 step: since.map_or(Step::Compare, |_| Step::List { until: None }),
+                refusals: (0, Tick::default()),
                 open: BTreeMap::new(),
                 has_failed: false,
             };
@@ -222,6 +229,10 @@ impl CatchUp {
         self.begin_lists(cx);
         self.send_fetches(cx);
         let now = cx.now.tick;
+        let pauses = self.lists.values().map(|list| list.refusals.1);
+        if let Some(at) = pauses.filter(|at| *at > now).min() {
+            self.wake_at(at, cx);
+        }
         loop {
             let load = |list: &List| match list.step {
                 Step::Listing { .. } if list.after.is_some() => {
@@ -230,7 +241,8 @@ impl CatchUp {
                 _ => list.open.len(),
             };
             let is_ready = |list: &List| {
-                list.open.is_empty() && matches!(list.step, Step::Compare | Step::List { .. })
+                let is_next = matches!(list.step, Step::Compare | Step::List { .. });
+                is_next && list.open.is_empty() && list.refusals.1 <= now
             };
             // They take turns.
             let later = self.lists.range(self.asked_last + 1..);
@@ -301,6 +313,9 @@ impl CatchUp {
             return 0;
         };
         let bytes = page.digest.map_or(0, |it| it.keys as usize * KEY_BYTES);
+        if let Step::Discarding = list.step {
+            list.step = Step::Compare;
+        }
         let Step::Comparing(first) = &mut list.step else {
             return 0;
         };
@@ -308,6 +323,7 @@ impl CatchUp {
             *first = Some((node, page));
             return bytes;
         };
+        list.refusals.0 = 0;
         let is_same = page.digest.is_some() && page.digest == other.digest;
         let mut theirs = if node == list.peer { page } else { other };
         let until = theirs
@@ -354,7 +370,7 @@ impl CatchUp {
             (Some(next), Some(until)) if *next >= until => Step::Compare,
             (_, until) => Step::List { until },
         };
-        list.after = page.next;
+        (list.after, list.refusals.0) = (page.next, 0);
         let plain = page
             .plain
             .into_iter()
@@ -373,6 +389,23 @@ impl CatchUp {
         match cx.replica.is_busy() {
             true => bytes + keys * BUSY_KEY_BYTES,
             false => bytes + keys * KEY_BYTES,
+        }
+    }
+
+    /// Lets a list ask again for a page or digest for which a replica had no room. As a failure,
+    /// that would hit the same lists in every round, and they would pause for ever longer.
+    pub(super) fn ask_again(&mut self, number: u64, cx: &mut JobContext<'_, '_>) {
+        let Some(list) = self.lists.get_mut(&number) else {
+            return;
+        };
+        list.step = match std::mem::replace(&mut list.step, Step::Ended) {
+            Step::Listing { until } => Step::List { until },
+            Step::Comparing(None) => Step::Discarding,
+            _ => Step::Compare,
+        };
+        list.refusals = (list.refusals.0 + 1, cx.now.tick + WHILE_BUSY.0);
+        if list.refusals.0 > WHILE_BUSY.1 {
+            self.give_up(number, cx);
         }
     }
 

@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use dunlin_protocol::message::{RepairReply, Unit};
-use dunlin_protocol::{Epoch, Key, Millis, NodeId, Outcome, Tick};
+use dunlin_protocol::{Answer, Epoch, Key, Millis, NodeId, Outcome, Status, Tick};
 use dunlin_storage::Position;
 
 use super::requests::Requests;
@@ -355,8 +355,14 @@ impl Job for CatchUp {
                 }
                 bytes
             }
-            (Purpose::Digest(number) | Purpose::Page(number, _), _) => {
-                self.give_up(number, cx);
+            (Purpose::Digest(number) | Purpose::Page(number, _), reply) => {
+                match reply {
+                    Reply::Answer(Answer::Refused {
+                        status: Status::Overloaded,
+                        ..
+                    }) => self.ask_again(number, cx),
+                    _ => self.give_up(number, cx),
+                }
                 0
             }
         };
