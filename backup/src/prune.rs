@@ -94,7 +94,12 @@ pub async fn prune(
     let abandoned = abandoned(store, runs[0], retention.abandoned_after).await?;
     let mut kept = retention.kept(&runs);
     for (_, claim) in claims(store, &abandoned).await? {
-        kept.extend(claim.runs);
+        for run in claim.runs.into_iter().filter(|run| kept.insert(*run)) {
+            progress.note(format!(
+                "run {} stays for a restore that has not ended",
+                run.id
+            ));
+        }
     }
     let (kept, doomed): (Vec<_>, Vec<_>) = runs.iter().partition(|it| kept.contains(it));
     let mut needed = Needed {

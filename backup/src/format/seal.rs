@@ -139,7 +139,9 @@ mod tests {
         let stated = compress(&zeros);
         assert_eq!(decompress(&stated, 2_000).as_ref(), Ok(&zeros));
         assert!(decompress(&stated, 1_999).is_err());
-        let unstated = zstd::stream::encode_all(&zeros[..], 1).expect("it is in memory");
+        let mut encoder = zstd::bulk::Compressor::new(1).expect("it is in memory");
+        encoder.include_contentsize(false).expect("zstd has that");
+        let unstated = encoder.compress(&zeros).expect("it is in memory");
         assert!(decompress(&unstated, 9_000).is_err());
         let hidden = [compress(b"a"), stated].concat();
         assert!(decompress(&hidden, 9_000).is_err());

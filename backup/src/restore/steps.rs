@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use dunlin_client::{KeyspaceId, Status};
+use dunlin_client::{KeyspaceId, Stamp, Status};
 use dunlin_protocol::Tokens;
 
 use super::load::Load;
@@ -31,12 +31,12 @@ impl Restore {
             runs: runs.into_iter().collect(),
             ..Claim::default()
         };
-        let (owner, work) = (self.client.draw_op_id(), Box::pin(self.restore_all()));
-        match Lease::take(&self.store, owner, claim, &sources).await {
+        let work = Box::pin(self.restore_all());
+        match Lease::take(&self.store, self.owner(), claim, &sources).await {
             Ok(lease) => {
                 let restored = lease.during(work).await;
-                // After a failure it stays, and keeps the run for the next attempt.
-                if restored.is_ok() {
+                // After other failures it stays, and keeps the run for the next attempt.
+                if matches!(restored, Ok(_) | Err(Error::Damaged(_))) {
                     lease.release().await;
                 }
                 restored
@@ -49,6 +49,18 @@ impl Restore {
             }
             Err(error) => Err(error),
         }
+    }
+
+    /// Returns the owner of the lease. A restore that goes on takes over the one that it has left.
+    fn owner(&self) -> Stamp {
+        let mut hasher = blake3::Hasher::new();
+        hasher.update(&self.client.topology().cluster.0.to_le_bytes());
+        for planned in &self.keyspaces {
+            hasher.update(planned.entry.temporary(&planned.name).as_bytes());
+        }
+        let mut bits = [0; 16];
+        hasher.finalize_xof().fill(&mut bits);
+        Stamp::from_bits(u128::from_le_bytes(bits))
     }
 
     async fn restore_all(&self) -> Result<Counts, Error> {

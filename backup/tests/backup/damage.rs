@@ -53,7 +53,7 @@ fn damage_stops_a_restore_and_a_prune_until_a_full_run() {
         let names_it = |error: Option<Error>| matches!(error, Some(Error::Damaged(it)) if it.file == chunk.as_ref());
         assert!(names_it(shelf.restore_as(&client, &run, "copy").await.err()));
         assert!(client.refresh_topology().await?.keyspace_named("copy").is_none());
-        let (mut retention, progress) = (Retention::default(), Progress::default());
+        let (retention, progress) = (Retention::default(), Progress::default());
         assert!(names_it(prune(&shelf.store, &retention, &progress).await.err()));
         assert_eq!(shelf.files("runs").await?.len(), 2);
 
@@ -64,8 +64,6 @@ fn damage_stops_a_restore_and_a_prune_until_a_full_run() {
         shelf.write(&manifest, b"rot").await?;
         let healed = shelf.save(&client).await?;
         assert!(healed.is_full);
-        // The failed restore has left its lease.
-        retention.abandoned_after = Default::default();
         assert_eq!(prune(&shelf.store, &retention, &progress).await?.runs, 3);
         assert_eq!(shelf.files("").await?.len(), 4, "a manifest, a segment, two chunks");
         assert_eq!(shelf.contents(&client, &healed).await?, contents(&client, "default").await?);

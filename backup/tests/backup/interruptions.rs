@@ -96,6 +96,12 @@ fn an_interrupted_restore_shows_nothing_and_goes_on_with_its_own_run() {
         let written = plan.run().await?.keys;
         assert!(written < 200, "{written}");
         assert_eq!(contents(&client, "copy").await?, old);
+        // Only the restore that was given up still has a lease, until it counts as abandoned.
+        assert_eq!(shelf.files("leases").await?.len(), 1);
+        let mut retention = Retention::default();
+        retention.abandoned_after = std::time::Duration::ZERO;
+        let pruned = prune(&shelf.store, &retention, &Progress::default()).await?;
+        assert_eq!((pruned.runs, shelf.files("leases").await?.len()), (1, 0));
         let topology = client.refresh_topology().await?;
         let names = topology.keyspaces.iter().map(|it| &it.name);
         assert_eq!(Vec::from_iter(names), ["system", "default", "copy"]);

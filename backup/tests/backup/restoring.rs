@@ -1,5 +1,7 @@
 //! What comes back, and what a restore refuses.
 
+use std::time::Duration;
+
 use dunlin_backup::{Error, Moment};
 use dunlin_client::{Millis, Setting, Status};
 use dunlin_protocol::system::Backups;
@@ -122,7 +124,7 @@ fn a_large_value_whose_chunks_go_during_the_run_is_saved_as_it_is_then() {
             }
             delay(1_000 * SECOND);
             net.sleep(10 * SECOND).await;
-            delay(0 * SECOND);
+            delay(Duration::ZERO);
             let whole = net.client().await?;
             whole.put("replaced", noise(300_000, 3)).await?;
             whole.put("shrunk", "small").await?;
