@@ -123,7 +123,9 @@ fn runs_merges_prunes_and_restores_at_once_do_no_harm() {
             ended
         };
         let ((), ended) = tokio::join!(biased; jitter, async {
-            tokio::try_join!(biased; Box::pin(working), pruning(), pruning())
+            let ended = tokio::try_join!(biased; Box::pin(working), pruning(), pruning());
+            is_over.set(true);
+            ended
         });
         ended?;
         assert!(removed.get() > 0);

@@ -101,6 +101,8 @@ fn the_runbooks_undo_a_delete_and_bring_a_lost_cluster_back_on_fewer_nodes() {
     let mut next_run = || runs.next().expect("a run").expect("it is text");
     let first = next_run();
     let ended = first.split(' ').nth(4).and_then(|it| it.strip_suffix(':'));
+    // No run that may have the delete must end within the same second.
+    while next_run().contains(ended.expect("a time")) {}
     let deleted = "dunlin delete --prefix user: --yes; dunlin put later 1";
     operator.run(deleted, 0);
     let undoing = blocks("docs/backup.md", "Runbook: undo a wrong delete").concat();
