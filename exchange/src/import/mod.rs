@@ -27,7 +27,7 @@ pub use dry_run::dry_run;
 const UNDER_WAY: usize = 512;
 /// Maximum number of items that wait for their turn.
 const QUEUED: usize = 2_048;
-/// Maximum size of the values that were read and are not stored yet.
+/// Maximum size of the rows that were read and are not stored yet.
 const ROOM_BYTES: usize = 16 << 20;
 
 /// How rows are stored.
@@ -88,16 +88,16 @@ type Queued = (Result<Item, ReadError>, OwnedSemaphorePermit);
 struct Pending {
     line: u64,
     row: Row,
-    /// Number of earlier rows of its key that it has superseded.
-    superseded: u64,
+    /// The earlier rows of its key that it supersedes, in order. They are needed if it is left out.
+    superseded: Vec<Pending>,
     _room: OwnedSemaphorePermit,
 }
 
 struct Import<F> {
     store: Store,
     writes: JoinSet<(Pending, Result<Stored, Error>)>,
-    /// The keys that are being written, each with the latest row that waits for that.
-    busy: BTreeMap<Key, Option<Pending>>,
+    /// The keys that are being written, each with the rows that wait for that, in order.
+    busy: BTreeMap<Key, Vec<Pending>>,
     imported: Imported,
     failure: Option<ImportError>,
     tell: F,
@@ -146,7 +146,9 @@ fn read_ahead(reader: Reader) -> Result<mpsc::Receiver<Queued>, ReadError> {
         for item in reader {
             let len = match &item {
                 Ok(Item::Row(_, row)) => {
-                    row.key.as_bytes().len() + row.value.len() + row.attributes.byte_len()
+                    // Any number of whole rows may wait for their key, in a list that doubles.
+                    let place = usize::from(row.is_whole()) * 2 * size_of::<Pending>();
+                    place + row.key.as_bytes().len() + row.value.len() + row.attributes.byte_len()
                 }
                 Ok(Item::Part(part)) => part.len(),
                 _ => 0,
@@ -172,10 +174,10 @@ impl<F: FnMut(Event)> Import<F> {
         let Ok(Item::Row(line, row)) = item else {
             return self.pass_on(item);
         };
-        let mut pending = Pending {
+        let pending = Pending {
             line,
             row,
-            superseded: 0,
+            superseded: Vec::new(),
             _room: room,
         };
         if !pending.row.is_whole() {
@@ -186,10 +188,7 @@ impl<F: FnMut(Event)> Import<F> {
             return self.count(&pending, Ok(Stored::Expired));
         }
         match self.busy.get_mut(&pending.row.key) {
-            Some(waiting) => {
-                pending.superseded = waiting.take().map_or(0, |before| before.superseded + 1);
-                *waiting = Some(pending);
-            }
+            Some(waiting) => waiting.push(pending),
             None => self.start(pending),
         }
     }
@@ -213,7 +212,7 @@ impl<F: FnMut(Event)> Import<F> {
     }
 
     fn start(&mut self, pending: Pending) {
-        self.busy.insert(pending.row.key.clone(), None);
+        self.busy.insert(pending.row.key.clone(), Vec::new());
         let store = self.store.clone();
         self.writes.spawn(async move {
             let stored = store.whole(&pending.row).await;
@@ -221,16 +220,22 @@ impl<F: FnMut(Event)> Import<F> {
         });
     }
 
-    /// Waits for a write, and starts the next one of its key.
+    /// Waits for a write, and starts that of the latest row that waits for its key.
     async fn reap(&mut self) {
-        let (pending, stored) = match self.writes.join_next().await {
+        let (mut pending, stored) = match self.writes.join_next().await {
             Some(Ok(ended)) => ended,
             Some(Err(join)) => resume_unwind(join.into_panic()),
             None => return,
         };
-        if let Some(next) = self.busy.remove(&pending.row.key).flatten()
+        let mut waiting = self.busy.remove(&pending.row.key).unwrap_or_default();
+        if !matches!(stored, Ok(Stored::Yes)) {
+            pending.superseded.append(&mut waiting);
+            waiting = std::mem::take(&mut pending.superseded);
+        }
+        if let Some(mut next) = waiting.pop()
             && !stored.as_ref().is_err_and(|error| !is_about_row(error))
         {
+            next.superseded = waiting;
             self.start(next);
         }
         self.count(&pending, stored);
@@ -264,7 +269,7 @@ impl<F: FnMut(Event)> Import<F> {
                 return;
             }
         }
-        self.imported.rows += pending.superseded;
+        self.imported.rows += pending.superseded.len() as u64;
         (self.tell)(Event::Advanced(self.imported));
     }
 

@@ -29,6 +29,8 @@ pub(super) struct Piece {
     pub(super) offset: u64,
     /// Whether the row has a time of expiry or a time to live.
     pub(super) names_expiry: bool,
+    /// Whether the row is of an export, but was read by other columns than its own.
+    pub(super) is_remapped: bool,
 }
 
 /// The content of a cell or a field.
@@ -59,6 +61,7 @@ impl Piece {
             row,
             offset: 0,
             names_expiry: false,
+            is_remapped: false,
         }
     }
 }
@@ -84,8 +87,26 @@ impl Mapping {
             return own(fields);
         };
         let is_set = |name| matches!(text(fields, name), Ok(Some(_)));
-        if is_set("offset") && is_set("value_len") && fields.iter().all(|(name, _)| is_own(name)) {
-            return Err("it is a part of an exported value: leave out --key and --value".into());
+        let is_part = is_set("offset") && is_set("value_len");
+        let has = |name: &str| fields.iter().any(|field| field.0 == name);
+        let is_export = has("key_hex") && has("value_hex")
+            || is_part && fields.iter().all(|(name, _)| is_own(name))
+            || (has("key") || has("key_hex"))
+                && matches!(text(fields, "version"), Ok(Some(it)) if it.parse::<Stamp>().is_ok());
+        if is_export {
+            if key == "key" && value.as_deref() == Some("value") {
+                // Somebody may have added columns.
+                let known = fields.iter().filter(|(name, _)| is_own(name));
+                return own(&known.copied().collect::<Vec<_>>());
+            }
+            if is_part {
+                return Err(
+                    "it is a part of an exported value: leave out --key and --value".into(),
+                );
+            }
+            for name in [key].into_iter().chain(value) {
+                check_form(fields, name)?;
+            }
         }
         let required = |name: &str| match find(fields, name)? {
             Some(content) => Ok(content),
@@ -99,7 +120,27 @@ impl Mapping {
             Some(name) => value_of(name, required(name)?)?,
             None => whole(),
         };
-        Ok(Piece::of(Row::new(key, value)))
+        Ok(Piece {
+            is_remapped: is_export,
+            ..Piece::of(Row::new(key, value))
+        })
+    }
+}
+
+/// Fails if a field of an export is empty only because its other form has the bytes.
+fn check_form(fields: &[Field<'_>], name: &str) -> Result<(), String> {
+    let other = match name.to_ascii_lowercase().as_str() {
+        "key" => "key_hex",
+        "key_hex" => "key",
+        "value" => "value_hex",
+        "value_hex" => "value",
+        _ => return Ok(()),
+    };
+    match (text(fields, name)?, text(fields, other)?) {
+        (None, Some(_)) => Err(format!(
+            "this row of an export has `{other}` instead of `{name}`: leave out --key and --value"
+        )),
+        _ => Ok(()),
     }
 }
 

@@ -137,7 +137,49 @@ impl Layout {
                 format!("{why} {}", header.line),
             ));
         }
+        if options.header == Header::Sniffed {
+            layout.check_guess(&mapping, &sample.rows[at + 1..])?;
+        }
         Ok(layout)
+    }
+
+    /// Whether Dunlin has written the table.
+    pub(super) fn is_export(&self) -> bool {
+        let has = |name| column(&self.names, name).is_some();
+        has("key_hex") && has("value_hex")
+    }
+
+    /// Fails if the row that was taken for the header may as well be data or a title.
+    fn check_guess(&self, mapping: &Mapping, below: &[Record]) -> Result<(), ReadError> {
+        let (Mapping::Named { key, .. }, false) = (mapping, self.is_export()) else {
+            return Ok(());
+        };
+        let line = self.header_line;
+        // A higher number, such as a year, can only be a name.
+        if trim(key)
+            .parse()
+            .is_ok_and(|n: usize| n <= self.names.len())
+        {
+            let why = format!(
+                "`{key}` may be the number of a column, or its name in this row. Add --no-header, or --header-row {line}"
+            );
+            return Err(ReadError::invalid(line, why));
+        }
+        let is_rival = |row: &&Record| {
+            let names = names_of(row);
+            row.line <= HEAD_LINES as u64
+                && names != self.names
+                && missing(&names, mapping).is_none()
+        };
+        match below.iter().find(is_rival).map(|row| row.line) {
+            Some(other) => {
+                let why = format!(
+                    "both this row and line {other} name `{key}`. Say which is the header: --header-row {line}, or --header-row {other}"
+                );
+                Err(ReadError::invalid(line, why))
+            }
+            None => Ok(()),
+        }
     }
 
     /// Fails unless the columns of the keys and the values are there.

@@ -83,6 +83,8 @@ pub struct Reader {
     end: Option<Option<ReadError>>,
     /// The expiry of rows that name no time.
     expiry: Option<Expiry>,
+    /// Whether a note has said that an export is read by other columns than its own.
+    has_told_remapping: bool,
 }
 
 enum Source {
@@ -142,6 +144,7 @@ impl Reader {
             items: note.map(Item::Note).into_iter().collect(),
             end: None,
             expiry: options.ttl.map(Expiry::of_ttl),
+            has_told_remapping: false,
         })
     }
 
@@ -157,6 +160,10 @@ impl Reader {
             Some(Found::Piece(line, mut piece)) => {
                 if let (Some(expiry), false) = (self.expiry, piece.names_expiry) {
                     piece.row.expiry = expiry;
+                }
+                if piece.is_remapped && !std::mem::replace(&mut self.has_told_remapping, true) {
+                    let text = "this is an export, but its attributes and expiry are not applied. To restore it, leave out --key and --value";
+                    self.joiner.note(Remark::new(line, text), &mut self.items);
                 }
                 self.joiner.piece(line, piece, &mut self.items);
             }

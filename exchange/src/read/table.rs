@@ -116,9 +116,7 @@ impl Table {
             notes.add(Oddity::Spaced, layout.header_line, || text.to_owned());
         }
         Ok(Self {
-            is_export: ["key_hex", "value_hex"]
-                .iter()
-                .all(|name| column(&columns, name).is_some()),
+            is_export: layout.is_export(),
             trims: options.trims,
             record: Record::default(),
             found: None,

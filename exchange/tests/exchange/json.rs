@@ -169,9 +169,13 @@ fn a_value_that_lacks_a_part_is_one_bad_row() {
     );
     check(
         file(2, &[0]),
-        &named("key", "value"),
-        &["bad line 1: it is a part..", "b=2"],
+        &named("key", "offset"),
+        &[
+            "bad line 1: it is a part..",
+            "bad line 2: there is no field..",
+        ],
     );
+    check(file(2, &[0, 1]), &named("key", "value"), &["a=xx", "b=2"]);
 }
 
 #[test]

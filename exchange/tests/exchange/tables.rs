@@ -1,7 +1,9 @@
 //! CSV and its relatives, as people save them.
 
+use std::io::Cursor;
+
 use super::{check, named, saved};
-use dunlin_exchange::{Encoding, Header, ReadOptions};
+use dunlin_exchange::{Encoding, Header, ReadOptions, Reader};
 
 #[test]
 fn a_table_is_the_same_however_it_was_saved() {
@@ -196,5 +198,45 @@ fn only_an_export_loses_its_apostrophes() {
         "k,v\n'007,\"=\"\"1\"\"\"\n",
         &named("k", "v"),
         &["'007==\"1\""],
+    );
+}
+
+#[test]
+fn a_header_in_doubt_must_be_named() {
+    let doubt = "stop line 1: `1` may be the number of a column..";
+    check("1,Ada\n2,Bob\n3,Cy\n", &named("1", ""), &[doubt]);
+    check("n,2026\n1,a\n", &named("2026", "n"), &["a=1"]);
+    let titled = "Datum;26.12.2026\n\nDatum;Betrag\n01.12.;5\n";
+    let mut options = named("Datum", "");
+    check(
+        titled,
+        &options,
+        &["stop line 1: both this row and line 3.."],
+    );
+    options.header = Header::Line(3);
+    check(titled, &options, &["note line 3..", "01.12.={.."]);
+}
+
+#[test]
+fn an_export_is_not_misread_by_named_columns() {
+    let table = "key,value,key_hex,value_hex,attributes,expires_at_millis\n\
+                 key,value,,,\"{\"\"a\"\":\"\"1\"\"}\",1800000000000\nb,,,32,,\n";
+    let lines = r#"{"key":"key","value":"value","attributes":{"a":"1"},"version":"V"}
+                   {"key":"b","value_hex":"32","expires_at_millis":1800000000000,"version":"V"}"#;
+    for file in [table, &lines.replace('V', "01M82BZ73Q0000000000000003")] {
+        let items = |options| {
+            let reader = Reader::new(Cursor::new(file.to_owned()), &options);
+            reader.expect("an export").collect::<Vec<_>>()
+        };
+        assert_eq!(items(named("key", "value")), items(named("", "")));
+        check(file, &named("key", "value"), &["key=value", "b=2"]);
+        let swapped = ["note line..", "value=key", "bad line.."];
+        check(file, &named("value", "key"), &swapped);
+    }
+    let other = "bad line 2: this row of an export has `value` instead of `value_hex`..";
+    check(
+        table,
+        &named("key", "value_hex"),
+        &[other, "note line 3..", "b=32"],
     );
 }

@@ -111,6 +111,14 @@ fn the_last_row_of_a_key_wins_and_bad_rows_are_counted() {
     assert!(values.iter().flatten().eq(&last), "{values:?}");
     assert!(stored.values().all(|row| row["expires_at_millis"].is_u64()));
 
+    // A row that is refused supersedes none.
+    let long = format!("a,{}\n", "9".repeat(2_000));
+    let rows = format!("key,value\na,1\na,2\na,3\n{long}{long}");
+    let ran = home.pipe(&rows, "import - --keyspace small --json");
+    let told = ran.expect(7).json();
+    assert_eq!([&told["count"], &told["bad"]], [3, 2]);
+    assert_eq!(home.dunlin("get a --keyspace small").text().trim(), "3");
+
     let old = r#"{"key": "old", "value": "", "expires_at_millis": 1000000000000}"#;
     assert_eq!(
         home.pipe(old, "import - --json").expect(0).json()["expired"],
