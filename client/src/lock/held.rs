@@ -140,6 +140,11 @@ impl Lock {
         self.shared.lease().loss.is_some()
     }
 
+    /// Returns the error of the latest renewal that has ended, if that has failed.
+    pub fn renewal_error(&self) -> Option<Error> {
+        self.shared.lease().failure.clone()
+    }
+
     /// Waits until the lock is lost. This is cancel-safe.
     pub async fn lost(&self) -> LockLost {
         loop {
@@ -226,7 +231,7 @@ impl Shared {
     fn lease(&self) -> MutexGuard<'_, Lease> {
         let mut lease = self.lease.lock().unwrap_or_else(PoisonError::into_inner);
         if lease.loss.is_none() && Instant::now() >= self.end(&lease) {
-            let cause = lease.failure.take();
+            let cause = lease.failure.clone();
             lease.loss = Some(LockLost::Expired { cause });
         }
         lease

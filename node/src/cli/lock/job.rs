@@ -16,7 +16,7 @@ use rustix::process::{
 };
 use tokio::time::{Instant, sleep_until};
 
-use super::signals::is_ending;
+use super::signals::{is_ending, is_ignored};
 
 /// The variable in which the command finds the fencing token.
 const TOKEN: &str = "DUNLIN_LOCK_TOKEN";
@@ -132,20 +132,56 @@ impl Job {
     /// the command, too, as it does at a terminal.
     pub(super) fn forward(&self, signal: Signal) {
         let is_typed = [Signal::INT, Signal::QUIT].contains(&signal);
-        if is_typed && !self.has_group && is_in_foreground() {
-            // The terminal has sent it to them already.
-        } else if is_ending(signal) {
-            self.signal_all(signal);
-        } else {
+        if is_ending(signal) {
+            if is_typed && !self.has_group && is_in_foreground() {
+                // The terminal has sent it to its foreground group already.
+                for process in self.processes() {
+                    if process.group != process.foreground {
+                        // It may have just ended.
+                        let _ = kill_process(process.id, signal);
+                    }
+                }
+            } else {
+                self.signal_all(signal);
+            }
+            // A stopped process handles no signal.
+            self.signal_all(Signal::CONT);
+        } else if signal == Signal::TSTP {
+            // In this process group, Ctrl-Z has stopped them, and no shell would continue them.
+            if !self.has_group {
+                self.signal_all(Signal::CONT);
+            }
+        } else if self.end.is_none() {
             // It may have just ended.
             let _ = kill_process(self.command, signal);
         }
     }
 
-    /// Asks all processes to end, and kills those that are left at `kill_at`.
+    /// Prepares to wait for the processes that the command has left behind after `signal`.
+    pub(super) fn wind_down(&mut self, signal: Signal) {
+        if !self.has_group {
+            // The guard knows only the id of the command, which is free for another process now.
+            self.leave();
+        }
+        // A script starts its background processes with SIGINT and SIGQUIT ignored.
+        for process in self.processes() {
+            if is_ignored(process.id, signal) {
+                // It may have just ended.
+                let _ = kill_process(process.id, Signal::TERM);
+            }
+        }
+    }
+
+    /// Returns the ids of the processes that have not ended.
+    pub(super) fn living(&self) -> Vec<Pid> {
+        self.processes().iter().map(|it| it.id).collect()
+    }
+
+    /// Asks all processes to end, and kills those that are left at `kill_at`. Those of another user
+    /// may survive that.
     pub(super) async fn stop(&mut self, kill_at: Instant) {
         if Instant::now() < kill_at {
-            self.signal_all(Signal::TERM);
+            self.forward(Signal::TERM);
         }
         while Instant::now() < kill_at && !self.processes().is_empty() {
             sleep_until(kill_at.min(Instant::now() + LOOK_AGAIN)).await;
@@ -159,9 +195,9 @@ impl Job {
     }
 
     /// Lets what is still running go on after this process.
-    pub(super) fn leave(mut self) {
+    pub(super) fn leave(&mut self) {
         self.tell_guard("\n");
-        if let Some(guard) = &mut self.guard {
+        if let Some(mut guard) = self.guard.take() {
             // It may be collected already.
             let _ = guard.wait();
         }

@@ -7,11 +7,12 @@ mod job;
 mod signals;
 
 use std::ffi::OsString;
+use std::fmt::Display;
 use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
 
 use dunlin_client::{Client, Status};
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use self::job::Job;
@@ -25,6 +26,10 @@ use super::output::{Output, say};
 const LOST: u8 = 9;
 /// A wait is mentioned after this time.
 const QUIET_WAIT: Duration = Duration::from_secs(1);
+/// How long to wait for the error of a renewal that is still under way when the lock is given up.
+const CAUSE_WAIT: Duration = Duration::from_secs(2);
+/// How often that error is looked for.
+const LOOK_AGAIN: Duration = Duration::from_millis(50);
 
 /// Run a command while holding a lock
 ///
@@ -98,6 +103,25 @@ impl TryFrom<RawLock> for Lock {
     }
 }
 
+/// How a command has lost its lock.
+struct Loss {
+    why: &'static str,
+    /// The processes that even SIGKILL has not ended.
+    survivors: Vec<Pid>,
+}
+
+impl Loss {
+    fn message(&self, name: impl Display) -> String {
+        let id = |id: &Pid| id.as_raw_nonzero().to_string();
+        let ids: Vec<_> = self.survivors.iter().map(id).collect();
+        let outcome = match ids.join(", ").as_str() {
+            "" => "and the command was stopped".to_owned(),
+            ids => format!("but processes of the command cannot be killed and run on (pid {ids})"),
+        };
+        format!("the lock `{name}` is lost, {outcome}: {}", self.why)
+    }
+}
+
 /// Runs the command under its lock, and returns the exit code.
 pub(crate) async fn run(common: &Common, task: &Lock) -> Result<u8, Failure> {
     let ended = with_client(common, async |client| {
@@ -127,9 +151,8 @@ pub(crate) async fn run(common: &Common, task: &Lock) -> Result<u8, Failure> {
         }
         Ok(ended)
     });
-    Box::pin(ended).await?.or_else(|why| {
-        let name = task.name.display();
-        let message = format!("the lock `{name}` is lost, and the command was stopped: {why}");
+    Box::pin(ended).await?.or_else(|loss| {
+        let message = loss.message(task.name.display());
         say(&format!("error: {message} (LOCK_LOST)"));
         if common.json {
             let fields = [("code", "LOCK_LOST".to_owned()), ("message", message)];
@@ -195,29 +218,41 @@ async fn supervise(
     mut job: Job,
     lock: &dunlin_client::Lock,
     signals: &mut Signals,
-) -> Result<u8, String> {
+) -> Result<u8, Loss> {
     // A renewal begins after a third of the lease, and has until three quarters.
     let term_at = || lock.valid_until() - lock.ttl() / 4;
     let kill_at = || (lock.valid_until() - lock.ttl() / 20).min(Instant::now() + lock.ttl() / 5);
-    let mut is_interrupted = false;
+    let (mut interruption, mut has_ended, mut is_removed) = (None, false, false);
     let why = loop {
         tokio::select! {
             biased;
             lost = lock.lost() => break match lost {
-                dunlin_client::LockLost::Removed => "somebody has deleted or overwritten its key",
+                dunlin_client::LockLost::Removed => {
+                    is_removed = true;
+                    "somebody has deleted or overwritten its key"
+                }
                 _ => "its lease has ended",
             },
             signal = signals.next() => {
                 if signal != Signal::CHILD {
-                    is_interrupted |= signals::is_ending(signal);
+                    if signals::is_ending(signal) {
+                        interruption = Some(signal);
+                    }
                     job.forward(signal);
                 } else if let Some(end) = job.reap() {
                     // A shell that is ended leaves its children running, which need the lock, too.
-                    if is_interrupted || end.is_by_signal {
-                        job.stop(kill_at()).await;
+                    if !std::mem::replace(&mut has_ended, true) {
+                        match interruption {
+                            Some(signal) => job.wind_down(signal),
+                            None if end.is_by_signal => job.stop(kill_at()).await,
+                            None => {}
+                        }
                     }
-                    job.leave();
-                    return Ok(end.code);
+                    // They are adopted, so the last one ends with a SIGCHLD, too.
+                    if interruption.is_none() && !end.is_by_signal || job.living().is_empty() {
+                        job.leave();
+                        return Ok(end.code);
+                    }
                 }
             }
             () = sleep_until(term_at()) => if Instant::now() >= term_at() {
@@ -226,6 +261,22 @@ async fn supervise(
         }
     };
     job.stop(kill_at()).await;
+    let survivors = job.living();
     job.leave();
-    Err(why.to_owned())
+    if !is_removed && let Some(error) = renewal_error(lock).await {
+        let code = error.status();
+        say(&format!(
+            "note: the last renewal has failed: {error} ({code})"
+        ));
+    }
+    Err(Loss { why, survivors })
+}
+
+/// Returns why the lease was not renewed. Under a quota, a renewal tries until the lease ends.
+async fn renewal_error(lock: &dunlin_client::Lock) -> Option<dunlin_client::Error> {
+    let end = (lock.valid_until() + 2 * LOOK_AGAIN).min(Instant::now() + CAUSE_WAIT);
+    while lock.renewal_error().is_none() && Instant::now() < end {
+        sleep(LOOK_AGAIN).await;
+    }
+    lock.renewal_error()
 }

@@ -3,15 +3,16 @@
 use std::future::poll_fn;
 use std::task::Poll;
 
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal, getpid};
 use tokio::signal::unix::{self, SignalKind};
 
 use crate::cli::failure::Failure;
 
 /// Signals that ask a program to end.
 const ENDING: [Signal; 4] = [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM];
-/// The others that are passed on, and the one that says that a child has ended.
-const OTHERS: [Signal; 3] = [Signal::USR1, Signal::USR2, Signal::CHILD];
+/// The others that are passed on, the one that says that a child has ended, and that of Ctrl-Z,
+/// which would stop the renewals.
+const OTHERS: [Signal; 4] = [Signal::USR1, Signal::USR2, Signal::CHILD, Signal::TSTP];
 
 pub(super) struct Signals(Vec<(Signal, unix::Signal)>);
 
@@ -26,8 +27,10 @@ impl Signals {
             let stream = unix::signal(SignalKind::from_raw(signal.as_raw()));
             stream.map(|stream| (signal, stream))
         };
-        // Under `nohup`, the command must inherit that SIGHUP is ignored.
-        let is_heeded = |signal: &Signal| *signal != Signal::HUP || !is_ignored(*signal);
+        // Under `nohup`, the command must inherit that SIGHUP is ignored. Likewise for SIGTSTP.
+        let is_heeded = |signal: &Signal| {
+            ![Signal::HUP, Signal::TSTP].contains(signal) || !is_ignored(getpid(), *signal)
+        };
         let all = ENDING.into_iter().chain(OTHERS).filter(is_heeded);
         let streams = all.map(listen).collect::<Result<_, _>>();
         let cannot = |error| Failure::local(format!("cannot handle signals: {error}"));
@@ -55,9 +58,10 @@ impl Signals {
     }
 }
 
-/// Whether the parent of this process has set a signal to be ignored.
-fn is_ignored(signal: Signal) -> bool {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+/// Whether a process ignores a signal.
+pub(super) fn is_ignored(process: Pid, signal: Signal) -> bool {
+    let path = format!("/proc/{}/status", process.as_raw_nonzero());
+    let status = std::fs::read_to_string(path).unwrap_or_default();
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
     mask.is_some_and(|mask| mask >> (signal.as_raw() - 1) & 1 == 1)

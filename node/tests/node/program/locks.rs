@@ -109,3 +109,31 @@ fn a_cluster_without_watches_has_locks() {
     second.end().expect(0);
     dev.stop();
 }
+
+#[test]
+fn the_lock_is_held_until_all_processes_have_ended() {
+    let home = Home::new();
+    let dev = home.dev(1);
+    // The child stops itself. Its cleanup takes longer than processes have after a loss.
+    let child = "trap 'echo term; sleep 0.6; echo done; exit' TERM; echo $$; kill -STOP $$";
+    std::fs::write(home.path("child"), child).expect("written");
+    let mut holder = start(&home, "--ttl 2s", "sh child; true");
+    let stat = format!("/proc/{}/stat", holder.line().trim());
+    while !std::fs::read_to_string(&stat)
+        .expect("it lives")
+        .contains(") T ")
+    {
+        std::thread::yield_now();
+    }
+    holder.signal(Signal::TSTP);
+    holder.signal(Signal::TERM);
+    assert_eq!((&*holder.line(), &*holder.line()), ("term\n", "done\n"));
+    holder.end().expect(143);
+
+    let (mut full, _) = hold(&home, "--ttl 2s", "TOKEN; sleep 600");
+    home.dunlin("keyspace alter default --max-bytes 1")
+        .expect(0);
+    let said = full.end().expect(9).err;
+    assert!(said.contains("(KEYSPACE_FULL)"), "{said}");
+    dev.stop();
+}
