@@ -326,6 +326,15 @@ impl Client {
         self.core.refresh(epoch, self.core.timeout()).await
     }
 
+    /// Fetches the topology of this member, if it is newer.
+    ///
+    /// # Errors
+    /// Fails if the member does not answer.
+    #[doc(hidden)]
+    pub async fn refresh_topology_from(&self, node: NodeId) -> Result<(), Error> {
+        self.core.refresh_from(node).await
+    }
+
     /// Returns the state of the cluster, as seen by the first node that answers.
     ///
     /// # Errors

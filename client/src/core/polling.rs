@@ -7,8 +7,8 @@ use dunlin_protocol::message::{AskFeed, ClientRequest, FeedReply, ReplyBody};
 use dunlin_protocol::{Epoch, KeyspaceId, NodeId, Status, Topology};
 use tokio::time::Instant;
 
-use super::Core;
-use crate::error::Error;
+use super::{Core, decode_topology};
+use crate::error::{Error, ProtocolError};
 
 /// Why a node has not answered a request of the change feed.
 #[derive(Clone, Debug)]
@@ -43,6 +43,20 @@ impl Core {
     ) -> Result<KeyspaceId, Error> {
         self.refresh(self.topology().epoch, limit).await?;
         self.keyspace(name, limit).await
+    }
+
+    /// Adopts the topology of one member, if it is newer.
+    pub(crate) async fn refresh_from(&self, node: NodeId) -> Result<(), Error> {
+        let epoch = self.topology().epoch;
+        let request = ClientRequest::Topology { epoch };
+        let bad = |error: ProtocolError| Error::refused(Status::BadFrame, error.to_string());
+        match self.ask(&request, vec![node], self.timeout()).await?.body {
+            ReplyBody::Topology(bytes) if bytes.is_empty() => {}
+            ReplyBody::Topology(bytes) => drop(self.adopt(decode_topology(&bytes).map_err(bad)?)),
+            ReplyBody::Outcome(outcome) => return Err(Error::of(outcome)),
+            _ => return Err(bad(ProtocolError::Unexpected)),
+        }
+        Ok(())
     }
 
     /// Asks a node for changes. A reader that `has_others` to ask does not wait for long. Returns
