@@ -1,6 +1,8 @@
 //! [`Error`]: why a backup or a restore fails.
 
-use dunlin_protocol::Status;
+use dunlin_protocol::{Millis, Stamp, Status};
+
+use crate::moment::utc;
 
 /// A file of a backup that is missing, or is not what was written.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, thiserror::Error)]
@@ -20,6 +22,16 @@ pub enum Error {
     /// The cluster has refused a request, or has not answered.
     #[error(transparent)]
     Cluster(#[from] dunlin_client::Error),
+    /// A run cannot read a large value.
+    #[error("cannot copy the value of {key:?} in the keyspace `{keyspace}`: {reason}")]
+    LargeValue {
+        /// The name of its keyspace.
+        keyspace: String,
+        /// Its key. Bytes that are no UTF-8 are replaced.
+        key: String,
+        /// The last error of the cluster.
+        reason: Box<dunlin_client::Error>,
+    },
     /// The folder or the bucket cannot be used.
     #[error("cannot {action}: {reason}")]
     Store {
@@ -48,6 +60,17 @@ pub enum Error {
     /// A restore would overwrite these keyspaces.
     #[error("a restore overwrites nothing, and the cluster has {}", quoted(.0))]
     Exists(Vec<String>),
+    /// A restore would go on in `default`, where one has stopped long ago.
+    #[error(
+        "`default` has keys, and its restore stopped at {}. Going on would bring back keys that were deleted since. To do that, give `--at {run}`",
+        utc(*stopped)
+    )]
+    Stale {
+        /// The id of its run.
+        run: Stamp,
+        /// When it last told the cluster how far it was.
+        stopped: Millis,
+    },
     /// The request is not valid.
     #[error("{0}")]
     Invalid(String),
@@ -61,12 +84,13 @@ impl Error {
     pub fn status(&self) -> Status {
         match self {
             Self::Cluster(error) => error.status(),
+            Self::LargeValue { reason, .. } => reason.status(),
             Self::Store { .. } => Status::Local,
             Self::Damaged(_) => Status::Corruption,
             Self::Newer { .. } => Status::VersionMismatch,
             Self::OtherCluster(_) => Status::ClusterMismatch,
             Self::NoRun(_) => Status::NotFound,
-            Self::Exists(_) => Status::PreconditionFailed,
+            Self::Exists(_) | Self::Stale { .. } => Status::PreconditionFailed,
             Self::Invalid(_) => Status::InvalidArgument,
             Self::Overtaken(_) => Status::Replaced,
         }

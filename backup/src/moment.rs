@@ -28,6 +28,17 @@ pub enum Moment {
 )]
 pub struct ParseMomentError(String);
 
+impl Moment {
+    /// Returns a text that equal moments share.
+    pub(crate) fn text(self) -> String {
+        match self {
+            Self::At(time) => format!("at {}", time.0),
+            Self::Ago(age) => format!("ago {}", age.as_millis()),
+            Self::Run(id) => format!("run {id}"),
+        }
+    }
+}
+
 impl FromStr for Moment {
     type Err = ParseMomentError;
 

@@ -87,12 +87,21 @@ pub async fn prune(
     retention: &Retention,
     progress: &Progress,
 ) -> Result<Pruned, Error> {
-    let Catalog(runs) = Catalog::of_one_cluster(store).await?;
+    let catalog = Catalog::of_one_cluster(store).await?;
+    let runs = &catalog.0;
     // Only these may be removed. Each was written under a lease that was there before this list.
     let segments = store.list::<SegmentName>().await?;
     let chunks = store.list::<ChunkName>().await?;
     let abandoned = abandoned(store, runs[0], retention.abandoned_after).await?;
-    let mut kept = retention.kept(&runs);
+    let mut kept = retention.kept(runs);
+    for run in fullest(store, &catalog).await? {
+        if kept.insert(run) {
+            progress.note(format!(
+                "run {} stays until later runs build on what `--full` has read",
+                run.id
+            ));
+        }
+    }
     for (_, claim) in claims(store, &abandoned).await? {
         for run in claim.runs.into_iter().filter(|run| kept.insert(*run)) {
             progress.note(format!(
@@ -154,6 +163,7 @@ pub async fn prune(
         is_free(it.owner) && !needed.chunks.contains(it)
     });
     if !retention.is_dry_run {
+        store.sync_deletes().await?;
         store.delete(&segments).await?;
         store.delete(&chunks).await?;
     }
@@ -235,6 +245,25 @@ impl Needed<'_> {
         }
         Ok(())
     }
+}
+
+/// Returns the newest run with the highest origin, for each keyspace that is still saved. A full
+/// run has a lower id than the runs that began while it went on, and these may need damaged files.
+async fn fullest(store: &Store, catalog: &Catalog) -> Result<Vec<RunName>, Error> {
+    let (heads, mut saved_now) = (catalog.heads(), BTreeSet::new());
+    let (mut read, mut best) = (manifests(store, catalog.0.clone()), BTreeMap::new());
+    while let Some((run, manifest)) = read.next().await {
+        let manifest = match manifest {
+            Err(Error::Damaged(_)) => None,
+            read => read?,
+        };
+        for saved in manifest.into_iter().flat_map(|it| it.keyspaces) {
+            saved_now.extend(heads.contains(&run).then_some(saved.id));
+            let best = best.entry(saved.id).or_insert((saved.origin, run));
+            *best = (*best).max((saved.origin, run));
+        }
+    }
+    Ok(saved_now.iter().map(|id| best[id].1).collect())
 }
 
 /// Tells damage of these runs from what another prune has done to them.

@@ -1,6 +1,9 @@
 //! [`Store`]: the place that has the files of a backup.
 
+use std::fs::File;
+use std::io;
 use std::ops::Range;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::SystemTime;
 
@@ -14,7 +17,8 @@ use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt};
 
 use crate::error::Error;
 use crate::format::seal::{Kind, Sealed, unseal};
-use crate::format::{ChunkName, Extent, Index, Manifest, Name, Records, RunName, hash};
+use crate::format::{ChunkName, Extent, Index, LeaseName, Manifest, Name, Records, RunName, hash};
+use crate::pace::joined;
 
 /// Maximum number of small files that are read at the same time.
 pub(crate) const READS: usize = 16;
@@ -34,18 +38,25 @@ pub(crate) struct Listed<N> {
 
 /// The place that has the files of a backup. Cloning is cheap.
 #[derive(Clone, Debug)]
-pub struct Store(Arc<dyn ObjectStore>);
+pub struct Store {
+    objects: Arc<dyn ObjectStore>,
+    /// The folder, if it is one.
+    pub(crate) folder: Option<Arc<PathBuf>>,
+}
 
 impl Store {
     /// Keeps a backup at the top of an object store. A file that it has confirmed must be durable,
     /// and must show in every later list.
     pub fn new(objects: Arc<dyn ObjectStore>) -> Self {
-        Self(objects)
+        Self {
+            objects,
+            folder: None,
+        }
     }
 
     pub(crate) async fn put(&self, name: impl Name, bytes: Vec<u8>) -> Result<(), Error> {
         let path = name.path();
-        let put = self.0.put(&path, bytes.into()).await;
+        let put = self.objects.put(&path, bytes.into()).await;
         put.map(drop).map_err(|e| failed("write", &path, &e))
     }
 
@@ -59,7 +70,7 @@ impl Store {
     }
 
     pub(crate) async fn meta(&self, path: &Path) -> Result<Option<ObjectMeta>, Error> {
-        optional(self.0.head(path).await).map_err(|e| failed("read", path, &e))
+        optional(self.objects.head(path).await).map_err(|e| failed("read", path, &e))
     }
 
     /// Deletes files. It is no error if one is gone already.
@@ -67,7 +78,7 @@ impl Store {
         for names in names.chunks(DELETES) {
             let attempt = || {
                 let paths: Vec<_> = names.iter().map(|name| Ok(name.path())).collect();
-                let deleted = self.0.delete_stream(stream::iter(paths).boxed());
+                let deleted = self.objects.delete_stream(stream::iter(paths).boxed());
                 deleted.map(optional).try_collect::<Vec<_>>()
             };
             let deleted = repeated(attempt).await;
@@ -76,20 +87,39 @@ impl Store {
         Ok(())
     }
 
+    /// Makes all deletes of manifests and leases durable. In a folder, a crash could undo them.
+    pub(crate) async fn sync_deletes(&self) -> Result<(), Error> {
+        let Some(folder) = self.folder.clone() else {
+            return Ok(());
+        };
+        // A folder goes with its last file, which changes the top one.
+        let sync = move |name| match File::open(folder.join(name)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            opened => opened?.sync_all(),
+        };
+        let names = [RunName::FOLDER, LeaseName::FOLDER, "."];
+        let synced = tokio::task::spawn_blocking(move || names.into_iter().try_for_each(sync));
+        joined(synced.await).map_err(|e| Error::store("sync the backup's folder".to_owned(), &e))
+    }
+
     /// Lists the files of a kind, in order.
     pub(crate) async fn list<N: Name>(&self) -> Result<Vec<Listed<N>>, Error> {
-        named(|| self.0.list(Some(&N::FOLDER.into()))).await
+        named(|| self.objects.list(Some(&N::FOLDER.into()))).await
     }
 
     /// Lists the files of a kind whose paths sort after `offset`.
     pub(crate) async fn list_after<N: Name>(&self, offset: &Path) -> Result<Vec<Listed<N>>, Error> {
-        named(|| self.0.list_with_offset(Some(&N::FOLDER.into()), offset)).await
+        named(|| {
+            self.objects
+                .list_with_offset(Some(&N::FOLDER.into()), offset)
+        })
+        .await
     }
 
     /// Lists the chunks that an owner has written, in order.
     pub(crate) async fn chunks_of(&self, owner: Stamp) -> Result<Vec<Listed<ChunkName>>, Error> {
         let folder = Path::from(ChunkName::FOLDER).join(owner.to_string());
-        named(|| self.0.list(Some(&folder))).await
+        named(|| self.objects.list(Some(&folder))).await
     }
 
     /// Reads a sealed file. Returns `None` if there is none.
@@ -145,7 +175,7 @@ impl Store {
     }
 
     pub(crate) async fn range(&self, path: &Path, range: Range<u64>) -> Result<Bytes, Error> {
-        let error = match optional(self.0.get_range(path, range.clone()).await) {
+        let error = match optional(self.objects.get_range(path, range.clone()).await) {
             Ok(None) => return Err(missing(path)),
             Ok(Some(bytes)) if bytes.len() as u64 == range.end - range.start => return Ok(bytes),
             Ok(Some(_)) => None,
@@ -163,7 +193,7 @@ impl Store {
 
     async fn whole(&self, path: &Path, kind: Kind) -> Result<Option<Bytes>, Error> {
         let unreadable = |error| failed("read", path, &error);
-        let Some(found) = optional(self.0.get(path).await).map_err(unreadable)? else {
+        let Some(found) = optional(self.objects.get(path).await).map_err(unreadable)? else {
             return Ok(None);
         };
         if found.meta.size > kind.max_sealed_len() {

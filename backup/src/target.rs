@@ -2,16 +2,17 @@
 
 use std::ffi::OsStr;
 use std::fs::{self, DirBuilder, File};
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::client::{HttpClient, HttpConnector};
 use object_store::local::LocalFileSystem;
 use object_store::prefix::PrefixStore;
-use object_store::{BackoffConfig, ClientConfigKey, RetryConfig};
+use object_store::{BackoffConfig, ClientConfigKey, ClientOptions, RetryConfig};
 
 use crate::error::Error;
 use crate::store::Store;
@@ -78,6 +79,14 @@ impl Target {
         self.open()
     }
 
+    /// Whether this is a folder that all users of the machine may enter.
+    pub fn is_open_to_all(&self) -> bool {
+        let Place::Folder(folder) = &self.0 else {
+            return false;
+        };
+        fs::metadata(folder).is_ok_and(|it| it.permissions().mode() & 0o001 != 0)
+    }
+
     /// Returns the store, and sends nothing yet. The variables `AWS_*` say how to reach S3.
     ///
     /// # Errors
@@ -94,7 +103,9 @@ impl Target {
                 };
                 let files = LocalFileSystem::new_with_prefix(folder).map_err(|e| cannot(&e))?;
                 let files = files.with_fsync(true).with_automatic_cleanup(true);
-                Ok(Store::new(Arc::new(files)))
+                let mut store = Store::new(Arc::new(files));
+                store.folder = Some(Arc::new(folder.clone()));
+                Ok(store)
             }
             Place::S3 {
                 bucket,
@@ -108,6 +119,7 @@ impl Target {
                 let builder = s3(variables, *asks_instance)?.with_bucket_name(bucket);
                 // This fails only if the process has a provider already.
                 let _ = rustls::crypto::ring::default_provider().install_default();
+                let builder = builder.with_http_connector(NoRedirects);
                 let bucket = builder.build().map_err(|e| cannot(&e))?;
                 Ok(Store::new(Arc::new(PrefixStore::new(
                     bucket,
@@ -116,6 +128,51 @@ impl Target {
             }
         }
     }
+}
+
+/// Makes HTTP clients that follow no redirect, so that a server cannot send requests elsewhere.
+#[derive(Debug)]
+struct NoRedirects;
+
+impl HttpConnector for NoRedirects {
+    fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
+        let client = http_client(options).map(HttpClient::new);
+        client.map_err(|source| object_store::Error::Generic {
+            store: "S3",
+            source,
+        })
+    }
+}
+
+fn http_client(
+    options: &ClientOptions,
+) -> Result<reqwest::Client, Box<dyn std::error::Error + Send + Sync>> {
+    let value = |key| options.get_config_value(&key);
+    let is_on = |key| {
+        let text = value(key).unwrap_or_default().to_ascii_lowercase();
+        ["1", "true", "on", "yes", "y"].contains(&text.as_str())
+    };
+    let mut builder = reqwest::Client::builder()
+        .redirect(reqwest::redirect::Policy::none())
+        .user_agent(concat!("dunlin/", env!("CARGO_PKG_VERSION")))
+        .http1_only()
+        .https_only(!is_on(ClientConfigKey::AllowHttp))
+        .danger_accept_invalid_certs(is_on(ClientConfigKey::AllowInvalidCertificates));
+    if let Some(time) = value(ClientConfigKey::Timeout) {
+        builder = builder.timeout(humantime::parse_duration(&time)?);
+    }
+    if let Some(time) = value(ClientConfigKey::ConnectTimeout) {
+        builder = builder.connect_timeout(humantime::parse_duration(&time)?);
+    }
+    if let Some(url) = value(ClientConfigKey::ProxyUrl) {
+        let excluded = value(ClientConfigKey::ProxyExcludes);
+        let excluded = excluded.and_then(|it| reqwest::NoProxy::from_string(&it));
+        builder = builder.proxy(reqwest::Proxy::all(url)?.no_proxy(excluded));
+    }
+    if let Some(pem) = value(ClientConfigKey::ProxyCaCertificate) {
+        builder = builder.tls_certs_merge([reqwest::Certificate::from_pem(pem.as_bytes())?]);
+    }
+    Ok(builder.build()?)
 }
 
 /// Creates a folder, and syncs the entries that lead to it.

@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use dunlin_protocol::{ClusterId, KeyspaceId, Stamp};
+use dunlin_protocol::{ClusterId, KeyspaceId, Millis, Stamp};
+use futures_util::StreamExt;
 use object_store::path::Path;
 use tokio::time::Instant;
 
 use super::BackupOptions;
-use crate::catalog::Catalog;
+use crate::catalog::{Catalog, manifests};
 use crate::error::Error;
 use crate::format::{Claim, LeaseName, Name, RunName, Saved};
 use crate::store::{Listed, Store};
@@ -29,8 +30,8 @@ pub(super) struct Base {
     pub(super) is_full: bool,
     /// The id of the newest run, finished or not.
     pub(super) newest: Stamp,
-    /// When the runs were last listed, and `newest` at that time.
-    looked: (Instant, Stamp),
+    /// When the runs were last listed, also by the cluster's time.
+    looked: (Instant, Millis),
 }
 
 impl Base {
@@ -38,6 +39,7 @@ impl Base {
         store: &Store,
         cluster: ClusterId,
         options: &BackupOptions,
+        now: Millis,
     ) -> Result<Self, Error> {
         let catalog = Catalog::load(store).await?;
         check_cluster(&catalog.0, cluster)?;
@@ -48,7 +50,7 @@ impl Base {
             owners: Vec::new(),
             is_full: options.is_full || catalog.0.is_empty(),
             newest: finished,
-            looked: (Instant::now(), finished),
+            looked: (Instant::now(), now),
         };
         for name in catalog.heads() {
             let manifest = match store.manifest(name).await {
@@ -58,6 +60,13 @@ impl Base {
             if let Some(manifest) = manifest {
                 base.take_higher(manifest.keyspaces, name.path());
             }
+        }
+        if let Some(last) = catalog.0.first().filter(|_| !options.is_full) {
+            // The last run may be that of a follower that stopped before it saw a full one.
+            let (from, heads) = (last.ended.minus(2 * LOOK_PERIOD), catalog.heads());
+            let mut late = catalog.0.clone();
+            late.retain(|it| it.ended >= from && !heads.contains(it));
+            base.take_fuller(store, late).await?;
         }
         let mut last_full = Stamp::ZERO;
         if options.is_full {
@@ -90,22 +99,33 @@ impl Base {
         Ok(base)
     }
 
-    /// Goes on from the full runs that others have made. They may replace damaged files.
+    /// Goes on from the full runs that others have made. They may replace damaged files. Returns
+    /// the highest id that it has seen.
     pub(super) async fn adopt_full_runs(
         &mut self,
         store: &Store,
         cluster: ClusterId,
-    ) -> Result<(), Error> {
+        now: Millis,
+    ) -> Result<Stamp, Error> {
         if self.looked.0.elapsed() < LOOK_PERIOD {
-            return Ok(());
+            return Ok(self.newest);
         }
-        let offset = RunName::before(self.looked.1.wall().minus(LOOK_PERIOD));
+        let offset = RunName::before(self.looked.1.min(now).minus(LOOK_PERIOD));
         let listed = store.list_after::<RunName>(&offset).await?;
-        let names: Vec<_> = listed.iter().map(|file| file.name).collect();
+        let mut names: Vec<_> = listed.iter().rev().map(|file| file.name).collect();
         check_cluster(&names, cluster)?;
-        let own = self.newest.origin();
-        for name in names.into_iter().filter(|it| it.id.origin() != own) {
-            let manifest = match store.manifest(name).await {
+        let newest = names.iter().map(|it| it.id).fold(self.newest, Stamp::max);
+        names.retain(|it| it.id.origin() != self.newest.origin());
+        self.take_fuller(store, names).await?;
+        self.looked = (Instant::now(), now);
+        Ok(newest)
+    }
+
+    /// Takes the states of these runs that go back to a later full run than the present ones.
+    async fn take_fuller(&mut self, store: &Store, names: Vec<RunName>) -> Result<(), Error> {
+        let mut read = manifests(store, names);
+        while let Some((name, manifest)) = read.next().await {
+            let manifest = match manifest {
                 Err(Error::Damaged(_)) => None,
                 read => read?,
             };
@@ -116,7 +136,6 @@ impl Base {
             });
             self.take_higher(found, name.path());
         }
-        self.looked = (Instant::now(), self.newest);
         Ok(())
     }
 

@@ -20,6 +20,9 @@ use crate::pace::{PATIENCE, is_passing, patiently};
 /// Maximum number of chunks that a lane copies at the same time.
 const AHEAD: usize = 2;
 
+/// How often the copy of a value may begin, if the value is always replaced before the end.
+const COPIES: u32 = 3;
+
 type List = Arc<[ChunkName]>;
 
 /// The sorted chunks of each layer that was looked at, so that the next run need not read them.
@@ -125,14 +128,30 @@ impl Pass {
     /// Copies what a key has now, instead of a value whose chunks are gone. A quorum read has all
     /// that the list had to have.
     pub(super) async fn copy_present(&self, key: &Key) -> Result<Option<Value>, Error> {
-        let began = Instant::now();
+        let (began, mut copies) = (Instant::now(), 1);
         loop {
             match self.copy_once(key).await {
                 Err(Error::Cluster(error))
-                    if error.status() == Status::Replaced
-                        || is_passing(error.status()) && began.elapsed() < PATIENCE => {}
+                    if error.status() == Status::Replaced && copies < COPIES =>
+                {
+                    copies += 1;
+                }
+                Err(Error::Cluster(error))
+                    if is_passing(error.status()) && began.elapsed() < PATIENCE => {}
                 copied => return copied,
             }
+        }
+    }
+
+    /// Adds the key and the keyspace to an error of the cluster.
+    pub(super) fn name_in(&self, error: Error, key: &Key) -> Error {
+        match error {
+            Error::Cluster(reason) => Error::LargeValue {
+                keyspace: self.client.keyspace().to_owned(),
+                key: String::from_utf8_lossy(key.as_bytes()).into_owned(),
+                reason: Box::new(reason),
+            },
+            other => other,
         }
     }
 

@@ -27,7 +27,7 @@ pub(super) struct Merges {
     tasks: JoinSet<Outcome>,
     /// What each of them merges, by its owner.
     jobs: BTreeMap<Stamp, Job>,
-    /// The leases of results that are in the base, until a run's lease names them.
+    /// The leases of results that are in the base, until a manifest names them.
     adopted: Vec<Lease>,
 }
 

@@ -202,9 +202,10 @@ impl Pass {
                         body: Body::Chunks(chunks),
                     }),
                     Err(Error::Cluster(error)) if error.status() == Status::Replaced => {
-                        Box::pin(self.copy_present(&key)).await?
+                        let present = Box::pin(self.copy_present(&key)).await;
+                        present.map_err(|error| self.name_in(error, &key))?
                     }
-                    Err(error) => return Err(error),
+                    Err(error) => return Err(self.name_in(error, &key)),
                 }
             }
         };

@@ -4,8 +4,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use dunlin_client::{Keyspace, KeyspaceId, Millis, Stamp, Status, Topology};
-use dunlin_protocol::Tokens;
 use dunlin_protocol::system::{Backups, LastBackup};
+use dunlin_protocol::{Member, Tokens};
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use serde_bytes::ByteBuf;
 use tokio::time::Instant;
 
@@ -36,7 +38,7 @@ impl Backup {
         let tokens = self.tokens().await?;
         let now = self.client.cluster_time().unwrap_or_default();
         let began = now.minus(started.elapsed());
-        let topology = patiently(|| self.client.refresh_topology()).await?;
+        let topology = patiently(|| self.newest_topology()).await?;
         if self.kept.0 < topology.epoch {
             self.kept = patiently(|| self.client.kept()).await?;
         }
@@ -78,7 +80,7 @@ impl Backup {
         let manifest = Manifest {
             name: RunName {
                 id,
-                ended: (now + started.elapsed()).max(id.wall()),
+                ended: now + started.elapsed(),
                 cluster: RunName::tag_of(topology.cluster),
                 scope: RunName::scope_of(&self.options.keyspaces),
             },
@@ -98,14 +100,15 @@ impl Backup {
     /// Finds what the run builds on, with the merges that have ended.
     async fn prepare_base(&mut self) -> Result<(), Error> {
         let cluster = self.client.topology().cluster;
-        match &mut self.base {
-            Some(base) => base.adopt_full_runs(&self.store, cluster).await?,
+        let now = self.client.cluster_time().unwrap_or_default();
+        let newest = match &mut self.base {
+            Some(base) => base.adopt_full_runs(&self.store, cluster, now).await?,
             None => {
-                let base = Base::find(&self.store, cluster, &self.options).await?;
-                self.last_id = self.last_id.max(base.newest);
-                self.base = Some(base);
+                let base = Base::find(&self.store, cluster, &self.options, now).await?;
+                self.base.insert(base).newest
             }
-        }
+        };
+        self.last_id = self.last_id.max(newest);
         while let Some(merged) = self.merges.try_join() {
             match self.adopt(merged).await {
                 Err(error @ Error::Damaged(_)) => return Err(error),
@@ -118,10 +121,40 @@ impl Backup {
         Ok(())
     }
 
+    /// Returns the newest topology that a majority of the members shows. A single one may be cut
+    /// off, and lack a new keyspace.
+    async fn newest_topology(&self) -> Result<Arc<Topology>, dunlin_client::Error> {
+        let client = &self.client;
+        loop {
+            let asked = client.topology();
+            let ask = |member: &Member| client.refresh_topology_from(member.id);
+            let mut answers: FuturesUnordered<_> = asked.members.iter().map(ask).collect();
+            let (mut missing, mut failure) = (asked.members.len() / 2 + 1, None);
+            while missing > 0
+                && let Some(answer) = answers.next().await
+            {
+                match answer {
+                    Ok(()) => missing -= 1,
+                    Err(error) => failure = Some(error),
+                }
+            }
+            if missing > 0 {
+                // This also finds members that have moved.
+                client.refresh_topology().await?;
+            }
+            let newest = client.topology();
+            if newest.members == asked.members {
+                return failure.filter(|_| missing > 0).map_or(Ok(newest), Err);
+            }
+        }
+    }
+
     async fn tokens(&self) -> Result<Option<ByteBuf>, Error> {
         let system = self.client.in_keyspace("system");
         match patiently(|| system.get(Tokens::KEY)).await {
-            Ok(found) => Ok(found.map(|found| found.value.to_vec().into())),
+            Ok(Some(found)) => Ok(Some(found.value.to_vec().into())),
+            // Without a record, a restore would look for the tokens of an older run.
+            Ok(None) => Ok(Tokens::default().to_bytes().ok().map(ByteBuf::from)),
             Err(error) if error.status() == Status::Forbidden => {
                 self.progress.note(
                     "the backup has no tokens, and its age shows in no metric: both need a certificate that may do everything".to_owned(),
@@ -188,7 +221,6 @@ impl Backup {
             segments,
         });
         self.work = Some(work.clone());
-        self.merges.release_adopted().await;
         Ok(work)
     }
 
@@ -206,6 +238,8 @@ impl Backup {
         (base.is_full, base.newest) = (false, manifest.name.id);
         (self.work, self.options.is_full) = (None, false);
         work.lease.release().await;
+        // Not before now: a list of a folder may miss both a lease that goes and one that comes.
+        self.merges.release_adopted().await;
         Ok(())
     }
 

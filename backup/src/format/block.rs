@@ -130,6 +130,11 @@ impl Records {
         Ok(Self(decompress(frame, MAX_BLOCK_LEN)?.into()))
     }
 
+    /// Returns the length of the records that were not read yet.
+    pub(crate) fn byte_len(&self) -> usize {
+        self.0.len()
+    }
+
     /// Returns the partition of the next record, or `None` at the end.
     pub(crate) fn partition(&self) -> Result<Option<u16>, Flaw> {
         if self.0.is_empty() {
@@ -174,11 +179,12 @@ impl Records {
 
     fn bytes(&mut self) -> Option<Bytes> {
         let len = number(&mut self.0).filter(|len| *len <= self.0.len() as u64)?;
-        Some(self.0.split_to(len as usize))
+        // A slice would keep the whole block in memory.
+        Some(Bytes::copy_from_slice(&self.0.split_to(len as usize)))
     }
 
     fn text(&mut self) -> Option<String> {
-        String::from_utf8(self.bytes()?.to_vec()).ok()
+        String::from_utf8(self.bytes()?.into()).ok()
     }
 
     fn chunk(&mut self) -> Option<Chunk> {

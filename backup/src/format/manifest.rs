@@ -21,7 +21,7 @@ pub(crate) struct Manifest {
     /// The length of the segments and chunks that it has written.
     pub(crate) written_bytes: u64,
     pub(crate) keyspaces: Vec<Saved>,
-    /// The record of the tokens, if the cluster has one and the run could read it.
+    /// The record of the tokens, which is empty if there are none. `None` if it could not be read.
     pub(crate) tokens: Option<ByteBuf>,
 }
 

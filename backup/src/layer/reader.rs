@@ -11,6 +11,9 @@ use crate::error::Error;
 use crate::format::{Layer, Name, Record, Records, SegmentName};
 use crate::store::Store;
 
+/// Maximum length of the blocks that are kept for later partitions. Others are read again.
+const MOST_SHARED_BYTES: usize = 16 << 20;
+
 /// Reads a layer. Its partitions must be entered in ascending order.
 #[derive(Debug)]
 pub(super) struct Reader {
@@ -22,6 +25,7 @@ pub(super) struct Reader {
     resets: Vec<u16>,
     /// The rest of the blocks that later partitions share.
     shared: BTreeMap<u32, Records>,
+    shared_bytes: usize,
     partition: u16,
     /// The entries of the partition that were not opened yet.
     unopened: Range<usize>,
@@ -35,6 +39,8 @@ struct Place {
     segment: SegmentName,
     range: Range<u64>,
     hash: [u8; 32],
+    /// Its length in memory, once it was read.
+    held: usize,
 }
 
 impl Reader {
@@ -52,6 +58,7 @@ impl Reader {
                     segment,
                     range,
                     hash,
+                    held: 0,
                 });
             }
         }
@@ -67,6 +74,7 @@ impl Reader {
             entries,
             resets: firsts.into_keys().filter(counts).collect(),
             shared: BTreeMap::new(),
+            shared_bytes: 0,
             partition: 0,
             unopened: 0..0,
             open: None,
@@ -111,6 +119,19 @@ impl Reader {
         Ok(std::mem::replace(&mut self.next, next))
     }
 
+    /// Keeps the rest of the open block for later partitions, and evicts others to make room.
+    fn keep_open_block(&mut self) {
+        if let Some((block, rest)) = self.open.take() {
+            self.shared_bytes += self.places[block as usize].held;
+            self.shared.insert(block, rest);
+        }
+        while self.shared_bytes > MOST_SHARED_BYTES
+            && let Some((block, _)) = self.shared.pop_first()
+        {
+            self.shared_bytes -= self.places[block as usize].held;
+        }
+    }
+
     async fn read(&mut self) -> Result<Option<Record>, Error> {
         loop {
             if let Some((block, records)) = &mut self.open {
@@ -123,7 +144,7 @@ impl Reader {
                         }
                         continue;
                     }
-                    Some(_) => self.shared.extend(self.open.take()),
+                    Some(_) => self.keep_open_block(),
                     None => self.open = None,
                 }
             }
@@ -132,11 +153,16 @@ impl Reader {
             };
             let (_, block) = self.entries[entry];
             let records = match self.shared.remove(&block) {
-                Some(rest) => rest,
+                Some(rest) => {
+                    self.shared_bytes -= self.places[block as usize].held;
+                    rest
+                }
                 None => {
-                    let place = &self.places[block as usize];
+                    let place = &mut self.places[block as usize];
                     let (path, range) = (place.segment.path(), place.range.clone());
-                    self.store.block(&path, range, &place.hash).await?
+                    let records = self.store.block(&path, range, &place.hash).await?;
+                    place.held = records.byte_len();
+                    records
                 }
             };
             self.open = Some((block, records));

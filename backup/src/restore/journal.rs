@@ -3,14 +3,16 @@
 //! It is in the cluster, because the backup may be read-only, and another machine may go on.
 
 use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
-use dunlin_client::{Client, Error, KeyspaceId};
+use dunlin_client::{Client, KeyspaceId, Millis, Stamp};
 use dunlin_protocol::system::RESTORES;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
-use super::TEMPORARY;
+use super::{Planned, TEMPORARY};
+use crate::error::Error;
 use crate::format::{RunName, hash};
 use crate::pace::patiently;
 
@@ -20,6 +22,9 @@ pub(super) type Journal = BTreeMap<String, Entry>;
 /// How far the restore of one keyspace is.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct Entry {
+    pub(super) attempt: Attempt,
+    /// When the entry was last written.
+    pub(super) written: Millis,
     pub(super) run: RunName,
     /// The name of the keyspace in the backup.
     pub(super) source: String,
@@ -29,6 +34,19 @@ pub(super) struct Entry {
     /// All partitions of the backup below this one are restored.
     pub(super) next: u32,
     pub(super) is_done: bool,
+}
+
+/// The restore to which an entry belongs. All its entries have the same one.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Attempt {
+    /// A restore that goes on has a new id, so the earlier one stops if it still runs.
+    pub(super) id: Stamp,
+    /// The [tag](RunName::scope_of) of the keyspaces that were asked for.
+    pub(super) scope: u32,
+    /// The moment that was first asked for, as text.
+    pub(super) at: Option<String>,
+    /// The number of its entries.
+    pub(super) keyspaces: usize,
 }
 
 impl Entry {
@@ -47,25 +65,71 @@ pub(super) async fn read(client: &Client) -> Result<Journal, Error> {
     Ok(decode(found.map(|found| found.value)))
 }
 
-/// Changes the journal. `edit` may run more than once.
-pub(super) async fn change(
+/// Stores the entries of all keyspaces at once, unless another restore has taken one since the
+/// plan.
+pub(super) async fn claim(client: &Client, keyspaces: &[Planned]) -> Result<(), Error> {
+    change(client, |journal, written| {
+        for planned in keyspaces {
+            let entry = Entry {
+                written,
+                ..planned.entry.clone()
+            };
+            let before = journal.insert(planned.name.clone(), entry);
+            let owner = before.map(|it| it.attempt.id);
+            if owner != planned.earlier && owner != Some(planned.entry.attempt.id) {
+                return Err(overtaken(&planned.name));
+            }
+        }
+        Ok(())
+    })
+    .await
+}
+
+/// Replaces an entry, unless another restore has taken it.
+pub(super) async fn write(client: &Client, name: &str, entry: &Entry) -> Result<(), Error> {
+    change(client, |journal, written| {
+        let own = journal.get_mut(name);
+        let own = own.filter(|it| it.attempt.id == entry.attempt.id);
+        *own.ok_or_else(|| overtaken(name))? = Entry {
+            written,
+            ..entry.clone()
+        };
+        Ok(())
+    })
+    .await
+}
+
+/// Removes the entries of an attempt.
+pub(super) async fn remove(client: &Client, attempt: Stamp) -> Result<(), Error> {
+    change(client, |journal, _| {
+        journal.retain(|_, it| it.attempt.id != attempt);
+        Ok(())
+    })
+    .await
+}
+
+/// Changes the journal, unless `edit` fails. It gets the time, and may run more than once.
+async fn change(
     client: &Client,
-    edit: impl Fn(&mut Journal) + Sync,
+    edit: impl Fn(&mut Journal, Millis) -> Result<(), Error> + Sync,
 ) -> Result<(), Error> {
-    let system = client.in_keyspace("system");
+    let (system, edited) = (client.in_keyspace("system"), Mutex::new(Ok(())));
     let change = |record: Option<Bytes>| {
-        let mut journal = decode(record);
-        edit(&mut journal);
+        let mut journal = decode(record.clone());
+        let mut edited = edited.lock().unwrap_or_else(PoisonError::into_inner);
+        *edited = edit(&mut journal, client.cluster_time().unwrap_or_default());
+        if edited.is_err() {
+            return record;
+        }
         let record = rmp_serde::to_vec_named(&journal).expect("memory takes every record");
         (!journal.is_empty()).then(|| record.into())
     };
-    patiently(|| system.update(RESTORES, change))
-        .await
-        .map(drop)
+    patiently(|| system.update(RESTORES, change)).await?;
+    edited.into_inner().unwrap_or_else(PoisonError::into_inner)
 }
 
-pub(super) async fn write(client: &Client, name: &str, entry: &Entry) -> Result<(), Error> {
-    change(client, |it| drop(it.insert(name.to_owned(), entry.clone()))).await
+fn overtaken(name: &str) -> Error {
+    Error::Overtaken(format!("another restore of `{name}` has begun meanwhile"))
 }
 
 /// A journal that cannot be read only makes restores begin anew.

@@ -84,12 +84,10 @@ impl Load {
                     }
                     under_way.bytes += held;
                     *under_way.partitions.entry(partition).or_default() += 1;
-                    let whole = if let Body::Whole(_) = value.body {
-                        held
-                    } else {
-                        0
-                    };
-                    self.throttle.pay(whole).await;
+                    if let Body::Whole(bytes) = &value.body {
+                        let len = key.as_bytes().len() + bytes.len();
+                        self.throttle.pay(len as u64).await;
+                    }
                     let load = load.clone();
                     under_way.tasks.spawn(async move {
                         load.write(key, value).await.map(|()| (partition, held))
@@ -130,12 +128,11 @@ impl Load {
                         batch.push((key, value));
                     }
                     if bytes >= BATCH_BYTES {
-                        // The receiver lives as long as this future.
-                        let _ = sender.send((partition, std::mem::take(&mut batch))).await;
+                        send(&sender, (partition, std::mem::take(&mut batch)), bytes).await;
                         bytes = 0;
                     }
                 }
-                let _ = sender.send((partition, batch)).await;
+                send(&sender, (partition, batch), bytes).await;
             }
             let reached = Self::STEPS * at as u64 / partitions.len() as u64;
             self.progress
@@ -147,9 +144,15 @@ impl Load {
 
     async fn write(&self, key: Key, value: Value) -> Result<(), Error> {
         let (client, key) = (&self.client, key.to_bytes());
-        let now = || client.cluster_time().unwrap_or_default();
-        let look = || client.get(key.clone()).head_only().level(Level::Quorum);
-        if value.has_expired(now()) || self.keeps_present && patiently(look).await?.is_some() {
+        // A conditional write would leave no gap, but would make every key serial.
+        let is_kept = || async {
+            let look = || client.get(key.clone()).head_only().level(Level::Quorum);
+            Ok::<_, dunlin_client::Error>(self.keeps_present && look().await?.is_some())
+        };
+        let is_large = matches!(value.body, Body::Chunks(_));
+        if value.has_expired(client.cluster_time().unwrap_or_default())
+            || is_large && patiently(is_kept).await?
+        {
             return Ok(());
         }
         let mut write = match &value.body {
@@ -159,11 +162,16 @@ impl Load {
         for (name, text) in &value.attributes.0 {
             write = write.attribute(name, text);
         }
-        let ttl = || match value.expires_at.is_some() {
-            true => value.expires_at.since(now()).max(Duration::from_millis(1)),
-            false => Duration::ZERO,
+        let write = write.expires_at(value.expires_at);
+        let attempt = || async {
+            match is_kept().await? {
+                true => Ok(None),
+                false => write.clone().await.map(Some),
+            }
         };
-        patiently(|| write.clone().ttl(ttl())).await?;
+        if patiently(attempt).await?.is_none() {
+            return Ok(());
+        }
         let whole = if let Body::Whole(bytes) = &value.body {
             bytes.len()
         } else {
@@ -213,12 +221,24 @@ impl Load {
     }
 }
 
+/// Sends a batch of so many bytes. One that is too long waits for the room of several.
+async fn send(sender: &mpsc::Sender<Batch>, batch: Batch, bytes: u64) {
+    let room = (bytes / BATCH_BYTES).clamp(1, BATCHES as u64);
+    // The receiver lives as long as the sender.
+    let permits = sender.reserve_many(room as usize).await;
+    if let Some(permit) = permits.ok().and_then(|mut it| it.next()) {
+        permit.send(batch);
+    }
+}
+
 /// Returns how many bytes the write of a value holds in memory.
 fn held_by(key: &Key, value: &Value) -> u64 {
-    match &value.body {
-        Body::Whole(bytes) => (key.as_bytes().len() + bytes.len()) as u64,
-        Body::Chunks(_) => value.len().min(LARGE_BYTES),
-    }
+    let attributes = size_of_val(&value.attributes.0[..]) + value.attributes.byte_len();
+    let body = match &value.body {
+        Body::Whole(bytes) => bytes.len() as u64,
+        Body::Chunks(chunks) => size_of_val(&chunks[..]) as u64 + value.len().min(LARGE_BYTES),
+    };
+    (key.as_bytes().len() + attributes) as u64 + body
 }
 
 impl UnderWay {

@@ -2,7 +2,7 @@
 //!
 //! A [plan](plan) chooses the runs and [fits](fit) the settings, and changes nothing. Then each
 //! keyspace is [loaded](load) under a temporary name, and renamed. The cluster keeps a
-//! [journal](journal) of how far that is. This part never writes to a keyspace that others use.
+//! [journal](journal) of how far that is. Only `default` is loaded in place.
 
 mod fit;
 mod journal;
@@ -17,7 +17,7 @@ use dunlin_client::Client;
 use dunlin_protocol::{Millis, Stamp, Tokens};
 
 use self::fit::Fitted;
-use self::journal::Entry;
+use self::journal::{Attempt, Entry};
 use crate::format::{Layer, RunName};
 use crate::moment::Moment;
 use crate::progress::Progress;
@@ -35,7 +35,8 @@ pub struct RestoreOptions {
     pub keyspaces: Vec<String>,
     /// The name that the only one of `keyspaces` gets.
     pub new_name: Option<String>,
-    /// The run. `None` means that of an interrupted restore, or else the newest one.
+    /// The run. `None` means the newest one. An interrupted restore of the same keyspaces goes on
+    /// with its own runs, unless this is another moment than it had.
     pub at: Option<Moment>,
     /// Only keys that begin with this are restored.
     pub prefix: Bytes,
@@ -43,6 +44,8 @@ pub struct RestoreOptions {
     pub bytes_per_second: u64,
     /// How often the restore tells the cluster how far it is.
     pub checkpoint_period: Duration,
+    /// After a pause this long, a restore goes on in `default` only if `at` names its run.
+    pub stale_after: Duration,
 }
 
 impl Default for RestoreOptions {
@@ -54,6 +57,7 @@ impl Default for RestoreOptions {
             prefix: Bytes::new(),
             bytes_per_second: 0,
             checkpoint_period: Duration::from_secs(2),
+            stale_after: Duration::from_secs(3_600),
         }
     }
 }
@@ -65,6 +69,7 @@ pub struct Restore {
     store: Store,
     options: RestoreOptions,
     progress: Progress,
+    attempt: Attempt,
     keyspaces: Vec<Planned>,
     /// The tokens that the cluster lacks.
     tokens: Tokens,
@@ -97,6 +102,8 @@ pub struct Planned {
     fitted: Fitted,
     /// Where it begins.
     entry: Entry,
+    /// The attempt that had its entry at the time of the plan.
+    earlier: Option<Stamp>,
     /// The keyspace that an interrupted restore of something else has left under this name.
     leftover: Option<String>,
 }

@@ -7,7 +7,7 @@ use dunlin_protocol::{Millis, Tokens};
 use futures_util::StreamExt;
 
 use super::fit::fit;
-use super::journal::{self, Entry, Journal};
+use super::journal::{self, Attempt, Entry, Journal};
 use super::{Planned, Restore, RestoreOptions, Start};
 use crate::catalog::{Catalog, manifests};
 use crate::error::Error;
@@ -28,8 +28,8 @@ impl Restore {
     /// Finds out what a restore would do. It needs a certificate that may do everything.
     ///
     /// # Errors
-    /// Fails with [`Error::Exists`] if the cluster has one of the keyspaces, and with
-    /// [`Error::NoRun`] if the backup has not.
+    /// Fails with [`Error::Exists`] if the cluster has one of the keyspaces, with [`Error::NoRun`]
+    /// if the backup has not, and with [`Error::Stale`] if going on needs consent.
     pub async fn plan(
         client: &Client,
         store: &Store,
@@ -40,16 +40,31 @@ impl Restore {
         let journal = journal::read(client).await?;
         let topology = patiently(|| client.refresh_topology()).await?;
         let now = client.cluster_time().unwrap_or_default();
-        let runs = runs_at(&catalog, options.at, now)?;
-        let (sources, newest) = sources(store, runs, &options.keyspaces).await?;
         let mut restore = Self {
             client: client.clone(),
             store: store.clone(),
-            options,
             progress: Progress::default(),
+            attempt: Attempt {
+                id: client.draw_op_id(),
+                scope: RunName::scope_of(&options.keyspaces),
+                at: options.at.map(Moment::text),
+                keyspaces: 0,
+            },
+            options,
             keyspaces: Vec::new(),
             tokens: Tokens::default(),
         };
+        let sources = match Box::pin(restore.interrupted(&journal, &topology)).await? {
+            Some((attempt, sources)) => {
+                restore.attempt.at.clone_from(&attempt.at);
+                sources
+            }
+            None => {
+                let runs = runs_at(&catalog, restore.options.at, now)?;
+                sources(store, runs, &restore.options.keyspaces).await?
+            }
+        };
+        restore.attempt.keyspaces = sources.len();
         let mut taken = Vec::new();
         for source in sources {
             match Box::pin(restore.plan_keyspace(source, &journal, &topology)).await? {
@@ -61,63 +76,89 @@ impl Restore {
             return Err(Error::Exists(taken));
         }
         // A cluster that still runs has lost no token, and must not get back a revoked one.
-        if restore.options.keyspaces.is_empty() && newest.cluster != topology.cluster {
-            restore.plan_tokens(&newest, now).await?;
+        let is_foreign = catalog.0[0].cluster != RunName::tag_of(topology.cluster);
+        if restore.options.keyspaces.is_empty() && is_foreign {
+            restore.plan_tokens(catalog, now).await?;
         }
         Ok(restore)
+    }
+
+    /// Finds an interrupted restore that was asked for the same and has left something. Returns all
+    /// its keyspaces with their runs, also those that it had not begun, so that runs never mix.
+    async fn interrupted<'a>(
+        &self,
+        journal: &'a Journal,
+        topology: &Topology,
+    ) -> Result<Option<(&'a Attempt, Vec<Source>)>, Error> {
+        let options = &self.options;
+        for (name, entry) in journal {
+            let attempt = &entry.attempt;
+            let is_same = attempt.scope == self.attempt.scope
+                && entry.prefix[..] == options.prefix[..]
+                && name == options.new_name.as_ref().unwrap_or(&entry.source)
+                && (options.at.is_none() || attempt.at == self.attempt.at || self.names(entry));
+            if !is_same || !has_left(entry, name, self.is_free(name, topology).await?, topology) {
+                continue;
+            }
+            let mut sources = Vec::new();
+            for entry in journal.values().filter(|it| it.attempt.id == attempt.id) {
+                let manifest = self.store.manifest(entry.run).await?;
+                sources.extend(manifest.and_then(|it| source_in(&it, &entry.source)));
+            }
+            if sources.len() == attempt.keyspaces {
+                return Ok(Some((attempt, sources)));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Whether the run of this entry is asked for by its id.
+    fn names(&self, entry: &Entry) -> bool {
+        self.options.at == Some(Moment::Run(entry.run.id))
     }
 
     /// Returns the plan of a keyspace, or its name if that is taken.
     async fn plan_keyspace(
         &self,
-        mut source: Source,
+        source: Source,
         journal: &Journal,
         topology: &Topology,
     ) -> Result<Result<Planned, String>, Error> {
         let name = self.options.new_name.as_ref().unwrap_or(&source.saved.name);
         let (name, existing) = (name.clone(), topology.keyspace_named(name).map(|it| it.id));
         let is_in_place = existing == Some(KeyspaceId::DEFAULT);
-        let is_free = match is_in_place {
-            true => self.is_empty(&name).await?,
-            false => existing.is_none(),
-        };
+        let is_free = self.is_free(&name, topology).await?;
         let earlier = journal.get(&name);
         let left = earlier.and_then(|entry| topology.keyspace_named(&entry.temporary(&name)));
-        let mut usable = earlier.filter(|entry| {
-            let holder = if is_free {
-                left.map(|it| it.id)
-            } else {
-                existing
-            };
-            (&entry.source, &entry.prefix[..]) == (&source.saved.name, &self.options.prefix[..])
-                && holder.is_some()
-                && entry.keyspace == holder
+        let usable = earlier.filter(|entry| {
+            (entry.run, &entry.source) == (source.run, &source.saved.name)
+                && entry.prefix[..] == self.options.prefix[..]
+                && has_left(entry, &name, is_free, topology)
         });
-        if let Some(entry) = usable.filter(|entry| entry.run != source.run) {
-            // Newer runs do not make an interrupted restore begin anew, unless one is asked for.
-            let manifest = match self.options.at {
-                Some(_) => None,
-                None => self.store.manifest(entry.run).await?,
-            };
-            match manifest.and_then(|it| source_in(&it, &entry.source)) {
-                Some(older) => source = older,
-                None => usable = None,
-            }
-        }
+        let now = self.client.cluster_time().unwrap_or_default();
+        let is_stale = |entry: &Entry| now.since(entry.written) >= self.options.stale_after;
         let start = match usable {
             None if !is_free => return Ok(Err(name)),
             None => Start::Anew,
             Some(entry) if entry.is_done || !is_free && !is_in_place => Start::Done,
+            // Applications may use it by now, and would get back the keys that they have deleted.
+            Some(entry) if is_in_place && is_stale(entry) && !self.names(entry) => {
+                let (run, stopped) = (entry.run.id, entry.written);
+                return Err(Error::Stale { run, stopped });
+            }
             Some(_) => Start::Resumed,
         };
-        let entry = usable.cloned().unwrap_or_else(|| Entry {
+        let entry = Entry {
+            attempt: self.attempt.clone(),
+            written: now,
             run: source.run,
             source: source.saved.name.clone(),
             prefix: self.options.prefix.to_vec().into(),
-            keyspace: None,
-            next: 0,
-            is_done: false,
-        });
+            keyspace: usable.and_then(|it| it.keyspace),
+            // Anyone may have deleted what was restored in place.
+            next: usable.filter(|_| !is_in_place).map_or(0, |it| it.next),
+            is_done: start == Start::Done,
+        };
         let leftover = left.map(|it| it.name.clone());
         let leftover = leftover.filter(|it| *it != entry.temporary(&name));
         if let Some(leftover) = &leftover {
@@ -144,11 +185,20 @@ impl Restore {
             layers: source.saved.layers,
             fitted,
             entry,
+            earlier: earlier.map(|it| it.attempt.id),
             leftover,
         }))
     }
 
-    async fn is_empty(&self, keyspace: &str) -> Result<bool, Error> {
+    /// Whether a restore may give a keyspace this name.
+    async fn is_free(&self, name: &str, topology: &Topology) -> Result<bool, Error> {
+        match topology.keyspace_named(name) {
+            Some(keyspace) if keyspace.id == KeyspaceId::DEFAULT => self.is_empty(name).await,
+            existing => Ok(existing.is_none()),
+        }
+    }
+
+    pub(super) async fn is_empty(&self, keyspace: &str) -> Result<bool, Error> {
         let client = &self.client.in_keyspace(keyspace);
         let first = || async move {
             let mut scan = client.scan().level(Level::Quorum).keys_only().limit(1);
@@ -157,12 +207,36 @@ impl Restore {
         Ok(patiently(first).await?.is_none())
     }
 
-    async fn plan_tokens(&mut self, manifest: &Manifest, now: Millis) -> Result<(), Error> {
-        let Some(record) = &manifest.tokens else {
-            return Ok(());
-        };
-        let saved = Tokens::from_bytes(record)
-            .map_err(|_| Error::damaged(manifest.name.path(), "has tokens that cannot be read"))?;
+    /// Returns the tokens of the newest run that has them, and is no newer than the keyspaces.
+    async fn saved_tokens(&self, Catalog(mut runs): Catalog) -> Result<Tokens, Error> {
+        let newest = self.keyspaces.iter().map(|it| it.run).max();
+        runs.retain(|run| Some(run.id) <= newest);
+        let mut read = manifests(&self.store, runs);
+        while let Some((run, manifest)) = read.next().await {
+            let record = match manifest {
+                Err(Error::Damaged(_)) => None,
+                manifest => manifest?.and_then(|it| it.tokens),
+            };
+            let Some(record) = record else {
+                continue;
+            };
+            if Some(run.id) != newest {
+                self.progress.note(format!(
+                    "the tokens are those of {}, because later runs could not read them: revoke again any that were revoked since",
+                    utc(run.ended)
+                ));
+            }
+            return Tokens::from_bytes(&record)
+                .map_err(|_| Error::damaged(run.path(), "has tokens that cannot be read"));
+        }
+        self.progress.note(
+            "no token is restored, because no run has any. Saving them needs a certificate that may do everything".to_owned(),
+        );
+        Ok(Tokens::default())
+    }
+
+    async fn plan_tokens(&mut self, catalog: Catalog, now: Millis) -> Result<(), Error> {
+        let saved = self.saved_tokens(catalog).await?;
         let system = self.client.in_keyspace("system");
         let present = patiently(|| system.get(Tokens::KEY)).await?;
         let present = present.and_then(|found| Tokens::from_bytes(&found.value).ok());
@@ -178,6 +252,15 @@ impl Restore {
         }
         Ok(())
     }
+}
+
+/// Whether the keyspace that got the keys of an entry is still there. `is_free` tells of its name.
+fn has_left(entry: &Entry, name: &str, is_free: bool, topology: &Topology) -> bool {
+    let holder = match is_free {
+        true => topology.keyspace_named(&entry.temporary(name)),
+        false => topology.keyspace_named(name),
+    };
+    holder.is_some_and(|it| entry.keyspace == Some(it.id))
 }
 
 fn check(options: &RestoreOptions) -> Result<(), Error> {
@@ -216,18 +299,18 @@ fn runs_at(catalog: &Catalog, at: Option<Moment>, now: Millis) -> Result<Vec<Run
     }
 }
 
-/// Finds each keyspace in the first run that has it, and also returns the first manifest. Without
-/// names, it takes all that the runs have until one of the whole cluster.
+/// Finds each keyspace in the first run that has it. Without names, it takes all that the runs have
+/// until one of the whole cluster.
 async fn sources(
     store: &Store,
     mut runs: Vec<RunName>,
     names: &[String],
-) -> Result<(Vec<Source>, Manifest), Error> {
+) -> Result<Vec<Source>, Error> {
     if names.is_empty() {
         runs = Catalog(runs).heads();
     }
     let (mut found, mut seen) = (BTreeMap::<String, Source>::new(), BTreeSet::new());
-    let (mut read, mut newest) = (manifests(store, runs), None);
+    let mut read = manifests(store, runs);
     while let Some((run, manifest)) = read.next().await {
         let Some(manifest) = manifest? else {
             continue;
@@ -243,7 +326,6 @@ async fn sources(
                 found.extend(source_in(&manifest, &saved.name).map(|it| (saved.name.clone(), it)));
             }
         }
-        newest.get_or_insert(manifest);
         let has_all = match names.is_empty() {
             true => run.scope == RunName::ALL,
             false => names.iter().all(|name| found.contains_key(name)),
@@ -252,10 +334,12 @@ async fn sources(
             break;
         }
     }
-    let gone = || Error::Overtaken("the runs were pruned meanwhile".to_owned());
-    let newest = newest.ok_or_else(gone)?;
+    if seen.is_empty() {
+        let message = "the runs were pruned meanwhile";
+        return Err(Error::Overtaken(message.to_owned()));
+    }
     match names.iter().find(|name| !found.contains_key(*name)) {
-        None => Ok((found.into_values().collect(), newest)),
+        None => Ok(found.into_values().collect()),
         Some(name) => Err(Error::NoRun(format!(
             "the backup has no keyspace `{name}`, only `{}`",
             Vec::from_iter(seen).join("`, `")

@@ -64,6 +64,16 @@ impl Restore {
     }
 
     async fn restore_all(&self) -> Result<Counts, Error> {
+        let client = &self.client;
+        // These go first, because only the entries that the claim replaces know of them.
+        for leftover in self.keyspaces.iter().flat_map(|it| &it.leftover) {
+            match patiently(|| client.drop_keyspace(leftover)).await {
+                Err(error) if error.status() == Status::UnknownKeyspace => {}
+                dropped => dropped?,
+            }
+        }
+        // The journal names each keyspace before it exists, so that no crash leaves it unnoticed.
+        journal::claim(client, &self.keyspaces).await?;
         let open = || self.keyspaces.iter().filter(|it| it.start != Start::Done);
         self.progress.begin(open().count() as u64 * Load::STEPS);
         let throttle = Arc::new(Throttle::new(self.options.bytes_per_second));
@@ -71,26 +81,22 @@ impl Restore {
             Box::pin(self.restore(planned, &throttle)).await?;
         }
         self.restore_tokens().await?;
-        let is_own = |name: &String| self.keyspaces.iter().any(|it| it.name == *name);
-        journal::change(&self.client, |it| it.retain(|name, _| !is_own(name))).await?;
+        journal::remove(client, self.attempt.id).await?;
         Ok(self.progress.counts())
     }
 
     async fn restore(&self, planned: &Planned, throttle: &Arc<Throttle>) -> Result<(), Error> {
         let (client, name, fitted) = (&self.client, &planned.name, &planned.fitted);
-        if let Some(leftover) = &planned.leftover {
-            match patiently(|| client.drop_keyspace(leftover)).await {
-                Err(error) if error.status() == Status::UnknownKeyspace => {}
-                dropped => dropped?,
-            }
-        }
         let mut entry = planned.entry.clone();
         let holder = match planned.is_in_place {
             true => name.clone(),
             false => entry.temporary(name),
         };
-        // The journal names the keyspace before it exists, so that no crash leaves it unnoticed.
+        // The question and the other keyspaces may have taken hours since the plan.
         journal::write(client, name, &entry).await?;
+        if planned.is_in_place && planned.start == Start::Anew && !self.is_empty(name).await? {
+            return Err(Error::Exists(vec![name.clone()]));
+        }
         let (first, regions) = (&fitted.first, &fitted.regions);
         match self.id_of(&holder).await? {
             Some(_) => patiently(|| client.alter_keyspace_in(&holder, first, regions)).await?,
@@ -106,8 +112,7 @@ impl Restore {
             store: self.store.clone(),
             progress: self.progress.clone(),
             throttle: throttle.clone(),
-            // Applications may have begun to use it since the interruption.
-            keeps_present: planned.is_in_place && planned.start == Start::Resumed,
+            keeps_present: planned.is_in_place,
         };
         Box::pin(load.run(planned, &mut entry, self.options.checkpoint_period)).await?;
         if id.is_none() || self.id_of(&holder).await? != id {
@@ -127,7 +132,7 @@ impl Restore {
             }
         }
         entry.is_done = true;
-        Ok(journal::write(client, name, &entry).await?)
+        journal::write(client, name, &entry).await
     }
 
     async fn id_of(&self, keyspace: &str) -> Result<Option<KeyspaceId>, Error> {

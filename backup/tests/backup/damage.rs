@@ -1,9 +1,10 @@
 //! Damaged files are named, never restored, and replaced by a full run.
 
 use dunlin_backup::{Error, Progress, Retention, prune};
+use dunlin_client::Stamp;
 use object_store::ObjectStoreExt;
 
-use crate::{Shelf, cluster, connect, contents, fill, fixture, noise};
+use crate::{SECOND, Shelf, cluster, connect, contents, fill, fixture, noise};
 
 #[tokio::test]
 async fn any_damage_of_any_file_is_named() -> dunlin_sim::Result {
@@ -61,12 +62,43 @@ fn damage_stops_a_restore_and_a_prune_until_a_full_run() {
         assert_eq!(shelf.verify().await?.newest_sound_run, Some(full.id));
         // A run also finds out by itself that it has nothing to build on.
         let manifest = shelf.files("runs").await?.remove(2);
-        shelf.write(&manifest, b"rot").await?;
+        // This one is also dated in the future, which raises later ids and no later time.
+        let future = Stamp::new(full.ended + 86_400 * SECOND, 0, 0);
+        let name = manifest.as_ref().replace(&full.id.to_string(), &future.to_string());
+        let name = name.replace(&full.ended.0.to_string(), &future.wall().0.to_string());
+        shelf.objects.delete(&manifest).await?;
+        shelf.write(&name.into(), b"rot").await?;
         let healed = shelf.save(&client).await?;
-        assert!(healed.is_full);
+        assert!(healed.is_full && healed.id > future);
+        assert!(healed.ended < full.ended + 60 * SECOND, "{healed:?}");
         assert_eq!(prune(&shelf.store, &retention, &progress).await?.runs, 3);
         assert_eq!(shelf.files("").await?.len(), 4, "a manifest, a segment, two chunks");
         assert_eq!(shelf.contents(&client, &healed).await?, contents(&client, "default").await?);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_full_run_beside_a_follower_stays_until_a_run_builds_on_it() {
+    cluster(1).run(async |net| {
+        let (client, shelf) = (connect(&net).await?, Shelf::new());
+        client.put("k", "v").await?;
+        let mut follower = shelf.backup(&client, |it| it.period = SECOND);
+        follower.next().await?;
+        let old = shelf.files("data").await?.remove(0);
+        let full = shelf.backup(&client, |it| it.is_full = true).once().await?;
+        assert!(follower.next().await?.id > full.id);
+        let (retention, progress) = (Retention::default(), Progress::default());
+        assert_eq!(
+            prune(&shelf.store, &retention, &progress).await?.kept_runs,
+            2
+        );
+        shelf.save(&client).await?;
+        assert_eq!(
+            prune(&shelf.store, &retention, &progress).await?.kept_runs,
+            1
+        );
+        assert!(!shelf.files("data").await?.contains(&old));
         Ok(())
     });
 }

@@ -1,6 +1,6 @@
 //! Runs and restores that are interrupted, and go on.
 
-use dunlin_backup::{Error, Progress, RestoreOptions, Retention, Start, list, prune};
+use dunlin_backup::{Error, Moment, Progress, RestoreOptions, Retention, Start, list, prune};
 use dunlin_sim::Net;
 
 use crate::{SECOND, Shelf, cluster, connect, contents, default_as, fill, noise};
@@ -110,29 +110,62 @@ fn an_interrupted_restore_shows_nothing_and_goes_on_with_its_own_run() {
 }
 
 #[test]
-fn an_interrupted_restore_of_default_keeps_what_was_written_since() {
+fn an_interrupted_restore_of_default_keeps_its_run_and_what_was_written_since() {
     cluster(1).run(async |net| {
         let (client, shelf) = (connect(&net).await?, Shelf::new());
         fill(&client, 0..30, "old").await?;
-        shelf.save(&client).await?;
+        client.create_keyspace("later", &[]).await?;
+        let run = shelf.save(&client).await?;
         let mut expected = contents(&client, "default").await?;
-        for deleted in client
-            .write_many(expected.keys().map(|it| client.delete(it.clone())))
-            .await
-        {
-            deleted?;
-        }
-        let plan = shelf.plan(&client, |it| it.bytes_per_second = 100).await?;
+        let empty = async || -> dunlin_sim::Result {
+            let keys = contents(&client, "default").await?.into_keys();
+            for deleted in client.write_many(keys.map(|it| client.delete(it))).await {
+                deleted?;
+            }
+            Ok(())
+        };
+        empty().await?;
+        client.drop_keyspace("later").await?;
+
+        // Neither a key nor another restore may come between the plan and the load.
+        let (first, second) = (
+            shelf.plan(&client, |_| ()).await?,
+            shelf.plan(&client, |_| ()).await?,
+        );
+        client.put("k0", "new").await?;
+        let (first, second) = (first.run().await, second.run().await);
+        assert!(matches!(first, Err(Error::Exists(_))), "{first:?}");
+        assert!(matches!(second, Err(Error::Overtaken(_))), "{second:?}");
+        empty().await?;
+
+        let ago = Some(Moment::Ago(SECOND / 1_000));
+        let plan = shelf.plan(&client, |it| {
+            (it.bytes_per_second, it.checkpoint_period) = (100, SECOND / 10);
+            it.at = ago;
+        });
+        let plan = plan.await?;
         assert!(plan.keyspaces()[0].is_in_place);
         interrupt(&net, plan.progress(), 10, plan.run()).await;
-        let so_far = contents(&client, "default").await?;
-        let mut missing = expected
-            .iter_mut()
-            .filter(|(key, _)| !so_far.contains_key(*key));
-        let (key, value) = missing.next().ok_or("all are there")?;
-        *value = "new".into();
-        client.put(key.clone(), value.clone()).await?;
-        shelf.plan(&client, |_| ()).await?.run().await?;
+        net.sleep(SECOND).await;
+        empty().await?;
+        expected.insert("k7".into(), "new".into());
+        client.put("k7", "new").await?;
+
+        // A newer run changes nothing, not even for the keyspace that the restore had not begun.
+        shelf.save(&client).await?;
+        net.sleep(SECOND).await;
+        for at in [None, ago] {
+            let plan = shelf.plan(&client, |it| it.at = at).await?;
+            let planned = plan.keyspaces().iter().map(|it| (it.run, it.start));
+            assert_eq!(
+                Vec::from_iter(planned),
+                [(run.id, Start::Resumed), (run.id, Start::Anew)]
+            );
+        }
+        let late = |at| shelf.plan(&client, move |it| (it.at, it.stale_after) = (at, SECOND));
+        let refused = late(ago).await;
+        assert!(matches!(refused, Err(Error::Stale { .. })), "{refused:?}");
+        late(Some(Moment::Run(run.id))).await?.run().await?;
         assert_eq!(contents(&client, "default").await?, expected);
         let again = shelf.plan(&client, |_| ()).await;
         assert!(matches!(again, Err(Error::Exists(_))), "{again:?}");

@@ -89,7 +89,9 @@ impl Ledger {
 async fn persist<T>(net: &Net, mut attempt: impl AsyncFnMut() -> Result<T, Error>) -> Result<T> {
     loop {
         match attempt().await {
-            Err(Error::Cluster(_) | Error::Overtaken(_)) => net.sleep(SECOND).await,
+            Err(Error::Cluster(_) | Error::LargeValue { .. } | Error::Overtaken(_)) => {
+                net.sleep(SECOND).await
+            }
             ended => return Ok(ended?),
         }
     }
@@ -210,6 +212,37 @@ fn run_beside_a_stale_replica(canary: Option<Canary>) -> Option<String> {
         Ok(())
     });
     broken.into_inner().ok().flatten()
+}
+
+#[test]
+fn a_run_has_a_keyspace_that_the_first_member_has_not_heard_of() {
+    Cluster::new(3).seeds(0..1).run(async |net| {
+        let (client, saver) = (connect(&net).await?, connect(&net).await?);
+        let cut = Kind::BadLinks {
+            node: 1,
+            others: vec![Site::Node(2), Site::Node(3)],
+            loss: 1.0,
+            by: Duration::ZERO,
+        };
+        net.inject(Fault::new(cut).lasting(100 * SECOND));
+        let one = vec![Site::Node(1)];
+        net.inject(Fault::new(Kind::Partition { one }).lasting(15 * SECOND));
+        let healing = net.sleep(16 * SECOND);
+        let (created, ()) = tokio::join!(biased; client.create_keyspace("new", &[]), healing);
+        created?;
+        assert!(
+            saver
+                .refresh_topology()
+                .await?
+                .keyspace_named("new")
+                .is_none()
+        );
+        assert_eq!(
+            Shelf::new().save(&saver).await?.keyspaces,
+            ["default", "new"]
+        );
+        Ok(())
+    });
 }
 
 #[test]

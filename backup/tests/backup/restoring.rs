@@ -14,7 +14,9 @@ fn each_run_restores_its_own_time_and_nothing_is_overwritten() {
         let (client, shelf) = (connect(&net).await?, Shelf::new());
         fill(&client, 0..40, "old").await?;
         let film = noise(4_000, 1);
-        client.put("film", film.clone()).await?;
+        let expiry = Millis(4_102_444_800_000);
+        client.put("film", film.clone()).expires_at(expiry).await?;
+        client.put("k0", "brief").expires_at(expiry).await?;
         let (first, old) = (
             shelf.save(&client).await?,
             contents(&client, "default").await?,
@@ -41,6 +43,10 @@ fn each_run_restores_its_own_time_and_nothing_is_overwritten() {
             "a manifest, a segment, a chunk"
         );
         assert_eq!(shelf.contents(&client, &last).await?, new);
+        for key in ["film", "k0"] {
+            let found = client.in_keyspace(&last.id.to_string()).get(key).await?;
+            assert_eq!(found.ok_or(key)?.expires_at, expiry);
+        }
 
         let at = |time| {
             shelf.plan(&client, move |it| {

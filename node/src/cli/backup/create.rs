@@ -62,6 +62,11 @@ pub(super) async fn run(
     output: &mut Output,
 ) -> Result<(), Failure> {
     let store = target.create()?;
+    if target.is_open_to_all() {
+        say(&format!(
+            "warning: other users of this machine may read the values and the tokens' hashes in {target}. `chmod 700` on the folder prevents that"
+        ));
+    }
     with_client(common, async |client| {
         let mut backup = Backup::new(client, &store, options);
         let progress = backup.progress();

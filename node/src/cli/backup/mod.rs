@@ -183,6 +183,11 @@ impl From<Error> for Failure {
             Error::Exists(names) => failure.fact("keyspaces", names).advice(
                 "Restore a keyspace beside it with `--keyspace NAME --as OTHER`. `default` can be restored while it has no keys",
             ),
+            Error::LargeValue { keyspace, key, .. } => {
+                failure.fact("keyspace", keyspace).fact("key", key).advice(
+                    "If every run fails at this key, write its value once more or delete it. Until then, --keyspace saves the other keyspaces",
+                )
+            }
             Error::Overtaken(_) => failure.advice("Run the same command again"),
             _ => failure,
         }

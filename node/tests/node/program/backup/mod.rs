@@ -5,6 +5,7 @@ mod proxy;
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
+use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
@@ -156,6 +157,27 @@ fn the_runbooks_undo_a_delete_and_bring_a_lost_cluster_back_on_fewer_nodes() {
     if let Some(proxy) = proxy {
         proxy.assert_each_trouble_was_met();
     }
+}
+
+#[test]
+fn a_redirect_of_s3_is_not_followed() {
+    let [server, other] = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").expect("it is free"));
+    let address = |it: &TcpListener| format!("http://{}", it.local_addr().expect("it is bound"));
+    let (endpoint, location) = (Some(address(&server)), address(&other));
+    std::thread::spawn(move || {
+        for mut stream in server.incoming().flatten() {
+            let head = BufReader::new(&stream).lines().map_while(Result::ok);
+            head.take_while(|line| !line.is_empty()).for_each(drop);
+            let headers = format!("Location: {location}\r\nConnection: close\r\nContent-Length: 0");
+            // The client may have given up.
+            let _ = write!(stream, "HTTP/1.1 307 Moved\r\n{headers}\r\n\r\n");
+        }
+    });
+    let home = &Home::new();
+    let ran = Operator { home, endpoint }.run("timeout 20 dunlin backup list s3://backups/shop", 1);
+    assert!(ran.err.contains("307"), "{}", ran.err);
+    other.set_nonblocking(true).expect("it is a socket");
+    assert!(other.accept().is_err());
 }
 
 /// A process that ends with the test.
