@@ -11,6 +11,9 @@ use crate::core::reply_to::ReplyTo;
 
 /// The longest time for which a request waits for a change.
 const LONGEST_WAIT: Duration = Duration::from_secs(10);
+/// Long waits end at multiples of this time. The answers to idle watches then share their packets,
+/// and so do the next requests.
+const TOGETHER: Duration = Duration::from_secs(1);
 /// What a poll takes in memory beside its sets and keys.
 const POLL_BYTES: usize = 512;
 
@@ -76,10 +79,15 @@ impl Poll {
         asked.prefix = Bytes::copy_from_slice(&asked.prefix);
         let resumed = asked.resume.as_ref().and_then(|it| it.after.as_ref());
         let keys = asked.prefix.len() + resumed.map_or(0, |key| key.as_bytes().len());
+        let wait = Duration::from_millis(asked.wait_millis.into()).min(LONGEST_WAIT);
+        let mut until = now + wait;
+        if wait > 2 * TOGETHER {
+            until.0 -= until.0 % TOGETHER.as_nanos() as u64;
+        }
         Ok(Self {
             to,
             arrived: now,
-            until: now + Duration::from_millis(asked.wait_millis.into()).min(LONGEST_WAIT),
+            until,
             bytes: POLL_BYTES + keys + (sets.len() + 2) * partitions.byte_len(),
             asked,
             sets,
