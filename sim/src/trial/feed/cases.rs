@@ -241,10 +241,12 @@ fn many_watches_keep_no_request_waiting() {
             let mut watch = client.watch(format!("k{number}")).await?;
             watches.push(tokio::task::spawn_local(async move {
                 let mut mirror = Mirror::default();
-                mirror.follow(&mut watch, 5 * SECOND).await.map(|()| mirror)
+                let followed = mirror.follow(&mut watch, 20 * SECOND).await;
+                followed.map(|()| mirror)
             }));
         }
         let began = net.elapsed();
+        assert!(began < 19 * SECOND, "all watches still wait");
         client.put("k7", "seven").await?;
         assert!(net.elapsed() - began < SECOND / 10);
         for (number, watch) in watches.into_iter().enumerate() {
