@@ -140,7 +140,6 @@ impl Problem {
         &self.detail
     }
 
-    #[cfg(test)]
     pub(crate) fn code(&self) -> &'static str {
         self.code
     }

@@ -6,9 +6,8 @@ use std::time::Duration;
 use axum::Extension;
 use axum::body::HttpBody;
 use axum::extract::{Path, RawQuery, Request, State};
-use axum::http::StatusCode;
 use axum::http::request::Parts;
-use axum::response::{IntoResponse, Response};
+use axum::response::Response;
 use dunlin_client::{KeyPrefix, KeyspaceStatus, Level, RegionSettings, Serial, Setting};
 use dunlin_protocol::forms::field;
 use dunlin_protocol::forms::parse_duration_or_zero;
@@ -16,6 +15,7 @@ use dunlin_protocol::{Right, Rights, parse_ttl};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::audit::Entry;
 use super::openapi::{KeyspacePath, NoKeyspace, NotJson, Refused};
 use super::post::{parse, receive_json};
 use super::{App, json_response};
@@ -256,21 +256,29 @@ pub(super) async fn create(
     Path(name): Path<String>,
     request: Request,
 ) -> Result<Response, Problem> {
-    rights.check("*", Right::Admin)?;
     let (head, body) = request.into_parts();
-    let limit = check_change(&app, &head)?;
-    let settings = match body.is_end_stream() {
-        true => Settings::default(),
-        false => parse(&receive_json(&app, &budget, &head.headers, body, SETTINGS_LEN).await?)?,
+    let mut entry = Entry::begin("keyspace.create", &name, &app.access, &head);
+    let change = async {
+        rights.check("*", Right::Admin)?;
+        let limit = check_change(&app, &head)?;
+        let settings = match body.is_end_stream() {
+            true => Settings::default(),
+            false => {
+                let body = receive_json(&app, &budget, &head.headers, body, SETTINGS_LEN).await?;
+                parse(&body).inspect(|_| entry.describe(&body))?
+            }
+        };
+        let client = app.link.client()?;
+        let (kept, (settings, regional)) = (settings.keep_deleted()?, settings.check()?);
+        let create = client.create_keyspace_in(&name, &settings, &regional);
+        change_within(limit, create).await??;
+        if kept.is_some() {
+            change_within(limit, client.keep_deleted(&name, kept)).await??;
+        }
+        Ok(())
     };
-    let client = app.link.client()?;
-    let (kept, (settings, regional)) = (settings.keep_deleted()?, settings.check()?);
-    let create = client.create_keyspace_in(&name, &settings, &regional);
-    change_within(limit, create).await??;
-    if kept.is_some() {
-        change_within(limit, client.keep_deleted(&name, kept)).await??;
-    }
-    Ok(StatusCode::NO_CONTENT.into_response())
+    let ended = change.await;
+    entry.end(ended)
 }
 
 /// Changes settings of a keyspace
@@ -304,21 +312,26 @@ pub(super) async fn alter(
     Path(name): Path<String>,
     request: Request,
 ) -> Result<Response, Problem> {
-    rights.check(&name, Right::Admin)?;
     let (head, body) = request.into_parts();
-    let limit = check_change(&app, &head)?;
-    let body = receive_json(&app, &budget, &head.headers, body, SETTINGS_LEN).await?;
-    let settings = parse::<Settings>(&body)?;
-    let (kept, (settings, regional)) = (settings.keep_deleted()?, settings.check()?);
-    if !settings.iter().all(Setting::is_own) || !regional.is_empty() || kept.is_some() {
-        rights.check("*", Right::Admin)?;
-    }
-    let client = app.link.client()?;
-    change_within(limit, client.alter_keyspace_in(&name, &settings, &regional)).await??;
-    if kept.is_some() {
-        change_within(limit, client.keep_deleted(&name, kept)).await??;
-    }
-    Ok(StatusCode::NO_CONTENT.into_response())
+    let mut entry = Entry::begin("keyspace.alter", &name, &app.access, &head);
+    let change = async {
+        rights.check(&name, Right::Admin)?;
+        let limit = check_change(&app, &head)?;
+        let body = receive_json(&app, &budget, &head.headers, body, SETTINGS_LEN).await?;
+        let settings = parse::<Settings>(&body).inspect(|_| entry.describe(&body))?;
+        let (kept, (settings, regional)) = (settings.keep_deleted()?, settings.check()?);
+        if !settings.iter().all(Setting::is_own) || !regional.is_empty() || kept.is_some() {
+            rights.check("*", Right::Admin)?;
+        }
+        let client = app.link.client()?;
+        change_within(limit, client.alter_keyspace_in(&name, &settings, &regional)).await??;
+        if kept.is_some() {
+            change_within(limit, client.keep_deleted(&name, kept)).await??;
+        }
+        Ok(())
+    };
+    let ended = change.await;
+    entry.end(ended)
 }
 
 /// Drops a keyspace with all its keys
@@ -337,8 +350,13 @@ pub(super) async fn drop(
     Path(name): Path<String>,
     head: Parts,
 ) -> Result<Response, Problem> {
-    rights.check(&name, Right::Admin)?;
-    let limit = check_change(&app, &head)?;
-    change_within(limit, app.link.client()?.drop_keyspace(&name)).await??;
-    Ok(StatusCode::NO_CONTENT.into_response())
+    let entry = Entry::begin("keyspace.drop", &name, &app.access, &head);
+    let change = async {
+        rights.check(&name, Right::Admin)?;
+        let limit = check_change(&app, &head)?;
+        change_within(limit, app.link.client()?.drop_keyspace(&name)).await??;
+        Ok(())
+    };
+    let ended = change.await;
+    entry.end(ended)
 }

@@ -1,6 +1,7 @@
 //! The addresses of the interface, and what answers at each.
 
 mod access;
+mod audit;
 mod batch;
 mod cluster;
 mod events;
@@ -37,6 +38,7 @@ use crate::problem::{Problem, json_line};
 use crate::settings::Settings;
 
 pub(crate) use access::{Access, Certified, TokenCache};
+pub(crate) use audit::Remote;
 pub use batch::BatchItem;
 
 /// Default time limit of a request.

@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use crate::body::{Download, Framing, Upload};
 use crate::problem::Problem;
 use crate::pulse::{Closing, Endless};
-use crate::routes::Certified;
+use crate::routes::{Certified, Remote};
 use crate::settings::Settings;
 use crate::wire::{Tap, Wire};
 
@@ -133,6 +133,9 @@ async fn talk(
         let (version, tap, idle_timeout) = (request.version(), tap.clone(), settings.idle_timeout);
         if let Some(certified) = &certified {
             request.extensions_mut().insert(certified.clone());
+        }
+        if Remote::is_needed(request.uri().path()) {
+            request.extensions_mut().insert(Remote(slot.remote));
         }
         request.extensions_mut().insert(slot.budget.clone());
         request

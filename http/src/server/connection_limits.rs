@@ -43,6 +43,8 @@ struct Connection {
 pub(super) struct Slot {
     limits: ConnectionLimits,
     address: IpAddr,
+    /// The whole address of the client.
+    pub(super) remote: IpAddr,
     /// The memory that all connections of the address share.
     pub(super) budget: Budget,
     pub(super) pulse: Pulse,
@@ -64,8 +66,8 @@ impl ConnectionLimits {
     }
 
     /// Returns a slot, or `None` if there are too many connections and none is idle.
-    pub(super) fn take(&self, address: IpAddr) -> Option<Slot> {
-        let address = network_of(address);
+    pub(super) fn take(&self, remote: IpAddr) -> Option<Slot> {
+        let address = network_of(remote);
         let mut taken = self.taken.lock().unwrap_or_else(PoisonError::into_inner);
         if is_full(taken.get(&address).into_iter(), self.per_address)
             && !close_idle(&mut taken, Some(address))
@@ -90,6 +92,7 @@ impl ConnectionLimits {
         Some(Slot {
             limits: self.clone(),
             address,
+            remote,
             budget: own.budget.clone(),
             pulse,
             lost,

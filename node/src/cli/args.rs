@@ -19,7 +19,7 @@ pub(crate) struct Args {
 }
 
 /// Commands that connect to no cluster, or to none but their own.
-const OFFLINE: [&str; 4] = ["dev", "serve", "certificate", "completions"];
+const OFFLINE: [&str; 5] = ["dev", "serve", "certificate", "completions", "manual"];
 
 impl Args {
     /// Returns the definition of the command line. Unlike [`command`](CommandFactory::command), it
@@ -233,6 +233,7 @@ Examples:
     Token(super::token::RawToken),
     Verify(RawVerify),
     Completions(super::completions::RawCompletions),
+    Manual(super::manual::RawManual),
 }
 
 /// Run a cluster on this machine until Ctrl-C
@@ -281,6 +282,9 @@ pub(crate) struct RawDev {
     /// Share of the packets between regions that are lost, such as 0.1%
     #[arg(long, value_name = "PERCENT", requires = "wan")]
     pub(crate) wan_loss: Option<String>,
+    /// Format of the nodes' logs, for this run [default: text]
+    #[arg(long, value_name = "FORMAT", ignore_case = true)]
+    pub(crate) log_format: Option<Format>,
 }
 
 /// Run a node until SIGTERM or Ctrl-C
@@ -293,11 +297,16 @@ pub(crate) struct RawDev {
 ///
 /// When its certificate files change, the node reads them again within 10 seconds, or at once after
 /// SIGHUP.
+///
+/// With --check, nothing is started or changed. The exit code is 0 if the node could start, also if
+/// there are warnings. Otherwise it is that of the first error: 2 for the configuration or a
+/// certificate, 7 for a full disk, 8 for damaged data, and 1 for the rest, such as a taken port.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 The configuration needs `id`, `data`, [cluster] and [tls], and for other hosts
 also `listen`. Several nodes have a list as `id`, and `{id}` in the paths of
 their own files. These settings are optional:
+  log_format (\"text\" or \"json\")
   [storage]  segment_bytes, memtable_bytes, cache_bytes, inline_bytes,
              stage_bytes, garbage_percent, open_files, sync_interval_millis,
              sync (\"always\", \"interval\" or \"never\"),
@@ -317,7 +326,9 @@ Sizes and times may have units, in quotes: cache_bytes = \"1GiB\",
 keep_alive_millis = \"1.5s\".
 
 Examples:
-  dunlin serve --config /etc/dunlin/node.toml")]
+  dunlin serve --config /etc/dunlin/node.toml
+  dunlin serve --config /etc/dunlin/node.toml --log-format json
+  sudo -u dunlin dunlin serve --config /etc/dunlin/node.toml --check")]
 pub(crate) struct RawServe {
     /// Configuration file, in TOML
     #[arg(
@@ -336,6 +347,16 @@ pub(crate) struct RawServe {
     /// Write the process id to this file, and delete the file at the end
     #[arg(long, value_name = "FILE")]
     pub(crate) pid_file: Option<PathBuf>,
+    /// Format of the log, instead of the one in the configuration
+    #[arg(long, value_name = "FORMAT", ignore_case = true)]
+    pub(crate) log_format: Option<Format>,
+    /// Only test the configuration, its certificates, its ports and its disk. Run it as the user of
+    /// the node
+    #[arg(long)]
+    pub(crate) check: bool,
+    /// Check although the node runs, such as before a restart: its data and ports may be in use
+    #[arg(long, requires = "check")]
+    pub(crate) running: bool,
     /// Stop when stdin ends, because the process that started the node has ended then
     #[arg(long, hide = true)]
     pub(crate) stop_with_stdin: bool,

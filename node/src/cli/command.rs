@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use dunlin_client::{Client, Consistency, ParseConsistencyError, named_file};
-use dunlin_node::config::{Wan, check_public_address, ip_of, listen_address};
+use dunlin_node::config::{LogFormat, Wan, check_public_address, ip_of, listen_address};
 use dunlin_protocol::forms::{is_word, parse_integer, parse_size, trim, unquote};
 use dunlin_protocol::{Key, OpId, Stamp, Status, UploadId, parse_duration, parse_ttl};
 
@@ -57,6 +57,8 @@ pub(crate) enum Task {
     /// It ends with the exit code of another program, and cannot run in the shell.
     Lock(super::lock::Lock),
     Completions(clap_complete::Shell),
+    /// Writes the man pages into this folder.
+    Manual(PathBuf),
     Verify(super::verify::Verify),
     Certificate(super::certificate::Certificate),
 }
@@ -104,6 +106,7 @@ pub(crate) struct Dev {
     pub(crate) regions: Vec<String>,
     pub(crate) zones: Vec<String>,
     pub(crate) wan: Option<Wan>,
+    pub(crate) log_format: LogFormat,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -119,6 +122,10 @@ pub(crate) struct Serve {
     pub(crate) listen: Option<SocketAddr>,
     pub(crate) pid_file: Option<PathBuf>,
     pub(crate) stop_with_stdin: bool,
+    pub(crate) log_format: Option<LogFormat>,
+    pub(crate) only_checks: bool,
+    /// Whether the check accepts that the node runs.
+    pub(crate) may_run: bool,
 }
 
 /// Where to read a value from.
@@ -223,6 +230,7 @@ impl TryFrom<Args> for Command {
             RawTask::Restore(raw) => Task::Request(Request::Restore(Restore::new(raw, named)?)),
             RawTask::Shell(_) => Task::Shell(args.common.clone()),
             RawTask::Completions(raw) => Task::Completions(raw.shell),
+            RawTask::Manual(raw) => Task::Manual(raw.folder),
             RawTask::Repair(_) => Task::Request(Request::Repair(named)),
             RawTask::Verify(raw) => match raw.data {
                 Some(data) => Task::Verify(super::verify::Verify { data }),
@@ -342,6 +350,7 @@ impl TryFrom<RawDev> for Dev {
             regions: raw.regions,
             zones: raw.zones,
             wan: round_trips.map(|it| Wan::new(it, loss.unwrap_or_default())),
+            log_format: raw.log_format.map(log_format).unwrap_or_default(),
         })
     }
 }
@@ -368,7 +377,17 @@ impl TryFrom<RawServe> for Serve {
             listen,
             pid_file,
             stop_with_stdin,
+            log_format: raw.log_format.map(log_format),
+            only_checks: raw.check,
+            may_run: raw.running,
         })
+    }
+}
+
+fn log_format(typed: Format) -> LogFormat {
+    match typed {
+        Format::Text => LogFormat::Text,
+        Format::Json => LogFormat::Json,
     }
 }
 

@@ -68,6 +68,7 @@ pub(super) fn notes(typed: &RawCommon, task: &Task) -> Vec<String> {
         Task::Dev(_)
         | Task::Serve(_)
         | Task::Completions(_)
+        | Task::Manual(_)
         | Task::Verify(_)
         | Task::Certificate(_) => {
             for (is_there, option) in [

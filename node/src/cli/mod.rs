@@ -26,8 +26,10 @@ mod failure;
 mod forms;
 mod ignored;
 mod import;
+mod json_log;
 mod keyspace;
 mod lock;
+mod manual;
 mod members;
 mod output;
 mod progress;
@@ -114,10 +116,11 @@ fn run(command: Command) -> Result<u8, Failure> {
             sent
         }
         Task::Dev(dev) => runtime()?.block_on(Box::pin(dev::run(&dev, output))),
-        Task::Serve(serve) => serve::run(&serve),
+        Task::Serve(serve) => serve::run(&serve, output),
         Task::Certificate(certificate) => certificate::run(&certificate, output),
         Task::Verify(verify) => verify::run(&verify, output),
         Task::Completions(shell) => completions::run(shell, output),
+        Task::Manual(folder) => manual::run(&folder, output),
     }?;
     Ok(0)
 }
@@ -166,6 +169,12 @@ fn report(failure: &Failure, json: bool) -> u8 {
     }
     if failure.is_help() {
         output::say(failure.message.trim_end());
+    } else if let Some(log) = spool::stderr().filter(|log| log.is_json()) {
+        let (code, exit) = (failure.status.code(), failure.status.exit_code());
+        let facts = [("code", code.into()), ("exit_code", exit.into())];
+        let facts = facts.map(|(name, value)| (name.to_owned(), value));
+        let line = json_log::line(tracing::Level::ERROR, "dunlin", &failure.message, facts);
+        log.push(line.into_bytes());
     } else {
         // Advice may follow in more lines.
         let (what, advice) = match failure.message.split_once('\n') {

@@ -44,6 +44,10 @@ const VARIABLES: &[(&str, &str)] = &[
     ),
     ("NO_COLOR", "If set, the help and the log have no colours"),
     (
+        "NOTIFY_SOCKET",
+        "systemd sets it, and `dunlin serve` then says there when it [is ready and when it stops](docs/deployment.md#the-service)",
+    ),
+    (
         "XDG_RUNTIME_DIR",
         "`dunlin dev` notes its cluster in the folder `dunlin` there, or else in `~/.local/state/dunlin`",
     ),
@@ -182,8 +186,8 @@ fn the_variables_are_those_that_the_code_reads() {
         let is_ours = |name: &&str| name.starts_with("DUNLIN_") || name.starts_with("XDG_");
         read.extend(names.filter(is_ours).map(str::to_owned));
     }
-    // Libraries read this one.
-    read.insert("NO_COLOR".to_owned());
+    // Libraries read these.
+    read.extend(["NO_COLOR", "NOTIFY_SOCKET"].map(str::to_owned));
     let listed = VARIABLES.iter().map(|(name, _)| name.to_string());
     assert_eq!(read, listed.collect(), "VARIABLES has to list them");
 }

@@ -9,11 +9,13 @@ use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{self, Write};
 use std::os::fd::AsFd;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
-use tracing_subscriber::fmt::format::Writer;
-use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
+use tracing::Level;
+
+use super::json_log;
 
 /// Maximum size of the lines that wait. Beyond it, the oldest ones are dropped.
 const MAX_BYTES: usize = 1 << 20;
@@ -36,6 +38,8 @@ struct Shared {
     queued: Condvar,
     /// Notified when the thread is done with a line.
     done: Condvar,
+    /// Whether the lines are JSON, so that those of the spool itself have to be.
+    is_json: AtomicBool,
 }
 
 #[derive(Default)]
@@ -64,6 +68,9 @@ pub(crate) fn start() -> io::Result<()> {
         let trace = Backtrace::capture();
         if trace.status() == BacktraceStatus::Captured {
             text.push_str(&trace.to_string());
+        }
+        if err.is_json() {
+            text = json_log::line(Level::ERROR, "dunlin", text.trim_end(), []);
         }
         err.push(text.into_bytes());
         // The process may abort right after this.
@@ -96,6 +103,15 @@ impl Spool {
         let thread = std::thread::Builder::new().name(name.to_owned());
         thread.spawn(move || theirs.run(sink))?;
         Ok(spool)
+    }
+
+    /// Says that the lines are JSON from now on.
+    pub(crate) fn use_json(&self) {
+        self.0.is_json.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_json(&self) -> bool {
+        self.0.is_json.load(Ordering::Relaxed)
     }
 
     /// Returns the number of lines that found no room, or could not be written.
@@ -149,7 +165,9 @@ impl Spool {
             let line = queue.pop().unwrap_or_default();
             let (number, dropped) = (queue.queued - queue.lines.len() as u64, queue.dropped);
             drop(queue);
-            if dropped > told && write_all(&mut sink, gap(dropped - told).as_bytes()) {
+            if dropped > told
+                && write_all(&mut sink, gap(dropped - told, self.is_json()).as_bytes())
+            {
                 told = dropped;
             }
             let is_written = write_all(&mut sink, &line);
@@ -186,13 +204,15 @@ impl Write for &Spool {
 }
 
 /// Returns the line that stands for dropped ones, in the form of the log.
-fn gap(lines: u64) -> String {
-    let mut time = String::new();
-    // Writing to a string cannot fail.
-    let _ = SystemTime.format_time(&mut Writer::new(&mut time));
-    format!(
-        "{time}  WARN dunlin: lines were dropped here, because the output was not read in time or could not be written lines={lines}\n"
-    )
+fn gap(lines: u64, is_json: bool) -> String {
+    let message =
+        "lines were dropped here, because the output was not read in time or could not be written";
+    if is_json {
+        let count = [("lines".to_owned(), lines.into())];
+        return json_log::line(Level::WARN, "dunlin", message, count);
+    }
+    let time = json_log::timestamp();
+    format!("{time}  WARN dunlin: {message} lines={lines}\n")
 }
 
 /// Returns whether all bytes were written.

@@ -10,8 +10,8 @@ use dunlin_protocol::{DataId, Member, NodeId, Partitioning, Times};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Config, ConfigProblem, HttpSection, Ids, NetworkSection, StorageSection, ValuesSection,
-    WanSection, host_of, in_range, loopback,
+    Config, ConfigProblem, HttpSection, Ids, LogFormat, NetworkSection, StorageSection,
+    ValuesSection, WanSection, host_of, in_range, loopback,
 };
 use crate::config::ids::path_of;
 
@@ -38,6 +38,11 @@ pub struct ConfigFile {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(deserialize_with = "super::address::read_listen")]
     pub listen: Option<SocketAddr>,
+    /// Whether the log has lines for people (`"text"`), or one object on each line (`"json"`).
+    /// Default: `"text"`.
+    #[serde(default, skip_serializing_if = "LogFormat::is_default")]
+    #[serde(deserialize_with = "field::word")]
+    pub log_format: LogFormat,
     /// The cluster and its founders.
     pub cluster: ClusterSection,
     /// The certificates.

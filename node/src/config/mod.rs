@@ -9,6 +9,7 @@ mod error;
 mod file;
 mod http;
 mod ids;
+mod log;
 mod network;
 mod storage;
 #[cfg(all(test, feature = "daemon"))]
@@ -23,6 +24,7 @@ pub use error::{ConfigError, ConfigProblem};
 pub use file::{ClusterSection, ConfigFile, FounderSection, TlsSection};
 pub use http::HttpSection;
 pub use ids::Ids;
+pub use log::LogFormat;
 pub use network::{ETHERNET_MTU, LARGEST_MTU, NetworkSection, TransportSettings};
 pub use storage::{ScrubPeriod, ScrubSettings, StorageSection, SyncSection};
 pub use values::ValuesSection;

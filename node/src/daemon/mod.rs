@@ -4,6 +4,7 @@
 //! them, it runs the HTTP interface with `/metrics`. It never parses arguments, sets up the log or
 //! handles signals: the program around it does.
 
+mod check;
 mod descriptors;
 mod error;
 mod http;
@@ -23,6 +24,7 @@ use tokio::sync::watch;
 use crate::config::{Config, check_public_address};
 use nodes::Nodes;
 
+pub use check::{Finding, Verdict, check};
 pub use error::{DaemonError, with_causes};
 pub use stat::ProcessStat;
 
@@ -78,7 +80,9 @@ impl Daemon {
             return Ok(None);
         };
         let (http, drain_timeout) = (first.http.clone(), first.shutdown);
-        warn_of_addresses(&configs);
+        for warning in address_warnings(&configs) {
+            tracing::warn!("{warning}");
+        }
         descriptors::share(configs.iter_mut().map(|config| &mut config.storage));
         let all: Vec<_> = configs
             .iter()
@@ -110,6 +114,12 @@ impl Reloader {
 }
 
 impl Serving {
+    /// Returns a function that fails if a node is stuck, as `/healthz` does. It never blocks.
+    pub fn liveness(&self) -> impl Fn() -> Result<(), String> + Send + use<> {
+        let running = self.nodes.running.clone();
+        move || running.check_liveness()
+    }
+
     /// Serves until `stop` is ready or all nodes have ended. Returns how the last one ended.
     pub async fn run(mut self, stop: impl Future<Output = ()>) -> Result<(), DaemonError> {
         tokio::select! {
@@ -126,22 +136,24 @@ impl Serving {
     }
 }
 
-/// Warns of addresses at which other hosts will find nobody.
-fn warn_of_addresses(configs: &[Config]) {
+/// Returns a warning for each address at which other hosts will find nobody.
+fn address_warnings(configs: &[Config]) -> Vec<String> {
+    let mut warnings = Vec::new();
     for config in configs {
         if let Some(address) = config.unreachable_address() {
-            tracing::warn!(
+            warnings.push(format!(
                 "other hosts cannot reach node {} at {address}, because it listens on {} only: change `listen`",
                 config.id,
                 config.listen
-            );
+            ));
         }
     }
     for founder in &configs[0].founders.members {
         if let Err(why) = check_public_address(&founder.address) {
-            tracing::warn!("nobody can dial founder {}: {why}", founder.id);
+            warnings.push(format!("nobody can dial founder {}: {why}", founder.id));
         }
     }
+    warnings
 }
 
 /// Runs what waits for the disk, because a node's own thread must not.

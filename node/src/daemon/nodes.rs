@@ -22,7 +22,7 @@ const DISK_STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The nodes of this process. If one stops for a reason of its own, the others go on.
 pub(super) struct Nodes {
-    running: Running,
+    pub(super) running: Running,
     threads: JoinSet<(NodeId, Result<(), DaemonError>)>,
     /// Hears of each node that has opened its data directory.
     opened: mpsc::UnboundedReceiver<()>,

@@ -22,3 +22,5 @@ pub use server::{
     prepare_member,
 };
 pub use wall_clock::system_time;
+#[cfg(feature = "daemon")]
+pub(crate) use {certificate_files::Texts, server::inspect};

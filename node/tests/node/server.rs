@@ -93,6 +93,7 @@ impl Cluster {
             id: Ids::One(index as u64 + 1),
             data: "unused".into(),
             listen: Some(self.addresses[index]),
+            log_format: Default::default(),
             cluster: ClusterSection {
                 name: "test".to_owned(),
                 partition_bits: 6,

@@ -1,5 +1,6 @@
 //! `Certified`: what the certificate of a client allows, and until when.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_protocol::Rights;
@@ -9,12 +10,16 @@ use yasna::{ASN1Result, BERReader, BERReaderSeq, Tag};
 
 /// Longest time between two looks at the wall clock, which may jump.
 const LOOK_AGAIN: Duration = Duration::from_secs(3_600);
+/// Number of the common name in a subject (2.5.4.3).
+const COMMON_NAME: [u64; 4] = [2, 5, 4, 3];
 
 /// The rights of the certificate that the client showed for its connection. TLS checks its validity
 /// only in the handshake, and the connection may outlive it.
 #[derive(Clone, Debug)]
 pub(crate) struct Certified {
     rights: Rights,
+    /// The common name of its owner.
+    pub(super) name: Arc<str>,
     /// The last second, since 1970, in which all certificates of the chain are valid.
     last_second: u64,
 }
@@ -22,10 +27,12 @@ pub(crate) struct Certified {
 impl Certified {
     /// Reads a chain that TLS has verified. Returns `None` if it is empty.
     pub(crate) fn of(chain: &[CertificateDer<'_>]) -> Option<Self> {
-        let ends = chain.iter().filter_map(|der| not_after(der).ok());
+        let ends = chain.iter().filter_map(|der| read(der).ok());
+        let name = read(chain.first()?).map(|(_, name)| name);
         Some(Self {
             rights: Rights::of_certificate(chain.first()?),
-            last_second: ends.min().unwrap_or(0),
+            name: name.unwrap_or_default().into(),
+            last_second: ends.map(|(end, _)| end).min().unwrap_or(0),
         })
     }
 
@@ -50,11 +57,12 @@ impl Certified {
     }
 }
 
-/// Reads the end of a certificate's validity (RFC 5280, 4.1), in seconds since 1970.
-fn not_after(der: &[u8]) -> ASN1Result<u64> {
+/// Reads the end of a certificate's validity (RFC 5280, 4.1), in seconds since 1970, and the name
+/// of its owner.
+fn read(der: &[u8]) -> ASN1Result<(u64, String)> {
     yasna::parse_der(der, |certificate| {
         certificate.read_sequence(|parts| {
-            let end = parts.next().read_sequence(|fields| {
+            let found = parts.next().read_sequence(|fields| {
                 fields.read_optional(|version| {
                     version.read_tagged(Tag::context(0), |v| v.read_u8())
                 })?;
@@ -65,11 +73,26 @@ fn not_after(der: &[u8]) -> ASN1Result<u64> {
                     validity.next().read_der()?;
                     read_time(validity.next())
                 })?;
-                skip_rest(fields).map(|()| end)
+                let name = common_name(&fields.next().read_der()?);
+                skip_rest(fields).map(|()| (end, name))
             })?;
-            skip_rest(parts).map(|()| end)
+            skip_rest(parts).map(|()| found)
         })
     })
+}
+
+/// Reads the common name in a subject. Returns an empty one if there is none.
+fn common_name(subject: &[u8]) -> String {
+    let part = |part: BERReader<'_, '_>| {
+        part.read_sequence(|pair| Ok((pair.next().read_oid()?, pair.next().read_tagged_der()?)))
+    };
+    let parts = yasna::parse_der(subject, |subject| {
+        subject.collect_sequence_of(|set| set.collect_set_of(part))
+    });
+    let mut parts = parts.into_iter().flatten().flatten();
+    let name = parts.rfind(|(id, _)| id.components()[..] == COMMON_NAME);
+    name.map(|(_, text)| String::from_utf8_lossy(text.value()).into_owned())
+        .unwrap_or_default()
 }
 
 /// Reads a time. Certificates use the short form until 2049.
@@ -105,6 +128,6 @@ mod tests {
         };
         assert!(has_rights(&[2999]) && has_rights(&[2999, 4096]));
         assert!(!has_rights(&[2001]) && !has_rights(&[2999, 2001]) && !has_rights(&[]));
-        assert_eq!(not_after(&ending_in(2001)), Ok(978_307_200));
+        assert_eq!(read(&ending_in(2001)).map(|it| it.0), Ok(978_307_200));
     }
 }

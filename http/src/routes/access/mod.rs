@@ -8,6 +8,7 @@ mod token_cache;
 
 use axum::extract::{Request, State};
 use axum::http::header::{AUTHORIZATION, HOST, WWW_AUTHENTICATE};
+use axum::http::request::Parts;
 use axum::http::{HeaderValue, StatusCode};
 use axum::middleware::Next;
 use axum::response::Response;
@@ -42,6 +43,21 @@ pub(super) struct Pass {
 }
 
 impl Access {
+    /// Names the client of a request that was let in, for the log.
+    pub(super) fn name_of(&self, head: &Parts) -> String {
+        match (self, head.headers.get(AUTHORIZATION)) {
+            // The token was found valid, so its second part is its name and no secret.
+            (Self::Checked(_), Some(shown)) => {
+                let name = bearer(shown).and_then(|token| token.split('.').nth(1));
+                format!("token:{}", name.unwrap_or_default())
+            }
+            _ => match head.extensions.get::<Certified>() {
+                Some(certified) => format!("certificate:{}", certified.name),
+                None => "anonymous".to_owned(),
+            },
+        }
+    }
+
     /// Returns the pass of a request that was let in for its token.
     pub(super) fn pass(&self, request: &Request) -> Option<Pass> {
         let Self::Checked(tokens) = self else {

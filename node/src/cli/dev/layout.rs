@@ -310,6 +310,7 @@ impl Node {
             id: Ids::One(self.id),
             data: "data".into(),
             listen: Some(listen),
+            log_format: dev.log_format,
             cluster: cluster.clone(),
             tls: TlsSection {
                 ca: "../ca.pem".into(),
@@ -463,6 +464,7 @@ mod tests {
             regions: Vec::new(),
             zones,
             wan: None,
+            log_format: Default::default(),
         }
     }
 

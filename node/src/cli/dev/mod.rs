@@ -40,7 +40,7 @@ pub(crate) async fn run(dev: &Dev, output: &mut Output) -> Result<(), Failure> {
     let folder = Folder::open(dev.data.as_deref())?;
     let _lock = Lock::take(folder.path())?;
     let layout = Layout::prepare(dev, folder.path(), ports::probe)?;
-    let mut processes = Processes::start(&layout)?;
+    let mut processes = Processes::start(&layout, dev.log_format)?;
     let served = tokio::select! {
         biased;
         () = signals.stop() => Ok(()),

@@ -6,8 +6,10 @@ use std::path::PathBuf;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
+use dunlin_node::config::LogFormat;
 use dunlin_protocol::Status;
 use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
 use tokio::process::{Child, Command};
 use tokio::task::JoinSet;
 
@@ -41,7 +43,7 @@ struct Ended {
 }
 
 impl Processes {
-    pub(super) fn start(layout: &Layout) -> Result<Self, Failure> {
+    pub(super) fn start(layout: &Layout, format: LogFormat) -> Result<Self, Failure> {
         let program = std::env::current_exe()
             .map_err(|e| Failure::local(format!("cannot find this program: {e}")))?;
         let mut processes = Self {
@@ -50,7 +52,7 @@ impl Processes {
             kills: Vec::new(),
         };
         for node in &layout.nodes {
-            let (child, log_start) = spawn(&program, node)?;
+            let (child, log_start) = spawn(&program, node, format)?;
             // The id is available because nobody has waited for the process yet.
             let pid = child.id().unwrap_or_default();
             processes.ids.push(pid);
@@ -185,7 +187,11 @@ impl Ended {
 }
 
 /// Starts a node. Also returns the offset in its log at which this run begins.
-fn spawn(program: &std::path::Path, node: &Node) -> Result<(Child, u64), Failure> {
+fn spawn(
+    program: &std::path::Path,
+    node: &Node,
+    format: LogFormat,
+) -> Result<(Child, u64), Failure> {
     let log = OpenOptions::new()
         .create(true)
         .append(true)
@@ -201,6 +207,8 @@ fn spawn(program: &std::path::Path, node: &Node) -> Result<(Child, u64), Failure
         .arg(&node.config)
         .arg("--pid-file")
         .arg(&node.pid)
+        // A node that has joined has a configuration of its own.
+        .args((format == LogFormat::Json).then_some("--log-format=json"))
         // This process holds the pipe open. Nodes stop when it closes, however this process ends.
         .stdin(Stdio::piped())
         .stdout(cloned)
@@ -264,9 +272,20 @@ fn tail(log: &std::path::Path, start: u64) -> String {
         file.seek(SeekFrom::Start(start.max(len.saturating_sub(TAIL_BYTES))))?;
         let mut bytes = Vec::new();
         file.read_to_end(&mut bytes)?;
-        Ok::<_, std::io::Error>(String::from_utf8_lossy(&bytes).trim_end().to_owned())
+        let text = String::from_utf8_lossy(&bytes);
+        let lines = text.trim_end().split('\n');
+        let lines = lines.map(|line| error_of(line).unwrap_or_else(|| line.to_owned()));
+        Ok::<_, std::io::Error>(lines.collect::<Vec<_>>().join("\n"))
     };
     read().unwrap_or_else(|e| format!("cannot read its log: {e}"))
+}
+
+/// Returns the error with which a node has ended as text, if a line of JSON has it.
+fn error_of(line: &str) -> Option<String> {
+    let object: Value = serde_json::from_str(line).ok()?;
+    object.get("exit_code")?;
+    let (message, code) = (object["message"].as_str()?, object["code"].as_str()?);
+    Some(format!("error: {message} ({code})"))
 }
 
 #[cfg(test)]
@@ -296,6 +315,9 @@ mod tests {
         let failed = Ok(ExitStatus::from_raw(1 << 8));
         let tail = "INFO something\nerror: port 7401 (udp) is taken (ADDRESS_IN_USE)";
         assert_eq!(exit_status(&failed, tail), Status::AddressInUse);
+        let json = r#"{"message":"it is taken","code":"ADDRESS_IN_USE","exit_code":1}"#;
+        let text = error_of(json).expect("an error");
+        assert_eq!(exit_status(&failed, &text), Status::AddressInUse);
         assert_eq!(exit_status(&failed, "thread panicked"), Status::Local);
         assert_eq!(exit_status(&Ok(ExitStatus::from_raw(9)), ""), Status::Local);
     }

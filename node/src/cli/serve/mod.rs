@@ -1,12 +1,14 @@
 //! `dunlin serve`: runs the nodes of a configuration, which usually is one.
 
+mod check;
 mod log_format;
+mod systemd;
 
 use std::fs;
 use std::io::{self, IsTerminal};
 use std::path::PathBuf;
 
-use dunlin_node::config::Config;
+use dunlin_node::config::{Config, LogFormat};
 use dunlin_node::daemon::Daemon;
 use tokio::io::AsyncReadExt;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -17,17 +19,26 @@ use tracing_subscriber::util::SubscriberInitExt;
 
 use super::command::Serve;
 use super::failure::Failure;
+use super::json_log::JsonLayer;
+use super::output::Output;
 use super::spool;
 
-pub(crate) fn run(serve: &Serve) -> Result<(), Failure> {
-    log_to_stderr()?;
-    let mut configs = Config::load(&serve.config, serve.listen)?;
+pub(crate) fn run(serve: &Serve, output: &mut Output) -> Result<(), Failure> {
+    let text = Config::read(&serve.config);
+    // A check is for people, unless the command itself says otherwise.
+    let named = text.as_deref().ok().filter(|_| !serve.only_checks);
+    let format = serve.log_format.or(named.map(LogFormat::of_config));
+    log_to_stderr(format.unwrap_or_default())?;
+    let mut configs = Config::parse(&text?, &serve.config, serve.listen)?;
     if let Some(data) = &serve.data {
         let [config] = configs.as_mut_slice() else {
             let message = "--data works for one node only: change `data` in the configuration";
             return Err(Failure::usage(message));
         };
         config.data.clone_from(data);
+    }
+    if serve.only_checks {
+        return check::run(serve, &configs, output);
     }
     let dropped = || spool::stderr().map_or(0, spool::Spool::dropped);
     let daemon = Daemon::new(configs, serve.config.clone()).with_dropped_log_lines(dropped);
@@ -58,6 +69,12 @@ async fn run_daemon(serve: &Serve, daemon: Daemon) -> Result<(), Failure> {
     // If another process runs the other nodes, this one has failed by now, and that one keeps its
     // pid file.
     let _pid = serve.pid_file.clone().map(PidFile::write).transpose()?;
+    systemd::ready();
+    tokio::spawn(systemd::feed_watchdog(serving.liveness()));
+    let stop = async {
+        stop.await;
+        systemd::stopping();
+    };
     Ok(serving.run(stop).await?)
 }
 
@@ -87,7 +104,11 @@ async fn stdin_ends() {
     while stdin.read(&mut bytes).await.is_ok_and(|read| read > 0) {}
 }
 
-fn log_to_stderr() -> Result<(), Failure> {
+fn log_to_stderr(format: LogFormat) -> Result<(), Failure> {
+    let spool = spool::stderr().expect("`serve` is started with a spool");
+    if format == LogFormat::Json {
+        spool.use_json();
+    }
     let filter = match std::env::var("DUNLIN_LOG") {
         Ok(filter) => log_format::levels(&filter).map_err(|error| {
             let example = "use a level, or levels of modules, such as `info,dunlin_node=debug`";
@@ -95,7 +116,6 @@ fn log_to_stderr() -> Result<(), Failure> {
         })?,
         Err(_) => Targets::new().with_default(LevelFilter::INFO),
     };
-    let spool = spool::stderr().expect("`serve` is started with a spool");
     // Use colours only on a terminal. The library respects NO_COLOR.
     let log = tracing_subscriber::fmt::layer().with_writer(move || spool);
     // The library would print its own errors past the spool.
@@ -105,6 +125,10 @@ fn log_to_stderr() -> Result<(), Failure> {
         log
     } else {
         log.with_ansi(false)
+    };
+    let log = match spool.is_json() {
+        true => JsonLayer(|line: String| spool.push(line.into_bytes())).boxed(),
+        false => log.boxed(),
     };
     tracing_subscriber::registry()
         .with(log.with_filter(filter))

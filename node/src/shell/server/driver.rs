@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dunlin_protocol::message::{ClientReply, Joining, Life, PeerReply, PeerRequest};
-use dunlin_protocol::{Epoch, Member, Millis, NodeId, Now, Status, Tick, Version};
+use dunlin_protocol::{Epoch, KeyspaceId, Member, Millis, NodeId, Now, Status, Tick, Version};
 use dunlin_storage::Engine;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep_until, timeout};
@@ -221,6 +221,12 @@ impl Receiver for Driver {
 
     fn judge(&self, node: NodeId, life: &Life) -> Result<(), String> {
         self.node.borrow().judge(node, life)
+    }
+
+    fn keyspace_name(&self, keyspace: KeyspaceId) -> Option<String> {
+        let node = self.node.borrow();
+        let mut all = node.placement().topology().keyspaces.iter();
+        all.find(|it| it.id == keyspace).map(|it| it.name.clone())
     }
 }
 

@@ -17,6 +17,8 @@ pub use error::ServeError;
 pub use joining::Admissions;
 pub use liveness::{Liveness, Stuck};
 pub use meter::{Meter, Metrics};
+#[cfg(feature = "daemon")]
+pub(crate) use opened::inspect;
 pub use prepare::prepare_member;
 
 use std::cell::{Cell, RefCell};

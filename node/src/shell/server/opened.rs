@@ -43,24 +43,7 @@ impl Opened {
         let newest = config.network.newest_version;
         let identity = Identity::load_upto(&**disk, newest)?;
         let format = identity.map_or(Identity::FIRST_FORMAT, |identity| identity.format);
-        // Before the founding nothing is stored, so the configuration may still change.
-        if let Some(Identity {
-            node: owner,
-            cluster: Some(founded),
-            ..
-        }) = identity
-            && (owner, founded) != (node, cluster)
-        {
-            let whose = |node, cluster| format!("node {node} of cluster {cluster}");
-            return Err(ServeError::Identity {
-                found: whose(owner, founded),
-                expected: whose(node, cluster),
-            });
-        }
-        let is_founder = config.founders.members.iter().any(|m| m.id == node);
-        if !is_founder && identity.is_none() {
-            return Err(ServeError::NoMember(node));
-        }
+        check_owner(config, identity)?;
         let is_founded = identity.is_some_and(|identity| identity.cluster.is_some());
         let lives = load_lives(&**disk, is_founded && format > Identity::FIRST_FORMAT)?;
         if let Some(why) = lives.refusal() {
@@ -168,6 +151,64 @@ impl Opened {
             clock,
         })
     }
+}
+
+/// Checks that a directory with this identity is one for the configured node.
+fn check_owner(config: &Config, identity: Option<Identity>) -> Result<(), ServeError> {
+    let (node, cluster) = (config.id, config.founders.cluster());
+    // Before the founding nothing is stored, so the configuration may still change.
+    if let Some(Identity {
+        node: owner,
+        cluster: Some(founded),
+        ..
+    }) = identity
+        && (owner, founded) != (node, cluster)
+    {
+        let whose = |node, cluster| format!("node {node} of cluster {cluster}");
+        return Err(ServeError::Identity {
+            found: whose(owner, founded),
+            expected: whose(node, cluster),
+        });
+    }
+    let is_founder = config.founders.members.iter().any(|m| m.id == node);
+    if !is_founder && identity.is_none() {
+        return Err(ServeError::NoMember(node));
+    }
+    Ok(())
+}
+
+/// Looks for what would make [`Opened::open`] fail, as far as the node's small files tell. Writes
+/// nothing, and the node may run meanwhile. Returns `None` if the directory is new.
+#[cfg(feature = "daemon")]
+pub(crate) fn inspect(config: &Config, disk: &dyn Disk) -> Result<Option<Identity>, ServeError> {
+    let node = config.id;
+    let identity = Identity::load_upto(disk, config.network.newest_version)?;
+    check_owner(config, identity)?;
+    let lives = load_blob(disk, LIVES).ok().flatten();
+    let lives = lives.and_then(|bytes| Lives::decode(&bytes).ok());
+    if let Some(why) = lives.as_ref().and_then(Lives::refusal) {
+        let why = why.to_owned();
+        return Err(ServeError::Disowned { node, why });
+    }
+    let files = dunlin_storage::engine_files(disk).map_err(ServeError::System)?;
+    let has_log = files
+        .iter()
+        .any(|name| name == "MANIFEST" || name.ends_with(".seg"));
+    let stored = load_blob(disk, TOPOLOGY)?;
+    let stored = stored.map(|bytes| decode_standing(config, &bytes));
+    let topology = stored.transpose()?.map(|standing| standing.topology);
+    let topology = topology.filter(|topology| topology.is_founded());
+    let what = match (identity, topology) {
+        (None, Some(_)) => "identity",
+        (Some(_), _) if disk.open(CLOCK).is_err() => "clock file",
+        (Some(_), _) if !has_log => "log",
+        (Some(identity), None) if identity.cluster.is_some() => "topology",
+        (_, Some(topology)) if topology.member(node).is_none() => {
+            return Err(ServeError::Left(node));
+        }
+        _ => return Ok(identity),
+    };
+    Err(ServeError::Lost { node, what })
 }
 
 /// Decodes the file TOPOLOGY. One of the first format is converted at every start, until the

@@ -11,18 +11,20 @@ use bytes::Bytes;
 use dunlin_protocol::message::{
     ClientReply, Hello, Life, PeerReply, PeerRequest, Version, Welcome,
 };
-use dunlin_protocol::{BootNumber, ClusterId, Epoch, Millis, NodeId, Status};
+use dunlin_protocol::{BootNumber, ClusterId, NodeId, Status};
 use quinn::crypto::rustls::HandshakeData;
 use quinn::{Endpoint, Incoming};
 use tokio::sync::Notify;
 use tokio::task::spawn_local;
 use tokio::time::timeout;
 
+use super::audit::Audit;
 use super::connection_limits::{ConnectionLimits, Handshake, TransportMetrics};
 use super::emulation::Emulation;
 use super::endpoint::{self, OtherFamily};
 use super::frames::close;
 use super::peer::{Dialer, PeerLink};
+use super::receiver::Receiver;
 use super::regions::Regions;
 use super::socket::Socket;
 use super::table::{Change, Stream, Table};
@@ -51,33 +53,6 @@ pub struct Local {
     pub max_value_len: u64,
 }
 
-/// Takes what arrives. Called on the transport's thread, and never from within a method of
-/// [`Transport`]; may call these methods.
-pub trait Receiver {
-    /// Handles what arrived.
-    fn receive(&self, input: Input);
-    /// The node's present epoch, for `Welcome`.
-    fn epoch(&self) -> Epoch;
-    /// The cluster's time as the node knows it, for `Welcome`.
-    fn time(&self) -> Millis;
-    /// Returns whether a node belongs to the cluster. Others are refused, even if the cluster's
-    /// authority has certified them.
-    fn membership(&self, node: NodeId) -> Membership;
-    /// Returns the reason if a peer runs on an old copy of its data directory and must be refused.
-    fn judge(&self, node: NodeId, life: &Life) -> Result<(), String>;
-}
-
-/// Whether a node belongs to the cluster.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Membership {
-    /// It does.
-    Member,
-    /// It did, and never will again.
-    Left,
-    /// This node has not heard of it, or not yet.
-    Unknown,
-}
-
 /// The connections of a node to its peers and clients. Clones share them.
 ///
 /// [`open`](Self::open) creates the endpoint, [`start`](Self::start) accepts connections, and
@@ -104,6 +79,7 @@ pub(super) struct Shared {
     pub(super) oldest_peer: Cell<Version>,
     pub(super) table: RefCell<Table>,
     pub(super) limits: Rc<ConnectionLimits>,
+    pub(super) audit: Audit,
     /// The refusals of peers that were logged, by address.
     refused: RefCell<BTreeMap<SocketAddr, Reminder>>,
     requests: Cell<usize>,
@@ -137,6 +113,7 @@ impl Transport {
             oldest_peer: Cell::new(Version::OLDEST),
             table: RefCell::default(),
             limits,
+            audit: Audit::default(),
             refused: RefCell::default(),
             requests: Cell::new(0),
             quiet: Notify::new(),
@@ -339,7 +316,7 @@ impl Transport {
     /// Queues a reply to a client. Drops it if the stream is gone.
     pub fn reply_client(&self, to: ReplyTo, reply: &ClientReply) {
         if let Some(Stream::Client(stream)) = self.shared.table.borrow().streams.get(&to.stream)
-            && stream.reply(to.request_id, reply)
+            && stream.reply(to.request_id, reply, &self.shared.audit)
         {
             self.shared.answered(1);
         }

@@ -14,6 +14,7 @@ use tokio::sync::Notify;
 use tokio::task::spawn_local;
 use tokio::time::timeout;
 
+use super::audit::{Audit, Noted};
 use super::budget::Held;
 use super::carrier::{HANDSHAKE_TIME, Shared};
 use super::connection_limits::Client;
@@ -62,17 +63,22 @@ struct Asked {
     /// Memory for the request and its expected reply.
     _held: Held,
     is_poll: bool,
+    /// What the log has to say of it.
+    noted: Option<Box<Noted>>,
 }
 
 impl ClientStream {
     /// Queues a reply. Returns `false` if the request is not known any more.
-    pub(super) fn reply(&self, number: u64, reply: &ClientReply) -> bool {
+    pub(super) fn reply(&self, number: u64, reply: &ClientReply, audit: &Audit) -> bool {
         let asked = usize::try_from(number)
             .ok()
             .and_then(|number| self.in_flight.borrow_mut().try_remove(number));
-        let Some(asked) = asked else {
+        let Some(mut asked) = asked else {
             return false;
         };
+        if let Some(noted) = asked.noted.take() {
+            audit.answer(noted, &reply.body);
+        }
         let request_id = asked.request_id;
         self.polls.update(|it| it - usize::from(asked.is_poll));
         drop(asked);
@@ -305,11 +311,18 @@ async fn read_requests(
             held.resize(len + POLL_BYTES);
             stream.polls.update(|it| it + 1);
         }
+        let noted = shared
+            .audit
+            .note(&request, &stream.client.connection, |id| {
+                let name = shared.receiver().and_then(|node| node.keyspace_name(id));
+                name.unwrap_or_else(|| format!("#{}", id.0))
+            });
         shared.asked();
         let asked = stream.in_flight.borrow_mut().insert(Asked {
             request_id: frame.request_id,
             _held: held,
             is_poll,
+            noted,
         });
         let reply_to = ReplyTo {
             stream: number,

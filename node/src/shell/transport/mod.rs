@@ -12,6 +12,7 @@
 //! Everything runs on one thread, in a `LocalSet` of a current-thread runtime. The transport
 //! decides nothing about operations. Start reading at [`Transport`].
 
+mod audit;
 mod budget;
 mod carrier;
 mod client;
@@ -22,6 +23,7 @@ mod ending;
 mod endpoint;
 mod frames;
 mod peer;
+mod receiver;
 mod regions;
 mod socket;
 mod table;
@@ -29,7 +31,8 @@ pub mod tls;
 mod versions;
 
 pub use crate::config::{ETHERNET_MTU, LARGEST_MTU, TransportSettings};
-pub use carrier::{Local, Membership, Receiver, Transport};
+pub use carrier::{Local, Transport};
 pub use connection_limits::TransportMetrics;
 pub use ending::refusal;
+pub use receiver::{Membership, Receiver};
 pub use socket::Socket;

@@ -28,15 +28,24 @@ impl Socket {
     pub fn bind(address: SocketAddr) -> io::Result<Self> {
         bind(address).map(Self::Std)
     }
+
+    /// Binds a socket and closes it again. Returns the warning that [`bind`](Self::bind) would log.
+    pub fn try_bind(address: SocketAddr) -> io::Result<Option<String>> {
+        enlarge(&open(address)?, BUFFER_BYTES)
+    }
 }
 
-pub(super) fn bind(address: SocketAddr) -> io::Result<UdpSocket> {
+fn open(address: SocketAddr) -> io::Result<UdpSocket> {
     let socket = socket2::Socket::new(Domain::for_address(address), Type::DGRAM, None)?;
     if address.is_ipv6() {
         socket.set_only_v6(false)?;
     }
     socket.bind(&address.into())?;
-    let socket = UdpSocket::from(socket);
+    Ok(socket.into())
+}
+
+pub(super) fn bind(address: SocketAddr) -> io::Result<UdpSocket> {
+    let socket = open(address)?;
     if let Some(warning) = enlarge(&socket, BUFFER_BYTES)? {
         // The limit is the same for all nodes of a process.
         static WARNED: Once = Once::new();

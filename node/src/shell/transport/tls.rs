@@ -206,6 +206,12 @@ pub(super) fn rights_of(connection: &quinn::Connection) -> Rights {
     shown(connection).map_or(Rights::default(), |own| Rights::of_certificate(&own))
 }
 
+/// Returns the common name in the certificate on the other side of the connection.
+pub(super) fn name_of(connection: &quinn::Connection) -> String {
+    let fields = shown(connection).and_then(|own| fields::Fields::of_der(&own).ok());
+    fields.map(|fields| fields.name).unwrap_or_default()
+}
+
 /// Returns whether the certificate on the other side of the connection names `node`.
 pub(super) fn proves(connection: &quinn::Connection, node: NodeId) -> bool {
     let Some(own) = shown(connection) else {

@@ -14,14 +14,14 @@ use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use super::{Home, pid};
 
 /// A node with the settings that a real one has.
-struct Node {
-    process: Child,
-    http: SocketAddr,
+pub(super) struct Node {
+    pub(super) process: Child,
+    pub(super) http: SocketAddr,
 }
 
 impl Node {
-    /// Creates the certificates and the configuration, and starts the node.
-    fn start(home: &Home) -> Self {
+    /// Creates the certificates, `node.toml`, and the contexts `client.toml` and `reader.toml`.
+    pub(super) fn prepare(home: &Home) {
         for line in [
             "authority",
             "node 1",
@@ -45,6 +45,11 @@ impl Node {
             );
             fs::write(home.path(&format!("{name}.toml")), context).expect("written");
         }
+    }
+
+    /// Prepares the node, and starts it.
+    fn start(home: &Home) -> Self {
+        Self::prepare(home);
         let mut process = home
             .program()
             .args(["serve", "--config", "node.toml"])
@@ -66,7 +71,13 @@ impl Node {
     }
 
     /// Sends a request with TLS, and returns the whole answer.
-    fn send(&self, home: &Home, own: Option<&str>, request: &str, token: &str) -> String {
+    pub(super) fn send(
+        &self,
+        home: &Home,
+        own: Option<&str>,
+        request: &str,
+        token: &str,
+    ) -> String {
         let read = |name: &str| fs::read(home.path(name)).expect("it is there");
         let certificate =
             |name: &str| CertificateDer::from_pem_slice(&read(name)).expect("a certificate");

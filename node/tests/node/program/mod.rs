@@ -2,7 +2,9 @@
 //! line, kill nodes, damage their data and start them again.
 
 mod access;
+mod audit;
 mod backup;
+mod check;
 mod compatibility;
 mod contention;
 mod copying;

@@ -9,8 +9,9 @@ use quinn::{Connection, RecvStream, SendStream};
 use tokio::time::timeout;
 
 use super::{HandshakeError, PeerLink};
-use crate::shell::transport::carrier::{HANDSHAKE_TIME, Membership, Shared};
+use crate::shell::transport::carrier::{HANDSHAKE_TIME, Shared};
 use crate::shell::transport::frames::{FrameReader, ReadError};
+use crate::shell::transport::receiver::Membership;
 use crate::shell::transport::tls;
 
 /// One of the two streams of a connection.

@@ -11,11 +11,15 @@ use super::{ANY_NODE, TlsError, certificates};
 
 /// Number of the extension with the names (2.5.29.17).
 const NAMES: [u64; 4] = [2, 5, 29, 17];
+/// Number of the common name in a subject (2.5.4.3).
+const COMMON_NAME: [u64; 4] = [2, 5, 4, 3];
 
 /// Some fields of a certificate.
 pub(super) struct Fields {
     /// The name of the authority that issued it, in DER. Each authority has its own.
     pub(super) issuer: Vec<u8>,
+    /// The common name of its owner.
+    pub(super) name: String,
     pub(super) begin: OffsetDateTime,
     pub(super) end: OffsetDateTime,
     /// The DNS names and IP addresses.
@@ -69,9 +73,8 @@ fn read(fields: &mut BERReaderSeq<'_, '_>) -> ASN1Result<Fields> {
     let (begin, end) = fields
         .next()
         .read_sequence(|validity| Ok((read_time(validity.next())?, read_time(validity.next())?)))?;
-    for _ in ["subject", "public key"] {
-        fields.next().read_der()?;
-    }
+    let name = common_name(&fields.next().read_der()?);
+    let _public_key = fields.next().read_der()?;
     let extensions = |extensions: BERReader<'_, '_>| {
         extensions.read_tagged(Tag::context(3), |list| list.collect_sequence_of(read_hosts))
     };
@@ -79,10 +82,25 @@ fn read(fields: &mut BERReaderSeq<'_, '_>) -> ASN1Result<Fields> {
     skip_rest(fields)?;
     Ok(Fields {
         issuer,
+        name,
         begin,
         end,
         hosts: hosts.concat(),
     })
+}
+
+/// Reads the common name in a subject. Returns an empty one if there is none.
+fn common_name(subject: &[u8]) -> String {
+    let part = |part: BERReader<'_, '_>| {
+        part.read_sequence(|pair| Ok((pair.next().read_oid()?, pair.next().read_tagged_der()?)))
+    };
+    let parts = yasna::parse_der(subject, |subject| {
+        subject.collect_sequence_of(|set| set.collect_set_of(part))
+    });
+    let mut parts = parts.into_iter().flatten().flatten();
+    let name = parts.rfind(|(id, _)| id.components()[..] == COMMON_NAME);
+    name.map(|(_, text)| String::from_utf8_lossy(text.value()).into_owned())
+        .unwrap_or_default()
 }
 
 /// Reads the hosts in an extension. Other extensions have none.

@@ -1,0 +1,97 @@
+//! The checks of a node's certificate, its key and its authority.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
+use rustix::fs::{Access, access};
+
+use super::Report;
+use crate::config::{Config, HttpSection, host_of, ip_of};
+use crate::daemon::own;
+use crate::shell::Texts;
+use crate::system_time;
+use crate::transport::tls::{Expiry, hosts_of};
+
+/// Reads the files as a start does, and then looks for trouble that comes later.
+pub(super) fn check(config: &Config, report: &mut Report) {
+    let (node, files, now) = (config.id, &config.tls, system_time());
+    let (cert, ca) = (files.cert.display(), files.ca.display());
+    let tls = match Texts::read(files).and_then(|texts| texts.check(node, files)) {
+        Ok(tls) => tls,
+        Err(error) => return report.fail("certificate", error),
+    };
+    let end = tls.expiry();
+    match end.warning(now) {
+        Some(warning) => {
+            let advice = format!("make a new one with `dunlin certificate node {node}`");
+            report.warn("certificate", format!("{cert} {warning}: {advice}"));
+        }
+        None => {
+            let message = format!("{cert} names node {node}, fits its key, and ends on {end}");
+            report.pass("certificate", message);
+        }
+    }
+    if let Ok(texts) = own::read(files) {
+        match Expiry::of_pem(&texts.ca_pem).map(|end| (end, end.warning(now))) {
+            Ok((end, None)) => {
+                let message = format!("{ca} vouches for the certificate, and ends on {end}");
+                report.pass("authority", message);
+            }
+            Ok((_, Some(warning))) => {
+                report.warn(
+                    "authority",
+                    format!("{ca} {warning}: replace the authority"),
+                );
+            }
+            Err(error) => report.warn("authority", format!("{ca}: {error}")),
+        }
+        names(config, &texts.cert_pem, report);
+    }
+    let key = files.key.display();
+    if fs::metadata(&files.key).is_ok_and(|it| it.permissions().mode() & 0o004 != 0) {
+        let message = format!("all users may read {key}: run `chmod o-r {key}`");
+        report.warn("key", message);
+    }
+    let files = [&files.cert, &files.key].map(fs::canonicalize);
+    let folders = files.iter().flatten().filter_map(|file| file.parent());
+    let is_closed = |folder: &&Path| access(*folder, Access::WRITE_OK).is_err();
+    if let Some(folder) = folders.into_iter().find(is_closed) {
+        let folder = folder.display();
+        let message = format!("the node cannot renew its certificate: it may not write {folder}");
+        report.warn("renewal", message);
+    }
+}
+
+/// Checks that clients of HTTP find the node's host in its certificate. Other clients and nodes do
+/// not look for it.
+fn names(config: &Config, cert_pem: &str, report: &mut Report) {
+    let is_public = |http: &&HttpSection| !http.listen.ip().is_loopback();
+    let http = config.http.as_ref().filter(is_public);
+    let (true, Ok(hosts)) = (http.is_some_and(|http| http.tls), hosts_of(cert_pem)) else {
+        return;
+    };
+    let names = hosts.join(", ");
+    let own = config.founders.members.iter().find(|it| it.id == config.id);
+    match own.map(|own| host_of(&own.address)) {
+        Some(host) if !hosts.iter().any(|name| covers(name, host)) => {
+            let message = format!(
+                "HTTPS works for {names}, but not for {host}: make the certificate with `--hosts {host}`"
+            );
+            report.warn("names", message);
+        }
+        _ => report.pass("names", format!("HTTPS works for {names}")),
+    }
+}
+
+/// Returns whether a name in a certificate stands for a host.
+fn covers(name: &str, host: &str) -> bool {
+    if let Some(ip) = ip_of(host) {
+        return ip_of(name) == Some(ip);
+    }
+    let host = host.trim_end_matches('.');
+    match (name.strip_prefix("*."), host.split_once('.')) {
+        (Some(domain), Some((_, rest))) => domain.eq_ignore_ascii_case(rest),
+        _ => name.eq_ignore_ascii_case(host),
+    }
+}

@@ -1,0 +1,182 @@
+//! [`check`]: finds out whether the nodes of a configuration could start on this machine.
+//!
+//! It creates no folder, changes no file, and sends nothing to other nodes.
+
+mod certificates;
+mod disk;
+
+use std::io;
+use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
+
+use dunlin_protocol::{NodeId, Status};
+use dunlin_storage::Sync;
+
+use super::{DaemonError, address_warnings};
+use crate::ServeError;
+use crate::admin::counted;
+use crate::config::{Config, check_public_address};
+use crate::transport::Socket;
+
+/// The result of one check.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Finding {
+    /// The node, or `None` if it concerns the whole process.
+    pub node: Option<NodeId>,
+    /// What was checked, in one word that never changes.
+    pub check: &'static str,
+    /// How serious it is.
+    pub verdict: Verdict,
+    /// What was found, and what to do about it.
+    pub message: String,
+}
+
+/// How serious a [`Finding`] is.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum Verdict {
+    /// All is well.
+    Ok,
+    /// The node would serve, but somebody should look at this.
+    Warning,
+    /// The node would not start, or would take no writes.
+    Error(Status),
+}
+
+impl Verdict {
+    /// The verdict in one word, which never changes.
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::Ok => "ok",
+            Self::Warning => "warning",
+            Self::Error(_) => "error",
+        }
+    }
+
+    /// Returns the code of an error.
+    pub fn status(self) -> Option<Status> {
+        match self {
+            Self::Error(status) => Some(status),
+            Self::Ok | Self::Warning => None,
+        }
+    }
+}
+
+/// The findings so far, and the node that the next ones are about.
+#[derive(Default)]
+struct Report {
+    findings: Vec<Finding>,
+    node: Option<NodeId>,
+}
+
+impl Report {
+    fn add(&mut self, check: &'static str, verdict: Verdict, message: impl Into<String>) {
+        self.findings.push(Finding {
+            node: self.node,
+            check,
+            verdict,
+            message: message.into(),
+        });
+    }
+
+    fn pass(&mut self, check: &'static str, message: impl Into<String>) {
+        self.add(check, Verdict::Ok, message);
+    }
+
+    fn warn(&mut self, check: &'static str, message: impl Into<String>) {
+        self.add(check, Verdict::Warning, message);
+    }
+
+    /// Adds the error with which a start would end.
+    fn fail(&mut self, check: &'static str, error: impl Into<DaemonError>) {
+        let error = error.into();
+        self.add(check, Verdict::Error(error.status()), error.to_string());
+    }
+}
+
+/// Checks the settings, certificates, disks and ports of the nodes that [`Config::load`] found.
+/// Blocks while it waits for disks and for names.
+///
+/// With `may_run`, it is no error if a process runs on their data and their ports are taken.
+pub fn check(configs: &[Config], may_run: bool) -> Vec<Finding> {
+    let mut report = Report::default();
+    let Some(first) = configs.first() else {
+        return report.findings;
+    };
+    settings(first, configs, &mut report);
+    let mut any_runs = false;
+    for config in configs {
+        report.node = Some(config.id);
+        certificates::check(config, &mut report);
+        let runs = disk::check(config, may_run, &mut report) && may_run;
+        any_runs |= runs;
+        let address = config.listen;
+        match Socket::try_bind(address) {
+            Ok(warning) => {
+                report.pass("port", format!("{address} (UDP) is free"));
+                warning
+                    .into_iter()
+                    .for_each(|it| report.warn("buffers", it));
+            }
+            Err(error) if runs && is_taken(&error) => report.pass("port", held(address, "UDP")),
+            Err(source) => report.fail("port", ServeError::Bind { address, source }),
+        }
+    }
+    report.node = None;
+    if let Some(address) = first.http.as_ref().map(|http| http.listen) {
+        match TcpListener::bind(address) {
+            Ok(_) => report.pass("port", format!("{address} (TCP) is free")),
+            Err(error) if any_runs && is_taken(&error) => report.pass("port", held(address, "TCP")),
+            Err(source) => report.fail("port", DaemonError::Http { address, source }),
+        }
+    }
+    report.findings
+}
+
+fn is_taken(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::AddrInUse
+}
+
+fn held(address: SocketAddr, protocol: &str) -> String {
+    format!("{address} ({protocol}) is taken, probably by the node that runs")
+}
+
+/// Looks for settings that are valid, but probably not what was meant.
+fn settings(first: &Config, configs: &[Config], report: &mut Report) {
+    let founders = &first.founders;
+    let count = counted(founders.members.len() as u64, "founder");
+    let message = format!("the cluster `{}` has {count}", founders.name);
+    report.pass("settings", message);
+    for warning in address_warnings(configs) {
+        report.warn("addresses", warning);
+    }
+    for founder in &founders.members {
+        let (id, address) = (founder.id, &founder.address);
+        if check_public_address(address).is_ok()
+            && let Err(error) = address.to_socket_addrs()
+        {
+            let message = format!("cannot resolve {address}, the address of founder {id}: {error}");
+            report.warn("addresses", message);
+        }
+    }
+    if first.storage.sync != Sync::Always {
+        let message = "acknowledged writes may be lost with the power: `storage.sync` is relaxed";
+        report.warn("settings", message);
+    }
+    let Some(http) = first.http.as_ref() else {
+        return;
+    };
+    let address = http.listen;
+    if address.ip().is_loopback() {
+        return;
+    }
+    if http.open_to_everybody {
+        let message = format!(
+            "everybody who reaches {address} can read and change all keys: `open_to_everybody` is set"
+        );
+        report.warn("settings", message);
+    } else if !http.tls {
+        let message = format!("tokens and values reach {address} unencrypted: `http.tls` is off");
+        report.warn("settings", message);
+    }
+}
