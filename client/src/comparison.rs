@@ -333,7 +333,11 @@ impl Doubt {
 
 /// Whether a replica has neither a record nor a newer one. Promises do not count, and a stub has
 /// the stamp of its value.
-fn lacks(view: &View, (ballot, head): &(Ballot, RecordHead), now: Option<Millis>) -> bool {
+pub(crate) fn lacks(
+    view: &View,
+    (ballot, head): &(Ballot, RecordHead),
+    now: Option<Millis>,
+) -> bool {
     // The replicas drop an old tombstone one after the other.
     let is_collectable =
         |now: Millis| !head.is_live(now) && head.stamp.wall() < now.minus(Times::default().grace);
@@ -348,7 +352,7 @@ fn end_of(page: &ReplicaPage) -> Option<Key> {
 }
 
 /// Returns a request that still lacks its epoch and number.
-fn scan_of(unit: Unit, after: Option<Key>) -> ReplicaScan {
+pub(crate) fn scan_of(unit: Unit, after: Option<Key>) -> ReplicaScan {
     ReplicaScan {
         keyspace: unit.keyspace,
         epoch: Default::default(),

@@ -149,11 +149,13 @@ mod deprecated;
 mod error;
 mod found;
 mod history;
+mod inspection;
 mod jitter;
 mod keyspaces;
 #[cfg(feature = "load")]
 pub mod load;
 mod lock;
+mod moves;
 mod net;
 mod observer;
 mod options;
@@ -168,6 +170,7 @@ mod ticks;
 mod upgrade;
 mod value;
 
+pub use dunlin_protocol::message::{Activity, RequestActivity, Timings};
 pub use dunlin_protocol::message::{
     Health, KeyspaceRepair, NodeSummary, RepairStatus, ScanCursor, ScanRequest,
 };
@@ -194,8 +197,10 @@ pub use context::{Context, ContextError, Pointer};
 pub use deprecated::{CaError, Route};
 pub use error::{ConnectError, Error, InDoubt, ProtocolError};
 pub use found::{Entry, Found};
+pub use inspection::{Holding, KeyReplica, KeyReplicas};
 pub use keyspaces::KeyspaceStatus;
 pub use lock::{Election, Leader, Leaders, Lock, LockLost, LockRequest};
+pub use moves::Moves;
 pub use net::tls::{Credentials, CredentialsError};
 pub use observer::Observer;
 pub use options::Options;

@@ -2,7 +2,7 @@
 
 use axum::extract::{RawQuery, State};
 use axum::response::Response;
-use dunlin_client::KeyspaceRepair;
+use dunlin_client::{KeyspaceRepair, Topology};
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -46,11 +46,11 @@ pub(super) struct Cluster {
     jobs: Option<Vec<Job>>,
 }
 
-/// How far the answering node is with catch-up and collection in a keyspace.
+/// How far a node is with catch-up and collection in a keyspace.
 #[derive(Serialize, ToSchema)]
-struct Lag {
+pub(super) struct Lag {
     /// Name of the keyspace.
-    keyspace: String,
+    pub(super) keyspace: String,
     /// The node has all writes at a quorum that are older than this. Missing if it is not known.
     #[serde(skip_serializing_if = "Option::is_none")]
     fresh_millis: Option<u64>,
@@ -65,6 +65,20 @@ struct Lag {
     /// A replica that keeps them from being collected.
     #[serde(skip_serializing_if = "Option::is_none")]
     collection_held_back_by: Option<u64>,
+}
+
+impl Lag {
+    /// Returns `None` if the keyspace was dropped.
+    pub(super) fn of(repair: &KeyspaceRepair, topology: &Topology) -> Option<Self> {
+        Some(Self {
+            keyspace: topology.keyspace(repair.keyspace)?.name.clone(),
+            fresh_millis: repair.fresh_millis,
+            complete_millis: repair.complete_millis,
+            held_back_by: repair.unusual_lag_by().map(|node| node.0),
+            tombstones: repair.tombstones,
+            collection_held_back_by: repair.collection_held_back_by.map(|node| node.0),
+        })
+    }
 }
 
 /// A background job of the answering node.
@@ -117,16 +131,7 @@ pub(super) async fn status(
         let found = repair.as_ref()?.down.iter().find(|(down, _)| *down == node);
         found.map(|(_, millis)| *millis)
     };
-    let lag = |it: &KeyspaceRepair| {
-        Some(Lag {
-            keyspace: topology.keyspace(it.keyspace)?.name.clone(),
-            fresh_millis: it.fresh_millis,
-            complete_millis: it.complete_millis,
-            held_back_by: it.unusual_lag_by().map(|node| node.0),
-            tombstones: it.tombstones,
-            collection_held_back_by: it.collection_held_back_by.map(|node| node.0),
-        })
-    };
+    let lag = |it| Lag::of(it, &topology);
     let job = |(job, running, waiting): (String, u64, u64)| Job {
         job,
         running,

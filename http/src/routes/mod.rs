@@ -4,8 +4,10 @@ mod access;
 mod audit;
 mod batch;
 mod cluster;
+mod console;
 mod events;
 mod health;
+mod insight;
 mod item;
 mod key;
 mod keyspaces;
@@ -90,6 +92,18 @@ pub(crate) fn router(
         )
         .route("/v1/cluster", get(cluster::status))
         .route("/metrics", get(metrics::show))
+        .route("/v1/nodes", get(insight::nodes::nodes))
+        .route("/v1/ring/{keyspace}", get(insight::ring::ring))
+        .route(
+            "/v1/replicas/{keyspace}/{*key}",
+            get(insight::replicas::replicas),
+        )
+        .route("/v1/replicas/{keyspace}/", get(insight::replicas::replicas))
+        .route("/v1/backups", get(insight::backups::backups))
+        .route("/v1/rights", get(insight::rights::rights))
+        .route("/console", get(console::file))
+        .route("/console/", get(console::file))
+        .route("/console/{*file}", get(console::file))
         .route("/openapi.json", get(openapi::document))
         .route("/healthz", get(health::alive))
         .route("/readyz", get(health::ready))

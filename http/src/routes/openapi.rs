@@ -31,6 +31,11 @@ use crate::problem::Problem;
         super::health::alive,
         super::health::ready,
         super::metrics::show,
+        super::insight::nodes::nodes,
+        super::insight::ring::ring,
+        super::insight::replicas::replicas,
+        super::insight::backups::backups,
+        super::insight::rights::rights,
     ),
     modifiers(&Identities),
     security(("token" = []), ("certificate" = []))

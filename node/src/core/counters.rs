@@ -32,6 +32,7 @@ impl RequestKind {
             | ClientRequest::Topology { .. }
             | ClientRequest::Status
             | ClientRequest::RepairStatus
+            | ClientRequest::Activity
             | ClientRequest::ReplicaScan(_)
             | ClientRequest::Feed(_)
             | ClientRequest::EditKeyspace(..)

@@ -7,6 +7,7 @@ use crate::consistency::Consistency;
 use crate::id::{BootNumber, ClusterId, Epoch, KeyspaceId, NodeId, PartitionId};
 use crate::key::Key;
 use crate::level::Level;
+use crate::message::activity::Activity;
 use crate::message::feed::{AskFeed, FeedReply};
 use crate::message::joining::{Admission, Joining};
 use crate::message::peer::{ReplicaPage, ReplicaScan};
@@ -113,6 +114,8 @@ pub enum ClientRequest {
     Upgrade(Upgrade),
     /// Tell how far the node is with catch-up and collection.
     RepairStatus,
+    /// Tell what the node has counted.
+    Activity,
     /// Show a page of the node's own replica, or its digest. The node sets the deadline, and shows
     /// only the heads of records.
     ReplicaScan(ReplicaScan),
@@ -150,7 +153,7 @@ impl ClientRequest {
             }
             Self::Scan(scan) | Self::ScanAt(scan, _) => Some((scan.keyspace.owner(), Right::Read)),
             Self::Feed(asked) => Some((asked.keyspace.owner(), Right::Read)),
-            Self::Upgrade(Upgrade::Show) => None,
+            Self::Upgrade(Upgrade::Show) | Self::Activity => None,
             Self::Drain(_)
             | Self::Upgrade(_)
             | Self::ReplicaScan(_)
@@ -256,6 +259,8 @@ pub enum ReplyBody {
     Versions(Versions),
     /// The reply to [`ClientRequest::RepairStatus`].
     Repair(RepairStatus),
+    /// The reply to [`ClientRequest::Activity`].
+    Activity(Box<Activity>),
     /// The reply to [`ClientRequest::ReplicaScan`].
     ReplicaPage(ReplicaPage),
     /// The reply to [`ClientRequest::OperateAt`] that has a receipt.

@@ -9,6 +9,7 @@
 //! requests. Replies keep their two opcodes. A node refuses a request whose opcode the connection's
 //! version lacks, and goes on with the next one.
 
+mod activity;
 mod client;
 mod feed;
 mod hello;
@@ -17,6 +18,7 @@ mod peer;
 mod repair;
 mod upgrade;
 
+pub use activity::{Activity, RequestActivity, Timings};
 pub use client::{
     ClientReply, ClientRequest, EntryView, Health, NodeSummary, ReplyBody, ScanCursor, ScanPage,
     ScanRequest,
@@ -71,10 +73,11 @@ pub enum Opcode {
     ClientFeed = 0x4d,
     ClientEditKeyspace = 0x4e,
     ClientReply = 0x4f,
+    ClientActivity = 0x5c,
 }
 
 impl Opcode {
-    const ALL: [Self; 30] = [
+    const ALL: [Self; 31] = [
         Self::Hello,
         Self::Welcome,
         Self::PeerRegister,
@@ -98,6 +101,7 @@ impl Opcode {
         Self::ClientDrain,
         Self::ClientUpgrade,
         Self::ClientRepair,
+        Self::ClientActivity,
         Self::ClientReplicaScan,
         Self::ClientOperateAt,
         Self::ClientScanAt,
@@ -132,6 +136,7 @@ impl Opcode {
             Self::PeerRepair
             | Self::ClientUpgrade
             | Self::ClientRepair
+            | Self::ClientActivity
             | Self::PeerOperateAt
             | Self::PeerRelay
             | Self::ClientOperateAt

@@ -80,7 +80,7 @@ const FLOORS: &[(&str, &[&str])] = &[
     (
         "client/src",
         &[
-            "deprecated load lock",
+            "deprecated inspection load lock",
             "changes client comparison keyspaces regions repair request scan upgrade",
             "chunks",
             "connecting",

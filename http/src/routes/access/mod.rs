@@ -91,7 +91,7 @@ pub(super) async fn check(
             check_host(&request)?;
             Rights::all()
         }
-        Access::Checked(_) if PUBLIC.contains(&request.uri().path()) => Rights::default(),
+        Access::Checked(_) if is_public(request.uri().path()) => Rights::default(),
         Access::Checked(tokens) => match request.headers().get(AUTHORIZATION) {
             Some(shown) => {
                 let token = bearer(shown).ok_or_else(|| {
@@ -112,6 +112,10 @@ pub(super) async fn check(
     };
     request.extensions_mut().insert(rights);
     Ok(next.run(request).await)
+}
+
+fn is_public(path: &str) -> bool {
+    PUBLIC.contains(&path) || super::console::has(path)
 }
 
 /// Returns the end of the time limit that a request names. Its handler reports mistakes.

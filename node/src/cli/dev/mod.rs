@@ -94,8 +94,17 @@ async fn serve(
             layout.context.display()
         ));
     }
+    let console = layout.nodes.iter().find_map(|node| node.http).map(|http| {
+        let scheme = if http.ip().is_loopback() {
+            "http"
+        } else {
+            "https"
+        };
+        format!("{scheme}://{http}/console")
+    });
     if output.is_json() {
         let mut object = done("ready");
+        object.insert("console".to_owned(), console.into());
         object.insert(
             "context".to_owned(),
             layout.context.display().to_string().into(),
@@ -115,6 +124,9 @@ async fn serve(
                 url = format!("'{url}'");
             }
             output.line(format!("try: echo hello | curl -T - {url}; curl {url}"))?;
+        }
+        if let Some(console) = console {
+            output.line(format!("console: {console}"))?;
         }
         output.line("ready")?;
     }

@@ -1,5 +1,6 @@
 //! [`Node`]: a node without its disk, its network and its clocks.
 
+mod activity;
 mod feed;
 mod machines;
 mod metrics;

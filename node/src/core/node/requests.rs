@@ -260,6 +260,10 @@ impl Node {
                 let status = self.status(now);
                 self.reply_client(now, to, status, out);
             }
+            ClientRequest::Activity => {
+                let activity = ReplyBody::Activity(Box::new(self.activity(now)));
+                self.reply_client(now, to, activity, out);
+            }
             ClientRequest::RepairStatus => {
                 if repairs(self.gossip.placement()) {
                     self.with_jobs(now, out, |jobs, cx| {

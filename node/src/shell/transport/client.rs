@@ -135,6 +135,7 @@ fn is_dispensable(reply: &ClientReply) -> bool {
     match &reply.body {
         ReplyBody::Outcome(outcome) | ReplyBody::Receipted(outcome, _) => outcome.content.is_some(),
         ReplyBody::Page(_)
+        | ReplyBody::Activity(_)
         | ReplyBody::ReplicaPage(_)
         | ReplyBody::Feed(_)
         | ReplyBody::Topology(_)

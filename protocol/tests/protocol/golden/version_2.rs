@@ -255,6 +255,37 @@ fn client_replies_are_what_they_were() {
 }
 
 #[test]
+fn activity_is_what_it_was() {
+    check(
+        (GOLDEN, "ClientActivity"),
+        &[ClientRequest::Activity],
+        ClientRequest::write,
+        ClientRequest::read,
+    );
+    let mut requests = RequestActivity::default();
+    (requests.operation, requests.level) = ("get".into(), "one".into());
+    requests.answers = vec![(Status::NotFound, 5)];
+    (requests.timings.counts, requests.timings.sum_micros) = (vec![6, 7], 8);
+    let mut activity = Activity::default();
+    (activity.boot, activity.clock_millis) = (BootNumber(9), 10);
+    (activity.bounds_micros, activity.requests) = (vec![11], vec![requests]);
+    (activity.syncs.sum_micros, activity.waiting_replies) = (12, 13);
+    let reply = ClientReply {
+        now: Millis(1),
+        held_micros: 2,
+        quorum_micros: 3,
+        epoch: Epoch(4),
+        body: ReplyBody::Activity(activity.into()),
+    };
+    check(
+        (GOLDEN, "ActivityReply"),
+        &[reply],
+        ClientReply::write,
+        ClientReply::read,
+    );
+}
+
+#[test]
 fn relays_are_what_they_were() {
     let call = RegisterCall {
         keyspace: KeyspaceId(1),

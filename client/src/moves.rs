@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use dunlin_client::NodeId;
-use dunlin_protocol::{Replicas, Topology};
+use dunlin_protocol::{NodeId, Replicas, Topology};
 
 /// The partitions that still move.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]

@@ -1,0 +1,123 @@
+// Says in words what is wrong with a node, from what all nodes report.
+
+import { counted, median, micros, millis, nodeList } from "./format.js";
+
+/** @import { Cluster, Member } from "./api.js" */
+/** @import { Tone } from "./dom.js" */
+/** @import { Interval } from "./history.js" */
+
+/** @typedef {{ tone: Tone, word: string, text: string }} Finding */
+
+/** A disk is slow if its syncs take this long, and this many times as long as the others'. */
+const SLOW_MICROS = 20_000;
+const SLOW_FACTOR = 4;
+/** It is also slow if they take this long, whatever the others do. */
+const VERY_SLOW_MICROS = 250_000;
+/** One or two slow syncs happen to any disk. */
+const LEAST_SYNCS = 3;
+
+/** @type {Tone[]} */
+const WORST_FIRST = ["bad", "warn", "info", "good"];
+
+/**
+ * @param {Finding} a
+ * @param {Finding} b
+ */
+export function worstFirst(a, b) {
+  return WORST_FIRST.indexOf(a.tone) - WORST_FIRST.indexOf(b.tone);
+}
+
+/**
+ * Returns a sentence if the disk of a node is slow.
+ * @param {number} node
+ * @param {Interval} recent
+ */
+export function slowDisk(node, recent) {
+  const syncs = recent.syncs.get(node);
+  const own = syncs?.meanMicros;
+  if (!syncs || own === undefined || own < SLOW_MICROS) return undefined;
+  const others = [...recent.syncs].filter(([other]) => other !== node);
+  const usual = median(others.flatMap(([, it]) => it.meanMicros ?? []));
+  const standsOut = syncs.count >= LEAST_SYNCS && usual !== undefined && own >= usual * SLOW_FACTOR;
+  if (!standsOut && own < VERY_SLOW_MICROS) return undefined;
+  const compared = usual === undefined ? "" : `, and ${micros(usual)} on the other nodes`;
+  return `Node ${node} has a slow disk: a sync takes ${micros(own)}${compared}.`;
+}
+
+/**
+ * Returns what is to be said about a node, the worst first.
+ * @param {Member} member
+ * @param {Cluster} cluster
+ * @param {Interval} recent
+ */
+export function findings(member, cluster, recent) {
+  const { node, status, activity } = member;
+  /** @type {Finding[]} */
+  const all = [];
+  /** @type {(tone: Tone, word: string, text: string) => void} */
+  const add = (tone, word, text) => all.push({ tone, word, text });
+  if (member.joining) {
+    add("info", "joining", `Node ${node} has joined, and gets its share of the data once it runs.`);
+  } else if (!member.alive) {
+    const times = cluster.nodes.map((it) => it.activity?.down_millis[node] ?? 0);
+    const since = Math.max(...times) ? ` for ${millis(Math.max(...times))}` : "";
+    add("bad", "down", `Node ${node} is down: node ${cluster.node} has not reached it${since}.`);
+  } else if (!status) {
+    add("bad", "silent", `Node ${node} does not answer in time.`);
+  } else {
+    if (status.health !== "ready") {
+      const tone = ["failed", "full", "suspect"].includes(status.health) ? "bad" : "warn";
+      add(tone, status.health, `Node ${node} is not ready: ${status.reason}`);
+    } else if (!activity) {
+      add("info", "ready", `The figures lack node ${node}. ${member.error?.detail ?? ""}`);
+    }
+    const slow = slowDisk(node, recent);
+    if (slow) add("warn", "slow disk", slow);
+    const by = cluster.nodes.filter((it) => it.activity?.avoids.includes(node));
+    if (by.length) {
+      const who = nodeList(by.map((it) => it.node));
+      add("warn", "avoided", `Node ${node} is slow or refuses requests, and is avoided by ${who}.`);
+    }
+    if (activity?.catching_up) {
+      add("info", "catching up", `Node ${node} is catching up on writes that it has missed.`);
+    }
+  }
+  if (member.leaving) add("info", "leaving", `Node ${node} is leaving the cluster.`);
+  if (member.to_copy) {
+    add("info", "copying", `Node ${node} has to copy ${counted(member.to_copy, "partition")}.`);
+  }
+  return all.sort(worstFirst);
+}
+
+/**
+ * Returns the state of a node in one word.
+ * @param {Member} member
+ * @param {Cluster} cluster
+ * @param {Interval} recent
+ * @returns {Finding}
+ */
+export function state(member, cluster, recent) {
+  return findings(member, cluster, recent)[0] ?? { tone: "good", word: "ready", text: "" };
+}
+
+/**
+ * Returns the repair lag of the worst replica that answers, in one keyspace or in all. It is
+ * `undefined` if one of them does not know its own.
+ * @param {Cluster} cluster
+ * @param {string} [keyspace]
+ */
+export function repairLag(cluster, keyspace) {
+  const all = cluster.nodes.flatMap((it) => it.activity?.lags ?? []);
+  const lags = all.filter((it) => keyspace === undefined || it.keyspace === keyspace);
+  const known = lags.flatMap((it) => it.complete_millis ?? []);
+  const isKnown = lags.length > 0 && known.length === lags.length;
+  const named = [...new Set(lags.flatMap((it) => it.held_back_by ?? []))].sort((a, b) => a - b);
+  // A node that was away names the peers whose writes it lacks, but is the cause itself.
+  const away = cluster.nodes.filter((it) => !it.status || it.activity?.catching_up);
+  const causes = named.filter((node) => away.some((it) => it.node === node));
+  return {
+    millis: isKnown ? known.reduce((a, b) => Math.max(a, b)) : undefined,
+    heldBackBy: causes.length ? causes : named,
+    tombstones: lags.reduce((sum, it) => sum + it.tombstones, 0),
+  };
+}
