@@ -1,0 +1,51 @@
+"""A client of the Dunlin key-value store, blocking and for asyncio.
+
+>>> db = dunlin.Client()  # finds the running `dunlin dev`
+>>> version = db.put("greeting", "hello", ttl=60)
+>>> db.get("greeting")
+b'hello'
+"""
+
+from . import op
+from ._base import new_idempotency_key
+from .aio import AsyncClient, AsyncLock, AsyncReader, AsyncWatch
+from .blocking import Client, Lock, Reader, Watch
+from .errors import (
+    AccessDenied,
+    BatchError,
+    ConditionFailed,
+    DunlinError,
+    InvalidRequest,
+    LockLost,
+    LockTaken,
+    NotFound,
+    OutcomeUnknown,
+    Unavailable,
+)
+from .results import Entry, Event, Written
+
+__all__ = [
+    "AccessDenied",
+    "AsyncClient",
+    "AsyncLock",
+    "AsyncReader",
+    "AsyncWatch",
+    "BatchError",
+    "Client",
+    "ConditionFailed",
+    "DunlinError",
+    "Entry",
+    "Event",
+    "InvalidRequest",
+    "Lock",
+    "LockLost",
+    "LockTaken",
+    "NotFound",
+    "OutcomeUnknown",
+    "Reader",
+    "Unavailable",
+    "Watch",
+    "Written",
+    "new_idempotency_key",
+    "op",
+]

@@ -1,0 +1,225 @@
+"""Batches of any size: cut into requests, of which a few are under way at the same time."""
+
+from __future__ import annotations
+
+import json
+from collections import deque
+from collections.abc import Iterable, Iterator
+
+from ..errors import BatchError, DunlinError, OutcomeUnknown, Unavailable, error_in, error_of
+from ..op import Item
+from ..results import Entry, Written
+from . import forms
+from .forms import Level
+from .link import AttemptFailed, Attempts
+from .scope import JSON, Scope
+from .trial import Next, Trial
+
+Result = Entry | Written | DunlinError | None
+
+_REQUEST_ITEMS = 1000
+# A node takes 8 MiB of JSON, in which a byte of a key may take six.
+_REQUEST_BYTES = 1 << 20
+# A node works on 16 items of each request at the same time.
+_UNDER_WAY = 4
+# A smaller request is not worth a thread.
+_LEAST_ITEMS = 64
+# So much of the input is in memory at once.
+_GROUP_ITEMS = 32_000
+_GROUP_BYTES = 32 << 20
+
+
+def _size(item: Item) -> int:
+    return len(item.key) + len(item.value or b"") + len(item.fields.get("if_value_base64", ""))
+
+
+def groups(items: Iterable[Item]) -> Iterator[list[Item]]:
+    group: list[Item] = []
+    size = 0
+    for item in items:
+        if not isinstance(item, Item):
+            raise TypeError(f"the items of a batch come from dunlin.op, not {type(item).__name__}")
+        group.append(item)
+        size += _size(item)
+        if len(group) == _GROUP_ITEMS or size >= _GROUP_BYTES:
+            yield group
+            group, size = [], 0
+    if group:
+        yield group
+
+
+def check(results: list[Result], before: int = 0) -> None:
+    """Fails if an item has failed. `before` items have succeeded earlier."""
+    errors = {before + at: it for at, it in enumerate(results) if isinstance(it, DunlinError)}
+    if not errors:
+        return
+    unknown = (at for at, error in errors.items() if isinstance(error, OutcomeUnknown))
+    at, taken = next(unknown, min(errors)), before + len(results)
+    detail = f"{len(errors):,} of {taken:,} items have failed. Item {at}: {errors[at].detail}"
+    error = BatchError(errors[at].code, detail, errors[at].status)
+    error.errors, error.taken, error.results = errors, taken, () if before else results
+    raise error
+
+
+class Batch:
+    """Carries out groups of items, one group after the other."""
+
+    def __init__(self, scope: Scope, level: Level | None) -> None:
+        self._scope, self._level = scope, scope.level_of(level)
+        self._items: list[Item] = []
+        self._results: list[Result] = []
+        # Once an item has used up its time, the others would only do the same.
+        self._given_up: DunlinError | None = None
+
+    async def run(self, items: list[Item]) -> list[Result]:
+        self._items, self._results = items, [None] * len(items)
+        for places in self._rounds():
+            requests = deque(self._cut(places))
+            spawn = self._scope.link.io.spawn
+            others = [spawn(self._work(requests)) for _ in range(1, min(_UNDER_WAY, len(requests)))]
+            try:
+                await self._work(requests)
+                for other in others:
+                    await other.wait(None)
+                    other.result()
+            finally:
+                requests.clear()
+                for other in others:
+                    other.abandon()
+        return self._results
+
+    def _rounds(self) -> list[list[int]]:
+        """Puts the items of a key that is written into successive rounds.
+
+        That keeps their order. And a node numbers the writes of a key within a request to make
+        their ids, so they would get others if only some were repeated.
+        """
+        counts = {item.key: 0 for item in self._items if item.op != "get"}
+        if len(counts) in (0, len(self._items)):
+            return [list(range(len(self._items)))]
+        rounds: list[list[int]] = [[]]
+        for at, item in enumerate(self._items):
+            count = counts.get(item.key, 0)
+            if item.key in counts:
+                counts[item.key] += 1
+            if count == len(rounds):
+                rounds.append([])
+            rounds[count].append(at)
+        return rounds
+
+    def _cut(self, places: list[int]) -> Iterator[list[int]]:
+        """Cuts a round into requests. Serial writes have their own, because they take no level."""
+        most = min(_REQUEST_ITEMS, max(_LEAST_ITEMS, -(-len(places) // _UNDER_WAY)))
+        requests: list[list[int]] = [[], []]
+        sizes = [0, 0]
+        for at in places:
+            item = self._items[at]
+            kind, size = item.is_serial, _size(item)
+            if item.headers or size > forms.WHOLE_BYTES:
+                yield [at]
+                continue
+            if len(requests[kind]) == most or sizes[kind] + size > _REQUEST_BYTES:
+                yield requests[kind]
+                requests[kind], sizes[kind] = [], 0
+            requests[kind].append(at)
+            sizes[kind] += size
+        yield from filter(None, requests)
+
+    async def _work(self, requests: deque[list[int]]) -> None:
+        while True:
+            try:
+                places = requests.popleft()
+            except IndexError:
+                return
+            if self._given_up is not None:
+                for at in places:
+                    self._results[at] = self._given_up
+            elif len(places) == 1:
+                await self._alone(places[0])
+            else:
+                await self._together(places)
+
+    async def _alone(self, at: int) -> None:
+        item, scope = self._items[at], self._scope
+        try:
+            if item.op == "get":
+                self._results[at] = await scope.entry(item.key, self._level)
+            else:
+                self._results[at] = await scope.write(item, None if item.is_serial else self._level)
+        except DunlinError as error:
+            self._fail(at, error)
+
+    def _fail(self, at: int, error: DunlinError) -> None:
+        self._results[at] = error
+        if isinstance(error, Unavailable) or error.code == "TIMEOUT":
+            detail = f"the item was not sent, because an earlier one has failed: {error}"
+            self._given_up = error_of("UNAVAILABLE", detail)
+
+    async def _together(self, places: list[int]) -> None:
+        scope, items = self._scope, self._items
+        is_serial = items[places[0]].is_serial
+        level = None if is_serial else self._level
+        has_writes = any(items[at].op != "get" for at in places)
+        op_id = scope.link.draw_id() if has_writes and scope.needs_id(level, is_serial) else None
+        attempts = Attempts(scope.link, scope.timeout)
+        trials: dict[int, Trial] = {}
+        # These wait for another id until all repetitions under the present one have ended.
+        anew: list[int] = []
+        while True:
+            errors = await self._attempt(places, attempts, level, has_writes, op_id)
+            has_advanced, places = len(errors) < len(places), []
+            for at, error in errors.items():
+                is_write = items[at].op != "get"
+                trial = trials.setdefault(at, Trial(scope.keyspace, items[at].key, is_write))
+                trial.op_id = op_id if is_write else None
+                step = trial.judge(error)
+                if step is not Next.FAIL:
+                    (places if step is Next.REPEAT else anew).append(at)
+                elif not is_write and error.code == "INVALID_ARGUMENT":
+                    # The value is too large for a batch.
+                    await self._alone(at)
+                else:
+                    self._fail(at, trial.failure())
+            if not places and not anew:
+                return
+            if has_advanced:
+                attempts.renew()
+            if not await attempts.go_on():
+                for at in places + anew:
+                    self._fail(at, trials[at].failure())
+                return
+            if not places:
+                places, anew, op_id = anew, [], scope.link.draw_id()
+
+    async def _attempt(
+        self,
+        places: list[int],
+        attempts: Attempts,
+        level: Level | None,
+        has_writes: bool,
+        op_id: str | None,
+    ) -> dict[int, DunlinError]:
+        """Sends one request. Stores the results, and returns the errors."""
+        items, results = self._items, self._results
+        sent = []
+        for at in places:
+            fields = items[at].json()
+            fields["op"] = items[at].op
+            sent.append(fields)
+        request = self._scope.request("POST", ":batch", level)
+        request.headers, request.is_batch = JSON, True
+        request.body = json.dumps({"items": sent}, separators=(",", ":")).encode()
+        try:
+            answer = await attempts.send(request, has_writes, op_id)
+        except AttemptFailed as failed:
+            return dict.fromkeys(places, failed.error)
+        errors = {}
+        for at, fields in zip(places, answer.json()["results"], strict=True):
+            if "code" in fields:
+                if fields["code"] != "NOT_FOUND" or items[at].op != "get":
+                    errors[at] = error_in(fields)
+            elif items[at].op == "get":
+                results[at] = forms.entry_in(items[at].key, fields)
+            else:
+                results[at] = Written(fields["version"], fields.get("number"))
+        return errors

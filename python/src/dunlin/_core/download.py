@@ -1,0 +1,84 @@
+"""`Download`: one version of a value, in parts."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from ..errors import ConditionFailed, NotFound, error_of
+from . import forms
+from .forms import Level
+from .io import Broken, Stream
+from .scope import Scope
+
+# A download fails after this many connections in a row that brought nothing.
+_MAX_BREAKS = 5
+
+
+class Download:
+    """After a break or a seek it goes on at any node, with a range of the same version."""
+
+    def __init__(self, scope: Scope, key: str, level: Level | None) -> None:
+        self._scope, self._key, self._level = scope, key, level
+        self._stream: Stream | None = None
+        self._node = 0
+        self._rest = memoryview(b"")
+        self.position = self.size = 0
+        self.version = ""
+        self.attributes: dict[str, str] = {}
+
+    async def begin(self) -> None:
+        headers = (await self._connect()).headers
+        self.version, self.attributes = forms.version_in(headers), forms.attributes_in(headers)
+        self.size = int(headers["content-length"])
+
+    async def _connect(self) -> Stream:
+        request = self._scope.reading(self._key, self._level)
+        request.is_stream = True
+        if self.version:
+            request.headers = {"if-match": f'"{self.version}"', "range": f"bytes={self.position}-"}
+        answer = await self._scope.read(request, self._key)
+        self._stream, self._node = answer.stream, answer.node
+        if self.position and answer.stream.status != 206:
+            await self.close()
+            raise error_of("BAD_FRAME", "a proxy ignores `Range`, so the download cannot go on")
+        return answer.stream
+
+    async def read(self, most: int) -> bytes:
+        """Returns up to `most` bytes, and none only at the end."""
+        if self.position >= self.size:
+            return b""
+        if not self._rest:
+            self._rest = memoryview(await self._receive())
+        part, self._rest = bytes(self._rest[:most]), self._rest[most:]
+        self.position += len(part)
+        if self.position == self.size and self._stream is not None:
+            # Only a connection whose answer was read to its end is used again.
+            with suppress(Broken):
+                await self._stream.read()
+            await self.close()
+        return part
+
+    async def _receive(self) -> bytes:
+        cause = "the answer has ended early"
+        for _ in range(_MAX_BREAKS):
+            try:
+                if part := await (self._stream or await self._connect()).read():
+                    return part
+            except Broken as broken:
+                cause = str(broken)
+            except (ConditionFailed, NotFound):
+                detail = "the value was replaced or deleted while it was read: read it again"
+                raise error_of("REPLACED", detail) from None
+            self._scope.link.avoid(self._node)
+            await self.close()
+        raise error_of("READ_TIMEOUT", f"the download breaks off again and again: {cause}")
+
+    async def seek(self, position: int) -> None:
+        if position != self.position:
+            await self.close()
+            self.position = position
+
+    async def close(self) -> None:
+        stream, self._stream, self._rest = self._stream, None, memoryview(b"")
+        if stream is not None:
+            await stream.close()

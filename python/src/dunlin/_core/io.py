@@ -1,0 +1,105 @@
+"""`Io`: all that the core needs from the world."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine, Mapping
+from contextlib import AbstractAsyncContextManager
+from dataclasses import dataclass
+from typing import Any, Protocol, TypeVar
+
+T = TypeVar("T")
+T_co = TypeVar("T_co", covariant=True)
+
+
+class NotSent(Exception):
+    """No connection came about, so the node has seen nothing of the request."""
+
+
+class Untrusted(NotSent):
+    """The certificate of the node was refused. Waiting does not change that."""
+
+
+class Broken(Exception):
+    """The connection broke or stayed silent. The node may have the request."""
+
+
+class Source(Protocol):
+    """The body of an upload."""
+
+    async def read(self) -> bytes:
+        """Returns the next bytes, or none at the end."""
+
+
+@dataclass(slots=True)
+class Message:
+    """One HTTP request to one node."""
+
+    method: str
+    url: str
+    headers: dict[str, str]
+    body: bytes | Source
+    send_timeout: float
+    """Seconds for connecting, and for each part that is sent."""
+    head_timeout: float
+    """Seconds for the head of the answer."""
+    body_timeout: float
+    """Seconds for each part of its body."""
+
+
+class Stream(Protocol):
+    """An answer whose body is still to come."""
+
+    status: int
+    headers: Mapping[str, str]
+
+    async def read(self) -> bytes:
+        """Returns the next bytes as they were sent, or none at the end. Raises `Broken`."""
+
+    async def close(self) -> None:
+        """Frees the connection. A `read` that waits meanwhile ends."""
+
+
+class Task(Protocol[T_co]):
+    """A coroutine that runs beside its caller."""
+
+    async def wait(self, timeout: float | None) -> bool:
+        """Returns whether it has ended within the time."""
+
+    def result(self) -> T_co:
+        """Returns what it has returned, or raises what it has raised."""
+
+    def abandon(self) -> None:
+        """Cancels it, if that is possible. A thread runs on."""
+
+
+class Signal(Protocol):
+    """A flag that is set once."""
+
+    def set(self) -> None: ...
+
+    async def wait(self, timeout: float) -> bool:
+        """Returns whether it was set within the time."""
+
+
+class Io(Protocol):
+    """Connections, time and concurrency."""
+
+    def now(self) -> float:
+        """Returns the seconds of a monotonic clock."""
+
+    def wall(self) -> float:
+        """Returns the seconds since 1970."""
+
+    async def sleep(self, seconds: float) -> None: ...
+
+    async def send(self, message: Message) -> Stream:
+        """Sends a request, and waits for the head of the answer. Raises `NotSent` or `Broken`."""
+
+    async def call(self, function: Callable[[], T]) -> T:
+        """Calls a function that may wait for a disk."""
+
+    def spawn(self, work: Coroutine[Any, Any, T]) -> Task[T]: ...
+
+    def signal(self) -> Signal: ...
+
+    def mutex(self) -> AbstractAsyncContextManager[Any]: ...

@@ -1,0 +1,269 @@
+"""`Link`: sends requests to the nodes of a cluster, and repeats them until their time is over."""
+
+from __future__ import annotations
+
+import json
+import random
+import secrets
+import threading
+import uuid
+from collections.abc import Mapping
+from contextlib import AbstractAsyncContextManager, nullcontext, suppress
+from dataclasses import dataclass, field
+from email.utils import parsedate_to_datetime
+from typing import Any, Protocol
+from urllib.parse import quote
+
+from ..errors import DunlinError, error_in, error_of
+from . import forms
+from .io import Broken, Io, Message, NotSent, Source, Stream, Untrusted
+from .trial import WRONG_TIME, Next, Trial
+
+# The first attempt gets this part of the time limit, and each further one twice as much.
+_FIRST_SHARE = 1 / 5
+# Nodes refuse a longer `timeout`.
+_LONGEST_ATTEMPT = 60.0
+# A watch has a heartbeat every 15 s.
+_LONGEST_SILENCE = 20.0
+
+
+def uuid7(at_millis: int, counter: int) -> str:
+    bits = at_millis << 80 | 7 << 76 | counter << 64 | 2 << 62 | secrets.randbits(62)
+    return str(uuid.UUID(int=bits))
+
+
+class Backoff:
+    """Random pauses that double, up to a second."""
+
+    def __init__(self, first: float = 0.05) -> None:
+        self._pause = first
+
+    def next(self) -> float:
+        pause, self._pause = self._pause, min(self._pause * 2, 1.0)
+        return pause * random.uniform(0.5, 1)
+
+
+class Upload(Source, Protocol):
+    """A body that is read while it is sent."""
+
+    is_sent: bool
+    """Whether its end has left. Before that, no node can have stored it."""
+
+    async def rewind(self) -> bool:
+        """Goes back to the start. Returns `False` if it cannot."""
+
+
+class Session:
+    """The token of a session. Its requests take turns, or each token would lack the others."""
+
+    def __init__(self, io: Io, token: str) -> None:
+        self.token = token
+        self.turn = io.mutex()
+
+
+@dataclass(slots=True)
+class Request:
+    """A request to any node."""
+
+    method: str
+    path: str
+    query: dict[str, forms.Key] = field(default_factory=dict)
+    headers: dict[str, str] = field(default_factory=dict)
+    body: bytes | Upload = b""
+    session: Session | None = None
+    is_batch: bool = False
+    is_stream: bool = False
+    """Whether the caller reads the body of a success."""
+    is_watch: bool = False
+
+
+@dataclass(slots=True)
+class Answer:
+    """A success."""
+
+    stream: Stream
+    body: bytes
+    node: int
+
+    @property
+    def headers(self) -> Mapping[str, str]:
+        return self.stream.headers
+
+    def json(self) -> Any:
+        try:
+            return json.loads(self.body)
+        except ValueError:
+            detail = f"the answer is not that of a Dunlin node: {self.body[:80]!r}"
+            raise error_of("BAD_FRAME", detail) from None
+
+
+class Link:
+    """The nodes of a cluster. All requests go to one of them until it fails."""
+
+    def __init__(self, io: Io, urls: list[str], token: str | None) -> None:
+        self.io, self.urls = io, urls
+        # Processes with the same list spread over its nodes.
+        self.node = random.randrange(len(urls))
+        self.is_closed = False
+        self.headers = {"user-agent": "dunlin-python", "accept-encoding": "identity"}
+        if token is not None:
+            self.headers["authorization"] = f"Bearer {token}"
+        self._clock_error = 0.0
+        self._last_id = 0
+        self._drawing = threading.Lock()
+
+    def cluster_time(self) -> float:
+        return self.io.wall() - self._clock_error
+
+    def learn_time(self, headers: Mapping[str, str]) -> None:
+        """Takes the time from an answer. It has whole seconds, which is enough for an id."""
+        with suppress(KeyError, ValueError):
+            self._clock_error = self.io.wall() - parsedate_to_datetime(headers["date"]).timestamp()
+            self._last_id = 0
+
+    def draw_id(self) -> str:
+        """Returns an idempotency key. They rise, since some keyspaces order writes by them."""
+        with self._drawing:
+            self._last_id = max(self._last_id + 1, int(self.cluster_time() * 1000) << 12)
+            return uuid7(self._last_id >> 12, self._last_id & 0xFFF)
+
+    def avoid(self, node: int) -> None:
+        if self.node == node:
+            self.node = (node + 1) % len(self.urls)
+
+    async def ask(self, request: Request, trial: Trial, timeout: float) -> Answer:
+        """Sends a request until it succeeds, fails for good, or has no time left."""
+        attempts = Attempts(self, timeout)
+        while True:
+            try:
+                return await attempts.send(request, trial.is_write, trial.op_id)
+            except AttemptFailed as failed:
+                step = trial.judge(failed.error)
+            if step is Next.FAIL or not await attempts.go_on():
+                raise trial.failure()
+            if not isinstance(request.body, bytes) and not await request.body.rewind():
+                raise trial.failure()
+            if step is Next.BEGIN_ANEW:
+                trial.op_id = self.draw_id()
+
+
+class AttemptFailed(Exception):
+    """Carries the error of one attempt, which is not yet that of the request."""
+
+    def __init__(self, error: DunlinError) -> None:
+        self.error = error
+
+
+class Attempts:
+    """The time and the nodes that are left for one request."""
+
+    def __init__(self, link: Link, timeout: float) -> None:
+        self._link, self._timeout = link, timeout
+        self._node = link.node
+        self._untrusted = 0
+        self.renew()
+
+    def renew(self) -> None:
+        """Gives the whole time again."""
+        self._left, self._patience = self._timeout, self._timeout * _FIRST_SHARE
+        self._failures = 0
+        self._backoff = Backoff()
+
+    async def go_on(self) -> bool:
+        """Turns to the next node, and pauses after all have failed. Returns `False` at the end."""
+        link = self._link
+        self._node = (self._node + 1) % len(link.urls)
+        self._failures += 1
+        if self._failures % len(link.urls) == 0:
+            pause = self._backoff.next()
+            self._left -= pause
+            if self._left <= 0 or self._untrusted == self._failures:
+                return False
+            await link.io.sleep(pause)
+        return self._left > 0
+
+    async def send(self, request: Request, is_write: bool, op_id: str | None) -> Answer:
+        """Makes one attempt. Raises `AttemptFailed`."""
+        link, url = self._link, self._link.urls[self._node]
+        if link.is_closed:
+            raise AttemptFailed(error_of("LOCAL", "the client is closed"))
+        turn: AbstractAsyncContextManager[Any]
+        turn = request.session.turn if request.session else nullcontext()
+        async with turn:
+            began, patience = link.io.now(), min(self._patience, self._left, _LONGEST_ATTEMPT)
+            # A write without an id cannot be repeated, so it waits for as long as it may.
+            is_only = is_write and op_id is None
+            limit = min(self._left, _LONGEST_ATTEMPT) if is_only else patience
+            try:
+                return await self._exchange(request, self._message(request, op_id, patience, limit))
+            except NotSent as cause:
+                self._untrusted += isinstance(cause, Untrusted)
+                link.avoid(self._node)
+                raise AttemptFailed(error_of("CONNECT", f"cannot reach {url}: {cause}")) from None
+            except Broken as cause:
+                link.avoid(self._node)
+                is_sent = isinstance(request.body, bytes) or request.body.is_sent
+                code = "TIMEOUT" if is_write and is_sent else "READ_TIMEOUT"
+                raise AttemptFailed(error_of(code, f"no answer from {url}: {cause}")) from None
+            finally:
+                spent = link.io.now() - began
+                if spent >= patience * 0.9:
+                    self._patience *= 2
+                # A transfer takes as long as it takes. Only its stall counts.
+                is_transfer = request.is_batch or not isinstance(request.body, bytes)
+                self._left -= min(spent, patience) if is_transfer else spent
+
+    def _message(
+        self, request: Request, op_id: str | None, patience: float, limit: float
+    ) -> Message:
+        query = [
+            f"{name}={quote(forms.key_bytes(it), safe='')}" for name, it in request.query.items()
+        ]
+        if not request.is_batch:
+            # For a batch this would be the time of all items together.
+            query.append(f"timeout={forms.millis(limit)}")
+        headers = self._link.headers | request.headers
+        if op_id is not None:
+            headers["idempotency-key"] = op_id
+        if request.session is not None:
+            headers["x-dunlin-session"] = request.session.token
+        url = f"{self._link.urls[self._node]}{request.path}?{'&'.join(query)}"
+        # The node's own report of a timeout says more than silence, so it gets time to arrive.
+        head = limit + min(limit / 4, 1) + 0.1
+        body = _LONGEST_SILENCE if request.is_watch else head
+        return Message(request.method, url, headers, request.body, patience + 0.1, head, body)
+
+    async def _exchange(self, request: Request, message: Message) -> Answer:
+        stream = await self._link.io.send(message)
+        if request.session is not None:
+            request.session.token = stream.headers.get("x-dunlin-session", request.session.token)
+        is_success = 200 <= stream.status < 300
+        if is_success and request.is_stream:
+            return Answer(stream, b"", self._node)
+        parts = []
+        try:
+            while part := await stream.read():
+                parts.append(part)
+        finally:
+            await stream.close()
+        answer = Answer(stream, b"".join(parts), self._node)
+        if not is_success:
+            error = _error(answer)
+            if error.code in WRONG_TIME:
+                self._link.learn_time(stream.headers)
+            elif stream.status >= 500:
+                self._link.avoid(self._node)
+            raise AttemptFailed(error)
+        if request.is_batch and request.session is not None:
+            request.session.token = answer.json()["session"]
+        return answer
+
+
+def _error(answer: Answer) -> DunlinError:
+    with suppress(ValueError, KeyError, TypeError):
+        return error_in(json.loads(answer.body))
+    status = answer.stream.status
+    detail = f"the status {status} is not from a Dunlin node: {answer.body[:80]!r}"
+    # A proxy may have passed the request on before it gave up.
+    codes = {401: "UNAUTHENTICATED", 403: "FORBIDDEN", 413: "VALUE_TOO_LARGE"}
+    return error_of("TIMEOUT" if status >= 500 else codes.get(status, "BAD_FRAME"), detail, status)

@@ -1,0 +1,325 @@
+"""The methods that both clients have. Their signatures and descriptions stand here once."""
+
+from __future__ import annotations
+
+import os
+import secrets
+import shutil
+from collections.abc import AsyncIterable, Callable, Iterable, Mapping
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from typing import IO, Unpack, cast
+
+from .. import op
+from ..errors import ConditionFailed, DunlinError, NotFound, OutcomeUnknown, invalid
+from ..op import Conditions, Item, PutConditions
+from ..results import Entry, Written
+from . import batch as batches
+from . import forms
+from .download import Download
+from .forms import Key, Level, Ttl, Value
+from .link import Backoff
+from .scope import ONE_CONDITION, Scope, fits_headers
+from .sources import PART_BYTES, File, Parts
+
+FilePath = str | os.PathLike[str]
+
+
+async def get(scope: Scope, key: Key, *, level: Level | None = None) -> bytes | None:
+    """Returns the value of a key, or `None` if it has none."""
+    answer = await scope.find(forms.checked_key(key), level)
+    return None if answer is None else answer.body
+
+
+async def get_entry(scope: Scope, key: Key, *, level: Level | None = None) -> Entry | None:
+    """Returns a value with its version, expiry and attributes, or `None` if the key has none."""
+    return await scope.entry(forms.checked_key(key), level)
+
+
+async def _write(scope: Scope, item: Item, level: Level | None, op_id: str | None) -> Written:
+    return await scope.write(item, level, scope.trial(item, level, op_id))
+
+
+async def put(
+    scope: Scope,
+    key: Key,
+    value: Value,
+    *,
+    ttl: Ttl | None = None,
+    attributes: Mapping[str, str] | None = None,
+    level: Level | None = None,
+    idempotency_key: str | None = None,
+    **conditions: Unpack[PutConditions],
+) -> str:
+    """Stores a value, and returns its version. Raises `ConditionFailed` if a condition fails.
+
+    Without a `ttl`, the value lives as long as its keyspace says.
+    """
+    item = op.put(key, value, ttl=ttl, attributes=attributes, **conditions)
+    return (await _write(scope, item, level, idempotency_key)).version
+
+
+async def delete(
+    scope: Scope,
+    key: Key,
+    *,
+    level: Level | None = None,
+    idempotency_key: str | None = None,
+    **conditions: Unpack[Conditions],
+) -> None:
+    """Deletes a value. It is no error if the key has none."""
+    await _write(scope, op.delete(key, **conditions), level, idempotency_key)
+
+
+async def incr(
+    scope: Scope,
+    key: Key,
+    by: int = 1,
+    *,
+    min: int | None = None,
+    max: int | None = None,
+    ttl: Ttl | None = None,
+    ttl_if_new: Ttl | None = None,
+    idempotency_key: str | None = None,
+    **conditions: Unpack[Conditions],
+) -> int | None:
+    """Adds to a number, once, and returns the sum. A missing key counts as 0.
+
+    Raises `ConditionFailed` if the sum would be below `min` or above `max`. Returns `None` only if
+    an answer was lost and others have written the key since: the number was added all the same.
+    """
+    item = op.incr(key, by, min=min, max=max, ttl=ttl, ttl_if_new=ttl_if_new, **conditions)
+    written = await _write(scope, item, None, idempotency_key)
+    if written.number is None:
+        with suppress(DunlinError):
+            entry = await scope.entry(item.key, "serial")
+            if entry is not None and entry.version == written.version:
+                return int(entry.value)
+    return written.number
+
+
+async def append(
+    scope: Scope,
+    key: Key,
+    value: Value,
+    *,
+    max_len: int | None = None,
+    ttl: Ttl | None = None,
+    ttl_if_new: Ttl | None = None,
+    idempotency_key: str | None = None,
+    **conditions: Unpack[Conditions],
+) -> str:
+    """Adds bytes to the end of a value, once, and returns its new version."""
+    item = op.append(key, value, max_len=max_len, ttl=ttl, ttl_if_new=ttl_if_new, **conditions)
+    return (await _write(scope, item, None, idempotency_key)).version
+
+
+async def expire(
+    scope: Scope,
+    key: Key,
+    ttl: Ttl,
+    *,
+    idempotency_key: str | None = None,
+    **conditions: Unpack[Conditions],
+) -> str | None:
+    """Gives a value a new time to live. Returns its new version, or `None` if there is no value."""
+    item = op.expire(key, ttl, **conditions)
+    try:
+        return (await _write(scope, item, None, idempotency_key)).version
+    except NotFound:
+        return None
+    except ConditionFailed:
+        if item.fields.keys() != {"ttl"}:
+            raise
+        return None
+
+
+async def update(
+    scope: Scope,
+    key: Key,
+    change: Callable[[bytes | None], Value | None],
+    *,
+    ttl: Ttl | None = None,
+) -> bytes | None:
+    """Replaces a value by what `change` makes of it, atomically, and returns the new value.
+
+    `None` stands for no value, on both sides. `change` is called again if somebody else was faster,
+    and `ConditionFailed` is raised if that goes on for the whole time limit. The value keeps its
+    attributes, and gets the time to live of `ttl` or else of its keyspace.
+    """
+    key, io, backoff = forms.checked_key(key), scope.link.io, Backoff(0.004)
+    end = io.now() + scope.timeout
+    while True:
+        old = await scope.entry(key, "serial")
+        made = change(None if old is None else old.value)
+        new = None if made is None else forms.value_bytes(made)
+        if new == (None if old is None else old.value) and (ttl is None or new is None):
+            return new
+        if old is None:
+            item = op.put(key, new or b"", ttl=ttl, if_absent=True)
+        elif new is None:
+            item = op.delete(key, if_version=old.version)
+        else:
+            item = op.put(key, new, ttl=ttl, attributes=old.attributes, if_version=old.version)
+        with suppress(ConditionFailed):
+            await scope.write(item)
+            return new
+        if io.now() >= end:
+            detail = "other clients were faster each time. This update changed nothing"
+            raise ConditionFailed("PRECONDITION_FAILED", detail)
+        await io.sleep(min(backoff.next(), 0.2))
+
+
+async def settle(scope: Scope, doubt: OutcomeUnknown) -> str | None:
+    """Returns the version that a write in doubt has made, or `None`: then it is never applied.
+
+    Ask within two minutes of the write. Raises `OutcomeUnknown` again if nobody can tell now.
+    """
+    if doubt.idempotency_key is None:
+        raise doubt
+    try:
+        scope = replace(scope, keyspace=doubt.keyspace)
+        return await scope.outcome(doubt.key, doubt.idempotency_key)
+    except DunlinError as error:
+        raise doubt from error
+
+
+async def batch(
+    scope: Scope,
+    items: Iterable[Item],
+    *,
+    level: Level | None = None,
+    return_errors: bool = False,
+) -> list[Entry | Written | DunlinError | None]:
+    """Carries out any number of items of `dunlin.op`, and returns their results in order.
+
+    Each item succeeds or fails by itself, and those of one key happen in order. `level` is for
+    reads, and for puts and deletes without a condition. If any item fails, this raises `BatchError`
+    at the end. With `return_errors`, the errors stand among the results instead.
+    """
+    work, results = batches.Batch(scope, level), []
+    # A mistake in one item is no reason to carry out those before it.
+    for group in list(batches.groups(items)):
+        results += await work.run(group)
+    if not return_errors:
+        batches.check(results)
+    return results
+
+
+def _many(keys: Iterable[Key]) -> Iterable[Key]:
+    if isinstance(keys, str | bytes):
+        raise TypeError("`keys` is one key, whose letters would count as keys: put it in a list")
+    return keys
+
+
+async def get_many(
+    scope: Scope, keys: Iterable[Key], *, level: Level | None = None
+) -> list[bytes | None]:
+    """Returns the values of any number of keys in their order, with `None` for a missing one."""
+    results = await batch(scope, map(op.get, _many(keys)), level=level)
+    return [it.value if isinstance(it, Entry) else None for it in results]
+
+
+async def _write_many(scope: Scope, items: Iterable[Item], level: Level | None) -> int:
+    work, count = batches.Batch(scope, level), 0
+    for group in batches.groups(items):
+        batches.check(await work.run(group), count)
+        count += len(group)
+    return count
+
+
+async def put_many(
+    scope: Scope,
+    values: Mapping[str, Value] | Mapping[bytes, Value] | Iterable[tuple[Key, Value]],
+    *,
+    ttl: Ttl | None = None,
+    level: Level | None = None,
+) -> int:
+    """Stores a mapping or any number of pairs, and returns their number.
+
+    An iterator is read piece by piece, so it may be larger than the memory. After a piece in which
+    an item has failed, this raises `BatchError`.
+    """
+    pairs = values.items() if isinstance(values, Mapping) else values
+    text = None if ttl is None else forms.ttl_text("ttl", ttl)
+    return await _write_many(scope, (op.put(key, value, ttl=text) for key, value in pairs), level)
+
+
+async def delete_many(scope: Scope, keys: Iterable[Key], *, level: Level | None = None) -> int:
+    """Deletes any number of keys as `put_many` stores them, and returns their number."""
+    return await _write_many(scope, map(op.delete, _many(keys)), level)
+
+
+async def put_file(
+    scope: Scope,
+    key: Key,
+    source: FilePath | IO[bytes] | Iterable[bytes] | AsyncIterable[bytes],
+    *,
+    ttl: Ttl | None = None,
+    attributes: Mapping[str, str] | None = None,
+    level: Level | None = None,
+    **conditions: Unpack[Conditions],
+) -> str:
+    """Streams a path, an open file or an iterator of bytes into a value, and returns its version.
+
+    The value appears when all of it is stored, or not at all. If a node fails, a file begins again
+    at another one. A pipe or an iterator cannot, so `Unavailable` is raised.
+    """
+    item, io = op.put(key, b"", ttl=ttl, attributes=attributes, **conditions), scope.link.io
+    if not fits_headers(item):
+        raise invalid(f"a file {ONE_CONDITION}")
+    if isinstance(source, bytes | bytearray | memoryview):
+        raise TypeError("`source` is bytes: store them with `put`")
+
+    async def upload(body: File | Parts) -> str:
+        if isinstance(body, File):
+            await io.call(body.measure)
+        trial = scope.trial(item, level, size=body.size)
+        return (await scope.upload(item, body, body.size, level, trial)).version
+
+    if isinstance(source, str | os.PathLike):
+        path = Path(source)
+        with await io.call(lambda: path.open("rb")) as file:
+            return await upload(File(io, file))
+    if hasattr(source, "read") and not isinstance(source, AsyncIterable):
+        return await upload(File(io, cast(IO[bytes], source)))
+    return await upload(Parts(io, source))
+
+
+async def get_file(
+    scope: Scope, key: Key, target: FilePath | IO[bytes], *, level: Level | None = None
+) -> str:
+    """Streams a value to a path or into an open file, and returns its version.
+
+    A path gets the whole value or stays as it was. Raises `NotFound` if the key has no value.
+    """
+    download, io = Download(scope, forms.checked_key(key), level), scope.link.io
+
+    async def copy(file: IO[bytes]) -> None:
+        while part := await download.read(PART_BYTES):
+            await io.call(partial(file.write, part))
+
+    try:
+        await download.begin()
+        if not isinstance(target, str | os.PathLike):
+            await copy(target)
+            return download.version
+        # A device or a pipe must not be replaced.
+        is_special = os.path.exists(target) and not os.path.isfile(target)
+        path = Path(target) if is_special else Path(target).resolve()
+        draft = path if is_special else path.with_name(f".dunlin-{secrets.token_hex(8)}")
+        try:
+            with await io.call(lambda: draft.open("wb")) as file:
+                if not is_special and path.exists():
+                    shutil.copymode(path, draft)
+                await copy(file)
+            if not is_special:
+                await io.call(lambda: draft.replace(path))
+        finally:
+            if not is_special:
+                draft.unlink(missing_ok=True)
+        return download.version
+    finally:
+        await download.close()

@@ -1,0 +1,148 @@
+"""`Scope`: a keyspace with the defaults for its requests, and the requests for one key."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import dataclass
+from typing import Any
+
+from ..errors import NotFound, error_of, invalid
+from ..op import Item
+from ..results import Entry, Written
+from . import forms
+from .forms import Key, Level
+from .link import Answer, Link, Request, Session, Upload
+from .sources import Bytes
+from .trial import Trial
+
+JSON = {"content-type": "application/json"}
+# Levels that spare a write the majority or the ocean. An id would bring both back, by Paxos.
+_NEAR_LEVELS = ("one", "1", "local-one", "local-quorum", "session", "bounded")
+# An id lasts two minutes, which a larger upload may outlast.
+_MAX_BYTES_WITH_ID = 16 << 20
+
+
+@dataclass(frozen=True, slots=True)
+class Scope:
+    """Where requests go, and how."""
+
+    link: Link
+    keyspace: str
+    level: Level | None
+    timeout: float
+    plain_writes: bool
+    session: Session | None = None
+
+    def request(self, method: str, rest: str, level: Level | None) -> Request:
+        path = f"/v1/kv/{forms.escaped(self.keyspace)}{rest}"
+        query: dict[str, Key] = {} if level is None else {"consistency": str(level)}
+        return Request(method, path, query, session=self.session)
+
+    def level_of(self, level: Level | None, is_serial: bool = False) -> Level | None:
+        """The default level is not for serial writes, which would refuse it."""
+        return self.level if level is None and not is_serial else level
+
+    def needs_id(self, level: Level | None, is_serial: bool) -> bool:
+        name = str(level).strip().lower().replace("_", "-").split("(")[0].split("=")[0]
+        return is_serial or name == "serial" or not (self.plain_writes or name in _NEAR_LEVELS)
+
+    async def read(self, request: Request, key: str = "") -> Answer:
+        return await self.link.ask(request, Trial(self.keyspace, key, False), self.timeout)
+
+    def reading(self, key: str, level: Level | None) -> Request:
+        return self.request("GET", f"/{forms.escaped(key)}", self.level_of(level))
+
+    async def find(self, key: str, level: Level | None) -> Answer | None:
+        try:
+            return await self.read(self.reading(key, level), key)
+        except NotFound:
+            return None
+
+    async def describe(self, key: str, level: Level | None) -> dict[str, Any] | None:
+        """Returns the fields of a value but its bytes, as a list has them."""
+        request = self.reading(key, level)
+        request.query["attributes"] = "true"
+        try:
+            fields: dict[str, Any] = (await self.read(request, key)).json()
+        except NotFound:
+            return None
+        return fields | {"attributes": {it["name"]: it["value"] for it in fields["attributes"]}}
+
+    async def entry(self, key: str, level: Level | None) -> Entry | None:
+        while (answer := await self.find(key, level)) is not None:
+            headers = answer.headers
+            version, attributes = forms.version_in(headers), forms.attributes_in(headers)
+            if "x-dunlin-attrs-omitted" in headers:
+                described = await self.describe(key, level)
+                if described is None or described["version"] != version:
+                    continue
+                attributes = described["attributes"]
+            expiry = forms.expiry(headers.get("x-dunlin-expires-at-millis"))
+            return Entry(key, answer.body, version, expiry, attributes)
+        return None
+
+    async def outcome(self, key: str, op_id: str) -> str | None:
+        """Returns the version that a write has made. After `None`, it is never applied."""
+        request = self.request("GET", f"/{forms.escaped(key)}", None)
+        request.query["outcome"] = op_id
+        version: str | None = (await self.read(request, key)).json().get("version")
+        return version
+
+    def trial(
+        self, item: Item, level: Level | None, op_id: str | None = None, size: int | None = 0
+    ) -> Trial:
+        """Begins a write. `size` is that of an upload, or `None` if it is not known."""
+        if op_id is not None:
+            if not (op_id.isascii() and op_id.isprintable() and op_id == op_id.strip()):
+                raise invalid("`idempotency_key` is a UUID of version 7")
+            return Trial(self.keyspace, item.key, True, op_id, is_callers_id=True)
+        is_short = size is not None and size + len(item.value or b"") <= _MAX_BYTES_WITH_ID
+        has_id = is_short and self.needs_id(self.level_of(level, item.is_serial), item.is_serial)
+        return Trial(self.keyspace, item.key, True, self.link.draw_id() if has_id else None)
+
+    async def write(
+        self, item: Item, level: Level | None = None, trial: Trial | None = None
+    ) -> Written:
+        trial = trial or self.trial(item, level)
+        if item.value is not None and item.op == "put" and fits_headers(item):
+            is_whole = len(item.value) <= forms.WHOLE_BYTES
+            body = item.value if is_whole else Bytes(item.value)
+            return await self.upload(item, body, len(item.value), level, trial)
+        if item.headers:
+            raise invalid(f"a value with attributes {ONE_CONDITION}")
+        request = self.request("POST", f":{item.op}", self.level_of(level, item.is_serial))
+        request.headers, request.body = JSON, json.dumps(item.json()).encode()
+        fields = (await self.link.ask(request, trial, self.timeout)).json()
+        return Written(fields["version"], fields.get("number"))
+
+    async def upload(
+        self, item: Item, body: bytes | Upload, size: int | None, level: Level | None, trial: Trial
+    ) -> Written:
+        level = self.level_of(level, item.is_serial)
+        request = self.request("PUT", f"/{forms.escaped(item.key)}", level)
+        request.headers, request.body = dict(item.headers or {}), body
+        if size is not None:
+            request.headers["content-length"] = str(size)
+        for name, wanted in item.fields.items():
+            match name:
+                case "ttl":
+                    request.query["ttl"] = wanted
+                case "if_version":
+                    request.headers["if-match"] = f'"{wanted}"'
+                case "if_present":
+                    request.headers["if-match"] = "*"
+                case "if_absent":
+                    request.headers["if-none-match"] = "*"
+        answer = await self.link.ask(request, trial, self.timeout)
+        if not (version := forms.version_in(answer.headers)):
+            raise error_of("BAD_FRAME", "the answer is not that of a Dunlin node: it has no ETag")
+        return Written(version)
+
+
+ONE_CONDITION = "takes at most one condition: `if_version`, `if_absent` or `if_present`"
+
+
+def fits_headers(item: Item) -> bool:
+    """Whether the headers of a `PUT` can say the conditions."""
+    conditions = item.fields.keys() - {"ttl"}
+    return len(conditions) <= 1 and conditions <= {"if_version", "if_absent", "if_present"}

@@ -1,0 +1,77 @@
+"""`Trial`: what the attempts of one read or write have shown, and what follows from that."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+from enum import Enum, auto
+
+from ..errors import DunlinError, OutcomeUnknown, Unavailable, error_of
+
+# The cluster has decided these for the id, so they also speak of earlier attempts.
+_DECIDED = ("PRECONDITION_FAILED", "NOT_A_NUMBER", "OP_ID_REUSED", "NOT_APPLIED")
+# The time in the id is too far from that of the cluster.
+WRONG_TIME = ("CLOCK_SKEW", "OP_EXPIRED", "REDRAW")
+# A node cannot know that a request with an id is the first one. So it reports a refusal as a doubt,
+# and names the refusal in these words.
+_REFUSED = re.compile(r"this attempt ended with ([A-Z_]+), but an earlier one")
+
+
+class Next(Enum):
+    """What to do after an error."""
+
+    FAIL = auto()
+    REPEAT = auto()
+    BEGIN_ANEW = auto()
+    """Nothing takes effect under the id any more. The write needs another one."""
+
+
+@dataclass(slots=True)
+class Trial:
+    """One read or write."""
+
+    keyspace: str
+    key: str
+    is_write: bool
+    op_id: str | None = None
+    is_callers_id: bool = False
+    doubt: DunlinError | None = None
+    """The latest error after which the write may take effect."""
+    error: DunlinError | None = None
+
+    def judge(self, error: DunlinError) -> Next:
+        """Notes the error of an attempt."""
+        owns_id = self.op_id is not None and not self.is_callers_id
+        if owns_id and error.code == "TIMEOUT" and (refused := _REFUSED.search(error.detail)):
+            error = error_of(refused[1], "the cluster has refused the write")
+        if isinstance(error, OutcomeUnknown) and not self.is_write:
+            if error.code != "TIMEOUT":
+                # This is the answer to a question for an outcome.
+                self.error = error
+                return Next.FAIL
+            error = error_of("READ_TIMEOUT", error.detail, error.status)
+        # What a node has said tells more than that another one is down.
+        if self.error is None or error.code != "CONNECT":
+            self.error = error
+        if isinstance(error, OutcomeUnknown):
+            self.doubt = error
+            may_repeat = self.op_id is not None and error.code == "TIMEOUT"
+            return Next.REPEAT if may_repeat else Next.FAIL
+        if error.code in _DECIDED:
+            self.doubt = None
+        if owns_id and self.doubt is None and error.code in (*WRONG_TIME, "NOT_APPLIED"):
+            return Next.BEGIN_ANEW
+        is_passing = isinstance(error, Unavailable) or error.code == "REPLACED"
+        return Next.REPEAT if is_passing else Next.FAIL
+
+    def failure(self) -> DunlinError:
+        """Returns the error for the caller."""
+        assert self.error is not None
+        if self.doubt is None:
+            return self.error
+        detail = self.doubt.detail
+        if self.error is not self.doubt:
+            detail = f"the write may take effect: {detail}. A repetition failed: {self.error}"
+        unknown = OutcomeUnknown(self.doubt.code, detail, self.doubt.status)
+        unknown.keyspace, unknown.key, unknown.idempotency_key = self.keyspace, self.key, self.op_id
+        return unknown

@@ -1,0 +1,158 @@
+"""`Feed`: the events of a watch, across connections and nodes."""
+
+from __future__ import annotations
+
+import json
+from collections import deque
+from contextlib import suppress
+from typing import Any, Literal
+
+from ..errors import Unavailable, error_in, error_of, invalid
+from ..results import Event
+from . import forms
+from .forms import Key
+from .io import Broken, Stream, Task
+from .link import Backoff, Request
+from .scope import Scope
+
+
+class Feed:
+    """Reads Server-Sent Events, and resumes behind the last one when a stream ends."""
+
+    def __init__(
+        self,
+        scope: Scope,
+        key: Key | None,
+        prefix: Key | None,
+        *,
+        initial: bool = False,
+        keys_only: bool = False,
+        resume: str | None = None,
+    ) -> None:
+        if (key is None) == (prefix is None):
+            raise invalid('a watch needs either a key or a `prefix`, which is "" for all keys')
+        self._scope, self._io = scope, scope.link.io
+        path = f"/v1/watch/{forms.escaped(scope.keyspace)}"
+        self._request = Request("GET", path, is_stream=True, is_watch=True)
+        if key is not None:
+            self._request.path += f"/{forms.escaped(forms.checked_key(key))}"
+        elif prefix is not None:
+            self._request.query["prefix"] = forms.key_bytes(prefix)
+        self._request.query |= {"initial": str(initial), "keys_only": str(keys_only)}
+        self.token = resume
+        """Where a watch goes on behind the last event that `next` has returned."""
+        self.is_closed = self._has_tried = False
+        self._stream: Stream | None = None
+        self._node = 0
+        self._rest = b""
+        self._events: deque[tuple[str, str | None, Any]] = deque()
+        self._advancing: Task[None] | None = None
+        self._backoff = Backoff()
+
+    async def begin(self) -> None:
+        """Returns once every later write is seen. Fails if the cluster does not begin in time."""
+        if self.token is not None:
+            self._request.query["resume"] = self.token
+        answer = await self._scope.read(self._request)
+        self._stream, self._node, self._rest = answer.stream, answer.node, b""
+        while self._stream is not None and not self._events and not self.is_closed:
+            await self._receive(self._stream)
+        if self.is_closed:
+            await self._disconnect()
+        elif self._events and self._events[0][0] == "ready":
+            self.token = self._events.popleft()[1]
+        elif self.token is None:
+            # Without a token, a later stream would miss the writes before it.
+            await self._disconnect()
+            raise error_of("READ_TIMEOUT", "the connection broke while the watch began")
+
+    async def next(self, timeout: float | None) -> Event | None:
+        """Returns `None` if the time is over, or the watch is closed."""
+        end = None if timeout is None else self._io.now() + timeout
+        while not self.is_closed:
+            if self._advancing is None and self._events and not self._lacks_value():
+                if event := self._take():
+                    return event
+                continue
+            # A wait that ends must not end the stream. So a task does the waiting for the node.
+            advancing = self._advancing = self._advancing or self._io.spawn(self._advance())
+            if not await advancing.wait(None if end is None else max(0, end - self._io.now())):
+                break
+            self._advancing = None
+            if not self.is_closed:
+                advancing.result()
+        return None
+
+    async def close(self) -> None:
+        self.is_closed = True
+        if (advancing := self._advancing) is not None:
+            advancing.abandon()
+        await self._disconnect()
+
+    def _lacks_value(self) -> bool:
+        return bool(self._events[0][2].get("value_omitted"))
+
+    def _take(self) -> Event | None:
+        kind, token, fields = self._events.popleft()
+        if kind == "failure":
+            # The stream ends behind it.
+            if not isinstance(error := error_in(fields), Unavailable):
+                raise error
+            return None
+        self.token, self._backoff = token or self.token, Backoff()
+        if kind == "reset":
+            return Event("reset", "", None, "", None, {})
+        if kind != "put" and kind != "delete":
+            return None
+        value = fields["fetched"] if "fetched" in fields else forms.value_in(fields)
+        expiry = forms.expiry(fields.get("expires_at_millis"))
+        attributes = fields.get("attributes", {})
+        name: Literal["put", "delete"] = "put" if kind == "put" else "delete"
+        return Event(name, forms.key_in(fields), value, fields["version"], expiry, attributes)
+
+    async def _advance(self) -> None:
+        """Does the next step that needs a node. A watch waits through outages."""
+        with suppress(Unavailable):
+            if self._events:
+                await self._fetch_value()
+            elif self._stream is not None:
+                await self._receive(self._stream)
+            else:
+                if self.token is not None or self._has_tried:
+                    await self._io.sleep(self._backoff.next())
+                self._has_tried = True
+                await self.begin()
+
+    async def _fetch_value(self) -> None:
+        """Replaces the first event, whose value is too large for one, by the key's state."""
+        _, token, fields = self._events[0]
+        entry = await self._scope.entry(forms.key_in(fields), None)
+        if entry is None:
+            # It has expired, or the event of its deletion follows.
+            self._events[0] = ("progress", token, {})
+            return
+        at = entry.expires_at and round(entry.expires_at.timestamp() * 1000)
+        fields |= {"value_omitted": False, "fetched": entry.value, "version": entry.version}
+        fields |= {"attributes": entry.attributes, "expires_at_millis": at}
+
+    async def _receive(self, stream: Stream) -> None:
+        try:
+            part = await stream.read()
+        except Broken:
+            part = b""
+            if not self.is_closed:
+                self._scope.link.avoid(self._node)
+        if not part:
+            await self._disconnect()
+        *blocks, self._rest = (self._rest + part).split(b"\n\n")
+        for block in blocks:
+            lines = dict(line.partition(b": ")[::2] for line in block.split(b"\n"))
+            # A heartbeat is a comment.
+            if b"event" in lines:
+                token = lines[b"id"].decode() if b"id" in lines else None
+                self._events.append((lines[b"event"].decode(), token, json.loads(lines[b"data"])))
+
+    async def _disconnect(self) -> None:
+        stream, self._stream = self._stream, None
+        if stream is not None:
+            await stream.close()

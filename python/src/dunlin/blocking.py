@@ -1,0 +1,255 @@
+"""`Client`, whose methods block."""
+
+from __future__ import annotations
+
+import errno
+import io
+import ssl
+from collections.abc import Callable, Coroutine, Iterator, Sequence
+from datetime import timedelta
+from typing import Any, Concatenate, ParamSpec, Self, TypeVar, Unpack
+
+import httpx
+
+from . import _settings
+from ._base import BaseClient, described
+from ._core import forms, operations
+from ._core.download import Download
+from ._core.forms import Key, Level, Value
+from ._core.lock import Holder
+from ._core.operations import FilePath
+from ._core.scan import Scan, ScanOptions
+from ._core.scope import Scope
+from ._core.watch import Feed
+from ._drivers import BlockingIo, run
+from .errors import LockLost
+from .results import Entry, Event
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+def _method(
+    operation: Callable[Concatenate[Scope, P], Coroutine[Any, Any, T]],
+) -> Callable[Concatenate[Client, P], T]:
+    def method(self: Client, /, *args: P.args, **kwargs: P.kwargs) -> T:
+        return run(operation(self._scope, *args, **kwargs))
+
+    return described(method, operation)
+
+
+class Client(BaseClient):
+    """A client of a Dunlin cluster. Threads may share it, and it survives a fork.
+
+    Args:
+        urls: The HTTP addresses of some nodes. Without them and without `context`, the client takes
+            DUNLIN_URL, or DUNLIN_CONTEXT, or the running `dunlin dev`.
+        keyspace: The keyspace of all requests.
+        level: The level of reads, and of writes without a condition. Default: the keyspace's.
+        timeout: Seconds for a request with all its retries.
+        plain_writes: Sends puts and deletes that have no condition without an idempotency key.
+            They are faster, and are not repeated if their answer is lost.
+        token: What `dunlin token create` prints. Default: DUNLIN_TOKEN.
+        ca: The certificate of the cluster's authority, as a path or as PEM, or a whole TLS context.
+            Default: that of the context file, or DUNLIN_CA, or the authorities of the system.
+        cert: The client's certificate and its key, in place of a token.
+        context: A context file, which names the addresses, `ca` and `cert`.
+        transport: A transport of httpx, such as one with a proxy. It has TLS settings of its own.
+    """
+
+    def __init__(
+        self,
+        urls: str | Sequence[str] | None = None,
+        *,
+        keyspace: str = "default",
+        level: Level | None = None,
+        timeout: float | timedelta = 10,
+        plain_writes: bool = False,
+        token: str | None = None,
+        ca: FilePath | ssl.SSLContext | None = None,
+        cert: tuple[FilePath, FilePath] | None = None,
+        context: FilePath | None = None,
+        transport: httpx.BaseTransport | None = None,
+    ) -> None:
+        settings = _settings.find(urls, context, token, ca, cert)
+        self._io = BlockingIo(settings.tls, transport)
+        super().__init__(self._io, settings, keyspace, level, timeout, plain_writes)
+
+    get = _method(operations.get)
+    get_entry = _method(operations.get_entry)
+    put = _method(operations.put)
+    delete = _method(operations.delete)
+    incr = _method(operations.incr)
+    append = _method(operations.append)
+    expire = _method(operations.expire)
+    update = _method(operations.update)
+    settle = _method(operations.settle)
+    batch = _method(operations.batch)
+    get_many = _method(operations.get_many)
+    put_many = _method(operations.put_many)
+    delete_many = _method(operations.delete_many)
+    put_file = _method(operations.put_file)
+    get_file = _method(operations.get_file)
+
+    def scan(self, prefix: Key = "", **options: Unpack[ScanOptions]) -> Iterator[Entry]:
+        """Yields the keys with a prefix, and their values. A scan is no snapshot."""
+        scan = Scan(self._scope, prefix, options, keys_only=False)
+        return iter(lambda: run(scan.next()), None)
+
+    def keys(self, prefix: Key = "", **options: Unpack[ScanOptions]) -> Iterator[str]:
+        """Yields the keys with a prefix, without reading their values."""
+        scan = Scan(self._scope, prefix, options, keys_only=True)
+        return (entry.key for entry in iter(lambda: run(scan.next()), None))
+
+    def open(self, key: Key, *, level: Level | None = None) -> Reader:
+        """Opens a value as a binary file that can seek. Raises `NotFound` if there is none."""
+        download = Download(self._scope, forms.checked_key(key), level)
+        run(download.begin())
+        return Reader(download)
+
+    def watch(
+        self,
+        key: Key | None = None,
+        *,
+        prefix: Key | None = None,
+        initial: bool = False,
+        keys_only: bool = False,
+        resume: str | None = None,
+    ) -> Watch:
+        """Begins to watch a key, or all keys with a prefix. Every later change is seen.
+
+        `initial` begins with a reset and the present keys. `resume` takes a `Watch.token`.
+        """
+        feed = Feed(self._scope, key, prefix, initial=initial, keys_only=keys_only, resume=resume)
+        run(feed.begin())
+        return Watch(feed)
+
+    def lock(
+        self,
+        name: Key,
+        *,
+        ttl: float | timedelta = 15,
+        wait: float | timedelta | None = None,
+        holder: Value | None = None,
+        on_lost: Callable[[LockLost], object] | None = None,
+    ) -> Lock:
+        """Returns the lock of this name, for a `with` block.
+
+        Args:
+            ttl: Seconds of the lease. Waiters get the lock this long after a crash of its holder.
+            wait: Seconds to wait for the lock. Default: for ever.
+            holder: The value of the key `lock:NAME`. Default: the host and the process id.
+            on_lost: Is called on another thread when the lock is lost.
+        """
+        return Lock(self._terms(name, ttl, holder), wait, on_lost)
+
+    def close(self) -> None:
+        """Closes the connections. Close watches and release locks first."""
+        if not self._is_view:
+            self._scope.link.is_closed = True
+            self._io.close()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+
+class _Raw(io.RawIOBase):
+    def __init__(self, download: Download) -> None:
+        self._download = download
+
+    def readable(self) -> bool:
+        return True
+
+    def seekable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: Any) -> int:
+        part = run(self._download.read(len(buffer)))
+        buffer[: len(part)] = part
+        return len(part)
+
+    def seek(self, offset: int, whence: int = io.SEEK_SET) -> int:
+        position = offset + (0, self._download.position, self._download.size)[whence]
+        if position < 0:
+            # Readers of archives try this on short files, and expect what a file raises.
+            raise OSError(errno.EINVAL, "the position lies before the start of the value")
+        run(self._download.seek(position))
+        return position
+
+    def close(self) -> None:
+        run(self._download.close())
+        super().close()
+
+
+class Reader(io.BufferedReader):
+    """One version of a value, as a file. If a node fails, it goes on at another one."""
+
+    def __init__(self, download: Download) -> None:
+        super().__init__(_Raw(download), 64 << 10)
+        self.size = download.size
+        self.version = download.version
+        self.attributes = download.attributes
+
+
+class Watch:
+    """An iterator of changes. It waits through outages, and ends when it is closed."""
+
+    def __init__(self, feed: Feed) -> None:
+        self._feed = feed
+
+    @property
+    def token(self) -> str | None:
+        """Pass it as `resume` to go on behind the last event, also in another process."""
+        return self._feed.token
+
+    def poll(self, timeout: float) -> Event | None:
+        """Returns the next event, or `None` if none comes within so many seconds."""
+        return run(self._feed.next(timeout))
+
+    def close(self) -> None:
+        """Ends the watch. Another thread may call this."""
+        run(self._feed.close())
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> Event:
+        if (event := run(self._feed.next(None))) is None:
+            raise StopIteration
+        return event
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+
+class Lock(Holder):
+    """A lock that excludes all clients of the cluster. A thread renews its lease.
+
+    `with` raises `LockTaken` if the time to wait is over, and `LockLost` at the end of a block
+    during which the lock was lost. Nothing interrupts the block: call `check` between its steps.
+    """
+
+    def acquire(self) -> bool:
+        """Takes the lock. Returns `False` if somebody else still holds it after `wait`."""
+        return run(self._acquire())
+
+    def release(self) -> None:
+        """Gives the lock up. It is no error if it is lost, and a later holder keeps it."""
+        run(self._release())
+
+    def wait_lost(self, timeout: float | None = None) -> bool:
+        """Waits until the lock is lost. Returns `False` after the time, or after a release."""
+        return run(self._wait_lost(timeout))
+
+    def __enter__(self) -> Self:
+        run(self._enter())
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        run(self._leave(kind is not None))

@@ -1,0 +1,122 @@
+"""The exceptions. Each has one of the codes that all interfaces of Dunlin share."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+
+class DunlinError(Exception):
+    """An error with a stable `code`.
+
+    A write that fails with anything but `OutcomeUnknown` did not take effect, and never will.
+    """
+
+    def __init__(self, code: str, detail: str, status: int | None = None) -> None:
+        super().__init__(code, detail, status)
+        self.code = code
+        """The code, such as `UNKNOWN_KEYSPACE`."""
+        self.detail = detail
+        """What happened, and what to do about it."""
+        self.status = status
+        """The HTTP status, or `None` if the error is not the answer of a node."""
+
+    def __str__(self) -> str:
+        return f"{self.detail} ({self.code})"
+
+
+class InvalidRequest(DunlinError, ValueError):
+    """An argument or a setting is wrong."""
+
+
+class AccessDenied(DunlinError):
+    """The cluster does not know the token or certificate, or it lacks a right."""
+
+
+class NotFound(DunlinError, LookupError):
+    """The key has no value. Only reads of files raise this: the others return `None`."""
+
+
+class ConditionFailed(DunlinError):
+    """A condition or a limit of a write does not hold."""
+
+
+class Unavailable(DunlinError):
+    """The cluster could not serve the request in time. Nothing was changed."""
+
+
+class OutcomeUnknown(DunlinError):
+    """A write may have taken effect, or may still do so, once. `Client.settle` can find out."""
+
+    keyspace: str = ""
+    key: str = ""
+    idempotency_key: str | None = None
+    """The id under which the write was sent, or `None` if it had none."""
+
+
+class LockTaken(DunlinError):
+    """Somebody else held the lock for as long as the caller would wait."""
+
+
+class LockLost(DunlinError):
+    """The lease of a lock has ended, or its key was removed. Somebody else may hold it."""
+
+
+class BatchError(DunlinError):
+    """Some items of a batch have failed. The others took effect.
+
+    The code is that of an item whose outcome is unknown, or else that of the first failure.
+    """
+
+    errors: Mapping[int, DunlinError] = {}
+    """The error of each item that has failed, by its position."""
+    taken: int = 0
+    """Number of items that were taken from the input. Later ones were not sent."""
+    results: Sequence[object] = ()
+    """After `Client.batch`, the result or the error of each item."""
+
+
+_CLASSES: dict[str, type[DunlinError]] = {
+    "NOT_FOUND": NotFound,
+    "PRECONDITION_FAILED": ConditionFailed,
+    **dict.fromkeys(["FORBIDDEN", "UNAUTHENTICATED"], AccessDenied),
+    **dict.fromkeys(["OUTCOME_UNKNOWN", "TIMEOUT"], OutcomeUnknown),
+    **dict.fromkeys(
+        ["INVALID_ARGUMENT", "INVALID_CONFIG", "INVALID_KEY", "INVALID_LEVEL", "VALUE_TOO_LARGE"],
+        InvalidRequest,
+    ),
+    # These pass, or concern only one node. So the client tries again.
+    **dict.fromkeys(
+        [
+            "CLOCK_SKEW",
+            "CONNECT",
+            "MISSING_CHUNKS",
+            "NOT_READY",
+            "NOT_REPLICA",
+            "OVERLOADED",
+            "READ_TIMEOUT",
+            "SHUTTING_DOWN",
+            "STALE_EPOCH",
+            "STORAGE_FAILED",
+            "SUSPECT",
+            "TOO_MANY_REQUESTS",
+            "UNAVAILABLE",
+        ],
+        Unavailable,
+    ),
+}
+
+
+def error_of(code: str, detail: str, status: int | None = None) -> DunlinError:
+    """Returns an exception of the class that belongs to a code."""
+    return _CLASSES.get(code, DunlinError)(code, detail, status)
+
+
+def error_in(problem: Mapping[str, Any]) -> DunlinError:
+    """Returns the exception for an error in the JSON of a node."""
+    return error_of(problem["code"], problem.get("detail", ""), problem.get("status"))
+
+
+def invalid(detail: str) -> DunlinError:
+    """Returns the exception for a wrong argument."""
+    return error_of("INVALID_ARGUMENT", detail)

@@ -1,0 +1,49 @@
+"""What reads, writes and watches return."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Literal
+
+
+@dataclass(slots=True)
+class Entry:
+    """A key with its value."""
+
+    key: str
+    """Bytes that are not UTF-8 stand as surrogates, as in file names. They can be passed back."""
+    value: bytes
+    version: str
+    """Versions of a key sort as text in the order of their writes."""
+    expires_at: datetime | None
+    attributes: dict[str, str]
+
+    @property
+    def text(self) -> str:
+        """The value as UTF-8."""
+        return self.value.decode()
+
+
+@dataclass(slots=True)
+class Written:
+    """A write of a batch that took effect."""
+
+    version: str
+    number: int | None = None
+    """The sum after an `incr`, or the length after an `append`, if the cluster still knows it."""
+
+
+@dataclass(slots=True)
+class Event:
+    """The new state of a key. A `reset` says to forget all keys: the live ones follow."""
+
+    kind: Literal["put", "delete", "reset"]
+    key: str
+    """Empty for a `reset`."""
+    value: bytes | None
+    """`None` unless this is a `put` of a watch with values."""
+    version: str
+    """Empty for a `reset`."""
+    expires_at: datetime | None
+    attributes: dict[str, str]

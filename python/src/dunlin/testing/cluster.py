@@ -1,0 +1,331 @@
+"""`Cluster` and `Node`: processes of the program `dunlin` on this machine."""
+
+from __future__ import annotations
+
+import json
+import os
+import random
+import re
+import shutil
+import signal
+import subprocess
+import tempfile
+import time
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any, Self
+
+import httpx
+
+from .. import _settings
+from ..aio import AsyncClient
+from ..blocking import Client
+from ..errors import DunlinError, error_of
+
+# Seconds for anything that should take a moment. A loaded machine is slow.
+_PATIENCE = 90
+# Below the ports of outgoing connections, so that those of a killed node stay free.
+_PORTS = range(20_000, 32_000)
+# Kills its process group when its input ends, which it does however the tests end.
+_GUARD = 'trap "" HUP; read _; kill -s KILL 0'
+
+
+def _find_program(program: str | os.PathLike[str] | None) -> Path:
+    name = os.fspath(program or os.environ.get("DUNLIN_PROGRAM") or "dunlin")
+    if (found := shutil.which(name)) is None:
+        way = "put `dunlin` on PATH, or name it in DUNLIN_PROGRAM"
+        raise error_of("LOCAL", f"there is no program {name!r}: {way}")
+    return Path(found).absolute()
+
+
+def _answer(line: str, otherwise: str) -> dict[str, Any]:
+    """Returns what a command has printed with `--json`, or raises its error."""
+    try:
+        fields: dict[str, Any] = json.loads(line)
+    except ValueError:
+        raise error_of("LOCAL", f"the program has failed: {line or otherwise}") from None
+    if fields.get("code", "OK") != "OK":
+        raise error_of(fields["code"], fields.get("message", line))
+    return fields
+
+
+class Node:
+    """One process. Its addresses and its data stay the same when it restarts."""
+
+    def __init__(self, cluster: Cluster, fields: dict[str, Any], scheme: str) -> None:
+        self._cluster, self._folder = cluster, Path(fields["folder"])
+        self._process: subprocess.Popen[bytes] | None = None
+        self._is_paused = False
+        self.id: int = fields["node"]
+        self.address: str = fields["address"]
+        """Where the node speaks its own protocol, for `dunlin --at`."""
+        self.url = f"{scheme}://{fields['http']}"
+        self.log = self._folder / "log"
+        self.config = self._folder / "config.toml"
+        """The node reads this file when it restarts."""
+
+    def __repr__(self) -> str:
+        return f"<Node {self.id} at {self.url}>"
+
+    @property
+    def is_running(self) -> bool:
+        """Whether the process exists. A paused one does."""
+        return self._process is not None and self._process.poll() is None
+
+    def kill(self) -> None:
+        """Ends the node as a crash would, and returns when it is dead."""
+        self._end(signal.SIGKILL)
+
+    def stop(self) -> None:
+        """Lets the node end in order, and returns when it has."""
+        self.resume()
+        self._end(signal.SIGTERM)
+
+    def restart(self, wait: bool = True) -> None:
+        """Kills the node if it runs, and starts it. It gets ready only beside a majority."""
+        self.kill()
+        with self.log.open("ab") as log:
+            self._process = self._cluster._start(["serve", "--config", str(self.config)], log, log)
+        if wait:
+            self._cluster._await(lambda: self._is_ready(), f"node {self.id} is not ready")
+
+    def pause(self) -> None:
+        """Freezes the node. Its connections stay open, and get no answer."""
+        if self._process is None or not self.is_running:
+            raise RuntimeError(f"node {self.id} does not run")
+        if not self._is_paused:
+            self._cluster._is_whole, self._is_paused = False, True
+            self._process.send_signal(signal.SIGSTOP)
+            os.waitid(os.P_PID, self._process.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
+
+    def resume(self) -> None:
+        """Lets a paused node go on."""
+        if self._process is not None and self._is_paused:
+            self._is_paused = False
+            self._process.send_signal(signal.SIGCONT)
+
+    def _end(self, number: signal.Signals) -> None:
+        self._cluster._is_whole = self._is_paused = False
+        if self._process is not None:
+            self._process.send_signal(number)
+            self._process.wait(_PATIENCE)
+
+    def _is_ready(self) -> bool:
+        if not self.is_running:
+            tail = self.log.read_text(errors="replace")[-1500:]
+            raise error_of("LOCAL", f"node {self.id} has ended. Its log ends with:\n{tail}")
+        return self._cluster._ask(f"{self.url}/readyz") is not None
+
+    def _serves_all(self) -> bool:
+        """Whether a read through this node reaches every replica."""
+        url = f"{self.url}/v1/kv/default?consistency=all&limit=1&prefix=%00&timeout=1s"
+        return self._is_ready() and self._cluster._ask(url) is not None
+
+
+class Cluster:
+    """Starts a cluster in a temporary folder, and waits until it serves. Use it with `with`.
+
+    No process outlives the tests, even if they are killed. Other commands of the user do not take
+    this cluster for their default.
+
+    Args:
+        nodes: Number of nodes.
+        auth: Whether HTTP asks for a token or a certificate.
+        tls: Whether HTTP has TLS.
+        regions: Regions to assign to the nodes in turn.
+        zones: Zones to assign to the nodes in turn.
+        program: The program. Default: DUNLIN_PROGRAM, or `dunlin` on PATH.
+    """
+
+    def __init__(
+        self,
+        nodes: int = 3,
+        *,
+        auth: bool = False,
+        tls: bool = False,
+        regions: Sequence[str] = (),
+        zones: Sequence[str] = (),
+        program: str | os.PathLike[str] | None = None,
+    ) -> None:
+        self.program = _find_program(program)
+        self.nodes: list[Node] = []
+        self._token: str | None = None
+        self._is_whole = False
+        with ExitStack() as undo:
+            folder = undo.enter_context(tempfile.TemporaryDirectory(prefix="dunlin-test-"))
+            self.folder = Path(folder).resolve()
+            self.context, self.ca = self.folder / "context.toml", self.folder / "ca.pem"
+            inherited = os.environ.items()
+            self.environment = {
+                name: text
+                for name, text in inherited
+                if not name.startswith("DUNLIN_") or name == "DUNLIN_LOG"
+            } | {"DUNLIN_CONTEXT": str(self.context)}
+            """The variables under which programs find this cluster."""
+            guard = ["/bin/sh", "-c", _GUARD]
+            self._guard = subprocess.Popen(guard, stdin=subprocess.PIPE, process_group=0)
+            undo.callback(self._end)
+            options = ["--nodes", str(nodes)]
+            options += ["--regions", ",".join(regions)] if regions else []
+            options += ["--zones", ",".join(zones)] if zones else []
+            self._found(options, auth, tls)
+            settings = _settings.find(self.urls, self.context, None, None, None)
+            self._http = undo.enter_context(httpx.Client(verify=settings.tls, trust_env=False))
+            for node in self.nodes:
+                node.restart(wait=False)
+            if auth:
+                self._await(lambda: all(n._is_ready() for n in self.nodes), "a node is not ready")
+                self._token = self.create_token("dunlin-testing", admin="*")
+                self._http.headers["authorization"] = f"Bearer {self._token}"
+                self.environment["DUNLIN_TOKEN"] = self._token
+            self.heal()
+            self._undo = undo.pop_all()
+
+    @property
+    def urls(self) -> list[str]:
+        """The HTTP addresses of all nodes."""
+        return [node.url for node in self.nodes]
+
+    def client(self, keyspace: str = "default", **options: Any) -> Client:
+        """Returns a client of all nodes that may do everything. `options` are those of `Client`."""
+        return Client(**self._options(keyspace) | options)
+
+    def async_client(self, keyspace: str = "default", **options: Any) -> AsyncClient:
+        """Returns the same for asyncio."""
+        return AsyncClient(**self._options(keyspace) | options)
+
+    def node_of(self, client: Client | AsyncClient) -> Node:
+        """Returns the node that gets the next request of a client."""
+        return self.nodes[self.urls.index(client.url)]
+
+    def run(self, *words: str) -> dict[str, Any]:
+        """Runs a command of `dunlin` with `--json`, and returns its object or raises its error."""
+        ran = subprocess.run(
+            [self.program, "--json", *words],
+            env=self.environment,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            timeout=_PATIENCE,
+        )
+        return _answer(ran.stdout, ran.stderr)
+
+    def create_keyspace(self, name: str, *options: str) -> None:
+        """Creates a keyspace. `options` are those of `dunlin keyspace create`."""
+        self.run("keyspace", "create", name, *options, "--timeout", "60s")
+
+    def drop_keyspace(self, name: str) -> None:
+        """Drops a keyspace, if it exists."""
+        try:
+            self.run("keyspace", "drop", name, "--yes", "--timeout", "60s")
+        except DunlinError as error:
+            if error.code != "UNKNOWN_KEYSPACE":
+                raise
+
+    def create_token(
+        self,
+        name: str,
+        *,
+        read: str | Sequence[str] = (),
+        write: str | Sequence[str] = (),
+        admin: str | Sequence[str] = (),
+    ) -> str:
+        """Returns a new token with rights to these keyspaces. `*` stands for all."""
+        words = ["token", "create", name, "--timeout", "60s"]
+        for option, names in (("--read", read), ("--write", write), ("--admin", admin)):
+            for keyspace in [names] if isinstance(names, str) else names:
+                words += [option, keyspace]
+        return str(self.run(*words)["token"])
+
+    def heal(self) -> None:
+        """Resumes and restarts all nodes that need it, and waits until each reaches all others."""
+        for node in self.nodes:
+            node.resume()
+            if not node.is_running:
+                node.restart(wait=False)
+        if not self._is_whole:
+            self._await(
+                lambda: all(n._serves_all() for n in self.nodes), "the cluster is not whole"
+            )
+            self._is_whole = True
+
+    def close(self) -> None:
+        """Kills the nodes, and deletes their data."""
+        self._undo.close()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def _options(self, keyspace: str) -> dict[str, Any]:
+        return {"urls": self.urls, "keyspace": keyspace, "token": self._token, "ca": self.ca}
+
+    def _start(self, words: list[str], out: Any, err: Any) -> subprocess.Popen[bytes]:
+        # `dunlin dev` makes itself the default of the user whose folders these name.
+        homes = {"HOME": str(self.folder), "XDG_RUNTIME_DIR": str(self.folder)}
+        return subprocess.Popen(
+            [self.program, *words],
+            env=self.environment | homes,
+            stdin=subprocess.DEVNULL,
+            stdout=out,
+            stderr=err,
+            process_group=self._guard.pid,
+        )
+
+    def _found(self, options: list[str], auth: bool, tls: bool) -> None:
+        """Lets `dunlin dev` make the files. It then ends: only a parent can wait for a node."""
+        for tries_left in reversed(range(10)):
+            port = str(random.SystemRandom().choice(_PORTS))
+            words = ["dev", "--json", "--data", str(self.folder), "--port", port, *options]
+            with self._start(words, subprocess.PIPE, subprocess.PIPE) as dev:
+                assert dev.stdout is not None
+                try:
+                    line = dev.stdout.readline()
+                finally:
+                    dev.terminate()
+                told = dev.communicate(timeout=_PATIENCE)[1]
+            try:
+                ready = _answer(line.decode(), told.decode(errors="replace"))
+                break
+            except DunlinError as error:
+                if error.code != "ADDRESS_IN_USE" or not tries_left:
+                    raise
+        self.nodes = [Node(self, fields, "https" if tls else "http") for fields in ready["nodes"]]
+        for node in self.nodes:
+            _set(node.config, "tls", tls)
+            _set(node.config, "open_to_everybody", not auth)
+        if tls:
+            _set(self.context, "http", self.urls)
+
+    def _ask(self, url: str) -> httpx.Response | None:
+        try:
+            response = self._http.get(url, timeout=2)
+        except httpx.TransportError:
+            return None
+        return response if response.is_success else None
+
+    def _await(self, is_reached: Callable[[], bool], otherwise: str) -> None:
+        end, pause = time.monotonic() + _PATIENCE, 0.01
+        while not is_reached():
+            if time.monotonic() > end:
+                raise error_of("NOT_READY", f"{otherwise} after {_PATIENCE} s")
+            time.sleep(pause := min(pause * 1.5, 0.1))
+
+    def _end(self) -> None:
+        for node in self.nodes:
+            node.kill()
+        # A process that was forked meanwhile holds the guard's input open.
+        os.killpg(self._guard.pid, signal.SIGKILL)
+        self._guard.communicate()
+
+
+def _set(file: Path, name: str, value: object) -> None:
+    """Changes a setting in a file that `dunlin dev` has written."""
+    line = f"{name} = {json.dumps(value)}"
+    text, count = re.subn(rf"(?m)^{name} = .*$", lambda _: line, file.read_text())
+    if count != 1:
+        raise error_of("LOCAL", f"{file} does not have the one setting `{name}`")
+    file.write_text(text)

@@ -1,0 +1,196 @@
+"""Writes take effect once, and errors tell the truth, while answers get lost and nodes fail."""
+
+import io
+import pickle
+import random
+import threading
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+import httpx
+import pytest
+
+import dunlin
+from dunlin import Client, op
+from dunlin.testing import Cluster
+
+LARGE = random.Random(2).randbytes(1 << 20)
+
+
+def test_a_write_whose_answer_is_lost_takes_effect_once(flaky: Client, network: Any) -> None:
+    def losing(times: int = 1) -> Client:
+        network.faults = [network.lose_answer] * times
+        return flaky
+
+    assert losing(2).incr("n", 5) == 5
+    assert len({request.url.port for request in network.requests}) == 3
+    assert losing().put("new", "1", if_absent=True) == flaky.get_entry("new").version
+    assert losing().put("large", LARGE, if_absent=True) == flaky.get_entry("large").version
+    # The repetition hears only "not applied", so the write begins anew to learn why.
+    with pytest.raises(dunlin.ConditionFailed):
+        losing().put("new", "2", if_absent=True)
+    items = [op.incr("n"), op.incr("m"), op.incr("n"), op.put("new", "3", if_absent=True)]
+    assert losing().batch(items, return_errors=True)[3].code == "PRECONDITION_FAILED"
+    assert losing().get_many(["n", "m", "new"]) == [b"7", b"1", b"1"]
+    key = dunlin.new_idempotency_key()
+    assert [flaky.incr("m", idempotency_key=key) for _ in range(2)] == [2, 2]
+
+
+def test_a_late_copy_of_a_put_does_not_undo_a_later_put(flaky: Client, network: Any) -> None:
+    network.faults = [network.lose_request]
+    flaky.put("a", "old")
+    flaky.put("a", "new")
+    network.real.handle_request(network.requests[0]).read()
+    assert flaky.get("a") == b"new"
+
+
+def test_an_unknown_outcome_is_told_and_can_be_settled(flaky: Client, network: Any) -> None:
+    def unauthorized(_: httpx.Request) -> httpx.Response:
+        return httpx.Response(401)
+
+    def bad_gateway(request: httpx.Request) -> httpx.Response:
+        network.real.handle_request(request).read()
+        return httpx.Response(502, text="<html>")
+
+    for key, fault, value in [
+        ("a", network.lose_answer, b"1"),
+        ("b", network.lose_request, None),
+        ("c", bad_gateway, b"1"),
+    ]:
+        # A refusal of the repetition says nothing about the first attempt.
+        network.faults = [fault, unauthorized]
+        with pytest.raises(dunlin.OutcomeUnknown) as raised:
+            flaky.incr(key)
+        late_copy = network.requests[-2]
+        version = flaky.settle(pickle.loads(pickle.dumps(raised.value)))
+        network.real.handle_request(late_copy).read()
+        assert (flaky.get(key), version is None) == (value, value is None)
+
+    network.faults = [network.refuse] * 1000
+    with pytest.raises(dunlin.Unavailable, match="CONNECT"):
+        flaky.with_options(timeout=0.1).incr("a")
+    with pytest.raises(dunlin.BatchError, match="2 of 2") as failed:
+        flaky.with_options(timeout=0.1).batch([op.incr("a"), op.incr("a")])
+    assert [error.code for error in failed.value.errors.values()] == ["CONNECT", "UNAVAILABLE"]
+
+
+def test_a_plain_write_is_repeated_only_if_it_was_not_sent(flaky: Client, network: Any) -> None:
+    for plain in (flaky.with_options(plain_writes=True), flaky.with_options(level="one")):
+        network.requests, network.faults = [], [network.refuse, network.lose_request]
+        with pytest.raises(dunlin.OutcomeUnknown):
+            plain.put("a", "1")
+        assert ["idempotency-key" in it.headers for it in network.requests] == [False, False]
+
+
+@pytest.mark.parametrize("error", [-3600, 3600])
+def test_a_wrong_clock_does_no_harm(
+    db: Client, monkeypatch: pytest.MonkeyPatch, error: int
+) -> None:
+    monkeypatch.setattr("dunlin._drivers.BlockingIo.wall", lambda _: time.time() + error)
+    assert [db.incr("n"), db.incr("n")] == [1, 2]
+
+
+def test_a_transfer_goes_on_after_a_break(flaky: Client, network: Any) -> None:
+    class Cut(httpx.SyncByteStream):
+        def __init__(self, response: httpx.Response) -> None:
+            self.start = response.read()[:300_000]
+
+        def __iter__(self) -> Iterator[bytes]:
+            yield self.start
+            raise httpx.ReadError("cut")
+
+    def cut_download(request: httpx.Request) -> httpx.Response:
+        response = network.real.handle_request(request)
+        return httpx.Response(response.status_code, headers=response.headers, stream=Cut(response))
+
+    def cut_upload(request: httpx.Request) -> httpx.Response:
+        next(iter(request.stream))
+        raise httpx.WriteError("cut")
+
+    network.faults = [cut_upload]
+    with pytest.raises(dunlin.Unavailable):
+        flaky.put_file("a", iter([b"first", b"second"]))
+    assert flaky.get("a") is None
+    network.faults = [cut_upload]
+    flaky.with_options(plain_writes=True).put_file("a", io.BytesIO(LARGE))
+    network.faults = [cut_download, cut_download]
+    with flaky.open("a") as file:
+        assert file.read() == LARGE
+    assert network.requests[-1].headers["range"] == "bytes=600000-"
+
+
+def test_counts_are_exact_through_kills_and_a_pause(cluster: Cluster, db: Client) -> None:
+    rounds = threading.Semaphore(0)
+    is_over = threading.Event()
+    patient = db.with_options(timeout=15)
+
+    def count(name: str) -> int:
+        done = 0
+        while not is_over.is_set():
+            try:
+                if name == "incr":
+                    patient.incr(name)
+                elif name == "update":
+                    patient.update(name, lambda old: str(int(old or 0) + 1))
+                else:
+                    patient.batch(op.incr(f"batch{n}") for n in range(8))
+                done += 1
+            finally:
+                rounds.release()
+        return done
+
+    def let_them_count() -> None:
+        while rounds.acquire(blocking=False):
+            pass
+        assert all(rounds.acquire(timeout=30) for _ in range(15))
+
+    names = ["incr", "incr", "update", "update", "batch"]
+    with ThreadPoolExecutor(len(names)) as pool, db.watch("end") as watch:
+        counts = pool.map(count, names)
+        try:
+            for _ in cluster.nodes:
+                let_them_count()
+                node = cluster.node_of(db)
+                node.kill()
+                let_them_count()
+                node.restart()
+            node = cluster.node_of(db)
+            node.pause()
+            db.with_options(timeout=5).incr("paused")
+            # The node now finds the requests that were repeated elsewhere.
+            node.resume()
+            let_them_count()
+        finally:
+            is_over.set()
+        a, b, c, d, batches = counts
+        db.put("end", "seen")
+        assert watch.poll(30).value == b"seen"
+    keys = ["paused", "incr", "update", *(f"batch{n}" for n in range(8))]
+    stored = [int(value) for value in db.get_many(keys, level="serial")]
+    assert stored == [1, a + b, c + d, *[batches] * 8]
+
+
+def test_a_minority_serves_the_level_one_and_loses_a_lock(cluster: Cluster, db: Client) -> None:
+    db.with_options(plain_writes=True).put("a", "1", level="all")
+    lock = db.lock("job", ttl=1.5)
+    assert lock.acquire()
+    cluster.nodes[0].kill()
+    cluster.nodes[1].stop()
+    db.put("b", "2", level="one")
+    assert db.get("a", level="one") == b"1"
+    with pytest.raises(dunlin.Unavailable):
+        db.with_options(timeout=0.5).get("a")
+    assert lock.wait_lost(30)
+    with pytest.raises(dunlin.LockLost, match="not renewed in time"):
+        lock.check()
+
+
+def test_a_used_up_quota_is_no_unknown_outcome(cluster: Cluster, db: Client) -> None:
+    cluster.run("keyspace", "alter", db.keyspace, "--max-keys", "1")
+    with pytest.raises(dunlin.DunlinError) as raised:
+        for n in range(600):
+            db.put(f"k{n}", "1")
+            time.sleep(0.05)
+    assert raised.value.code == "KEYSPACE_FULL"

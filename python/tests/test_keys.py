@@ -1,0 +1,202 @@
+"""Keys, conditions, batches, scans, files and sessions on a healthy cluster."""
+
+import gzip
+import io
+import os
+import random
+import zipfile
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+
+import pytest
+
+import dunlin
+from dunlin import Client, op
+from dunlin.testing import Cluster
+
+LARGE = random.Random(1).randbytes((1 << 20) + 5)
+ODD_KEYS = [".", "..", "a/../b", "a//b", "50% ?#+&=", "ключ", b"\x00\xff", "k" * 4096]
+
+
+def test_any_bytes_come_back_by_every_way(db: Client) -> None:
+    values = {key: b"\xff\x00" + os.fsencode(key) for key in ODD_KEYS}
+    for key, value in values.items():
+        db.put(key, value)
+    assert [db.get(key) for key in values] == db.get_many(values) == list(values.values())
+    scanned = {entry.key: entry.value for entry in db.scan()}
+    assert scanned == {os.fsdecode(key): value for key, value in values.items()}
+    assert list(db.keys("50% ?#+")) == ["50% ?#+&="]
+    db.delete("..")
+    assert db.get("..") is None
+    assert db.delete_many(scanned) == len(values)
+    assert list(db.keys()) == []
+    db.put("empty", "")
+    assert db.get("empty") == b""
+    assert db.get_many(["empty", "none"]) == [b"", None]
+
+
+def test_a_value_keeps_its_attributes_and_expiry(db: Client) -> None:
+    packed = gzip.compress(b"text")
+    attributes = {"content-encoding": "gzip", "owner": "Zoë"}
+    version = db.put("a", packed, ttl=timedelta(hours=1), attributes=attributes, level="all")
+    entry = db.get_entry("a", level="one")
+    assert entry is not None
+    assert (entry.value, entry.version, entry.attributes) == (packed, version, attributes)
+    assert abs(entry.expires_at - datetime.now(UTC) - timedelta(hours=1)) < timedelta(minutes=5)
+    assert db.batch([op.get("a")] * 2) == [entry, entry]
+    assert db.expire("a", "never") > version
+    assert db.get_entry("a").expires_at is None
+    assert db.expire("missing", 5) is None
+
+
+def test_conditions_and_limits_are_decided_by_the_cluster(db: Client) -> None:
+    # Serial writes would refuse this default level.
+    db = db.with_options(level="quorum")
+    first = db.put("a", "5", if_absent=True)
+    second = db.put("a", "7", if_version=first)
+    assert db.incr("a", 3, max=10) == 10
+    db.append("log", "ab", max_len=3)
+    for refused in [
+        lambda: db.put("a", "1", if_absent=True),
+        lambda: db.put("a", "1", if_version=second),
+        lambda: db.put("a", "1", if_value="7"),
+        lambda: db.put("a", "9", if_greater=True),
+        lambda: db.put("b", "1", if_present=True),
+        lambda: db.delete("a", if_version=first),
+        lambda: db.incr("a", max=10),
+        lambda: db.incr("a", -11, min=0),
+        lambda: db.append("log", "cd", max_len=3),
+    ]:
+        with pytest.raises(dunlin.ConditionFailed, match="PRECONDITION_FAILED"):
+            refused()
+    assert db.get_many(["a", "b", "log"]) == [b"10", None, b"ab"]
+    db.put("a", "11", if_present=True)
+    db.delete("a", if_value="11")
+    assert db.get("a") is None
+
+
+def test_an_update_begins_again_if_somebody_was_faster(db: Client) -> None:
+    seen = []
+
+    def change(old: bytes | None) -> bytes:
+        seen.append(old)
+        if old is None:
+            db.put("a", "other", attributes={"owner": "ada"})
+        return (old or b"") + b"!"
+
+    assert db.update("a", change) == b"other!"
+    assert seen == [None, b"other"]
+    assert db.get_entry("a").attributes == {"owner": "ada"}
+    assert db.update("a", lambda _: None) is None
+    assert db.get("a") is None
+
+
+def test_mistakes_are_named(db: Client) -> None:
+    db.put("text", "abc")
+    for mistake, code in [
+        (lambda: db.get(""), "INVALID_KEY"),
+        (lambda: db.get("é" * 2049), "INVALID_KEY"),
+        (lambda: db.get("a", level="most"), "INVALID_ARGUMENT"),
+        (lambda: db.get("a", level=4), "INVALID_LEVEL"),
+        (lambda: db.put("a", "1", level=4), "INVALID_LEVEL"),
+        (lambda: db.put("a", "1", ttl=0), "INVALID_ARGUMENT"),
+        (lambda: db.put("a", "1", ttl=float("nan")), "INVALID_ARGUMENT"),
+        (lambda: db.put("a", "1", ttl="10"), "INVALID_ARGUMENT"),
+        (lambda: db.put("a", "1", attributes={"x": "1\r\nif-match: *"}), "INVALID_ARGUMENT"),
+        (lambda: db.put("a", "1", attributes={"x": "1"}, if_value="0"), "INVALID_ARGUMENT"),
+        (lambda: db.put("a", "1", idempotency_key="order 7"), "INVALID_ARGUMENT"),
+        (lambda: db.incr("text"), "NOT_A_NUMBER"),
+        (lambda: db.with_options(keyspace="none").get("a"), "UNKNOWN_KEYSPACE"),
+        (lambda: db.with_options(keyspace="none").put("a", "1"), "UNKNOWN_KEYSPACE"),
+        (lambda: db.open("a"), "NOT_FOUND"),
+        (lambda: db.watch(), "INVALID_ARGUMENT"),
+        (lambda: db.watch("a", resume="x"), "INVALID_ARGUMENT"),
+        (lambda: db.lock("a", ttl=0.01), "INVALID_ARGUMENT"),
+    ]:
+        with pytest.raises(dunlin.DunlinError) as raised:
+            mistake()
+        assert raised.value.code == code, raised.value
+    for mistake, words in [
+        (lambda: db.put("a", {"b": 1}), "json.dumps"),
+        (lambda: db.put("a", "1", if_version=None), "if_absent"),
+        (lambda: db.put("a", "1", if_absnet=True), "if_absnet"),
+        (lambda: db.delete_many("abc"), "in a list"),
+        (lambda: db.put_file("a", io.StringIO("1")), '"rb"'),
+        (lambda: db.scan(limt=1), "limt"),
+    ]:
+        with pytest.raises(TypeError, match=words):
+            mistake()
+    assert list(db.keys()) == ["text"]
+
+
+def test_batches_and_scans_have_any_size(db: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("dunlin._core.batch._GROUP_ITEMS", 1000)
+    values = {f"k{n:04}": str(n).encode() for n in range(1100)}
+    db = db.with_options(plain_writes=True)
+    assert db.put_many(iter(values.items())) == 1100
+    assert {entry.key: entry.value for entry in db.scan("k")} == values
+    assert len(list(db.keys(limit=1001))) == 1001
+    assert sorted(db.keys(start="k0007", end="k0009")) == ["k0007", "k0008"]
+    monkeypatch.undo()
+    # More than four full requests.
+    assert db.get_many(list(values) * 4) == list(values.values()) * 4
+    # More bytes than one request takes.
+    assert db.put_many((f"wide{n}", LARGE[:250_000]) for n in range(26)) == 26
+    assert db.get("wide25") == LARGE[:250_000]
+
+
+def test_items_of_a_batch_keep_the_order_of_their_key_and_fail_alone(db: Client) -> None:
+    items = [op.put("a", "1"), op.incr("a"), op.get("a"), op.put("a", "9", if_absent=True)]
+    items += [op.put("large", LARGE), op.get("large"), op.get("none"), op.incr("b", 4)]
+    items += [op.put("c", "1", attributes={"x": "y"}), op.get("c")]
+    with pytest.raises(dunlin.BatchError, match="1 of 10 items") as raised:
+        db.batch(items, level="all")
+    results = raised.value.results
+    assert (raised.value.code, list(raised.value.errors)) == ("PRECONDITION_FAILED", [3])
+    assert (results[1].number, results[2].value, results[7].number) == (2, b"2", 4)
+    assert (results[5].value, results[6], results[9].attributes) == (LARGE, None, {"x": "y"})
+    assert [entry.value for entry in db.scan("large")] == [LARGE]
+    [error] = db.batch([op.delete("a", if_value="0")], return_errors=True)
+    assert isinstance(error, dunlin.ConditionFailed)
+
+
+def test_files_stream_in_and_out(db: Client, tmp_path: Path) -> None:
+    with zipfile.ZipFile(tmp_path / "in.zip", "w") as archive:
+        archive.writestr("large", LARGE)
+        archive.writestr("small", "text")
+    version = db.put_file("zip", tmp_path / "in.zip", if_absent=True)
+    with pytest.raises(dunlin.ConditionFailed):
+        db.put_file("zip", iter([LARGE]), if_absent=True)
+    assert db.get_file("zip", tmp_path / "out.zip") == version
+    assert (tmp_path / "out.zip").read_bytes() == (tmp_path / "in.zip").read_bytes()
+    with db.open("zip") as file:
+        assert (file.version, file.size) == (version, (tmp_path / "in.zip").stat().st_size)
+        assert zipfile.ZipFile(file).read("small") == b"text"
+        db.put_file("zip", (part for part in [b"one\n", b"", b"two\n"]))
+        file.seek(0)
+        with pytest.raises(dunlin.DunlinError, match="REPLACED"):
+            file.read(1)
+    with db.open("zip") as file:
+        assert list(file) == [b"one\n", b"two\n"]
+    db.put_file("empty", io.BytesIO())
+    db.get_file("empty", tmp_path / "out.zip")
+    assert (tmp_path / "out.zip").read_bytes() == b""
+    assert sorted(os.listdir(tmp_path)) == ["in.zip", "out.zip"]
+
+
+def test_a_session_goes_on_in_another_client(
+    cluster: Cluster, flaky: Client, network: object
+) -> None:
+    session = flaky.session()
+    tokens = [session.session_token]
+    session.put("a", "1")
+    tokens.append(session.session_token)
+    session.put_many({"b": "2", "c": "3"})
+    tokens.append(session.session_token)
+    assert len(set(tokens)) == 3
+    assert network.requests[-1].headers["x-dunlin-session"] == tokens[1]
+    assert network.requests[-1].url.params["consistency"] == "session"
+    with cluster.client(flaky.keyspace) as other:
+        assert other.session(tokens[2]).get_many(["a", "c"]) == [b"1", b"3"]
+        with pytest.raises(dunlin.InvalidRequest):
+            other.session("damaged").get("a")
