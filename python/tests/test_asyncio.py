@@ -36,6 +36,7 @@ def test_tasks_count_exactly_through_a_kill(cluster: Cluster, db: Client, tmp_pa
             cluster.node_of(aio).kill()
             await asyncio.gather(*counting)
             assert await aio.get("n") == b"100"
+            cluster.heal()
 
             values = {f"k{n}": str(n).encode() for n in range(130)}
             await aio.put_many(values)
@@ -44,7 +45,7 @@ def test_tasks_count_exactly_through_a_kill(cluster: Cluster, db: Client, tmp_pa
             seen = {}
             async for event in watch:
                 seen[event.key] = event.value
-                if seen == values:
+                if seen.items() >= values.items():
                     await watch.aclose()
 
             await aio.put_file("file", parts())

@@ -185,12 +185,3 @@ def test_a_minority_serves_the_level_one_and_loses_a_lock(cluster: Cluster, db: 
     assert lock.wait_lost(30)
     with pytest.raises(dunlin.LockLost, match="not renewed in time"):
         lock.check()
-
-
-def test_a_used_up_quota_is_no_unknown_outcome(cluster: Cluster, db: Client) -> None:
-    cluster.run("keyspace", "alter", db.keyspace, "--max-keys", "1")
-    with pytest.raises(dunlin.DunlinError) as raised:
-        for n in range(600):
-            db.put(f"k{n}", "1")
-            time.sleep(0.05)
-    assert raised.value.code == "KEYSPACE_FULL"

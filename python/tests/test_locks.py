@@ -8,6 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
+import httpx
 import pytest
 
 import dunlin
@@ -37,6 +38,18 @@ def test_a_watch_brings_states_and_resumes(db: Client) -> None:
         events = pool.submit(list, watch)
         watch.close()
         assert events.result(10) == []
+
+
+def test_a_watch_whose_token_nobody_knows_is_reset(flaky: Client, network: Any) -> None:
+    def without_resuming(request: httpx.Request) -> httpx.Response:
+        if "resume" in request.url.params:
+            return httpx.Response(504, json={"status": 504, "code": "READ_TIMEOUT"})
+        return network.real.handle_request(request)
+
+    flaky.put("a", "1")
+    network.faults = [without_resuming] * 1000
+    with flaky.with_options(timeout=1).watch("a", resume="gone") as watch:
+        assert [next(watch).kind, next(watch).value] == ["reset", b"1"]
 
 
 def test_a_watch_fails_when_its_keyspace_is_dropped(cluster: Cluster, db: Client) -> None:
