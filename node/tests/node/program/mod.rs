@@ -23,6 +23,7 @@ mod machines;
 mod maintenance;
 mod members;
 mod metrics;
+mod python;
 mod reference;
 mod regions;
 mod releases;
