@@ -71,6 +71,8 @@ fn the_tests_in_python_pass() {
     pytest
         .args(["-m", "pytest", "-q", "--color=no", "-p", "no:cacheprovider"])
         .current_dir(package)
+        // Otherwise each process would compile its libraries anew.
+        .env_remove("PYTHONDONTWRITEBYTECODE")
         .env("DUNLIN_PROGRAM", PROGRAM);
     let report = run(&mut pytest).unwrap_or_else(|report| panic!("{report}"));
     for line in report.lines() {
