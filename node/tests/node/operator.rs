@@ -164,6 +164,7 @@ fn the_three_hosts_of_the_documentation() {
         .port();
     let here = |text: String| {
         text.replace("10.0.0.", "127.0.0.")
+            .replace("/var/lib/dunlin/", "")
             .replace(":7400", &format!(":{port}"))
             // The hosts of this test share their ports.
             .replace("0.0.0.0:7480", "127.0.0.1:0")

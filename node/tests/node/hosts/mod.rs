@@ -115,9 +115,11 @@ fn found(network: &mut Network) {
 
 /// The same, with more settings under `[cluster]`.
 fn found_with(network: &mut Network, settings: &str) {
-    let [files, serve, ..] = &blocks("docs/deployment.md", "Three hosts")[..] else {
-        panic!("the guide has two blocks");
+    let [files, _, serve] = &blocks("docs/deployment.md", "Three hosts")[..] else {
+        panic!("the guide has three blocks");
     };
+    // These hosts lack the package. `.ci/deb` takes the way with it.
+    let files = files.replace("/var/lib/dunlin/", "");
     network.sh(
         0,
         &files.replace("[cluster]\n", &format!("[cluster]\n{settings}")),
