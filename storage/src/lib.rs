@@ -63,6 +63,7 @@ pub use engine::read::found::Found;
 pub use engine::read::listed::Listed;
 pub use engine::read::pinned::Pinned;
 pub use engine::read::range::ScanRange;
+pub use engine::read::sorted::SortedRange;
 pub use engine::read::visited::Visited;
 pub use engine::write::prepared::Prepared;
 pub use engine::write::staged::Staged;

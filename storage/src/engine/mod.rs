@@ -35,6 +35,7 @@ use crate::engine::write::pace::Pace;
 use crate::engine::write::staged::Stage;
 use crate::engine::write::writer::Writer;
 use crate::error::{OpenError, WriteError};
+use crate::index::gaps::KnownGaps;
 use crate::index::memtable::Memtable;
 use crate::index::pin::Pin;
 use crate::index::view::View;
@@ -120,6 +121,8 @@ pub struct Engine {
     backlog: Backlog,
     suspicion: Suspicion,
     counters: Counters,
+    /// What sorted scans know of the tables. Never held across I/O or another lock.
+    gaps: Mutex<KnownGaps>,
 }
 
 impl Engine {
@@ -166,6 +169,7 @@ impl Engine {
             backlog: Backlog::new(manifest.position, manifest.discards.counted, forgotten),
             suspicion: Suspicion::new(manifest.suspects.clone()),
             counters: Counters::new(options.shards),
+            gaps: Mutex::default(),
             manifest: Mutex::new(manifest),
             log: LogTail::new(tail, end),
         };

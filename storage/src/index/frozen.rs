@@ -66,6 +66,10 @@ impl Frozen {
         self.bytes
     }
 
+    pub(crate) fn shard(&self, number: usize) -> Option<&Shard> {
+        self.shards.get(number)
+    }
+
     /// Returns a key's body and position.
     #[inline]
     pub(crate) fn get(&self, hash: u64, key: &[u8]) -> Option<(&[u8], Position)> {

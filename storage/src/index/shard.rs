@@ -154,6 +154,10 @@ impl Shard {
         Position(self.slots[slot as usize].position)
     }
 
+    pub(crate) fn slot_count(&self) -> u32 {
+        self.slots.len() as u32
+    }
+
     /// The slots of a group.
     pub(crate) fn group(&self, group: usize) -> Range<u32> {
         let start = group * EXPIRY_GROUP;

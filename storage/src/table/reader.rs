@@ -218,6 +218,16 @@ impl Table {
         self.index.blocks()
     }
 
+    /// Returns the number of the only block that may have a key.
+    pub(crate) fn block_of(&self, key: &[u8]) -> usize {
+        self.index.find(key)
+    }
+
+    /// Returns a key at or below the first one of a block, and above all keys before.
+    pub(crate) fn separator(&self, block: usize) -> &[u8] {
+        self.index.separator(block)
+    }
+
     /// Whether all keys of the table are below `key`, whose [head](key_head) is `head`.
     #[inline]
     pub(crate) fn ends_before(&self, key: &[u8], head: u128) -> bool {

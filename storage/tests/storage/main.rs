@@ -20,6 +20,7 @@ mod pace;
 mod pinned;
 mod purge;
 mod scans;
+mod sorted;
 mod staging;
 mod support;
 mod tables;

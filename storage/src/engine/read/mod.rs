@@ -15,5 +15,6 @@ pub(crate) mod pin;
 pub(crate) mod pinned;
 pub(crate) mod range;
 pub(crate) mod scan;
+pub(crate) mod sorted;
 pub(crate) mod unsettled;
 pub(crate) mod visited;

@@ -1,0 +1,324 @@
+//! Scanning many partitions in the order of their keys.
+//!
+//! The index is ordered by partition first, so the first keys may be anywhere. A cursor for each
+//! partition and table would take a block of memory each. This scan visits them one after another
+//! instead, the newest data first, and keeps only the [first keys](FirstKeys) so far.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use dunlin_protocol::{Key, KeyspaceId, PartitionId};
+
+use crate::disk::Wait;
+use crate::engine::Engine;
+use crate::engine::read::visited::Visited;
+use crate::entry::Entry;
+use crate::error::{Malformed, ReadError};
+use crate::index::first_keys::FirstKeys;
+use crate::index::gaps::Gaps;
+use crate::index::indexed::Indexed;
+use crate::index::shard::Shard;
+use crate::index::view::View;
+use crate::key::{KeyRef, PREFIX_LEN, Prefix, prefix, split_key};
+use crate::table::{Block, BlockCursor, Table};
+
+/// Maximum number of memtable entries that are looked at under one lock.
+const SLOTS_AT_ONCE: u32 = 1024;
+/// Maximum memory of the entries of one call.
+const KEPT_BYTES: usize = 2 << 20;
+/// The [gaps](Gaps) of fewer partitions are not worth their room.
+const LEAST_FOR_GAPS: usize = 16;
+
+/// The keys that a [sorted scan](Engine::scan_sorted) visits.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct SortedRange<'a> {
+    /// The partitions in ascending order, each with the keyspace under which it is stored. No key
+    /// may be in two of them.
+    pub partitions: &'a [(PartitionId, KeyspaceId)],
+    /// What tells scans of different keyspaces apart. It affects only their speed.
+    pub keyspace: KeyspaceId,
+    /// Whether the highest key comes first.
+    pub is_reverse: bool,
+    /// Only keys that come after this one, in the order of the scan.
+    pub after: Option<&'a [u8]>,
+    /// Only keys that begin with this.
+    pub prefix: &'a [u8],
+    /// Only keys at or above this.
+    pub start: &'a [u8],
+    /// Only keys below this. No bound if it is empty.
+    pub end: &'a [u8],
+}
+
+impl SortedRange<'_> {
+    /// Returns the lowest key of the range, and the key before which it ends.
+    fn bounds(&self) -> (Vec<u8>, Vec<u8>) {
+        let mut low = self.start.max(self.prefix).to_vec();
+        // This is above every key with the prefix, and below all other keys above it.
+        let mut high = [self.prefix, &[u8::MAX; Key::MAX_LEN + 1]].concat();
+        if !self.end.is_empty() {
+            high = high.min(self.end.to_vec());
+        }
+        match self.after {
+            Some(after) if self.is_reverse => high = high.min(after.to_vec()),
+            Some(after) => low = low.max([after, &[0]].concat()),
+            None => {}
+        }
+        (low, high)
+    }
+}
+
+impl Engine {
+    /// Visits the first keys of several partitions in the order of their bytes, until `visit`
+    /// returns `false`. It visits at most `limit` keys, and perhaps fewer although more follow.
+    ///
+    /// Returns the key to continue [after](SortedRange::after), or `None` if the range ended. The
+    /// first visit counts whatever it returns. Otherwise this is like [`scan`](Self::scan).
+    ///
+    /// It reads a block for each partition and run of tables, and takes a few MiB of memory. A call
+    /// that continues a recent one reads only blocks that have keys near its own.
+    pub fn scan_sorted(
+        &self,
+        range: SortedRange<'_>,
+        limit: usize,
+        visit: &mut dyn FnMut(&Visited<'_>) -> bool,
+    ) -> Result<Option<Vec<u8>>, ReadError> {
+        debug_assert!(range.partitions.is_sorted_by(|a, b| a.0 < b.0));
+        let (low, high) = range.bounds();
+        let Some((last, _)) = range.partitions.last().filter(|_| low < high) else {
+            return Ok(None);
+        };
+        let mut stored = vec![None; usize::from(last.0) + 1];
+        for (partition, keyspace) in range.partitions {
+            stored[usize::from(partition.0)] = Some(*keyspace);
+        }
+        let mut first = FirstKeys::new((low, high), range.is_reverse, limit, KEPT_BYTES);
+        let view = self.offer_memtables(&range, &stored, &mut first);
+        self.offer_tables(&range, &view, &mut first)
+            .inspect_err(|error| self.note_read_error(error))?;
+
+        let (entries, is_whole) = first.finish();
+        let (shown_from, mut passed) = (self.durable_upto(), None);
+        for (bytes, kept) in &entries {
+            let key = KeyRef {
+                partition: kept.partition,
+                keyspace: stored[usize::from(kept.partition.0)].expect("it was asked for"),
+                key: bytes,
+            };
+            let indexed = Indexed::decode(&kept.body).map_err(|bad| self.malformed(key, bad));
+            let indexed = indexed.inspect_err(|error| self.note_read_error(error))?;
+            let entry = Entry {
+                register: indexed.register,
+                position: kept.position,
+            };
+            // A forgotten key is visited until its removal is durable, as in any scan.
+            let is_shown = !entry.register.is_absent() || entry.position > shown_from;
+            if is_shown && !visit(&Visited::new(key, &entry, indexed.record)) {
+                return Ok(passed.or(Some(bytes)).cloned());
+            }
+            passed = Some(bytes);
+        }
+        Ok(passed.filter(|_| !is_whole).cloned())
+    }
+
+    /// Offers the entries of all memtables. Returns a view that has all others.
+    ///
+    /// It looks at every entry. That is faster than to sort them and search each partition.
+    fn offer_memtables(
+        &self,
+        range: &SortedRange<'_>,
+        stored: &[Option<KeyspaceId>],
+        first: &mut FirstKeys,
+    ) -> Arc<View> {
+        let mut is_wanted = vec![false; self.options.shards];
+        for (partition, _) in range.partitions {
+            is_wanted[usize::from(partition.0) % self.options.shards] = true;
+        }
+        let wanted = || (0..is_wanted.len()).filter(|number| is_wanted[*number]);
+        for number in wanted() {
+            let shard = self.memtable.lock_shard(number);
+            let (freezes, len) = (shard.freezes, shard.slot_count());
+            drop(shard);
+            for from in (0..len).step_by(SLOTS_AT_ONCE as usize) {
+                let shard = self.memtable.lock_shard(number);
+                if shard.freezes != freezes {
+                    break;
+                }
+                offer_slots(&shard, from..len.min(from + SLOTS_AT_ONCE), stored, first);
+            }
+        }
+        // What has left the memtable meanwhile is in this view.
+        let view = self.view();
+        for frozen in &view.frozen {
+            for shard in wanted().filter_map(|number| frozen.shard(number)) {
+                offer_slots(shard, 0..shard.slot_count(), stored, first);
+            }
+        }
+        view
+    }
+
+    fn offer_tables(
+        &self,
+        range: &SortedRange<'_>,
+        view: &View,
+        first: &mut FirstKeys,
+    ) -> Result<(), ReadError> {
+        let prefix_of = |&(partition, keyspace)| (prefix(keyspace, partition), partition);
+        let prefixes: Vec<(Prefix, PartitionId)> = range.partitions.iter().map(prefix_of).collect();
+        let known_gaps = || (self.gaps.lock()).expect("no thread panics while it holds the gaps");
+        let mut gaps = Gaps::new(range.keyspace, range.is_reverse, first.origin());
+        let known = known_gaps().before(&gaps);
+        let mut tables = Vec::new();
+        for (level, run) in view.levels.0.iter().enumerate() {
+            match level > 0 && range.is_reverse {
+                true => tables.extend(run.iter().rev()),
+                false => tables.extend(run.iter()),
+            }
+        }
+        let mut walk = Walk {
+            from: [&Prefix::default(), first.origin()].concat(),
+            nearest: Vec::new(),
+            block: None,
+        };
+        let (mut skipped, mut walked) = (0, 0);
+        for table in tables {
+            let (id, meta) = (table.id(), table.meta());
+            let (lowest, highest) = (meta.smallest.first_chunk(), meta.largest.first_chunk());
+            let from = prefixes.partition_point(|(it, _)| Some(it) < lowest);
+            let held = prefixes[from..].iter();
+            let mut of_table = known.as_ref().map_or(&[][..], |known| known.of(id));
+            walk.block = None;
+            for (prefix, partition) in held.take_while(|(it, _)| Some(it) <= highest) {
+                let noted = known.as_ref();
+                let noted = noted.and_then(|known| known.first_key(&mut of_table, prefix));
+                if let Some(key) = noted.filter(|key| key.is_empty() || first.is_beyond(key)) {
+                    gaps.note(id, *prefix, key);
+                    skipped += 1;
+                    continue;
+                }
+                walked += 1;
+                match walk.offer(table, (prefix, *partition), first) {
+                    Ok(()) => gaps.note(id, *prefix, &walk.nearest),
+                    // What a table had of a partition that was discarded since is void.
+                    Err(ReadError::Damaged(_))
+                        if view.discards.is_void_in_table(*partition, id.0) => {}
+                    Err(error) => return Err(error),
+                }
+            }
+        }
+        if prefixes.len() >= LEAST_FOR_GAPS {
+            // Gaps that were of little use are those of another scan.
+            known_gaps().keep(gaps, known.as_ref().filter(|_| skipped > walked));
+        }
+        Ok(())
+    }
+}
+
+/// Offers some entries of a memtable. `stored` has the keyspace of each partition that is wanted.
+fn offer_slots(
+    shard: &Shard,
+    slots: Range<u32>,
+    stored: &[Option<KeyspaceId>],
+    first: &mut FirstKeys,
+) {
+    for slot in slots {
+        if let Some(at) = split_key(shard.key(slot))
+            && stored.get(usize::from(at.partition.0)) == Some(&Some(at.keyspace))
+            && first.wants(at.key)
+        {
+            first.offer(at.partition, at.key, shard.body(slot), shard.position(slot));
+        }
+    }
+}
+
+/// Reads the keys that a table has of one partition after another.
+struct Walk {
+    /// The encoded origin of the scan, in the present partition.
+    from: Vec<u8>,
+    /// The first key of that partition from the origin on, wanted or not. Empty if there is none.
+    nearest: Vec<u8>,
+    /// The table's block that was read last, and its number. Small partitions share blocks.
+    block: Option<(usize, Block)>,
+}
+
+impl Walk {
+    /// Offers the wanted keys of a partition.
+    fn offer(
+        &mut self,
+        table: &Table,
+        of: (&Prefix, PartitionId),
+        first: &mut FirstKeys,
+    ) -> Result<(), ReadError> {
+        self.from[..PREFIX_LEN].copy_from_slice(of.0);
+        self.nearest.clear();
+        let mut number = table.block_of(&self.from);
+        loop {
+            let block = match &self.block {
+                Some((read, block)) if *read == number => block.clone(),
+                _ => table.read_block(number, Wait::Allowed)?,
+            };
+            self.block = Some((number, block.clone()));
+            let goes_on = match first.is_reverse() {
+                true => self.descend(block, of, first),
+                false => self.ascend(block, of, first),
+            };
+            if !goes_on.map_err(|Malformed| table.malformed(number))? {
+                return Ok(());
+            }
+            // The partition is in two blocks only if their separator belongs to it.
+            let later = number + usize::from(!first.is_reverse());
+            if !(1..table.blocks()).contains(&later) || !table.separator(later).starts_with(of.0) {
+                return Ok(());
+            }
+            number = if first.is_reverse() { later - 1 } else { later };
+        }
+    }
+
+    /// Offers the keys of a block. Returns whether the next one may have wanted keys.
+    fn ascend(
+        &mut self,
+        block: Block,
+        (prefix, partition): (&Prefix, PartitionId),
+        first: &mut FirstKeys,
+    ) -> Result<bool, Malformed> {
+        let mut cursor = BlockCursor::seek(block, &self.from)?;
+        while let Some(full) = cursor.key() {
+            let Some(key) = full.strip_prefix(prefix) else {
+                return Ok(false);
+            };
+            if self.nearest.is_empty() {
+                self.nearest.extend_from_slice(key);
+            }
+            if first.is_beyond(key) {
+                return Ok(false);
+            }
+            first.offer(partition, key, cursor.body(), Default::default());
+            cursor.advance()?;
+        }
+        Ok(true)
+    }
+
+    /// Offers the keys of a block. Returns whether the one before may have wanted keys.
+    ///
+    /// A block can only be read forwards. The order in which keys are offered does not matter.
+    fn descend(
+        &mut self,
+        block: Block,
+        (prefix, partition): (&Prefix, PartitionId),
+        first: &mut FirstKeys,
+    ) -> Result<bool, Malformed> {
+        let (is_nearest, mut goes_on) = (self.nearest.is_empty(), true);
+        let mut cursor = BlockCursor::seek(block, prefix)?;
+        while let Some(full) = cursor.key().filter(|full| **full < *self.from) {
+            let key = full.strip_prefix(prefix).ok_or(Malformed)?;
+            if is_nearest {
+                key.clone_into(&mut self.nearest);
+            }
+            match first.is_beyond(key) {
+                true => goes_on = false,
+                false => first.offer(partition, key, cursor.body(), Default::default()),
+            }
+            cursor.advance()?;
+        }
+        Ok(goes_on)
+    }
+}

@@ -1,0 +1,113 @@
+//! Sorted scans of many partitions, against a model.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use dunlin_protocol::register::Change;
+use dunlin_protocol::{KeyspaceId, PartitionId};
+use dunlin_storage::{Engine, KeyRef, MemoryDisk, Options, SortedRange};
+
+use crate::support::{Random, SMALL, change, flush, key, maintain, record, store};
+
+const PARTITIONS: u16 = 24;
+
+/// Draws up to `most` bytes. Many keys are prefixes of others, or lie at the edges of all bytes.
+fn name(random: &mut Random, most: u64) -> Vec<u8> {
+    let len = random.below(most + 1);
+    Vec::from_iter((0..len).map(|_| random.pick([0, 1, b'a', b'b', 255])))
+}
+
+/// All keys that begin with `a` are in one partition, which takes many blocks.
+fn partition(name: &[u8]) -> u16 {
+    let sum = |sum: u16, byte: &u8| (sum * 7 + u16::from(*byte) + 1) % PARTITIONS;
+    match name {
+        [b'a', ..] => 5,
+        _ => name.iter().fold(0, sum),
+    }
+}
+
+/// Stores or forgets some keys, and stores the same ones in a neighbouring keyspace.
+fn write(engine: &Engine, model: &mut BTreeMap<Vec<u8>, Vec<u8>>, random: &mut Random, count: u64) {
+    for _ in 0..count {
+        let name = [name(random, 4), vec![random.pick([0, b'z', 255])]].concat();
+        let (at, value) = (key(partition(&name), &name), random.below(u64::MAX));
+        let (value, keyspace) = (value.to_string(), KeyspaceId(KeyspaceId::DEFAULT.0 + 1));
+        if random.below(5) == 0 {
+            store(engine, KeyRef { keyspace, ..at }, &record(5, "other")).expect("stores");
+        } else if random.below(3) == 0 && model.remove(&name).is_some() {
+            change(engine, at, Change::Forget, None).expect("forgets");
+        } else {
+            store(engine, at, &record(5, &value)).expect("stores");
+            model.insert(name.clone(), value.into_bytes());
+        }
+        flush(engine);
+        // Some steps leave a frozen memtable behind.
+        match random.below(40) {
+            0 => maintain(engine),
+            _ => drop(engine.maintain(1 << 10).expect("maintains")),
+        }
+    }
+}
+
+#[test]
+fn sorted_pages_are_those_of_a_model() {
+    let options = Options {
+        memtable_bytes: 16 << 10,
+        table_bytes: 16 << 10,
+        ..SMALL
+    };
+    let (mut pages, mut shown) = (0, 0);
+    for seed in 0..3 {
+        let (engine, _) = Engine::open(Arc::new(MemoryDisk::new()), options).expect("opens");
+        let (mut random, mut model) = (Random(seed), BTreeMap::new());
+        write(&engine, &mut model, &mut random, 1_500);
+        for _ in 0..40 {
+            let asked = (0..PARTITIONS).filter(|_| random.below(8) > 0);
+            let asked = Vec::from_iter(asked.map(|it| (PartitionId(it), KeyspaceId::DEFAULT)));
+            let [prefix, start, end] = [1, 2, 2].map(|most| name(&mut random, most));
+            let (is_reverse, limit) = (random.below(2) == 0, random.pick([1, 7, 60, 2_000]));
+            let mut after: Option<Vec<u8>> = None;
+            for _ in 0..30 {
+                let range = SortedRange {
+                    partitions: &asked,
+                    keyspace: KeyspaceId::DEFAULT,
+                    is_reverse,
+                    after: after.as_deref(),
+                    prefix: &prefix,
+                    start: &start,
+                    end: &end,
+                };
+                let (mut found, most) = (Vec::new(), random.pick([5, usize::MAX, usize::MAX]));
+                let upto = engine.scan_sorted(range, limit, &mut |visited| {
+                    assert_eq!(visited.partition.0, partition(visited.key));
+                    let value = visited.value().expect("it is small").to_vec();
+                    let takes = found.len() < most;
+                    found.extend(takes.then(|| (visited.key.to_vec(), value)));
+                    takes
+                });
+                let upto = upto.expect("reads");
+                let is_behind = |a: &Vec<u8>, b: &Vec<u8>| if is_reverse { a < b } else { a > b };
+                let mut expected = Vec::from_iter(model.clone());
+                expected.retain(|(name, _)| {
+                    asked.iter().any(|(it, _)| it.0 == partition(name))
+                        && name.starts_with(&prefix)
+                        && *name >= start
+                        && (end.is_empty() || *name < end)
+                        && after.as_ref().is_none_or(|after| is_behind(name, after))
+                        && upto.as_ref().is_none_or(|upto| !is_behind(name, upto))
+                });
+                if is_reverse {
+                    expected.reverse();
+                }
+                assert_eq!(found, expected, "seed {seed}: {range:?} up to {upto:?}");
+                assert!(found.len() <= limit);
+                (pages, shown) = (pages + 1, shown + found.len());
+                let Some(upto) = upto else { break };
+                assert!(after.is_none_or(|after| is_behind(&upto, &after)));
+                after = Some(upto);
+                write(&engine, &mut model, &mut random, 2);
+            }
+        }
+    }
+    assert!(pages > 500 && shown > 4_000, "{pages} pages, {shown} keys");
+}
