@@ -145,6 +145,7 @@ mod connecting;
 #[cfg(feature = "context")]
 mod context;
 mod core;
+mod count;
 mod deprecated;
 mod error;
 mod found;
@@ -193,6 +194,7 @@ pub use client::{Client, ClusterStatus};
 pub use comparison::{Comparison, Difference};
 #[cfg(feature = "context")]
 pub use context::{Context, ContextError, Pointer};
+pub use count::Count;
 #[allow(deprecated)]
 pub use deprecated::{CaError, Route};
 pub use error::{ConnectError, Error, InDoubt, ProtocolError};

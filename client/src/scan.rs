@@ -7,13 +7,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dunlin_protocol::Consistency;
-use dunlin_protocol::message::{ClientRequest, ReplyBody, ScanCursor, ScanPage, ScanRequest};
+use dunlin_protocol::message::{
+    ClientRequest, Direction, ReplyBody, ScanCursor, ScanPage, ScanRequest,
+};
 use dunlin_protocol::{KeyspaceId, Level, Stamp, Status, Topology};
 use futures_core::Stream;
 use tokio::time::Instant;
 
 use crate::client::Client;
 use crate::core::Core;
+use crate::count::Count;
 use crate::error::Error;
 use crate::found::Entry;
 use crate::ticks::end_of;
@@ -32,15 +35,17 @@ use crate::value::IntoBytes;
 /// # }
 /// ```
 ///
-/// Keys are ordered by partition, and by key within each partition. Each key is read at the scan's
-/// level. A scan is not a snapshot: it may see some of the writes that are made meanwhile. It keeps
-/// one page in memory.
+/// Keys are ordered by partition, and by key within each partition, unless the scan is
+/// [`sorted`](Self::sorted) or in [`reverse`](Self::reverse). Each key is read at the scan's level.
+/// A scan is not a snapshot: it may see some of the writes that are made meanwhile. It keeps one
+/// page in memory.
 ///
 /// In a keyspace that is partitioned by a [prefix](crate::KeyPrefix), a scan of keys that share it
 /// asks only the replicas of their partition, and returns all keys in order. The
 /// [`prefix`](Self::prefix) of the scan must include the delimiter for that.
 ///
 /// [`pages`](Self::pages) returns the entries page by page, and can go on later.
+/// [`count_keys`](Self::count_keys) returns only their number.
 #[must_use = "a scan begins with its first entry"]
 pub struct Scan {
     pages: Pages,
@@ -65,6 +70,11 @@ pub struct Scan {
 pub struct Pages {
     client: Client,
     request: ScanRequest,
+    kind: Kind,
+    /// Whether the caller has chosen the size of a page.
+    has_own_size: bool,
+    /// Which node a sorted scan prefers.
+    turn: Option<usize>,
     /// The level instead of that of the request, if it knows of regions.
     regional: Option<Consistency>,
     /// Number of entries that may still come.
@@ -78,6 +88,15 @@ pub struct Pages {
     mistake: Option<Error>,
 }
 
+/// What the pages of a scan bring.
+#[derive(Clone, Copy, Debug)]
+enum Kind {
+    Unsorted,
+    Sorted(Direction),
+    /// No entries. This is the number of keys so far.
+    Count(u64),
+}
+
 /// Where a scan's next entry comes from.
 enum Reading {
     Page(std::vec::IntoIter<Entry>),
@@ -89,6 +108,8 @@ enum Reading {
 type Fetched = (Pages, Result<Option<Vec<Entry>>, Error>);
 
 const PAGE: u32 = 256;
+/// The pages of a sorted scan grow to this size, because each one looks into every partition.
+const LARGEST_PAGE: u32 = 4096;
 /// Pause after a page that has not advanced.
 const PAUSE: Duration = Duration::from_millis(20);
 
@@ -110,6 +131,9 @@ impl Scan {
         let pages = Pages {
             client,
             request,
+            kind: Kind::Unsorted,
+            has_own_size: false,
+            turn: None,
             regional: None,
             left: u64::MAX,
             timeout,
@@ -165,6 +189,39 @@ impl Scan {
         self
     }
 
+    /// Returns the keys of all partitions in ascending order of their bytes.
+    ///
+    /// ```no_run
+    /// # async fn example(client: dunlin_client::Client) -> Result<(), dunlin_client::Error> {
+    /// let mut orders = client.scan().start("order:2026-01").end("order:2026-02").sorted();
+    /// while let Some(order) = orders.next().await {
+    ///     println!("{}", order?.key);
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// A page takes one message for each node, which looks into all its partitions. To read a whole
+    /// keyspace in any order, an unsorted scan is faster. The cluster must have version 2.
+    pub fn sorted(mut self) -> Self {
+        self.pages.kind = Kind::Sorted(Direction::Ascending);
+        self
+    }
+
+    /// Like [`sorted`](Self::sorted), with the highest key first. [`start`](Self::start) is still
+    /// the lower bound, and [`end`](Self::end) the upper one.
+    pub fn reverse(mut self) -> Self {
+        self.pages.kind = Kind::Sorted(Direction::Descending);
+        self
+    }
+
+    /// Counts the keys instead of returning them. With a [`limit`](Self::limit), the count ends
+    /// there. The cluster must have version 2.
+    pub fn count_keys(mut self) -> Count {
+        self.pages.kind = Kind::Count(0);
+        Count::new(self.pages)
+    }
+
     /// Leaves out values and attributes.
     pub fn keys_only(mut self) -> Self {
         self.pages.request.keys_only = true;
@@ -180,6 +237,7 @@ impl Scan {
     /// Sets the maximum number of keys per page, at least 1.
     pub fn page_size(mut self, keys: u32) -> Self {
         self.pages.request.limit = keys.max(1);
+        self.pages.has_own_size = true;
         self
     }
 
@@ -194,8 +252,8 @@ impl Scan {
         self
     }
 
-    /// Continues where another scan with the same bounds stopped, see [`Pages::cursor`]. `None`
-    /// begins with the first key.
+    /// Continues where another scan with the same bounds and order stopped, see
+    /// [`Pages::cursor`]. `None` begins with the first key.
     pub fn resume(mut self, cursor: impl Into<Option<ScanCursor>>) -> Self {
         self.pages.request.cursor = cursor.into();
         self
@@ -305,6 +363,9 @@ impl Pages {
             self.left -= entries.len() as u64;
             self.ended = done;
             self.request.cursor = page.next;
+            if matches!(self.kind, Kind::Sorted(_)) && !self.has_own_size {
+                self.request.limit = (self.request.limit * 4).min(LARGEST_PAGE);
+            }
             if !entries.is_empty() {
                 return Ok(Some(entries));
             }
@@ -325,6 +386,14 @@ impl Pages {
     /// A cursor can be serialized, and stays valid when the cluster changes.
     pub fn cursor(&self) -> Option<&ScanCursor> {
         self.request.cursor.as_ref()
+    }
+
+    /// The number of keys that a count has found so far.
+    pub(crate) fn counted(&self) -> u64 {
+        match self.kind {
+            Kind::Count(keys) => keys,
+            Kind::Unsorted | Kind::Sorted(_) => 0,
+        }
     }
 
     async fn fetch(&mut self, deadline: Instant) -> Result<ScanPage, Error> {
@@ -356,7 +425,10 @@ impl Pages {
             self.known = true;
         }
         core.check_region(self.regional)?;
-        let nodes = core.route_to_page(&self.request, self.regional);
+        let nodes = match self.kind {
+            Kind::Sorted(_) => core.route_to_sorted(&self.request, self.regional, &mut self.turn),
+            Kind::Unsorted | Kind::Count(_) => core.route_to_page(&self.request, self.regional),
+        };
         self.request.seen = core.seen();
         // Within this time the node sends what it has read so far.
         let timeout = time_until(deadline);
@@ -370,11 +442,17 @@ impl Pages {
         };
         let observer = core.options().observer.as_deref();
         let number = observer.map_or(0, |observer| observer.page_began(&request));
-        let request = match self.regional {
-            Some(consistency) => ClientRequest::ScanAt(request, consistency),
-            None => ClientRequest::Scan(request),
+        let request = match (self.kind, self.regional) {
+            (Kind::Unsorted, Some(consistency)) => ClientRequest::ScanAt(request, consistency),
+            (Kind::Unsorted, None) => ClientRequest::Scan(request),
+            (Kind::Sorted(direction), at) => ClientRequest::ScanSorted(request, at, direction),
+            (Kind::Count(_), at) => ClientRequest::Count(request, at),
         };
-        let reply = core.ask_page(&request, nodes, timeout).await;
+        let reply = match self.kind {
+            // A count uses the time that it has, so a late answer says nothing about the node.
+            Kind::Count(_) => core.ask(&request, nodes, timeout).await,
+            Kind::Unsorted | Kind::Sorted(_) => core.ask_page(&request, nodes, timeout).await,
+        };
         let is_renamed = match &reply {
             Ok(reply) if self.request.cursor.is_none() && reply.epoch > epoch => {
                 let newer = core.refresh(epoch, time_until(deadline)).await;
@@ -384,10 +462,20 @@ impl Pages {
             _ => false,
         };
         let page = match reply.map(|reply| reply.body) {
-            Ok(ReplyBody::Page(_)) if is_renamed => {
+            Ok(ReplyBody::Page(_) | ReplyBody::Counted(_)) if is_renamed => {
                 Err(Error::refused(Status::UnknownKeyspace, "it was renamed"))
             }
             Ok(ReplyBody::Page(page)) => Ok(page),
+            Ok(ReplyBody::Counted(counted)) if matches!(self.kind, Kind::Count(_)) => {
+                let keys = counted.keys.min(self.left);
+                self.kind = Kind::Count(self.counted() + keys);
+                self.left -= keys;
+                Ok(ScanPage {
+                    entries: Vec::new(),
+                    next: counted.next,
+                    seen: counted.seen,
+                })
+            }
             Ok(ReplyBody::Outcome(outcome)) => Err(Error::of(outcome)),
             Ok(_) => Err(Error::refused(Status::BadFrame, "the answer is not a page")),
             Err(error) => Err(error),

@@ -112,6 +112,7 @@ impl Session {
                 self.saw(node, received, outcome.seen.max(outcome.version));
             }
             ReplyBody::Page(page) => self.saw(node, received, page.seen),
+            ReplyBody::Counted(counted) => self.saw(node, received, counted.seen),
             _ => {}
         }
     }

@@ -143,6 +143,7 @@ impl PeerRequest {
             Self::Repair(_) => Opcode::PeerRepair,
             Self::OperateAt(..) => Opcode::PeerOperateAt,
             Self::Relay(_) => Opcode::PeerRelay,
+            Self::Gather(_) => Opcode::PeerGather,
         }
     }
 
@@ -163,6 +164,7 @@ impl PeerRequest {
             Self::Found { data, pledge } => encode_body(out, &(data, pledge)),
             Self::Repair(request) => encode_body(out, request),
             Self::Relay(relay) => encode_body(out, relay),
+            Self::Gather(gather) => encode_body(out, gather),
             Self::OperateAt(operation, terms) => encode_body(out, &(operation, terms)),
         })
     }
@@ -186,6 +188,7 @@ impl PeerRequest {
             Opcode::PeerFindEmpty => decode_body(opcode, &frame.body).map(Self::FindEmpty),
             Opcode::PeerRepair => decode_body(opcode, &frame.body).map(Self::Repair),
             Opcode::PeerRelay => decode_body(opcode, &frame.body).map(Self::Relay),
+            Opcode::PeerGather => decode_body(opcode, &frame.body).map(Self::Gather),
             Opcode::PeerOperateAt => decode_body(opcode, &frame.body)
                 .map(|(operation, terms)| Self::OperateAt(operation, terms)),
             Opcode::PeerFound => {
@@ -213,6 +216,8 @@ impl ClientRequest {
             Self::ReplicaScan(_) => Opcode::ClientReplicaScan,
             Self::OperateAt(..) => Opcode::ClientOperateAt,
             Self::ScanAt(..) => Opcode::ClientScanAt,
+            Self::ScanSorted(..) => Opcode::ClientScanSorted,
+            Self::Count(..) => Opcode::ClientCount,
             Self::ChangeRegions { .. } => Opcode::ClientChangeRegions,
             Self::Feed(_) => Opcode::ClientFeed,
             Self::EditKeyspace(..) => Opcode::ClientEditKeyspace,
@@ -233,6 +238,8 @@ impl ClientRequest {
             Self::ReplicaScan(scan) => encode_body(out, scan),
             Self::OperateAt(operation, terms) => encode_body(out, &(operation, terms)),
             Self::ScanAt(scan, consistency) => encode_body(out, &(scan, consistency)),
+            Self::ScanSorted(scan, at, direction) => encode_body(out, &(scan, at, direction)),
+            Self::Count(scan, at) => encode_body(out, &(scan, at)),
             Self::Feed(asked) => encode_body(out, asked),
             Self::EditKeyspace(keyspace, edit, epoch) => encode_body(out, &(keyspace, edit, epoch)),
             Self::ChangeRegions {
@@ -268,6 +275,11 @@ impl ClientRequest {
                 .map(|(operation, terms)| Self::OperateAt(operation, terms)),
             Opcode::ClientScanAt => decode_body(opcode, &frame.body)
                 .map(|(scan, consistency)| Self::ScanAt(scan, consistency)),
+            Opcode::ClientScanSorted => decode_body(opcode, &frame.body)
+                .map(|(scan, at, direction)| Self::ScanSorted(scan, at, direction)),
+            Opcode::ClientCount => {
+                decode_body(opcode, &frame.body).map(|(scan, at)| Self::Count(scan, at))
+            }
             Opcode::ClientChangeRegions => {
                 decode_body(opcode, &frame.body).map(|(change, regions, epoch)| {
                     Self::ChangeRegions {

@@ -22,6 +22,8 @@ impl Version {
     pub const REGIONS: Self = Self(2);
     /// The version that brought the change feed, and [`KeyspaceEdit`](crate::KeyspaceEdit).
     pub const FEED: Self = Self(2);
+    /// The version that brought sorted scans and counts.
+    pub const GATHER: Self = Self(2);
 
     /// Returns the newest version that both sides support, or `None` if there is none. Each pair
     /// has the oldest and the newest version of one side.

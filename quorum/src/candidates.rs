@@ -6,7 +6,7 @@ use crate::target::Target;
 
 /// The replicas that one read or scan can ask. It asks as many as the level needs, and another one
 /// for each that fails.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Candidates {
     target: Target,
     /// All replicas in the order in which they are asked: the living, nearest first, then those

@@ -4,7 +4,8 @@
 //! Each operation is a state machine of its own: a [`Write`], a [`Read`] or a [`Scan`]. Its driver
 //! hands it answers and the time, and carries out the [`Effect`]s that it asks for. If only a
 //! proposer can decide the operation, the machine ends with `GoSerial`, and the driver goes on with
-//! a proposer. A [`PartitionCopy`] brings a partition to a new replica.
+//! a proposer. A [`PartitionCopy`] brings a partition to a new replica, and a [`Gathering`] sorts
+//! or counts the keys of many partitions.
 //!
 //! The machines do no I/O and own no clock. They know nothing of nodes, epochs and connections: a
 //! replica is a number, its place in the partition's preference list.
@@ -14,6 +15,7 @@
 mod candidates;
 mod copy;
 mod effect;
+mod gathering;
 mod latency;
 mod read;
 mod repair;
@@ -24,6 +26,7 @@ mod write;
 
 pub use copy::{CopyEffect, CopyState, PAGES_IN_DIGEST, PartitionCopy};
 pub use effect::Effect;
+pub use gathering::{GatherEffect, GatherEnding, Gathering, Goal, PartitionGroup};
 pub use latency::Latency;
 pub use read::{Read, ReadEffect, ReadEnding};
 pub use scan::{PageRequest, Scan, ScanEffect, ScanEnding, ScanItem, ScanPlan};

@@ -279,7 +279,14 @@ impl Scan {
                 complete_upto = items.last().map(|item: &ScanItem| item.place());
                 break;
             }
-            items.extend(self.judge(place, &shown));
+            let plan = &self.plan;
+            items.extend(judge(
+                &plan.target,
+                plan.wall,
+                plan.want_value,
+                place,
+                &shown,
+            ));
         }
         debug_assert!(items.len() <= self.plan.limit as usize);
         self.finish(ScanEnding::Page {
@@ -288,50 +295,56 @@ impl Scan {
         });
     }
 
-    /// Returns the item for a key, or `None` if the key has no value.
-    fn judge(&self, (partition, key): Place, views: &[(usize, View)]) -> Option<ScanItem> {
-        let quorums = &self.plan.target.quorums;
-        let by_quorum = self.plan.target.is_quorum();
-        let current = match by_quorum {
-            false if needs_proposer(views, &self.plan.target) => {
-                return Some(ScanItem::Unsettled { partition, key });
-            }
-            false => newest_settled(views, quorums),
-            true => match judge_read(views, quorums) {
-                ReadJudgement::Answer(current) => current,
-                ReadJudgement::WriteBack(_) | ReadJudgement::Propose => {
-                    return Some(ScanItem::Unsettled { partition, key });
-                }
-            },
-        };
-        let found = current.find(views);
-        if !found.head.is_live(self.plan.wall) {
-            // On a serial key, expiry is a decision (docs/protocol.md 2.3).
-            let undecided = by_quorum && !found.head.tombstone && !current.ballot.is_zero();
-            return undecided.then_some(ScanItem::Unsettled { partition, key });
-        }
-        let content = content_in(views, &found.head);
-        if self.plan.want_value && content.is_none() {
-            return Some(ScanItem::Unsettled { partition, key });
-        }
-        let record = RecordView {
-            head: found.head,
-            lineage: None,
-            content,
-        };
-        Some(ScanItem::Settled {
-            partition,
-            key,
-            record,
-            ballot: current.ballot,
-        })
-    }
-
     fn finish(&mut self, ending: ScanEnding) {
         debug_assert!(!self.ended, "a scan ends once");
         self.ended = true;
         self.effects.push_back(Effect::Finish(ending));
     }
+}
+
+/// Returns the item for a key, or `None` if the key has no value.
+pub(crate) fn judge(
+    target: &Target,
+    wall: Millis,
+    want_value: bool,
+    (partition, key): Place,
+    views: &[(usize, View)],
+) -> Option<ScanItem> {
+    let quorums = &target.quorums;
+    let by_quorum = target.is_quorum();
+    let current = match by_quorum {
+        false if needs_proposer(views, target) => {
+            return Some(ScanItem::Unsettled { partition, key });
+        }
+        false => newest_settled(views, quorums),
+        true => match judge_read(views, quorums) {
+            ReadJudgement::Answer(current) => current,
+            ReadJudgement::WriteBack(_) | ReadJudgement::Propose => {
+                return Some(ScanItem::Unsettled { partition, key });
+            }
+        },
+    };
+    let found = current.find(views);
+    if !found.head.is_live(wall) {
+        // On a serial key, expiry is a decision (docs/protocol.md 2.3).
+        let undecided = by_quorum && !found.head.tombstone && !current.ballot.is_zero();
+        return undecided.then_some(ScanItem::Unsettled { partition, key });
+    }
+    let content = content_in(views, &found.head);
+    if want_value && content.is_none() {
+        return Some(ScanItem::Unsettled { partition, key });
+    }
+    let record = RecordView {
+        head: found.head,
+        lineage: None,
+        content,
+    };
+    Some(ScanItem::Settled {
+        partition,
+        key,
+        record,
+        ballot: current.ballot,
+    })
 }
 
 impl ScanItem {

@@ -7,20 +7,43 @@ use std::sync::atomic::Ordering;
 use std::task::Poll;
 use std::time::Duration;
 
-use dunlin_protocol::message::{ClientReply, ClientRequest, ReplyBody, Upgrade};
-use dunlin_protocol::{Epoch, Level, Millis, NodeId, Outcome, Status};
+use dunlin_protocol::message::{ClientReply, ClientRequest, ReplyBody, ScanRequest, Upgrade};
+use dunlin_protocol::{Consistency, Epoch, Level, Millis, NodeId, Outcome, PartitionId, Status};
 
 use super::{Core, PAUSE, Shape};
 use crate::error::{ConnectError, Error};
 use crate::net::connection::Connection;
+use crate::route::Route;
 
 /// The shortest time after which a second node is asked for a page.
 const LEAST_HEDGE: Duration = Duration::from_millis(200);
+/// The same for a sorted page. By then the first node has done without a late replica itself.
+const LEAST_SORTED_HEDGE: Duration = Duration::from_millis(500);
 /// How many round trips more a far node has to answer. It may have to be connected first, and a
 /// change of the topology is decided by other regions.
 const ANSWER_TRIPS: u32 = 8;
 
 impl Core {
+    /// Returns the nodes to ask for a sorted page. All pages of a scan have the same `turn`, and so
+    /// meet the replicas that remember where the page before has ended.
+    pub(crate) fn route_to_sorted(
+        &self,
+        request: &ScanRequest,
+        consistency: Option<Consistency>,
+        turn: &mut Option<usize>,
+    ) -> Vec<NodeId> {
+        let (topology, turn) = (
+            self.topology(),
+            *turn.get_or_insert_with(|| self.next_turn()),
+        );
+        let any = PartitionId((turn % topology.partitioning.count() as usize) as u16);
+        let only = topology.partition_of_all(request.keyspace, &request.prefix);
+        let route = Route::to_partition(&topology, request.keyspace, only.unwrap_or(any), turn);
+        let (mut nodes, _) = self.near_first(route, &topology, consistency);
+        self.arrange(&mut nodes, &topology, request.keyspace);
+        nodes
+    }
+
     /// Asks for a page of a scan. If the first node is late with it, asks the others as well.
     pub(crate) async fn ask_page(
         &self,
@@ -33,7 +56,11 @@ impl Core {
         if order.len() < 2 || self.prefers_contacted.load(Ordering::Relaxed) {
             return first.await;
         }
-        let after = LEAST_HEDGE.max(self.avoidance.page_late_after(order[0]));
+        let least = match request {
+            ClientRequest::ScanSorted(..) => LEAST_SORTED_HEDGE,
+            _ => LEAST_HEDGE,
+        };
+        let after = least.max(self.avoidance.page_late_after(order[0]));
         let mut second = pin!(async {
             tokio::time::sleep(after).await;
             let left = timeout.saturating_sub(after);

@@ -3,8 +3,11 @@
 mod access;
 mod audit;
 mod batch;
+mod bounds;
 mod cluster;
 mod console;
+mod count;
+mod delete_prefix;
 mod events;
 mod health;
 mod insight;
@@ -79,7 +82,13 @@ pub(crate) fn router(
         .route("/v1/kv/{keyspace}/{*key}", key.clone())
         // Without a key, it says what is wrong.
         .route("/v1/kv/{keyspace}/", key)
-        .route("/v1/kv/{keyspace}", get(scan::list).post(post::post))
+        .route(
+            "/v1/kv/{keyspace}",
+            get(scan::list)
+                .post(post::post)
+                .delete(delete_prefix::delete_prefix),
+        )
+        .route("/v1/count/{keyspace}", get(count::count))
         .route("/v1/watch/{keyspace}/{*key}", get(watch::key))
         .route("/v1/watch/{keyspace}/", get(watch::key))
         .route("/v1/watch/{keyspace}", get(watch::prefix))

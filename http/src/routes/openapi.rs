@@ -19,6 +19,8 @@ use crate::problem::Problem;
         super::key::put,
         super::key::delete,
         super::scan::list,
+        super::count::count,
+        super::delete_prefix::delete_prefix,
         super::post::batch,
         super::post::write,
         super::watch::key,

@@ -1,6 +1,7 @@
 //! `GET /v1/kv/{keyspace}`: lists keys, as a page or as a stream.
 
 use std::collections::BTreeMap;
+use std::str::FromStr;
 
 use axum::Extension;
 use axum::extract::{Request, State};
@@ -12,6 +13,7 @@ use dunlin_protocol::{Right, Rights};
 use serde::Serialize;
 use utoipa::ToSchema;
 
+use super::bounds::{Bounds, Range};
 use super::lines::{self, LINES, Lines};
 use super::openapi::{Choices, KeyspacePath, NoKeyspace, Refused};
 use super::{App, TIMEOUT};
@@ -28,11 +30,31 @@ const PAGE_BYTES: usize = 8 << 20;
 const USUAL_LIMIT: u32 = 100;
 const MAX_LIMIT: u32 = 1_000;
 
+/// The order of a sorted list.
+#[derive(Clone, Copy)]
+enum Order {
+    Ascending,
+    Descending,
+}
+
+impl FromStr for Order {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        match &*text.trim().to_ascii_lowercase() {
+            "asc" | "ascending" => Ok(Self::Ascending),
+            "desc" | "descending" => Ok(Self::Descending),
+            _ => Err("use `asc` or `desc`, or leave it out for a list that is not sorted"),
+        }
+    }
+}
+
 /// A page of keys.
 #[derive(Serialize, ToSchema)]
 pub(super) struct Page {
-    /// The keys, ordered by partition, and then by their bytes. There may be none although a cursor
-    /// follows, if the time went by over deleted and expired keys.
+    /// The keys in the `order` that was asked for, or else by partition and then by their bytes.
+    /// There may be none although a cursor follows, if the time went by over deleted and expired
+    /// keys.
     entries: Vec<Entry>,
     /// Pass it as `cursor` to get the next page. Missing on the last page.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -72,9 +94,9 @@ pub(super) struct Entry {
 /// Lists the keys of a keyspace
 ///
 /// The answer is a page. With `Accept: application/x-ndjson` it is a stream of all keys instead,
-/// with one object a line. If it fails, its last line is the error. The keys are in order if the
-/// keyspace keeps all keys with the prefix together (`partition_by`). Values above 256 KiB are left
-/// out.
+/// with one object a line. If it fails, its last line is the error. The keys are sorted with
+/// `order`, and if the keyspace keeps all keys with the prefix together (`partition_by`). Values
+/// above 256 KiB are left out.
 #[utoipa::path(
     get,
     path = "/v1/kv/{keyspace}",
@@ -83,13 +105,15 @@ pub(super) struct Entry {
         KeyspacePath,
         Choices,
         ("prefix" = Option<String>, Query, description = "The prefix of all keys"),
-        ("start" = Option<String>, Query, description = "The lowest key"),
-        ("end" = Option<String>, Query, description = "The key before which the list ends"),
+        Range,
+        (
+            "order" = Option<String>, Query, pattern = "^(asc|desc)$",
+            description = "Sorts the keys by their bytes: `asc`, or `desc` for the highest first"
+        ),
         (
             "limit" = Option<u32>, Query, minimum = 1,
             description = "Maximum number of keys. A page has at most 1,000. Default: 100"
         ),
-        ("cursor" = Option<String>, Query, description = "Where the page before has ended"),
         ("keys_only" = Option<bool>, Query, description = "Whether to leave out the values"),
         (
             "summary" = Option<bool>, Query,
@@ -114,8 +138,7 @@ pub(super) async fn list(
     let timeout = query.timeout(app.longest_timeout)?;
     let keys_only = query.flag("keys_only")?;
     let has_summary = query.flag("summary")?;
-    let [prefix, start, end] = ["prefix", "start", "end"].map(|name| query.bytes(name));
-    let cursor = query.parsed::<Cursor>("cursor")?.map(Into::into);
+    let (bounds, order) = (Bounds::of(&mut query)?, query.parsed("order")?);
     query.end()?;
     let wants_lines = prefers(request.headers(), LINES);
     if !wants_lines && has_summary {
@@ -130,11 +153,12 @@ pub(super) async fn list(
     let deadline = Deadline::after(timeout.unwrap_or(TIMEOUT));
     let client = app.link.keyspace(&target.keyspace, &rights, Right::Read);
     let client = deadline.bound(client).await??;
-    let mut scan = client.scan().consistency(level).resume(cursor);
-    scan = scan.prefix(prefix.unwrap_or_default());
-    scan = scan
-        .start(start.unwrap_or_default())
-        .end(end.unwrap_or_default());
+    let scan = bounds.scan(&client).consistency(level);
+    let mut scan = match order {
+        Some(Order::Ascending) => scan.sorted(),
+        Some(Order::Descending) => scan.reverse(),
+        None => scan,
+    };
     if keys_only {
         scan = scan.keys_only();
     }

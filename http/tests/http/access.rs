@@ -64,6 +64,17 @@ async fn each_request_needs_its_right() {
         (("GET", "/v1/kv/default/large", range, b""), read),
         (("GET", "/v1/kv/default", &[], b""), read),
         (("GET", "/v1/kv/default", stream, b""), read),
+        (("GET", "/v1/kv/default?order=desc", &[], b""), read),
+        (("GET", "/v1/count/default", &[], b""), read),
+        (("GET", "/v1/count/system", &[], b""), never),
+        (
+            ("DELETE", "/v1/kv/default?prefix=z&confirm", &[], b""),
+            write,
+        ),
+        (
+            ("DELETE", "/v1/kv/system?prefix=z&confirm", &[], b""),
+            never,
+        ),
         (("GET", "/v1/watch/default/a?duration=1ms", &[], b""), read),
         (("GET", "/v1/watch/default?duration=1ms", &[], b""), read),
         (("GET", "/v1/watch/system?duration=1ms", &[], b""), never),

@@ -12,6 +12,7 @@ mod keyspaces;
 mod limits;
 mod metrics;
 mod nginx;
+mod ranges;
 mod retries;
 mod sessions;
 mod streams;

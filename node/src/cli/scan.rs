@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use dunlin_client::{Client, Consistency, Entry};
 use dunlin_http::Cursor;
+use dunlin_protocol::message::Direction;
 use serde_json::{Map, Value};
 
 use super::command::{Common, level};
@@ -18,8 +19,9 @@ const SHOWN_BYTES: usize = 60;
 
 /// List keys and their values
 ///
-/// The keys come partition by partition, so the list as a whole is not sorted. But it is if the
-/// keyspace keeps all keys with this prefix together (`dunlin keyspace create --partition-by`).
+/// The keys come partition by partition, which is fastest for many keys. With --sorted or --reverse
+/// they come in the order of their bytes. They are also sorted if the keyspace keeps all keys with
+/// this prefix together (`dunlin keyspace create --partition-by`).
 ///
 /// Each key is read at the level asked for. A scan is not a snapshot: it may see some of the writes
 /// that are made meanwhile.
@@ -34,7 +36,9 @@ const SHOWN_BYTES: usize = 60;
 Examples:
   dunlin scan user:
   dunlin scan --keys-only --limit 10
-  dunlin scan --start a --end b --json")]
+  dunlin scan --sorted --start a --end b --json
+  dunlin scan order: --reverse --limit 10
+  dunlin scan user: --count")]
 pub(crate) struct RawScan {
     /// List only keys that begin with this
     prefix: Option<OsString>,
@@ -52,10 +56,19 @@ pub(crate) struct RawScan {
     /// List only keys below this one
     #[arg(long, value_name = "KEY")]
     end: Option<OsString>,
+    /// Sort the keys by their bytes, the lowest first
+    #[arg(long)]
+    sorted: bool,
+    /// Sort the keys, the highest first. --start is still the lower bound
+    #[arg(long)]
+    reverse: bool,
+    /// Print only the number of keys. The nodes count them, and send no keys or values
+    #[arg(long, conflicts_with_all = ["sorted", "reverse", "cursor"])]
+    count: bool,
     /// Stop after this many keys
     #[arg(long, value_name = "N")]
     limit: Option<u64>,
-    /// Go on where a scan with the same bounds has failed
+    /// Go on where a scan with the same bounds and order has failed
     #[arg(long, value_name = "CURSOR", allow_hyphen_values = true)]
     cursor: Option<Cursor>,
     /// Leave out the values
@@ -72,6 +85,8 @@ pub(crate) struct Scan {
     pub(crate) prefix: Vec<u8>,
     pub(crate) start: Vec<u8>,
     pub(crate) end: Vec<u8>,
+    pub(crate) direction: Option<Direction>,
+    pub(crate) count: bool,
     pub(crate) limit: Option<u64>,
     pub(crate) cursor: Option<Cursor>,
     pub(crate) keys_only: bool,
@@ -87,6 +102,11 @@ impl TryFrom<RawScan> for Scan {
             prefix: bytes(raw.prefix.or(raw.prefix_option)),
             start: bytes(raw.start),
             end: bytes(raw.end),
+            direction: match raw.reverse {
+                true => Some(Direction::Descending),
+                false => raw.sorted.then_some(Direction::Ascending),
+            },
+            count: raw.count,
             limit: raw.limit,
             cursor: raw.cursor,
             keys_only: raw.keys_only,
@@ -147,7 +167,20 @@ async fn list(
     if let Some(limit) = scan.limit {
         asked = asked.limit(limit);
     }
-    let mut pages = asked.pages();
+    if scan.count {
+        let count = asked.count_keys().await?;
+        note_pattern(count, &prefix);
+        let fact = [("count", count.into())];
+        return match output.is_json() {
+            true => output.result(&counted(count, "key"), fact),
+            false => output.line(&count.to_string()),
+        };
+    }
+    let mut pages = match scan.direction {
+        Some(Direction::Ascending) => asked.sorted().pages(),
+        Some(Direction::Descending) => asked.reverse().pages(),
+        None => asked.pages(),
+    };
     if output.is_json() {
         // The object is written page by page, because a scan may be larger than memory.
         output.bytes(b"{\"entries\":[")?;
@@ -160,9 +193,9 @@ async fn list(
             Err(error) => break Err(Failure::from(error)),
         };
         // Only now does the client certainly know the keyspace.
-        if count == 0 && has_bounds && !is_sorted(client, &prefix) {
+        if count == 0 && has_bounds && scan.direction.is_none() && !is_sorted(client, &prefix) {
             say(
-                "note: --start and --end filter the keys, but do not sort them: they come partition by partition",
+                "note: --start and --end filter the keys, but do not sort them: they come partition by partition. Add --sorted",
             );
         }
         for entry in entries {
@@ -197,17 +230,24 @@ async fn list(
             "note: {values} above 256 KiB left out. `dunlin get` prints them"
         ));
     }
-    if count == 0 && ended.is_ok() && prefix.ends_with(b"*") {
-        say(&format!(
-            "note: no key begins with `{}`. A prefix is no pattern: leave out the `*`",
-            prefix.escape_ascii()
-        ));
+    if ended.is_ok() {
+        note_pattern(count, &prefix);
     }
     ended.map_err(|failure| match cursor {
         _ if output.is_json() => failure.told(),
         Some(cursor) => failure.advice(&format!("To go on, add `--cursor {cursor}`.")),
         None => failure,
     })
+}
+
+/// Explains why a prefix that looks like a pattern has found no key.
+fn note_pattern(count: u64, prefix: &[u8]) {
+    if count == 0 && prefix.ends_with(b"*") {
+        say(&format!(
+            "note: no key begins with `{}`. A prefix is no pattern: leave out the `*`",
+            prefix.escape_ascii()
+        ));
+    }
 }
 
 /// Whether all keys with this prefix are in one partition.

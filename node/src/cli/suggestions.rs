@@ -5,7 +5,8 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use super::args::Args;
 
 /// Commands of `redis-cli` and `etcdctl`, and what does the same here.
-const COMMANDS: [(&str, &str); 12] = [
+const COMMANDS: [(&str, &str); 13] = [
+    ("count", "scan PREFIX --count"),
     ("decr", "incr KEY -1"),
     ("elect", "lock NAME --holder TEXT -- COMMAND"),
     ("endpoint", "status"),

@@ -6,7 +6,7 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use dunlin_protocol::RegionalReceipt;
-use dunlin_protocol::message::{PeerReplyBody, RegisterCall, RepairReply, ReplicaPage};
+use dunlin_protocol::message::{Gathered, PeerReplyBody, RegisterCall, RepairReply, ReplicaPage};
 use dunlin_protocol::{Answer, NodeId, Outcome, PartitionId, Stamp, Status, Tick};
 
 use crate::core::replica::JobRead;
@@ -106,6 +106,7 @@ impl RequestId {
 pub(crate) enum Reply {
     Answer(Answer),
     Page(ReplicaPage),
+    Gathered(Box<Gathered>),
     Outcome(Box<Outcome>),
     /// An outcome, and the regions that answered for it.
     Receipted(Box<Outcome>, Box<RegionalReceipt>),
@@ -120,6 +121,7 @@ impl From<PeerReplyBody> for Reply {
         match body {
             PeerReplyBody::Register(reply) => Self::Answer(Answer::Reply(reply)),
             PeerReplyBody::Page(page) => Self::Page(page),
+            PeerReplyBody::Gathered(gathered) => Self::Gathered(gathered),
             PeerReplyBody::Outcome(outcome) => Self::Outcome(Box::new(outcome)),
             PeerReplyBody::Receipted(outcome, receipt) => {
                 Self::Receipted(Box::new(outcome), receipt)

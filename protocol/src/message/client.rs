@@ -9,6 +9,7 @@ use crate::key::Key;
 use crate::level::Level;
 use crate::message::activity::Activity;
 use crate::message::feed::{AskFeed, FeedReply};
+use crate::message::gather::{Counted, Direction};
 use crate::message::joining::{Admission, Joining};
 use crate::message::peer::{ReplicaPage, ReplicaScan};
 use crate::message::repair::RepairStatus;
@@ -123,6 +124,11 @@ pub enum ClientRequest {
     OperateAt(Operation, Terms),
     /// Show a page of keys at this consistency, which takes the place of the request's level.
     ScanAt(ScanRequest, Consistency),
+    /// Show a page of keys in the order of their bytes. Otherwise like [`ScanAt`](Self::ScanAt).
+    ScanSorted(ScanRequest, Option<Consistency>, Direction),
+    /// Count the keys that a scan would show, as far as the time goes. The request's limit does not
+    /// matter.
+    Count(ScanRequest, Option<Consistency>),
     /// Create or alter a keyspace, and place it by region. Otherwise like [`Change`](Self::Change).
     ChangeRegions {
         /// [`Change::CreateKeyspace`] or [`Change::AlterKeyspace`].
@@ -151,7 +157,10 @@ impl ClientRequest {
                 };
                 Some((operation.keyspace.owner(), right))
             }
-            Self::Scan(scan) | Self::ScanAt(scan, _) => Some((scan.keyspace.owner(), Right::Read)),
+            Self::Scan(scan)
+            | Self::ScanAt(scan, _)
+            | Self::ScanSorted(scan, ..)
+            | Self::Count(scan, _) => Some((scan.keyspace.owner(), Right::Read)),
             Self::Feed(asked) => Some((asked.keyspace.owner(), Right::Read)),
             Self::Upgrade(Upgrade::Show) | Self::Activity => None,
             Self::Drain(_)
@@ -267,6 +276,8 @@ pub enum ReplyBody {
     Receipted(Outcome, Box<RegionalReceipt>),
     /// The reply to [`ClientRequest::Feed`].
     Feed(Box<FeedReply>),
+    /// The reply to [`ClientRequest::Count`].
+    Counted(Counted),
 }
 
 /// A node's reply to a client.

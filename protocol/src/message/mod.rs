@@ -12,6 +12,7 @@
 mod activity;
 mod client;
 mod feed;
+mod gather;
 mod hello;
 mod joining;
 mod peer;
@@ -24,6 +25,7 @@ pub use client::{
     ScanRequest,
 };
 pub use feed::{AskFeed, FeedPage, FeedReply, Since};
+pub use gather::{Counted, Direction, Gather, GatherTask, Gathered, Share, Tally};
 pub use hello::{Hello, Life, Welcome};
 pub use joining::{Admission, Joining};
 pub use peer::{
@@ -56,6 +58,7 @@ pub enum Opcode {
     PeerRepair = 0x18,
     PeerOperateAt = 0x19,
     PeerRelay = 0x1a,
+    PeerGather = 0x1b,
     PeerReply = 0x1f,
     ClientOperate = 0x40,
     ClientScan = 0x41,
@@ -73,11 +76,13 @@ pub enum Opcode {
     ClientFeed = 0x4d,
     ClientEditKeyspace = 0x4e,
     ClientReply = 0x4f,
+    ClientScanSorted = 0x50,
+    ClientCount = 0x51,
     ClientActivity = 0x5c,
 }
 
 impl Opcode {
-    const ALL: [Self; 31] = [
+    const ALL: [Self; 34] = [
         Self::Hello,
         Self::Welcome,
         Self::PeerRegister,
@@ -91,6 +96,7 @@ impl Opcode {
         Self::PeerRepair,
         Self::PeerOperateAt,
         Self::PeerRelay,
+        Self::PeerGather,
         Self::PeerReply,
         Self::ClientOperate,
         Self::ClientScan,
@@ -109,6 +115,8 @@ impl Opcode {
         Self::ClientFeed,
         Self::ClientEditKeyspace,
         Self::ClientReply,
+        Self::ClientScanSorted,
+        Self::ClientCount,
     ];
 
     /// The first version that has this kind of message.
@@ -141,6 +149,9 @@ impl Opcode {
             | Self::PeerRelay
             | Self::ClientOperateAt
             | Self::ClientScanAt
+            | Self::PeerGather
+            | Self::ClientScanSorted
+            | Self::ClientCount
             | Self::ClientChangeRegions
             | Self::ClientFeed
             | Self::ClientEditKeyspace

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::{DataId, Epoch, KeyspaceId, NodeId, PartitionId};
 use crate::key::Key;
+use crate::message::gather::{Gather, Gathered};
 use crate::message::repair::{RepairReply, RepairRequest};
 use crate::operation::{Operation, Outcome, Terms};
 use crate::receipt::RegionalReceipt;
@@ -197,6 +198,8 @@ pub enum PeerRequest {
     OperateAt(Operation, Terms),
     /// Store a chunk, and pass it on within the region.
     Relay(Relay),
+    /// Show the first keys of many partitions, or tally them.
+    Gather(Gather),
 }
 
 /// A node's reply to another node.
@@ -245,4 +248,6 @@ pub enum PeerReplyBody {
     Repair(RepairReply),
     /// The reply to [`PeerRequest::OperateAt`] that has a receipt.
     Receipted(Outcome, Box<RegionalReceipt>),
+    /// The reply to [`PeerRequest::Gather`].
+    Gathered(Box<Gathered>),
 }

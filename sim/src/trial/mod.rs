@@ -71,6 +71,11 @@ pub fn simulate_on_turmoil(seed: u64, verbose: bool) -> Verdict {
     Trial::new(verbose).on_turmoil().run(seed)
 }
 
+/// Returns how many packets the nodes and clients of a cluster have sent.
+pub fn packets_sent(net: &crate::Net) -> u64 {
+    net.world().network.lock().traffic().sent
+}
+
 /// How seeds are run.
 #[derive(Clone, Copy, Debug)]
 #[must_use = "nothing happens before `run`"]

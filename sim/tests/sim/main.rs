@@ -11,3 +11,4 @@ mod overlap;
 mod regions;
 mod repeat;
 mod slow_nodes;
+mod sorted;

@@ -32,7 +32,10 @@ const FLOORS: &[(&str, &[&str])] = &[
     ),
     ("membership/src/proposal", &["balance", "draft"]),
     ("membership/src/swim", &["driver", "datagram"]),
-    ("quorum/src", &["read scan write", "candidates repair"]),
+    (
+        "quorum/src",
+        &["gathering", "read scan write", "candidates repair"],
+    ),
     ("paxos/src", &["proposer", "judge"]),
     (
         "node/src",
@@ -81,7 +84,7 @@ const FLOORS: &[(&str, &[&str])] = &[
         "client/src",
         &[
             "deprecated inspection load lock",
-            "changes client comparison keyspaces regions repair request scan upgrade",
+            "changes client comparison count keyspaces regions repair request scan upgrade",
             "chunks",
             "connecting",
             "core",

@@ -160,7 +160,7 @@ impl Coordinator {
 
     /// Returns the node that a scan has asked with this request.
     pub(crate) fn asked_for_scan(&self, id: RequestId) -> Option<NodeId> {
-        self.scans.get(&id.number())?.asked(replica_of(id))
+        self.scans.get(&id.number())?.asked(id)
     }
 
     /// The requests of operations and proposers that wait for a reply from this node.
@@ -174,7 +174,7 @@ impl Coordinator {
     /// The requests of scans that wait for a reply from this node.
     pub(crate) fn outstanding_for_scans(&self, node: NodeId) -> impl Iterator<Item = RequestId> {
         let scans = self.scans.values();
-        scans.filter_map(move |scan| scan.outstanding_at(node))
+        scans.flat_map(move |scan| scan.outstanding_at(node))
     }
 
     /// Checks the counts against what they count, while that is cheap.

@@ -42,6 +42,7 @@ impl Node {
         let (number, keyspace) = match &request {
             PeerRequest::Register(call) => (call.number, call.keyspace),
             PeerRequest::Scan(scan) => (scan.number, scan.keyspace),
+            PeerRequest::Gather(gather) => (gather.number, gather.keyspace),
             PeerRequest::FindEmpty(asked) => {
                 let numbers = asked.partitions.iter().map(|(_, number)| *number);
                 (numbers.max().unwrap_or_default(), asked.keyspace)
@@ -75,6 +76,7 @@ impl Node {
             }
             PeerRequest::Register(_)
             | PeerRequest::Scan(_)
+            | PeerRequest::Gather(_)
             | PeerRequest::FindEmpty(_)
             | PeerRequest::Repair(_)
                 if !self.gossip.is_founded() =>
@@ -84,6 +86,7 @@ impl Node {
             }
             PeerRequest::Register(_)
             | PeerRequest::Scan(_)
+            | PeerRequest::Gather(_)
             | PeerRequest::FindEmpty(_)
             | PeerRequest::Repair(_) => {
                 if let PeerRequest::Repair(RepairRequest::Roots(asked)) = &request {
@@ -164,6 +167,8 @@ impl Node {
             | ClientRequest::OperateAt(..)
             | ClientRequest::Scan(_)
             | ClientRequest::ScanAt(..)
+            | ClientRequest::ScanSorted(..)
+            | ClientRequest::Count(..)
             | ClientRequest::Feed(_)
             | ClientRequest::EditKeyspace(..)
             | ClientRequest::ChangeRegions { .. } => true,
@@ -217,6 +222,14 @@ impl Node {
             }
             ClientRequest::ScanAt(scan, at) => {
                 self.with_coordinator(now, out, |c, cx| c.scan(caller(), scan, Some(at), cx))
+            }
+            ClientRequest::ScanSorted(scan, at, direction) => {
+                self.with_coordinator(now, out, |c, cx| {
+                    c.scan_sorted(caller(), scan, at, direction, cx)
+                })
+            }
+            ClientRequest::Count(scan, at) => {
+                self.with_coordinator(now, out, |c, cx| c.count_keys(caller(), scan, at, cx))
             }
             ClientRequest::Topology { epoch } => {
                 let newer = self.gossip.placement().epoch() > epoch;

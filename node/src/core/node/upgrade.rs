@@ -69,7 +69,10 @@ impl Node {
             ClientRequest::Operate(operation) | ClientRequest::OperateAt(operation, _) => {
                 operation.keyspace
             }
-            ClientRequest::Scan(scan) | ClientRequest::ScanAt(scan, _) => scan.keyspace,
+            ClientRequest::Scan(scan)
+            | ClientRequest::ScanAt(scan, _)
+            | ClientRequest::ScanSorted(scan, ..)
+            | ClientRequest::Count(scan, _) => scan.keyspace,
             _ => return None,
         };
         let placement = self.gossip.placement();

@@ -286,7 +286,7 @@ fn is_cold(error: &ReadError, was_found: bool) -> bool {
     }
 }
 
-fn check_deadline(wall: Millis, deadline: Millis) -> Result<(), PeerReplyBody> {
+pub(super) fn check_deadline(wall: Millis, deadline: Millis) -> Result<(), PeerReplyBody> {
     match deadline < wall {
         true => {
             let message = "the request arrived after its deadline";

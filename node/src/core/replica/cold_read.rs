@@ -1,6 +1,6 @@
 //! [`ColdRead`]: work that waits for the disk, which a node leaves to other threads.
 
-use dunlin_protocol::message::{PeerReplyBody, RegisterCall, RepairRequest, ReplicaScan};
+use dunlin_protocol::message::{Gather, PeerReplyBody, RegisterCall, RepairRequest, ReplicaScan};
 use dunlin_protocol::register::{RegisterReply, RegisterRequest, Want};
 use dunlin_protocol::{Key, KeyspaceId, Millis, PartitionId, Record, Times};
 use dunlin_storage::{Entry, Found, KeyRef, Position, Prepared, Wait};
@@ -8,6 +8,7 @@ use dunlin_storage::{Entry, Found, KeyRef, Position, Prepared, Wait};
 use super::Asker;
 use super::expiry::{Limits, Step};
 use super::feed::{FeedRead, FeedWork};
+use super::gather::{Checked, GatherRead};
 use super::listing::{JobRead, JobWork};
 use super::reading::Reading;
 use super::store::Store;
@@ -54,6 +55,12 @@ pub(crate) enum Work {
     },
     /// Reads a page of keys.
     Page { asker: Asker, scan: ReplicaScan },
+    /// Reads a share of a sorted page or a count, unless that was refused.
+    Gather {
+        asker: Asker,
+        gather: Gather,
+        checked: Result<Checked, PeerReplyBody>,
+    },
     /// Looks a key up in the tables for an operation that has not been sent yet.
     Check {
         flight: u64,
@@ -110,6 +117,11 @@ pub(crate) enum Done {
         asker: Asker,
         scan: ReplicaScan,
         page: Result<(PeerReplyBody, Position), PeerReplyBody>,
+    },
+    Gathered {
+        asker: Asker,
+        gather: Gather,
+        read: GatherRead,
     },
     Checked {
         flight: u64,
@@ -221,6 +233,15 @@ impl ColdRead {
                     page: page.map_err(|unread| unread.into_refusal()),
                 }
             }
+            Work::Gather {
+                asker,
+                gather,
+                checked,
+            } => Done::Gathered {
+                asker,
+                read: checked.and_then(|checked| reading.gather(&gather, checked)),
+                gather,
+            },
             Work::Check {
                 flight,
                 partition,

@@ -13,6 +13,7 @@ mod dropped;
 mod empty;
 mod expiry;
 mod feed;
+mod gather;
 mod listing;
 mod manifests;
 mod parked;
@@ -53,6 +54,7 @@ use carry_out::{Stop, too_many_answers};
 use collector::ChunkCollector;
 use cuts::Cuts;
 use expiry::Expiry;
+use gather::Gathers;
 pub(crate) use parked::Parked;
 use parked::ParkedCalls;
 use pendings::Pendings;
@@ -92,6 +94,7 @@ pub(crate) struct Replica {
     collector: ChunkCollector,
     expiry: Expiry,
     parked: ParkedCalls,
+    gathers: Gathers,
     /// Chunks that the replica should have and lacks. A job fetches them.
     missing: BTreeSet<(KeyspaceId, ChunkKey)>,
     /// Damaged partitions that begin anew as soon as the engine has given up what they had.
@@ -159,6 +162,7 @@ impl Replica {
             expiry: Expiry::default(),
             missing: BTreeSet::new(),
             parked: ParkedCalls::default(),
+            gathers: Gathers::default(),
             renewed: BTreeSet::new(),
             cuts: Cuts::new(reserve),
             pendings: Pendings::default(),
@@ -235,6 +239,7 @@ impl Replica {
         match request {
             PeerRequest::Register(call) => self.call(wall, placement, clock, asker, call, None),
             PeerRequest::Scan(scan) => self.scan(wall, placement, asker, scan),
+            PeerRequest::Gather(gather) => self.gather(wall, placement, asker, gather),
             PeerRequest::FindEmpty(asked) => self.find_empty(placement, asker, asked),
             PeerRequest::Repair(request) => self.repair(wall, placement, asker, request),
             PeerRequest::Topology { .. }
@@ -327,6 +332,11 @@ impl Replica {
                     page.and_then(|page| self.check_scan(wall, placement, &scan).map(|()| page));
                 (asker, page.map_err(Stop::Refused))
             }
+            Done::Gathered {
+                asker,
+                gather,
+                read,
+            } => (asker, self.end_gather(wall, placement, &gather, read)),
             Done::Listed {
                 asker,
                 request,
@@ -470,6 +480,7 @@ fn shows_only(body: &PeerReplyBody) -> bool {
         body,
         PeerReplyBody::Register(View(_) | Promise(_))
             | PeerReplyBody::Page(_)
+            | PeerReplyBody::Gathered(_)
             | PeerReplyBody::Empty(_)
             | PeerReplyBody::Repair(_)
     )
@@ -482,6 +493,7 @@ fn value_bytes(body: &PeerReplyBody) -> usize {
             view.byte_len()
         }
         PeerReplyBody::Page(page) => page.byte_len(),
+        PeerReplyBody::Gathered(gathered) => gathered.byte_len(),
         PeerReplyBody::Repair(RepairReply::Changes(page)) => page.byte_len(),
         _ => 0,
     }

@@ -12,9 +12,9 @@ use super::store::Store;
 use super::uploads::HeldChunks;
 
 /// Maximum size in bytes of the keys and values in a page. A page must fit a frame.
-const PAGE_BYTES: usize = 1 << 20;
+pub(super) const PAGE_BYTES: usize = 1 << 20;
 /// Maximum number of entries in a page.
-const PAGE_ENTRIES: u32 = 4096;
+pub(super) const PAGE_ENTRIES: u32 = 4096;
 
 /// Access to the store for a thread that may, or may not, wait for the disk.
 pub(crate) struct Reading<'a> {
@@ -257,7 +257,7 @@ impl Reading<'_> {
 }
 
 /// Maximum size of the records that a view of this entry carries.
-fn frame_bytes(entry: &Entry, want: Want) -> usize {
+pub(super) fn frame_bytes(entry: &Entry, want: Want) -> usize {
     let register = &entry.register;
     let held = register
         .record

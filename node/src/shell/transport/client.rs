@@ -137,6 +137,7 @@ fn is_dispensable(reply: &ClientReply) -> bool {
         ReplyBody::Page(_)
         | ReplyBody::Activity(_)
         | ReplyBody::ReplicaPage(_)
+        | ReplyBody::Counted(_)
         | ReplyBody::Feed(_)
         | ReplyBody::Topology(_)
         | ReplyBody::Status { .. } => true,

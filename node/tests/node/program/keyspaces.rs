@@ -111,6 +111,15 @@ fn keys_with_one_prefix_are_scanned_in_order() {
     assert!(notes.contains("do not sort"), "{notes}");
     all.sort();
     assert_eq!(all, expected);
+    let (all, notes) = scan("chat", "--start room1 --end room2 --sorted");
+    assert_eq!((&all, &notes[..]), (&expected, ""));
+    let (last, _) = scan("chat", "--reverse --limit 2");
+    assert_eq!(last, ["room2/149", "room2/148"]);
+    assert_eq!(scan("chat", "room1/ --reverse --limit 1").0, ["room1/149"]);
+    assert_eq!(scan("chat", "--count").0, ["100"]);
+    assert_eq!(scan("chat", "--count --limit 7").0, ["7"]);
+    let counted = home.dunlin("scan room2/ --count --keyspace chat --json");
+    assert_eq!(counted.expect(0).json()["count"], 50);
 
     home.dunlin("keyspace create dash --partition-by - --partition-depth 2")
         .expect(0);

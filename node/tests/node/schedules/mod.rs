@@ -30,5 +30,6 @@ mod regions;
 mod rumours;
 mod scans;
 mod slow;
+mod sorted;
 mod unused_chunks;
 mod upgrades;

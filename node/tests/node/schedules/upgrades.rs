@@ -17,7 +17,7 @@ fn version(net: &Net, node: usize) -> Option<Version> {
     Some(net.nodes[node].placement().extension()?.version)
 }
 
-fn finish(net: &mut Net, node: usize, epoch: Epoch) -> Outcome {
+pub(super) fn finish(net: &mut Net, node: usize, epoch: Epoch) -> Outcome {
     let step = Upgrade::Finish {
         version: NEW,
         epoch,
@@ -27,7 +27,7 @@ fn finish(net: &mut Net, node: usize, epoch: Epoch) -> Outcome {
     net.wait_for(request)
 }
 
-fn lock_all(net: &mut Net) {
+pub(super) fn lock_all(net: &mut Net) {
     for node in 0..net.nodes.len() {
         net.send(node, ClientRequest::Upgrade(Upgrade::Lock(NEW)));
     }

@@ -354,3 +354,112 @@ fn the_change_feed_is_what_it_was() {
         ClientReply::read,
     );
 }
+
+#[test]
+fn sorted_scans_and_counts_are_what_they_were() {
+    let scan = super::client_requests()
+        .into_iter()
+        .find_map(|request| match request {
+            ClientRequest::Scan(scan) => Some(scan),
+            _ => None,
+        });
+    let (scan, at) = (scan.expect("a scan"), Some(Consistency::LocalOne));
+    let requests = [
+        ClientRequest::ScanSorted(scan.clone(), None, Direction::Ascending),
+        ClientRequest::ScanSorted(scan.clone(), at, Direction::Descending),
+        ClientRequest::Count(scan, at),
+    ];
+    check(
+        (GOLDEN, "ClientGather"),
+        &requests,
+        ClientRequest::write,
+        ClientRequest::read,
+    );
+
+    let counted = |direction: Direction| ClientReply {
+        now: Millis(1),
+        held_micros: 2,
+        quorum_micros: 3,
+        epoch: Epoch(4),
+        body: ReplyBody::Counted(Counted {
+            keys: 5,
+            next: Some(direction.cursor(Some(key()))),
+            seen: stamp(6),
+        }),
+    };
+    let replies = [Direction::Ascending, Direction::Descending].map(counted);
+    check(
+        (GOLDEN, "Counted"),
+        &replies,
+        ClientReply::write,
+        ClientReply::read,
+    );
+}
+
+#[test]
+fn gathers_are_what_they_were() {
+    let set = PartitionSet::from_iter([UNIT.partition]).encode();
+    let keys = GatherTask::Keys {
+        direction: Direction::Descending,
+        after: Some(key()),
+        with_values: set.clone(),
+        limit: 5,
+        limit_bytes: 6,
+    };
+    let requests = [keys, GatherTask::Tallies { wall: Millis(7) }].map(|task| {
+        PeerRequest::Gather(Gather {
+            keyspace: UNIT.keyspace,
+            epoch: Epoch(2),
+            number: Epoch(3),
+            deadline: Millis(4),
+            partitions: set.clone(),
+            prefix: "p".into(),
+            start: "s".into(),
+            end: "e".into(),
+            task,
+        })
+    });
+    check(
+        (GOLDEN, "Gather"),
+        &requests,
+        PeerRequest::write,
+        PeerRequest::read,
+    );
+
+    let (partition, hash) = (UNIT.partition, [3; 16]);
+    let entry = PageEntry {
+        partition,
+        key: key(),
+        view: register::View::absent(),
+    };
+    let shares = [
+        Share::Keys {
+            entries: vec![entry],
+            upto: Some(key()),
+        },
+        Share::Tallies {
+            tallies: [Some(4), None]
+                .map(|live| Tally {
+                    partition,
+                    live,
+                    hash,
+                })
+                .into(),
+            upto: Some(PartitionId(5)),
+        },
+    ];
+    let replies = shares.map(|share| PeerReply {
+        now: Millis(1),
+        epoch: Epoch(2),
+        body: PeerReplyBody::Gathered(Box::new(Gathered {
+            suspect: set.clone(),
+            share,
+        })),
+    });
+    check(
+        (GOLDEN, "Gathered"),
+        &replies,
+        PeerReply::write,
+        PeerReply::read,
+    );
+}

@@ -1,13 +1,19 @@
 //! [`ScanFlight`]: a scan under way, and the page that it has put together so far.
 
-use dunlin_protocol::message::{EntryView, ScanCursor, ScanPage, ScanRequest};
-use dunlin_protocol::{
-    Content, Epoch, Key, Level, NodeId, OpId, Outcome, PartitionId, PreferenceList, Tick,
-};
-use dunlin_quorum::Scan;
+use std::collections::{BTreeMap, VecDeque};
 
+use dunlin_protocol::message::{
+    Counted, Direction, EntryView, ReplyBody, ScanCursor, ScanPage, ScanRequest,
+};
+use dunlin_protocol::{
+    Content, Epoch, Key, Level, Mark, NodeId, OpId, Outcome, PartitionId, PreferenceList, Tick,
+};
+use dunlin_quorum::{Gathering, Scan, ScanItem};
+
+use super::PAGE_ENTRIES;
 use crate::core::coordinator::Caller;
 use crate::core::coordinator::Demand;
+use crate::core::coordinator::requests::replica_of;
 use crate::core::dispatch::RequestId;
 
 /// Size in bytes at which a page is full. A page must fit a frame.
@@ -16,12 +22,51 @@ pub(super) const PAGE_BYTES: usize = 1 << 20;
 /// Maximum number of keys that a scan reads one by one at the same time.
 const READS: usize = 32;
 
+/// Minimum number of keys that a machine asks for, once the scan has passed over keys without a
+/// value.
+const LEAST_STRIDE: u32 = 256;
+
+/// What a scan brings.
+pub(super) enum Kind {
+    /// Keys in the order of partition and key.
+    Unsorted,
+    /// Keys in the order of their bytes. Cursors and rows have its mark in place of a partition.
+    Sorted(Direction),
+    /// The number of keys. It goes through the partitions like an unsorted scan, and passes those
+    /// whose replicas agree on their tallies.
+    Count(Count),
+}
+
+/// How far a count has got.
+#[derive(Default)]
+pub(super) struct Count {
+    /// The number of keys before the rows.
+    pub(super) keys: u64,
+    /// The last partition that has been tallied.
+    pub(super) upto: Option<PartitionId>,
+    /// The tallied partitions that hold anything, with their number if the replicas agree on it.
+    pub(super) ahead: VecDeque<(PartitionId, Option<u32>)>,
+}
+
+impl Count {
+    /// Whether a partition has been tallied.
+    pub(super) fn covers(&self, partition: PartitionId) -> bool {
+        Some(partition) <= self.upto
+    }
+
+    /// Whether the keys at a cursor have to be judged one by one.
+    pub(super) fn is_disputed(&self, at: &ScanCursor) -> bool {
+        at.after.is_some() || self.ahead.front() == Some(&(at.partition, None))
+    }
+}
+
 /// One scan under way.
 pub(in super::super) struct ScanFlight {
     pub(super) caller: Caller,
     /// The time that decides which values have expired.
     pub(super) op_id: OpId,
     pub(super) request: ScanRequest,
+    pub(super) kind: Kind,
     pub(super) level: Level,
     pub(super) demand: Option<Demand>,
     pub(super) deadline: Tick,
@@ -35,13 +80,18 @@ pub(in super::super) struct ScanFlight {
     /// Minimum number of keys that the next machine asks for. It grows while the scan passes over
     /// keys without a value.
     pub(super) stride: u32,
+    /// How many times its part of a sorted page a node is asked for.
+    pub(super) boost: usize,
     /// Where the page begins.
     pub(super) start: ScanCursor,
     /// Where the next machine starts, or `None` at the end.
     pub(super) at: Option<ScanCursor>,
-    /// The last partition that may have wanted keys.
+    /// The first and the last partition that may have wanted keys.
+    pub(super) first: PartitionId,
     pub(super) last: PartitionId,
+    /// At most one of these two machines is under way.
     pub(super) run: Option<Run>,
+    pub(super) round: Option<Round>,
     pub(super) rows: Vec<Row>,
     /// Number and size of the rows that have their entry.
     pub(super) found: usize,
@@ -71,6 +121,19 @@ pub(super) struct Run {
     pub(super) sent: Vec<Option<(RequestId, Tick)>>,
 }
 
+/// The machine that asks all nodes at once. It began where the scan is [`at`](ScanFlight::at).
+pub(super) struct Round {
+    /// The highest number of its partitions.
+    pub(super) number: Epoch,
+    /// The first of them.
+    pub(super) first: PartitionId,
+    /// The node of each source.
+    pub(super) nodes: Vec<NodeId>,
+    pub(super) machine: Gathering,
+    /// The open requests, each with its node and the number that the machine has given it.
+    pub(super) sent: BTreeMap<RequestId, (NodeId, usize)>,
+}
+
 /// A key of the page.
 pub(super) struct Row {
     pub(super) partition: PartitionId,
@@ -89,7 +152,7 @@ pub(super) enum RowState {
 
 impl Row {
     /// Memory that the row takes.
-    pub(super) fn held_bytes(&self) -> usize {
+    fn held_bytes(&self) -> usize {
         self.bytes()
             .max(self.key.as_bytes().len() + size_of::<Self>())
     }
@@ -104,10 +167,12 @@ impl Row {
 }
 
 impl ScanFlight {
-    /// The request that waits for an answer from this node.
-    pub(in super::super) fn outstanding_at(&self, node: NodeId) -> Option<RequestId> {
-        let run = self.run.as_ref()?;
-        run.sent[run.list.number_of(node)?].map(|(id, _)| id)
+    /// The requests that wait for an answer from this node.
+    pub(in super::super) fn outstanding_at(&self, node: NodeId) -> impl Iterator<Item = RequestId> {
+        let of_run = |run: &Run| run.sent[run.list.number_of(node)?].map(|(id, _)| id);
+        let of_round = self.round.iter().flat_map(|round| &round.sent);
+        let of_round = of_round.filter_map(move |(id, (to, _))| (*to == node).then_some(*id));
+        of_round.chain(self.run.as_ref().and_then(of_run))
     }
 
     /// Size of the pages and rows that it holds.
@@ -115,15 +180,80 @@ impl ScanFlight {
         self.bytes
     }
 
-    /// Returns the node that holds the replica with this number, of the partitions being scanned.
-    pub(in super::super) fn asked(&self, replica: usize) -> Option<NodeId> {
-        self.run
-            .as_ref()
-            .and_then(|run| run.list.nodes.get(replica).copied())
+    /// Counts the size anew, once the pages of the replicas are gone. Returns it.
+    pub(super) fn recount_bytes(&mut self) -> usize {
+        self.bytes = self.rows.iter().map(Row::held_bytes).sum();
+        if let Kind::Count(count) = &self.kind {
+            self.bytes += count.ahead.len() * size_of::<(PartitionId, Option<u32>)>();
+        }
+        self.bytes
+    }
+
+    /// Returns the node that the present machine may have asked with this request.
+    pub(in super::super) fn asked(&self, id: RequestId) -> Option<NodeId> {
+        match &self.round {
+            Some(round) => round.sent.get(&id).map(|(node, _)| *node),
+            None => self.run.as_ref()?.list.nodes.get(replica_of(id)).copied(),
+        }
+    }
+
+    pub(super) fn lengthen_stride(&mut self) {
+        self.stride = (self.stride * 4).clamp(LEAST_STRIDE, PAGE_ENTRIES);
+    }
+
+    /// Adds a row for each key that a machine has found.
+    pub(super) fn take_items(&mut self, items: Vec<ScanItem>) {
+        for item in items {
+            let (mut partition, key) = item.place();
+            if let Kind::Sorted(direction) = self.kind {
+                partition = direction.mark();
+            }
+            self.rows.push(Row {
+                partition,
+                key,
+                state: RowState::Unread,
+            });
+            let ScanItem::Settled { key, record, .. } = item else {
+                Mark::ScanReadsKey.meet();
+                continue;
+            };
+            let entry = EntryView {
+                key,
+                version: record.head.version,
+                expires_at: record.head.expires_at,
+                value_len: record.head.full_len(),
+                content: record.content.filter(|_| !self.request.keys_only),
+            };
+            self.fill(self.rows.len() - 1, entry);
+        }
+    }
+
+    /// Moves a count on to the next partition that is disputed or not tallied. It has no rows.
+    pub(super) fn pass_counted(&mut self) {
+        let (Kind::Count(count), Some(at)) = (&mut self.kind, &self.at) else {
+            return;
+        };
+        let next = loop {
+            match count.ahead.front().copied() {
+                Some((partition, _)) if partition < at.partition => {}
+                Some((_, Some(keys))) => count.keys += u64::from(keys),
+                Some((partition, None)) => break Some(partition),
+                None => {
+                    let upto = count.upto.filter(|upto| *upto < self.last);
+                    break upto.map(|upto| PartitionId(upto.0 + 1));
+                }
+            }
+            count.ahead.pop_front();
+        };
+        self.at = next.map(|partition| ScanCursor {
+            partition,
+            after: None,
+        });
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.found >= self.request.limit as usize || self.found_bytes >= PAGE_BYTES
+        let is_full = self.found >= self.request.limit as usize || self.found_bytes >= PAGE_BYTES;
+        is_full && !matches!(self.kind, Kind::Count(_))
     }
 
     /// Whether a page that is sent now has a key, or a cursor behind the one that was asked for.
@@ -146,8 +276,13 @@ impl ScanFlight {
     }
 
     /// Forgets the keys without a value, once all rows are settled. A scan may pass over millions
-    /// of deleted keys.
+    /// of deleted keys. A count keeps only the number of the others.
     pub(super) fn forget_gone(&mut self, at: &ScanCursor) {
+        if let Kind::Count(count) = &mut self.kind {
+            count.keys += std::mem::take(&mut self.found) as u64;
+            self.found_bytes = 0;
+            self.rows.clear();
+        }
         self.rows
             .retain(|row| matches!(row.state, RowState::Found(_)));
         self.unread = self.rows.len();
@@ -179,9 +314,22 @@ impl ScanFlight {
         Some((at, self.rows[at].key.clone()))
     }
 
+    /// Builds the reply from all that is complete.
+    pub(super) fn into_reply(self) -> ReplyBody {
+        let Kind::Count(Count { keys, .. }) = self.kind else {
+            return ReplyBody::Page(self.into_page());
+        };
+        let page = self.into_page();
+        ReplyBody::Counted(Counted {
+            keys: keys + page.entries.len() as u64,
+            next: page.next,
+            seen: page.seen,
+        })
+    }
+
     /// Builds the page from the rows up to the first incomplete one, as far as they fit, and the
     /// cursor behind them.
-    pub(super) fn into_page(self) -> ScanPage {
+    fn into_page(self) -> ScanPage {
         let (mut entries, mut bytes) = (Vec::with_capacity(self.found), 0);
         let (mut last, seen) = (Some(self.start), self.op_id);
         for row in self.rows {

@@ -3,25 +3,28 @@
 //! A scan runs one [`Scan`](dunlin_quorum::Scan) machine after another. Each covers a run of
 //! partitions that have the same replicas. A key about which the replicas disagree gets a read of
 //! its own. If the keyspace has all wanted keys in one partition, only that one is scanned.
+//!
+//! A sorted scan asks all nodes at once instead, in rounds ([`gather`]). A count does both.
 
 mod flight;
+mod gather;
 mod run;
 
 pub(super) use flight::ScanFlight;
 
 use std::time::Duration;
 
-use dunlin_protocol::message::{EntryView, ReplyBody, ScanCursor, ScanRequest};
-use dunlin_protocol::{Answer, Content, Outcome, PartitionId, Status};
-use dunlin_protocol::{Consistency, Terms};
-use dunlin_quorum::ScanEffect;
+use dunlin_protocol::message::{Direction, EntryView, ScanCursor, ScanRequest};
+use dunlin_protocol::{Answer, Content, Key, Outcome, PartitionId, Status};
+use dunlin_protocol::{Consistency, Terms, Version};
+use dunlin_quorum::{GatherEffect, ScanEffect};
 
 use super::admission::check_version;
 use super::admission::{LONGEST_TIMEOUT, no_keyspace, replicas_of};
 use super::aim::{Aim, Demand, level_of};
 use super::requests::replica_of;
 use super::{Caller, Context, Coordinator, Owner, Reply, RequestId, reply};
-use flight::RowState;
+use flight::{Count, Kind, RowState};
 
 /// Maximum number of entries in a page.
 const PAGE_ENTRIES: u32 = 4096;
@@ -31,8 +34,44 @@ impl Coordinator {
     pub(crate) fn scan(
         &mut self,
         caller: Caller,
+        request: ScanRequest,
+        consistency: Option<Consistency>,
+        cx: &mut Context<'_>,
+    ) {
+        self.begin_scan(caller, request, consistency, Kind::Unsorted, cx);
+    }
+
+    /// Checks a client's sorted scan and starts it.
+    pub(crate) fn scan_sorted(
+        &mut self,
+        caller: Caller,
+        request: ScanRequest,
+        consistency: Option<Consistency>,
+        direction: Direction,
+        cx: &mut Context<'_>,
+    ) {
+        self.begin_scan(caller, request, consistency, Kind::Sorted(direction), cx);
+    }
+
+    /// Checks a client's count and starts it.
+    pub(crate) fn count_keys(
+        &mut self,
+        caller: Caller,
         mut request: ScanRequest,
         consistency: Option<Consistency>,
+        cx: &mut Context<'_>,
+    ) {
+        (request.limit, request.keys_only) = (PAGE_ENTRIES, true);
+        let kind = Kind::Count(Count::default());
+        self.begin_scan(caller, request, consistency, kind, cx);
+    }
+
+    fn begin_scan(
+        &mut self,
+        caller: Caller,
+        mut request: ScanRequest,
+        consistency: Option<Consistency>,
+        kind: Kind,
         cx: &mut Context<'_>,
     ) {
         let refuse = |outcome: Outcome, cx: &mut Context<'_>| reply::send(caller, outcome, cx);
@@ -45,23 +84,21 @@ impl Coordinator {
             return refuse(no_keyspace(request.keyspace, topology), cx);
         };
         let end = PartitionId((topology.partitioning.count() - 1) as u16);
-        let cursor = request.cursor.take();
-        if cursor.as_ref().is_some_and(|cursor| cursor.partition > end) {
-            return refuse(
-                Outcome::because(
-                    Status::InvalidArgument,
-                    "the cursor names no partition of this cluster",
-                ),
-                cx,
-            );
+        if let Err(refused) = check_kind(&request, &kind, end, cx) {
+            return refuse(refused, cx);
         }
         let (first, last) = match topology.partition_of_all(request.keyspace, &request.prefix) {
             Some(only) => (only, only),
             None => (PartitionId(0), end),
         };
-        let cursor = cursor.filter(|cursor| cursor.partition >= first);
+        let (lowest, highest) = match kind {
+            Kind::Sorted(direction) => (direction.mark(), direction.mark()),
+            Kind::Unsorted | Kind::Count(_) => (first, last),
+        };
+        let cursor = request.cursor.take();
+        let cursor = cursor.filter(|cursor| cursor.partition >= lowest);
         let start = cursor.unwrap_or(ScanCursor {
-            partition: first,
+            partition: lowest,
             after: None,
         });
         if let Some(Err(refused)) = consistency.map(|it| check_version(it, cx)) {
@@ -103,11 +140,15 @@ impl Coordinator {
             good_enough: cx.now.tick + timeout / 2,
             last_call: cx.now.tick + timeout * 3 / 4,
             asked_from: start.clone(),
+            kind,
             stride: 0,
-            at: Some(start.clone()).filter(|start| start.partition <= last),
+            boost: 1,
+            at: Some(start.clone()).filter(|start| start.partition <= highest),
+            first,
             last,
             start,
             run: None,
+            round: None,
             rows: Vec::new(),
             found: 0,
             found_bytes: 0,
@@ -126,6 +167,10 @@ impl Coordinator {
 
     /// Handles a replica's page. Only an answer to the latest request counts.
     pub(crate) fn scan_reply(&mut self, id: RequestId, reply: Reply, cx: &mut Context<'_>) {
+        if (self.scans.get(&id.number())).is_some_and(|scan| scan.round.is_some()) {
+            self.take_share(id, reply);
+            return self.advance(id.number(), cx);
+        }
         let bytes = match &reply {
             Reply::Page(page) => page.byte_len(),
             _ => 0,
@@ -151,12 +196,7 @@ impl Coordinator {
                 ..
             }) => return,
             // Another replica's page would not fit either.
-            Reply::Page(_) if !has_room => {
-                scan.failed = Some(Outcome::because(
-                    Status::Overloaded,
-                    "too many scans are under way at this node",
-                ));
-            }
+            Reply::Page(_) if !has_room => scan.failed = Some(too_many_scans()),
             Reply::Page(page) => {
                 scan.bytes += bytes;
                 self.in_flight_bytes += bytes;
@@ -176,18 +216,18 @@ impl Coordinator {
             return;
         };
         let keyspace = scan.request.keyspace;
-        let has_changed = |run: &mut flight::Run| {
-            let mut partitions = (run.from.partition.0..=run.last.0).map(PartitionId);
-            partitions.any(|partition| {
+        let has_changed = |first: PartitionId, last: PartitionId, highest| {
+            (first.0..=last.0).map(PartitionId).any(|partition| {
                 let list = cx.placement.preference_list(keyspace, partition);
-                list.is_none_or(|list| list.number > run.number)
+                list.is_none_or(|list| list.number > highest)
             })
         };
-        if let Some(run) = scan.run.take_if(has_changed) {
-            scan.at = Some(run.from);
+        let run = (scan.run).take_if(|run| has_changed(run.from.partition, run.last, run.number));
+        let round = (scan.round).take_if(|round| has_changed(round.first, scan.last, round.number));
+        if run.is_some() || round.is_some() {
+            scan.at = run.map(|run| run.from).or(scan.at.take());
             self.in_flight_bytes -= scan.bytes;
-            scan.bytes = scan.rows.iter().map(flight::Row::held_bytes).sum();
-            self.in_flight_bytes += scan.bytes;
+            self.in_flight_bytes += scan.recount_bytes();
         }
         self.advance(number, cx);
     }
@@ -200,6 +240,9 @@ impl Coordinator {
         scan.timer = None;
         if let Some(run) = &mut scan.run {
             run.machine.handle_timeout(cx.now.tick);
+        }
+        if let Some(round) = &mut scan.round {
+            round.machine.handle_timeout(cx.now.tick);
         }
         self.advance(number, cx);
     }
@@ -257,6 +300,7 @@ impl Coordinator {
             .run
             .as_ref()
             .and_then(|run| run.machine.poll_timeout())
+            .or_else(|| scan.round.as_ref()?.machine.poll_timeout())
             .map_or(scan.deadline, |t| t.min(scan.deadline));
         let wanted = match cx.now.tick < scan.last_call {
             true => wanted.min(scan.last_call),
@@ -306,6 +350,19 @@ impl Coordinator {
                 None => false,
             };
         }
+        if let Some(round) = &mut scan.round {
+            match round.machine.poll_effect() {
+                Some(GatherEffect::Send {
+                    request,
+                    source,
+                    partitions,
+                    with_values,
+                }) => self.ask_share(number, (request, source), (partitions, with_values), cx),
+                Some(GatherEffect::Finish(ending)) => self.finish_round(number, ending),
+                None => return false,
+            }
+            return true;
+        }
         if goes_on && let Some((row, key)) = scan.next_to_read() {
             self.read_row(number, row, key, cx);
             return true;
@@ -318,7 +375,7 @@ impl Coordinator {
             .any(|row| matches!(row.state, RowState::Unread));
         match scan.at.clone() {
             Some(at) if all_read && !scan.is_full() && goes_on => {
-                self.start_run(number, at, cx);
+                self.start_next(number, at, cx);
                 true
             }
             _ => {
@@ -333,7 +390,7 @@ impl Coordinator {
             return;
         };
         let caller = scan.caller;
-        reply::send_body(caller, ReplyBody::Page(scan.into_page()), cx);
+        reply::send_body(caller, scan.into_reply(), cx);
     }
 
     fn close_scan(&mut self, number: u64, outcome: Outcome, cx: &mut Context<'_>) {
@@ -351,4 +408,45 @@ impl Coordinator {
         }
         Some(scan)
     }
+}
+
+/// Checks the cursor and the bounds of a scan, and that all members know its kind. `end` is the
+/// cluster's last partition.
+fn check_kind(
+    request: &ScanRequest,
+    kind: &Kind,
+    end: PartitionId,
+    cx: &Context<'_>,
+) -> Result<(), Outcome> {
+    let invalid = |why: &str| Err(Outcome::because(Status::InvalidArgument, why));
+    let at = request.cursor.as_ref().map(|cursor| cursor.partition);
+    let fits = at.is_none_or(|at| match kind {
+        Kind::Sorted(direction) => at == direction.mark(),
+        Kind::Unsorted | Kind::Count(_) => at <= end,
+    });
+    if !fits {
+        let marks = [Direction::Ascending, Direction::Descending].map(Direction::mark);
+        return match at.is_some_and(|at| at <= end || marks.contains(&at)) {
+            true => invalid("the cursor comes from a scan in another order: ask for that order"),
+            false => invalid("the cursor names no partition of this cluster"),
+        };
+    }
+    if matches!(kind, Kind::Unsorted) {
+        return Ok(());
+    }
+    let bounds = [&request.prefix, &request.start, &request.end];
+    if bounds.iter().any(|bound| bound.len() > Key::MAX_LEN) {
+        return invalid("prefix, start and end have at most 4,096 bytes, like keys");
+    }
+    let extension = cx.placement.extension();
+    let extension = extension.ok_or_else(|| Outcome::of(Status::NotReady))?;
+    let known = extension.require(Version::GATHER, "a sorted scan or a count");
+    known.map_err(|error| Outcome::because(Status::InvalidArgument, error.to_string()))
+}
+
+fn too_many_scans() -> Outcome {
+    Outcome::because(
+        Status::Overloaded,
+        "too many scans are under way at this node",
+    )
 }

@@ -3,20 +3,15 @@
 
 use std::time::Duration;
 
-use dunlin_protocol::message::{EntryView, PeerRequest, ReplicaScan, ScanCursor};
-use dunlin_protocol::{Action, Key, Mark, Outcome, PartitionId, Status};
-use dunlin_quorum::{PageRequest, Scan, ScanEnding, ScanItem, ScanPlan};
+use dunlin_protocol::message::{PeerRequest, ReplicaScan, ScanCursor};
+use dunlin_protocol::{Action, Key, Outcome, PartitionId, Status};
+use dunlin_quorum::{PageRequest, Scan, ScanEnding, ScanPlan};
 
-use super::PAGE_ENTRIES;
-use super::flight::{PAGE_BYTES, Row, RowState, Run};
+use super::flight::{Kind, PAGE_BYTES, Run};
 use crate::core::coordinator::aim::{Aim, Asked, plan_read};
 use crate::core::coordinator::own::own_operation;
 use crate::core::coordinator::requests::request_id;
 use crate::core::coordinator::{Context, Coordinator, Requester, reply};
-
-/// Minimum number of keys that a machine asks for, once the scan has passed over keys without a
-/// value.
-const LEAST_STRIDE: u32 = 256;
 
 impl Coordinator {
     /// Starts a machine over the next partitions that have the same replicas.
@@ -24,7 +19,6 @@ impl Coordinator {
         let Some(scan) = self.scans.get_mut(&number) else {
             return;
         };
-        scan.forget_gone(&at);
         let keyspace = scan.request.keyspace;
         let Some(list) = cx
             .placement
@@ -35,7 +29,12 @@ impl Coordinator {
             return;
         };
         let (mut last, mut highest) = (at.partition, list.number);
-        for partition in (at.partition.0..scan.last.0).map(|before| PartitionId(before + 1)) {
+        let end = match scan.kind {
+            // Most other partitions need only their tallies.
+            Kind::Count(_) => at.partition,
+            _ => scan.last,
+        };
+        for partition in (at.partition.0..end.0).map(|before| PartitionId(before + 1)) {
             let next = cx.placement.preference_list(keyspace, partition);
             let Some(next) = next.filter(|next| next.has_quorums_of(&list)) else {
                 break;
@@ -150,7 +149,7 @@ impl Coordinator {
         };
         if complete_upto.is_some() {
             // If the page needs another machine, there were keys without a value.
-            scan.stride = (scan.stride * 4).clamp(LEAST_STRIDE, PAGE_ENTRIES);
+            scan.lengthen_stride();
         }
         scan.at = match complete_upto {
             Some((partition, key)) => Some(ScanCursor {
@@ -163,47 +162,10 @@ impl Coordinator {
             }),
             None => None,
         };
-        for item in items {
-            match item {
-                ScanItem::Settled {
-                    partition,
-                    key,
-                    record,
-                    ..
-                } => {
-                    let content = record.content.filter(|_| !scan.request.keys_only);
-                    let (version, expires_at) = (record.head.version, record.head.expires_at);
-                    let value_len = record.head.full_len();
-                    scan.rows.push(Row {
-                        partition,
-                        key: key.clone(),
-                        state: RowState::Gone,
-                    });
-                    scan.fill(
-                        scan.rows.len() - 1,
-                        EntryView {
-                            key,
-                            version,
-                            expires_at,
-                            value_len,
-                            content,
-                        },
-                    );
-                }
-                ScanItem::Unsettled { partition, key } => {
-                    Mark::ScanReadsKey.meet();
-                    scan.rows.push(Row {
-                        partition,
-                        key,
-                        state: RowState::Unread,
-                    });
-                }
-            }
-        }
+        scan.take_items(items);
         // The replicas' pages are gone, and only their rows are left.
-        let held = scan.rows.iter().map(Row::held_bytes).sum();
-        self.in_flight_bytes = self.in_flight_bytes - scan.bytes + held;
-        scan.bytes = held;
+        self.in_flight_bytes -= scan.bytes;
+        self.in_flight_bytes += scan.recount_bytes();
     }
 
     /// Starts the read of one row.

@@ -178,6 +178,7 @@ fn is_dispensable(body: &PeerReplyBody) -> bool {
         body,
         PeerReplyBody::Register(RegisterReply::View(_) | RegisterReply::Promise(_))
             | PeerReplyBody::Page(_)
+            | PeerReplyBody::Gathered(_)
     )
 }
 

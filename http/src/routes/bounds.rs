@@ -1,0 +1,56 @@
+//! `Bounds`: the keys that a list, a count or a deletion is about.
+
+use bytes::Bytes;
+use dunlin_client::{Client, Scan, ScanCursor};
+use utoipa::IntoParams;
+
+use crate::cursor::Cursor;
+use crate::problem::Problem;
+use crate::request::Query;
+
+/// The parameters that narrow the keys down, besides the prefix.
+#[derive(IntoParams)]
+#[into_params(parameter_in = Query)]
+#[expect(dead_code, reason = "this only describes them")]
+pub(super) struct Range {
+    /// The lowest key. It must not be above `end`.
+    start: Option<String>,
+    /// The key before which the range ends.
+    end: Option<String>,
+    /// Where the answer before has ended. The other parameters must be the same.
+    cursor: Option<String>,
+}
+
+/// A prefix, a range, and a place in it.
+pub(super) struct Bounds {
+    pub(super) prefix: Bytes,
+    start: Bytes,
+    end: Bytes,
+    pub(super) cursor: Option<ScanCursor>,
+}
+
+impl Bounds {
+    /// Takes the parameters `prefix`, `start`, `end` and `cursor`.
+    pub(super) fn of(query: &mut Query) -> Result<Self, Problem> {
+        let [prefix, start, end] =
+            ["prefix", "start", "end"].map(|name| query.bytes(name).unwrap_or_default());
+        if !end.is_empty() && start > end {
+            return Err(Problem::invalid(
+                "`start` sorts after `end`, so no key lies between them: swap them. `start` is the \
+                 lowest key, also with `order=desc`",
+            ));
+        }
+        Ok(Self {
+            prefix,
+            start,
+            end,
+            cursor: query.parsed::<Cursor>("cursor")?.map(Into::into),
+        })
+    }
+
+    /// Returns a scan of these keys.
+    pub(super) fn scan(self, client: &Client) -> Scan {
+        let scan = client.scan().prefix(self.prefix).resume(self.cursor);
+        scan.start(self.start).end(self.end)
+    }
+}

@@ -1,0 +1,232 @@
+//! The steps of sorted scans and counts, which ask each node once for all its partitions
+//! (docs/protocol.md 2.12).
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use dunlin_protocol::message::{Gather, GatherTask, PeerRequest, ScanCursor};
+use dunlin_protocol::{Answer, Epoch, NodeId, Outcome, PartitionId, PartitionSet, Status};
+use dunlin_quorum::{GatherEnding, Gathering, Goal, PartitionGroup};
+
+use super::PAGE_ENTRIES;
+use super::flight::{Kind, PAGE_BYTES, Round, ScanFlight};
+use crate::core::coordinator::aim::{Aim, Asked, plan_read};
+use crate::core::coordinator::{Context, Coordinator, Reply, RequestId, reply};
+
+/// How long a node may take for each partition, before another one is asked.
+const PARTITION_ALLOWANCE: Duration = Duration::from_micros(50);
+/// How much longer it may take for tallies.
+const TALLY_ALLOWANCE: Duration = Duration::from_millis(300);
+/// A node is asked for a quarter more than its part of a page, and for this many keys. Keys are
+/// spread by chance, and some are deleted.
+const SPARE_KEYS: usize = 16;
+
+impl Coordinator {
+    /// Starts the next machine of a scan, at `at`.
+    pub(super) fn start_next(&mut self, number: u64, at: ScanCursor, cx: &mut Context<'_>) {
+        let Some(scan) = self.scans.get_mut(&number) else {
+            return;
+        };
+        scan.forget_gone(&at);
+        let (goal, first) = match &scan.kind {
+            Kind::Unsorted => return self.start_run(number, at, cx),
+            Kind::Sorted(direction) => {
+                let wanted = scan.request.limit - scan.found as u32;
+                let goal = Goal::Keys {
+                    direction: *direction,
+                    after: at.after,
+                    limit: scan.stride.max(wanted),
+                    want_value: !scan.request.keys_only,
+                    wall: scan.op_id.wall(),
+                };
+                (goal, scan.first)
+            }
+            Kind::Count(count) if count.is_disputed(&at) => return self.start_run(number, at, cx),
+            Kind::Count(count) if count.covers(at.partition) => return scan.pass_counted(),
+            Kind::Count(_) => (Goal::Counts, at.partition),
+        };
+        match plan_round(scan, goal, first, cx) {
+            Ok(round) => scan.round = Some(round),
+            Err(refused) => scan.failed = Some(refused),
+        }
+    }
+
+    /// Asks a node for its share.
+    pub(super) fn ask_share(
+        &mut self,
+        number: u64,
+        (request, source): (usize, usize),
+        (partitions, with_values): (PartitionSet, PartitionSet),
+        cx: &mut Context<'_>,
+    ) {
+        let room = (self.config.max_in_flight_bytes).saturating_sub(self.in_flight_bytes);
+        let Some(scan) = self.scans.get_mut(&number) else {
+            return;
+        };
+        let Some(round) = &mut scan.round else { return };
+        let task = match round.machine.goal() {
+            Goal::Counts => GatherTask::Tallies {
+                wall: scan.op_id.wall(),
+            },
+            Goal::Keys {
+                direction,
+                after,
+                limit,
+                ..
+            } => {
+                // The shares of all nodes together should not be much larger than the page.
+                let all = usize::from(scan.last.0 - scan.first.0) + 1;
+                let part = partitions
+                    .iter()
+                    .count()
+                    .saturating_mul(scan.boost)
+                    .min(all);
+                let part_of = |whole: usize| (whole as u64 * part as u64 / all as u64) as usize;
+                let keys = part_of(*limit as usize) * 5 / 4 + SPARE_KEYS;
+                let bytes = (2 * part_of(PAGE_BYTES)).min(room / (2 * round.nodes.len()));
+                GatherTask::Keys {
+                    direction: *direction,
+                    after: after.clone(),
+                    with_values: with_values.encode(),
+                    limit: (keys as u32).min(PAGE_ENTRIES),
+                    limit_bytes: bytes.min(PAGE_BYTES) as u32,
+                }
+            }
+        };
+        scan.sequence = scan.sequence.wrapping_add(1);
+        let (id, to) = (RequestId::new(number, scan.sequence), round.nodes[source]);
+        round.sent.insert(id, (to, request));
+        let gather = Gather {
+            keyspace: scan.request.keyspace,
+            epoch: cx.placement.epoch(),
+            number: round.number,
+            deadline: cx.now.wall + self.times.op_lifetime,
+            partitions: partitions.encode(),
+            prefix: scan.request.prefix.clone(),
+            start: scan.request.start.clone(),
+            end: scan.request.end.clone(),
+            task,
+        };
+        cx.ask(to, id, &PeerRequest::Gather(gather));
+    }
+
+    /// Gives a node's reply to the round that has asked for it.
+    pub(super) fn take_share(&mut self, id: RequestId, reply: Reply) {
+        let bytes = match &reply {
+            Reply::Gathered(gathered) => gathered.byte_len(),
+            _ => 0,
+        };
+        let has_room = bytes == 0 || self.has_room_for(bytes);
+        let Some(scan) = self.scans.get_mut(&id.number()) else {
+            return;
+        };
+        let Some(round) = &mut scan.round else { return };
+        let Some((_, request)) = round.sent.remove(&id) else {
+            return;
+        };
+        let answer = match reply {
+            // The replicas have changed. The scan goes on once this node knows how.
+            Reply::Answer(Answer::Refused {
+                status: Status::StaleEpoch,
+                ..
+            }) => return,
+            Reply::Gathered(_) if !has_room => return scan.failed = Some(super::too_many_scans()),
+            Reply::Gathered(gathered) => Ok(*gathered),
+            Reply::Answer(Answer::Refused { status, .. }) => Err(status),
+            _ => Err(Status::Unavailable),
+        };
+        scan.bytes += bytes;
+        self.in_flight_bytes += bytes;
+        round.machine.handle_answer(request, answer);
+    }
+
+    /// Takes what a round has found into the page or the count.
+    pub(super) fn finish_round(&mut self, number: u64, ending: GatherEnding) {
+        let Some(scan) = self.scans.get_mut(&number) else {
+            return;
+        };
+        scan.round = None;
+        match (ending, &mut scan.kind) {
+            (GatherEnding::Keys { items, upto }, Kind::Sorted(direction)) => {
+                scan.at = upto.map(|key| direction.cursor(Some(key)));
+                // If the page needs another round, there were keys without a value, or one node
+                // has more than its part.
+                scan.lengthen_stride();
+                scan.boost = scan.boost.saturating_mul(4);
+                scan.take_items(items);
+            }
+            (GatherEnding::Counts { counts, upto }, Kind::Count(count)) => {
+                // A node cannot make the count go back.
+                let least = scan.at.as_ref().map_or(scan.last, |at| at.partition);
+                count.upto = Some(upto.map_or(scan.last, |upto| upto.clamp(least, scan.last)));
+                count.ahead = counts.into();
+                scan.pass_counted();
+            }
+            (GatherEnding::Failed(failure), _) => {
+                scan.failed = Some(reply::of_failure(failure, false));
+            }
+            _ => unreachable!("a round brings what its scan has asked for"),
+        }
+        self.in_flight_bytes -= scan.bytes;
+        self.in_flight_bytes += scan.recount_bytes();
+    }
+}
+
+/// Starts a round over the partitions of a scan from `first` on.
+fn plan_round(
+    scan: &ScanFlight,
+    goal: Goal,
+    first: PartitionId,
+    cx: &Context<'_>,
+) -> Result<Round, Outcome> {
+    let keyspace = scan.request.keyspace;
+    let asked = Asked {
+        keyspace,
+        level: scan.level,
+        is_write: false,
+        demand: scan.demand,
+    };
+    let (mut groups, mut group_of) = (Vec::<PartitionGroup>::new(), BTreeMap::new());
+    let (mut nodes, mut source_of) = (Vec::<NodeId>::new(), BTreeMap::new());
+    let (mut highest, mut patience) = (Epoch(0), Duration::ZERO);
+    for partition in (first.0..=scan.last.0).map(PartitionId) {
+        let list = cx.placement.preference_list(keyspace, partition);
+        let list = list.ok_or_else(|| Outcome::of(Status::UnknownKeyspace))?;
+        // Partitions with the same replicas share their list. Its address decides no order.
+        let group = *group_of
+            .entry(std::ptr::from_ref(list))
+            .or_insert(groups.len());
+        if group == groups.len() {
+            let target = Aim::first(asked, list, cx)?.target(keyspace, list, scan.deadline, cx);
+            let (order, speculate_after) = plan_read(&target, list, cx);
+            (highest, patience) = (highest.max(list.number), patience.max(speculate_after));
+            let source = |node: &NodeId| {
+                *source_of.entry(*node).or_insert_with(|| {
+                    nodes.push(*node);
+                    nodes.len() - 1
+                })
+            };
+            groups.push(PartitionGroup {
+                partitions: Vec::new(),
+                target,
+                order,
+                sources: list.nodes.iter().map(source).collect(),
+            });
+        }
+        groups[group].partitions.push(partition);
+    }
+    patience += PARTITION_ALLOWANCE * (u32::from(scan.last.0 - first.0) + 1);
+    if goal == Goal::Counts {
+        patience += TALLY_ALLOWANCE;
+    }
+    let patience = patience.min(scan.deadline.since(cx.now.tick) / 4);
+    let mut machine = Gathering::new(goal, groups, patience);
+    machine.start(cx.now.tick);
+    Ok(Round {
+        number: highest,
+        first,
+        nodes,
+        machine,
+        sent: BTreeMap::new(),
+    })
+}

@@ -1,0 +1,330 @@
+//! A replica's share of sorted pages and counts (docs/protocol.md 2.12).
+
+use std::collections::VecDeque;
+
+use dunlin_membership::Placement;
+use dunlin_protocol::message::{
+    Direction, Gather, GatherTask, Gathered, PageEntry, PeerReplyBody, Share, Tally,
+};
+use dunlin_protocol::register::{RecordView, View, Want};
+use dunlin_protocol::{Key, Millis, PartitionId, PartitionSet, Status};
+use dunlin_storage::{Entry, KeyRef, Position, ScanRange, SortedRange, Visited};
+
+use super::carry_out::{Stop, check_deadline, other_number};
+use super::cold_read::Work;
+use super::listing::valid_key;
+use super::reading::{PAGE_BYTES, PAGE_ENTRIES, Reading, Unread, frame_bytes};
+use super::{Answered, Asker, Replica, refuse};
+
+/// Maximum number of gathers that are read at the same time. Each takes a thread for a long time,
+/// and reads of single keys need the others.
+const MOST_RUNNING: usize = 4;
+/// Maximum number of gathers that wait for their turn.
+const MOST_WAITING: usize = 256;
+/// A request for tallies ends after about this many keys. A partition with more gets no number.
+const TALLIED_KEYS: usize = 1 << 19;
+/// Finding a range in a partition takes about as long as tallying this many keys.
+const SEEK_IN_KEYS: usize = 64;
+
+/// The gathers that a replica has taken on.
+#[derive(Default)]
+pub(super) struct Gathers {
+    running: usize,
+    waiting: VecDeque<(Asker, Gather)>,
+}
+
+/// The partitions of a gather.
+#[derive(Debug)]
+pub(crate) struct Checked {
+    /// Those for which the replica answers.
+    held: PartitionSet,
+    suspect: PartitionSet,
+}
+
+/// What was read for a gather, with the position up to which the log must be durable before
+/// anybody sees it.
+pub(crate) type GatherRead = Result<(Checked, Share, Position), PeerReplyBody>;
+
+impl Replica {
+    /// Takes on a gather. Returns a refusal, or `None` if the reply comes later.
+    pub(super) fn gather(
+        &mut self,
+        wall: Millis,
+        placement: &Placement,
+        asker: Asker,
+        gather: &Gather,
+    ) -> Option<Answered> {
+        let taken = if self.gathers.running < MOST_RUNNING {
+            let checked = self.check_gather(wall, placement, gather);
+            checked.and_then(|checked| self.begin_gather(asker, gather.clone(), Ok(checked)))
+        } else if self.gathers.waiting.len() < MOST_WAITING {
+            self.gathers.waiting.push_back((asker, gather.clone()));
+            Ok(())
+        } else {
+            let message = "too many sorted scans and counts wait for the disk";
+            Err(refuse(Status::Overloaded, message))
+        };
+        taken.err().map(|refusal| (asker, refusal))
+    }
+
+    /// Returns the reply to a gather that was read, and begins the next one.
+    pub(super) fn end_gather(
+        &mut self,
+        wall: Millis,
+        placement: &Placement,
+        gather: &Gather,
+        read: GatherRead,
+    ) -> Result<(PeerReplyBody, Position), Stop> {
+        self.gathers.running -= 1;
+        if let Some((asker, next)) = self.gathers.waiting.pop_front() {
+            // A refusal takes the same way as a reply, because only one can leave from here.
+            let checked = self.check_gather(wall, placement, &next);
+            let begun = self.begin_gather(asker, next, checked);
+            debug_assert!(begun.is_ok(), "a read has just made room");
+        }
+        let (Checked { mut suspect, .. }, share, position) = read?;
+        suspect.insert_all(&self.check_gather(wall, placement, gather)?.suspect);
+        let suspect = suspect.encode();
+        let gathered = Box::new(Gathered { suspect, share });
+        Ok((PeerReplyBody::Gathered(gathered), position))
+    }
+
+    fn begin_gather(
+        &mut self,
+        asker: Asker,
+        gather: Gather,
+        checked: Result<Checked, PeerReplyBody>,
+    ) -> Result<(), PeerReplyBody> {
+        self.defer(Work::Gather {
+            asker,
+            gather,
+            checked,
+        })?;
+        self.gathers.running += 1;
+        Ok(())
+    }
+
+    /// Checks a gather like a scan. A suspect partition does not keep the replica from answering
+    /// for the others.
+    fn check_gather(
+        &self,
+        wall: Millis,
+        placement: &Placement,
+        gather: &Gather,
+    ) -> Result<Checked, PeerReplyBody> {
+        check_deadline(self.cuts.latest_time(wall), gather.deadline)?;
+        let mut held = decode(&gather.partitions)?;
+        if gather.number > placement.epoch() {
+            let any = held.last().unwrap_or_default();
+            return Err(other_number(any, gather.number, placement.epoch()));
+        }
+        let (damaged, mut suspect) = (self.engine().suspect_partitions(), PartitionSet::default());
+        for partition in held.iter() {
+            match self.check_held(placement, gather.keyspace, partition) {
+                Ok(number) if number > gather.epoch => {
+                    return Err(other_number(partition, gather.epoch, number));
+                }
+                Ok(_) if !damaged.contains(partition) => {}
+                Ok(_)
+                | Err(PeerReplyBody::Refused {
+                    status: Status::Suspect,
+                    ..
+                }) => suspect.insert(partition),
+                Err(refusal) => return Err(refusal),
+            }
+        }
+        held.take(&suspect);
+        Ok(Checked { held, suspect })
+    }
+}
+
+fn decode(set: &[u8]) -> Result<PartitionSet, PeerReplyBody> {
+    let refusal = || refuse(Status::BadFrame, "the set of partitions is not valid");
+    PartitionSet::decode(set).ok_or_else(refusal)
+}
+
+impl Reading<'_> {
+    /// Reads the replica's share. Waits for the disk.
+    pub(super) fn gather(&self, gather: &Gather, checked: Checked) -> GatherRead {
+        let read = match &gather.task {
+            GatherTask::Keys {
+                direction,
+                after,
+                with_values,
+                limit,
+                limit_bytes,
+            } => {
+                let holdings = &self.store.holdings;
+                let stored = |partition| (partition, holdings.stored(gather.keyspace, partition));
+                let partitions: Vec<_> = checked.held.iter().map(stored).collect();
+                let range = SortedRange {
+                    partitions: &partitions,
+                    keyspace: gather.keyspace,
+                    is_reverse: *direction == Direction::Descending,
+                    after: after.as_ref().map(Key::as_bytes),
+                    prefix: &gather.prefix,
+                    start: &gather.start,
+                    end: &gather.end,
+                };
+                self.first_keys(range, &decode(with_values)?, *limit, *limit_bytes)
+            }
+            GatherTask::Tallies { wall } => self.tallies(gather, &checked.held, *wall),
+        };
+        let (share, position) = read.map_err(Unread::into_refusal)?;
+        Ok((checked, share, position))
+    }
+
+    fn first_keys(
+        &self,
+        range: SortedRange<'_>,
+        with_values: &PartitionSet,
+        limit: u32,
+        limit_bytes: u32,
+    ) -> Result<(Share, Position), Unread> {
+        let limit = limit.clamp(1, PAGE_ENTRIES) as usize;
+        let limit_bytes = (limit_bytes as usize).clamp(1, PAGE_BYTES);
+        let (mut found, mut bytes, mut position) = (Vec::new(), 0, Position::default());
+        let visit = &mut |visited: &Visited<'_>| {
+            let has_value = with_values.contains(visited.partition);
+            let want = if has_value { Want::VALUE } else { Want::HEAD };
+            bytes += visited.key.len() + 64 + frame_bytes(visited.entry, want);
+            if bytes > limit_bytes && !found.is_empty() {
+                return false;
+            }
+            position = position.max(visited.entry.position);
+            let inline = has_value.then(|| inline_view(visited)).flatten();
+            let place = (visited.partition, visited.key.to_vec());
+            found.push((place, *visited.entry, want, inline));
+            true
+        };
+        let upto = self.store.engine.scan_sorted(range, limit, visit);
+        let upto = upto.map_err(|error| self.unread(&error))?;
+        let mut entries = Vec::with_capacity(found.len());
+        for ((partition, key), entry, want, inline) in found {
+            let key = valid_key(key)?;
+            let at = KeyRef {
+                partition,
+                keyspace: range.keyspace,
+                key: key.as_bytes(),
+            };
+            let view = match inline.map_or_else(|| self.view(at, &entry, want), Ok) {
+                Err(Unread::Superseded) => {
+                    let (view, newer) = self.look(at, want)?;
+                    position = position.max(newer);
+                    view
+                }
+                seen => seen?,
+            };
+            entries.push(PageEntry {
+                partition,
+                key,
+                view,
+            });
+        }
+        let upto = upto.map(valid_key).transpose()?;
+        Ok((Share::Keys { entries, upto }, position))
+    }
+
+    fn tallies(
+        &self,
+        gather: &Gather,
+        partitions: &PartitionSet,
+        wall: Millis,
+    ) -> Result<(Share, Position), Unread> {
+        let (mut tallies, mut upto) = (Vec::new(), None);
+        let (mut work, mut position) = (0, Position::default());
+        for partition in partitions.iter() {
+            let range = ScanRange {
+                prefix: &gather.prefix,
+                start: &gather.start,
+                end: &gather.end,
+                ..ScanRange::all(gather.keyspace, partition, partition)
+            };
+            let mut sum = Sum::default();
+            let visit = &mut |_: PartitionId, key: &[u8], entry: &Entry| {
+                position = position.max(entry.position);
+                sum.add(key, entry, wall)
+            };
+            let is_whole = self.store.scan(range, TALLIED_KEYS, self.wait, visit);
+            let is_whole = is_whole.map_err(|error| self.unread(&error))?;
+            work += sum.keys + SEEK_IN_KEYS;
+            if sum.keys > 0 || !is_whole {
+                tallies.push(Tally {
+                    partition,
+                    live: is_whole.then_some(sum.live),
+                    hash: sum.hash(),
+                });
+            }
+            if work >= TALLIED_KEYS {
+                upto = Some(partition).filter(|_| partitions.last() != Some(partition));
+                break;
+            }
+        }
+        Ok((Share::Tallies { tallies, upto }, position))
+    }
+}
+
+/// Returns the view of an entry whose value came with it. That saves looking the key up again.
+fn inline_view(visited: &Visited<'_>) -> Option<View> {
+    let register = &visited.entry.register;
+    let held = register.record.filter(|_| register.pending.is_none())?;
+    let record = RecordView {
+        head: held.head,
+        lineage: None,
+        content: Some(visited.record()?.content),
+    };
+    Some(View {
+        record,
+        ballot: register.ballot,
+        promised: register.promised,
+        pending: None,
+    })
+}
+
+/// A [`Tally`] in the making.
+#[derive(Default)]
+struct Sum {
+    keys: usize,
+    live: u32,
+    hasher: blake3::Hasher,
+    /// What is not hashed yet. Long pieces are hashed several times as fast as short ones.
+    bytes: Vec<u8>,
+}
+
+impl Sum {
+    const PIECE_BYTES: usize = 16 << 10;
+
+    /// Adds a key. Returns `false` if only a proposer can tell whether it is live, even if all
+    /// replicas agree.
+    fn add(&mut self, key: &[u8], entry: &Entry, wall: Millis) -> bool {
+        let (register, head) = (&entry.register, entry.register.head());
+        let is_live = head.is_live(wall);
+        let is_undecided = match register.ballot.is_zero() {
+            true => register.is_serial(),
+            // On a serial key, expiry is a decision (docs/protocol.md 2.3).
+            false => register.pending.is_some() || !is_live && !head.tombstone,
+        };
+        if is_undecided || register.is_absent() {
+            return !is_undecided;
+        }
+        self.keys += 1;
+        self.live += u32::from(is_live);
+        self.bytes.extend((key.len() as u32).to_le_bytes());
+        self.bytes.extend_from_slice(key);
+        self.bytes.extend(head.stamp.to_bits().to_le_bytes());
+        self.bytes.extend(register.ballot.to_bits().to_le_bytes());
+        self.bytes.push(is_live.into());
+        if self.bytes.len() >= Self::PIECE_BYTES {
+            self.hasher.update(&self.bytes[..Self::PIECE_BYTES]);
+            self.bytes.drain(..Self::PIECE_BYTES);
+        }
+        true
+    }
+
+    fn hash(&mut self) -> [u8; 16] {
+        let mut hash = [0; 16];
+        let hasher = self.hasher.update(&self.bytes);
+        hasher.finalize_xof().fill(&mut hash);
+        hash
+    }
+}
