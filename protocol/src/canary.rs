@@ -35,6 +35,10 @@ pub enum Canary {
     FeedNeverResets,
     /// A reader of the change feed goes on at another replica with what changes from then on.
     ReaderTakesOverLate,
+    /// A read joins a round of its key that has sent its requests.
+    ReadJoinsLate,
+    /// One keyspace or key may take all the room of a node.
+    RoomIsNotShared,
 }
 
 thread_local! {
@@ -42,7 +46,7 @@ thread_local! {
 }
 
 impl Canary {
-    /// The canaries of Dunlin's own trial. The others belong to tests of the change feed.
+    /// The canaries of Dunlin's own trial. The others have tests of their own.
     pub const ALL: &[Self] = &[
         Self::ForgetsVotes,
         Self::CollectsWithoutAll,

@@ -17,6 +17,8 @@ const MAX_DEPTH: usize = 32;
 /// Maximum length in bytes of the body with which a machine asks to join. A list of empty texts
 /// takes much more memory than its bytes.
 const MAX_JOIN_LEN: usize = 8 << 10;
+/// Maximum length in bytes of a request for hot keys. The ids of all keyspaces fit.
+const MAX_HOT_LEN: usize = 8 << 10;
 
 /// The error for a body that is not what its opcode says.
 #[derive(Debug, thiserror::Error)]
@@ -213,6 +215,7 @@ impl ClientRequest {
             Self::Upgrade(_) => Opcode::ClientUpgrade,
             Self::RepairStatus => Opcode::ClientRepair,
             Self::Activity => Opcode::ClientActivity,
+            Self::Hot(_) => Opcode::ClientHot,
             Self::ReplicaScan(_) => Opcode::ClientReplicaScan,
             Self::OperateAt(..) => Opcode::ClientOperateAt,
             Self::ScanAt(..) => Opcode::ClientScanAt,
@@ -231,6 +234,7 @@ impl ClientRequest {
             Self::Scan(scan) => encode_body(out, scan),
             Self::Topology { epoch } => encode_body(out, epoch),
             Self::Status | Self::RepairStatus | Self::Activity => (),
+            Self::Hot(asked) => encode_body(out, asked),
             Self::Change { change, epoch } => encode_body(out, &(change, epoch)),
             Self::Join(joining) => encode_body(out, joining),
             Self::Drain(is_drained) => encode_body(out, is_drained),
@@ -268,6 +272,12 @@ impl ClientRequest {
                 max: MAX_JOIN_LEN,
             }),
             Opcode::ClientJoin => decode_body(opcode, &frame.body).map(Self::Join),
+            Opcode::ClientHot if frame.body.len() > MAX_HOT_LEN => Err(DecodeError::TooLong {
+                opcode,
+                len: frame.body.len(),
+                max: MAX_HOT_LEN,
+            }),
+            Opcode::ClientHot => decode_body(opcode, &frame.body).map(Self::Hot),
             Opcode::ClientRepair => empty(frame).map(|()| Self::RepairStatus),
             Opcode::ClientActivity => empty(frame).map(|()| Self::Activity),
             Opcode::ClientReplicaScan => decode_body(opcode, &frame.body).map(Self::ReplicaScan),

@@ -10,6 +10,7 @@ mod count;
 mod delete_prefix;
 mod events;
 mod health;
+mod hot;
 mod insight;
 mod item;
 mod key;
@@ -92,6 +93,7 @@ pub(crate) fn router(
         .route("/v1/watch/{keyspace}/{*key}", get(watch::key))
         .route("/v1/watch/{keyspace}/", get(watch::key))
         .route("/v1/watch/{keyspace}", get(watch::prefix))
+        .route("/v1/hot", get(hot::show))
         .route("/v1/keyspaces", get(keyspaces::list))
         .route(
             "/v1/keyspaces/{keyspace}",

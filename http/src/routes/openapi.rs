@@ -30,6 +30,7 @@ use crate::problem::Problem;
         super::keyspaces::alter,
         super::keyspaces::drop,
         super::cluster::status,
+        super::hot::show,
         super::health::alive,
         super::health::ready,
         super::metrics::show,

@@ -5,6 +5,7 @@ mod attributes;
 mod client;
 mod conditions;
 mod health;
+mod hot;
 mod insight;
 mod json;
 mod keys;

@@ -217,6 +217,7 @@ Examples:
   dunlin status
   dunlin status --json")]
     Status,
+    Top(super::top::RawTop),
     Ring(super::cluster::RawRing),
     Node(super::members::RawNode),
     #[command(alias = "regions")]

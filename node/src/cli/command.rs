@@ -81,6 +81,7 @@ pub(crate) enum Request {
     Token(super::token::Token),
     Upgrade(super::upgrade::Upgrade),
     Status,
+    Top(super::top::Top),
     /// Waits for the repair of this keyspace, or of all.
     Repair(Option<String>),
     /// Compares the replicas of this keyspace, or of all.
@@ -221,6 +222,7 @@ impl TryFrom<Args> for Command {
             RawTask::Token(raw) => Task::Request(Request::Token(raw.try_into()?)),
             RawTask::Upgrade(task) => Task::Request(Request::Upgrade(task)),
             RawTask::Status => Task::Request(Request::Status),
+            RawTask::Top(raw) => Task::Request(Request::Top(super::top::Top::new(raw, named)?)),
             RawTask::Ring(raw) => Task::Request(Request::Ring(raw.try_into()?)),
             RawTask::Node(raw) => Task::Request(Request::Node(raw.try_into()?)),
             RawTask::Region(raw) => Task::Request(Request::Region(raw.into())),

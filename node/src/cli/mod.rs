@@ -51,6 +51,7 @@ mod terms;
 #[cfg(test)]
 mod tests;
 mod token;
+mod top;
 mod upgrade;
 mod values;
 mod verify;
@@ -142,6 +143,7 @@ async fn send(common: &Common, request: Request, output: &mut Output) -> Result<
         Request::Bench(bench) => bench::run(common, bench, output).await,
         Request::Token(token) => token::run(common, token, output).await,
         Request::Status => cluster::status(common, output).await,
+        Request::Top(task) => top::run(common, task, output).await,
         Request::Repair(keyspace) => replicas::repair(common, keyspace, output).await,
         Request::Compare(keyspace) => replicas::compare(common, keyspace, output).await,
         Request::Ring(ring) => cluster::ring(common, ring, output).await,

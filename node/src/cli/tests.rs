@@ -169,7 +169,8 @@ fn wrong_arguments_have_exit_code_2_and_say_what_is_wrong() {
         ("certificate client x --admin a:read", "name of a keyspace"),
         ("incr k --min 2 --max 1", "--min is above"),
         ("append k v --max-len 1,5KB", "comma"),
-        ("top", "top"),
+        ("top --limit 0", "--limit is 1 to 100"),
+        ("bottom", "bottom"),
     ] {
         let failure = parse(&line.split(' ').collect::<Vec<_>>()).expect_err(line);
         assert_eq!(failure.status.exit_code(), 2, "{line}");

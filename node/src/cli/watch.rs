@@ -119,7 +119,7 @@ pub(crate) async fn run(common: &Common, watch: Watch) -> Result<(), Failure> {
 }
 
 /// Waits for Ctrl-C. A shell that runs a script is left to end by it.
-async fn interruption(common: &Common) {
+pub(super) async fn interruption(common: &Common) {
     let is_script = common.at_prompt && !io::stdin().is_terminal();
     if is_script || tokio::signal::ctrl_c().await.is_err() {
         pending::<()>().await;

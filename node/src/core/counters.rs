@@ -36,6 +36,7 @@ impl RequestKind {
             | ClientRequest::Status
             | ClientRequest::RepairStatus
             | ClientRequest::Activity
+            | ClientRequest::Hot(_)
             | ClientRequest::ReplicaScan(_)
             | ClientRequest::Feed(_)
             | ClientRequest::EditKeyspace(..)
@@ -116,6 +117,8 @@ pub struct Counters {
     pub requests: Vec<(RequestKind, RequestCounts)>,
     /// Ballots of this node's proposers that a replica refused, because it had seen a higher one.
     pub refused_ballots: u64,
+    /// Reads that needed no round of their own, because they shared that of another one.
+    pub shared_reads: u64,
     /// Records that peers installed here because this replica had an older one or none.
     pub repairs: u64,
     /// Size of the keys and values that this replica got by copying partitions.

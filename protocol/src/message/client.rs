@@ -10,6 +10,7 @@ use crate::level::Level;
 use crate::message::activity::Activity;
 use crate::message::feed::{AskFeed, FeedReply};
 use crate::message::gather::{Counted, Direction};
+use crate::message::hot::{AskHot, HotReport};
 use crate::message::joining::{Admission, Joining};
 use crate::message::peer::{ReplicaPage, ReplicaScan};
 use crate::message::repair::RepairStatus;
@@ -117,6 +118,8 @@ pub enum ClientRequest {
     RepairStatus,
     /// Tell what the node has counted.
     Activity,
+    /// Tell which keys and partitions get the most operations at this node.
+    Hot(AskHot),
     /// Show a page of the node's own replica, or its digest. The node sets the deadline, and shows
     /// only the heads of records.
     ReplicaScan(ReplicaScan),
@@ -163,6 +166,8 @@ impl ClientRequest {
             | Self::Count(scan, _) => Some((scan.keyspace.owner(), Right::Read)),
             Self::Feed(asked) => Some((asked.keyspace.owner(), Right::Read)),
             Self::Upgrade(Upgrade::Show) | Self::Activity => None,
+            // The node checks each keyspace that it would show.
+            Self::Hot(_) => None,
             Self::Drain(_)
             | Self::Upgrade(_)
             | Self::ReplicaScan(_)
@@ -270,6 +275,8 @@ pub enum ReplyBody {
     Repair(RepairStatus),
     /// The reply to [`ClientRequest::Activity`].
     Activity(Box<Activity>),
+    /// The reply to [`ClientRequest::Hot`].
+    Hot(HotReport),
     /// The reply to [`ClientRequest::ReplicaScan`].
     ReplicaPage(ReplicaPage),
     /// The reply to [`ClientRequest::OperateAt`] that has a receipt.

@@ -14,6 +14,7 @@ mod client;
 mod feed;
 mod gather;
 mod hello;
+mod hot;
 mod joining;
 mod peer;
 mod repair;
@@ -27,6 +28,7 @@ pub use client::{
 pub use feed::{AskFeed, FeedPage, FeedReply, Since};
 pub use gather::{Counted, Direction, Gather, GatherTask, Gathered, Share, Tally};
 pub use hello::{Hello, Life, Welcome};
+pub use hot::{AskHot, HotReport, KeyName, Usage};
 pub use joining::{Admission, Joining};
 pub use peer::{
     PageDigest, PageEntry, Partitions, PeerReply, PeerReplyBody, PeerRequest, RegisterCall, Relay,
@@ -78,11 +80,12 @@ pub enum Opcode {
     ClientReply = 0x4f,
     ClientScanSorted = 0x50,
     ClientCount = 0x51,
+    ClientHot = 0x52,
     ClientActivity = 0x5c,
 }
 
 impl Opcode {
-    const ALL: [Self; 34] = [
+    const ALL: [Self; 35] = [
         Self::Hello,
         Self::Welcome,
         Self::PeerRegister,
@@ -117,6 +120,7 @@ impl Opcode {
         Self::ClientReply,
         Self::ClientScanSorted,
         Self::ClientCount,
+        Self::ClientHot,
     ];
 
     /// The first version that has this kind of message.
@@ -145,6 +149,7 @@ impl Opcode {
             | Self::ClientUpgrade
             | Self::ClientRepair
             | Self::ClientActivity
+            | Self::ClientHot
             | Self::PeerOperateAt
             | Self::PeerRelay
             | Self::ClientOperateAt

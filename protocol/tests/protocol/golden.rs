@@ -3,6 +3,7 @@
 //!
 //! Every variant is here, and neighbouring fields have different values.
 
+mod hot;
 mod version_2;
 
 use std::fmt::Debug;

@@ -175,12 +175,8 @@ impl Read {
     pub fn handle_timeout(&mut self, now: Tick) {
         if now >= self.deadline {
             match &self.phase {
-                Phase::Asking | Phase::Fetching { .. } => {
-                    self.end(ReadEnding::Failed(self.candidates.timed_out()));
-                }
-                Phase::WritingBack(write_back) => {
-                    let failure = self.candidates.target().timed_out(write_back.equal, false);
-                    self.end(ReadEnding::Failed(failure));
+                Phase::Asking | Phase::Fetching { .. } | Phase::WritingBack(_) => {
+                    self.end(ReadEnding::Failed(self.timed_out()));
                 }
                 Phase::Repairing { .. } | Phase::Over => self.phase = Phase::Over,
             }
@@ -195,6 +191,16 @@ impl Read {
             if self.hedge(now) {
                 self.hedge_at = Some(now + self.speculate_after);
             }
+        }
+    }
+
+    /// The failure with which the read would end if its time were over now.
+    pub fn timed_out(&self) -> Failure {
+        match &self.phase {
+            Phase::WritingBack(write_back) => {
+                self.candidates.target().timed_out(write_back.equal, false)
+            }
+            _ => self.candidates.timed_out(),
         }
     }
 

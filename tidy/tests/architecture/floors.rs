@@ -84,7 +84,7 @@ const FLOORS: &[(&str, &[&str])] = &[
         "client/src",
         &[
             "deprecated inspection load lock",
-            "changes client comparison count keyspaces regions repair request scan upgrade",
+            "changes client comparison count hot keyspaces regions repair request scan upgrade",
             "chunks",
             "connecting",
             "core",

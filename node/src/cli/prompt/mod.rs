@@ -205,10 +205,13 @@ impl Prompt {
         let own = self.link.common();
         let is_same = (&common.context, &common.at, &common.region, common.timeout)
             == (&own.context, &own.at, &own.region, own.timeout);
-        // `watch` ends by itself at Ctrl-C. So does `bench`, and prints what it has measured.
+        // `watch` and `top` end by themselves at Ctrl-C. So does `bench`, and prints its figures.
         // Without a terminal, Ctrl-C ends the whole shell.
-        let is_awaited =
-            io::stdin().is_terminal() && !matches!(request, Request::Bench(_) | Request::Watch(_));
+        let is_awaited = io::stdin().is_terminal()
+            && !matches!(
+                request,
+                Request::Bench(_) | Request::Watch(_) | Request::Top(_)
+            );
         let mut output = Output::new(common.json);
         let work = async {
             if is_same {

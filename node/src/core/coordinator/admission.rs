@@ -12,6 +12,7 @@ use super::aim::{level_of, serial_is_off};
 use super::quotas::least_value_len;
 use super::reply::undecided;
 use super::{Context, Coordinator, Requester};
+use crate::core::shares::Claim;
 
 /// Maximum timeout of an operation. A longer one that a client asks for is cut to this.
 pub(super) const LONGEST_TIMEOUT: Duration = Duration::from_secs(120);
@@ -27,7 +28,8 @@ impl Coordinator {
         consistency: Option<Consistency>,
         cx: &mut Context<'_>,
     ) -> Result<(Operation, Duration), Outcome> {
-        self.check_room(&operation)?;
+        self.check_room(&operation)
+            .inspect_err(|it| self.note_refusal(requester, &operation, it, cx))?;
         let is_retry = operation.tried;
         // The application may have used its id before (docs/protocol.md 2.1).
         operation.tried |= operation.is_foreign;
@@ -83,7 +85,8 @@ impl Coordinator {
         }
         // What the nodes need themselves has no quota.
         if matches!(requester, Requester::Client(_)) {
-            self.check_quotas(&operation, cx)?;
+            self.check_quotas(&operation, cx)
+                .inspect_err(|it| self.note_refusal(requester, &operation, it, cx))?;
         }
         let timeout = timeout_of(&operation);
         Ok((operation, timeout))
@@ -105,7 +108,7 @@ impl Coordinator {
     fn check_room(&self, operation: &Operation) -> Result<(), Outcome> {
         let has_room = self.has_room_for(operation.byte_len());
         if self.in_flight() < self.config.max_in_flight && has_room {
-            return Ok(());
+            return self.check_share(Claim::of_key(operation.keyspace, &operation.key));
         }
         Mark::TooManyOperations.meet();
         let message = format!(

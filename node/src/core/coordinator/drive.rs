@@ -11,6 +11,7 @@ use dunlin_quorum::Scope;
 use dunlin_quorum::{ReadEnding, WriteEnding};
 
 use super::flight::{Flight, Requester};
+use super::load::served;
 use super::machine::{Ending, Machine, Step};
 use super::requests::replica_of;
 use super::serial::is_answer;
@@ -33,7 +34,12 @@ impl Coordinator {
                     };
                     self.ask_replica(number, replica, 0, request, deadline, cx);
                 }
-                Some(Step::Finish(ending)) => self.finish(number, ending, cx),
+                Some(Step::Finish(ending)) => {
+                    if let Ending::Read(ending) = &ending {
+                        self.end_round(number, Some(ending), cx);
+                    }
+                    self.finish(number, ending, cx);
+                }
                 None => break,
             }
         }
@@ -73,7 +79,7 @@ impl Coordinator {
             _ => 0,
         };
         let before = self.requests(number).map_or(0, |r| r.answered(replica));
-        let has_room = bytes <= before || self.has_room_for(bytes - before);
+        let has_room = bytes <= before || self.may_grow(number, bytes - before);
         let Some(requests) = self.requests_mut(number) else {
             return;
         };
@@ -112,6 +118,7 @@ impl Coordinator {
                 }
             }
             self.in_flight_bytes = self.in_flight_bytes - before + bytes;
+            self.recharge(number);
         }
         if let Some(node) = node.filter(|node| *node != self.me)
             && matches!(answer, Answer::Reply(_))
@@ -125,6 +132,7 @@ impl Coordinator {
         };
         match &mut flight.machine {
             Machine::Checking { .. } | Machine::Proposed(_) | Machine::Handed(_) => {}
+            Machine::Sharing(_) => {}
             Machine::Write(write) => write.handle(cx.now.tick, replica, answer),
             Machine::Read(read) => read.handle(cx.now.tick, replica, answer),
         }
@@ -144,6 +152,7 @@ impl Coordinator {
         match &mut flight.machine {
             Machine::Checking { until } if *until <= cx.now.tick => self.begin(number, cx),
             Machine::Checking { .. } => {}
+            Machine::Sharing(_) => self.sharing_timeout(number, cx),
             Machine::Proposed(key) => {
                 let key = *key;
                 self.give_up(number, key, cx)
@@ -169,7 +178,7 @@ impl Coordinator {
     }
 
     /// Answers the requester, or moves the operation to the serial path.
-    fn finish(&mut self, number: u64, ending: Ending, cx: &mut Context<'_>) {
+    pub(super) fn finish(&mut self, number: u64, ending: Ending, cx: &mut Context<'_>) {
         let Some(flight) = self.flights.get_mut(&number) else {
             return;
         };
@@ -193,11 +202,11 @@ impl Coordinator {
             }
             Ending::Read(ending) => {
                 let mut outcome = reply::of_read(ending, &flight.operation);
-                if let Machine::Read(read) = &flight.machine
+                if let Some((confirmed, repairs)) = flight.machine.confirmation()
                     && matches!(outcome.status, Status::Ok | Status::NotFound)
                 {
-                    outcome.counts.got = u8::try_from(read.confirmed()).unwrap_or(u8::MAX);
-                    flight.repaired |= read.repairs();
+                    outcome.counts.got = u8::try_from(confirmed).unwrap_or(u8::MAX);
+                    flight.repaired |= repairs;
                 }
                 if outcome.status == Status::NotFound {
                     note_missing(flight, self.me, cx);
@@ -251,6 +260,8 @@ impl Coordinator {
         let requester = flight.requester;
         if let Requester::Client(caller) = requester {
             cx.counters.travelled(caller.kind, receipt.round_trips);
+            let served = served(&flight.operation, &outcome, caller.since);
+            (self.hot).note(cx.now.tick, served, || flight.requests.partition);
         }
         if matches!(flight.machine, Machine::Checking { .. }) {
             // It sent nothing, so no reply can be late.
@@ -290,6 +301,7 @@ impl Coordinator {
         if over {
             return self.remove_flight(number, cx);
         }
+        let lingers = flight.answered && flight.charge.is_some();
         let wanted = flight
             .machine
             .poll_timeout()
@@ -302,10 +314,16 @@ impl Coordinator {
             }
             cx.dispatch.set_timer(wanted, number);
         }
+        if lingers {
+            // Only its bytes still count.
+            self.recharge(number);
+        }
     }
 
     pub(super) fn remove_flight(&mut self, number: u64, cx: &mut Context<'_>) {
+        self.end_round(number, None, cx);
         if let Some(flight) = self.flights.remove(&number) {
+            self.shares.release(flight.charge);
             if let Some(timer) = flight.timer {
                 cx.dispatch.cancel_timer(timer, number);
             }

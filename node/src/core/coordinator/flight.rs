@@ -11,6 +11,7 @@ use super::own::Route;
 use super::requests::Requests;
 use crate::core::dispatch::RequestId;
 use crate::core::reply_to::ReplyTo;
+use crate::core::shares::Charge;
 
 /// The recipient of an operation's outcome.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -34,6 +35,10 @@ pub(super) struct Flight {
     pub(super) aim: Aim,
     pub(super) requests: Requests,
     pub(super) machine: Machine,
+    /// The other reads of its round, as long as it leads one.
+    pub(super) riders: Option<Vec<u64>>,
+    /// What it holds of the shares of its keyspace and key.
+    pub(super) charge: Option<Charge>,
     /// When the operation times out. Once it is answered: when it stops waiting for late replies.
     pub(super) deadline: Tick,
     pub(super) timer: Option<Tick>,

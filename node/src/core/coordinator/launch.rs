@@ -17,6 +17,7 @@ use super::flight::{Flight, Requester};
 use super::flight::{SerialNotes, asked};
 use super::machine::{Machine, is_serial, plain_machine};
 use super::requests::Requests;
+use super::rounds::is_shared;
 use super::{Context, Coordinator, Owner, Route};
 
 /// How long a plain write waits for this node's disk before it is sent anyway.
@@ -66,9 +67,10 @@ impl Coordinator {
         };
         let number = cx.dispatch.draw(Owner::Operation);
         let must_propose = matches!(requester, Requester::Job(_, Route::Settle));
+        let is_shared = is_shared(requester, &operation);
         let machine = match self.superseded_before(&operation, partition, &list, None, cx) {
             Ok(Some(newer)) => return self.deliver(requester, superseded(newer), cx),
-            Ok(None) if must_propose => None,
+            Ok(None) if must_propose || is_shared => None,
             Ok(None) => plain_machine(&operation, (&aim, &list), deadline, operation.tried, cx),
             // Each write would wait for the check in vain.
             Err(Cold) if cx.peers.avoidance.reads_slowly() => {
@@ -91,7 +93,10 @@ impl Coordinator {
             deadline,
             cx,
         );
-        self.go_with(number, machine, tried, cx);
+        match is_shared {
+            true => self.read_in_turn(number, cx),
+            false => self.go_with(number, machine, tried, cx),
+        }
         self.drive(number, cx);
     }
 
@@ -119,6 +124,8 @@ impl Coordinator {
             serial: SerialNotes::default(),
             requests,
             machine: Machine::Checking { until: deadline },
+            riders: None,
+            charge: None,
             deadline,
             timer: None,
             answered: false,
@@ -129,6 +136,7 @@ impl Coordinator {
         };
         self.in_flight_bytes += flight.byte_len();
         self.flights.insert(number, Box::new(flight));
+        self.recharge(number);
     }
 
     /// Gives an operation its machine, or lets it go the serial way if it has none.

@@ -23,6 +23,19 @@ pub(super) enum Machine {
     Proposed(u64),
     /// In the hands of another node.
     Handed(HandOver),
+    /// A read that shares the round of another one.
+    Sharing(Sharing),
+}
+
+/// How far a read without a round of its own is.
+#[derive(Clone, Copy)]
+pub(super) enum Sharing {
+    /// It waits for the next round. With `until`, it begins that round then.
+    Waiting { until: Option<Tick> },
+    /// It waits for the ending of the round that this operation leads.
+    Riding { leader: u64 },
+    /// The round has ended, with this [confirmation](Machine::confirmation).
+    Served { confirmed: usize, repairs: bool },
 }
 
 /// How a machine ended.
@@ -45,6 +58,7 @@ impl Machine {
         use dunlin_quorum::{ReadEffect, WriteEffect};
         Some(match self {
             Self::Checking { .. } | Self::Proposed(_) | Self::Handed(_) => return None,
+            Self::Sharing(_) => return None,
             Self::Write(write) => match write.poll_effect()? {
                 WriteEffect::Send { replica, request } => Step::Send { replica, request },
                 WriteEffect::Finish(ending) => Step::Finish(Ending::Write(ending)),
@@ -59,10 +73,20 @@ impl Machine {
     pub(super) fn poll_timeout(&self) -> Option<Tick> {
         match self {
             Self::Checking { until } => Some(*until),
-            Self::Proposed(_) => None,
+            Self::Sharing(Sharing::Waiting { until }) => *until,
+            Self::Proposed(_) | Self::Sharing(_) => None,
             Self::Handed(handed) => Some(handed.until),
             Self::Write(write) => write.poll_timeout(),
             Self::Read(read) => read.poll_timeout(),
+        }
+    }
+
+    /// For a read that has ended: how many replicas confirmed it, and whether one was behind.
+    pub(super) fn confirmation(&self) -> Option<(usize, bool)> {
+        match self {
+            Self::Read(read) => Some((read.confirmed(), read.repairs())),
+            Self::Sharing(Sharing::Served { confirmed, repairs }) => Some((*confirmed, *repairs)),
+            _ => None,
         }
     }
 
@@ -70,7 +94,7 @@ impl Machine {
     pub(super) fn is_done(&self) -> bool {
         match self {
             Self::Checking { .. } => false,
-            Self::Proposed(_) | Self::Handed(_) => true,
+            Self::Proposed(_) | Self::Handed(_) | Self::Sharing(_) => true,
             Self::Write(write) => write.is_done(),
             Self::Read(read) => read.is_done(),
         }

@@ -4,19 +4,21 @@
 //! ([`launch`]), which it drives with the replies of the replicas ([`drive`]). Serial operations
 //! go to the proposer of their key ([`serial`]). One of the replicas may be this node's own, which
 //! the coordinator calls directly. It stores nothing. Background jobs have their operations carried
-//! out here, too ([`own`]).
+//! out here, too ([`own`]). Concurrent reads of one key share [`rounds`].
 
 mod admission;
 mod aim;
 mod drive;
 mod flight;
 mod launch;
+mod load;
 mod machine;
 mod moving;
 mod own;
 mod quotas;
 mod reply;
 mod requests;
+mod rounds;
 mod scan;
 mod serial;
 
@@ -33,9 +35,12 @@ use dunlin_protocol::{NodeId, SplitMix, Times};
 
 use crate::core::context::Context;
 use crate::core::dispatch::{Owner, Reply, RequestId};
+use crate::core::hot::HotKeys;
+use crate::core::shares::Shares;
 use flight::Flight;
 use quotas::Quotas;
 use requests::{Requests, replica_of};
+use rounds::Rounds;
 use scan::ScanFlight;
 use serial::SerialKeys;
 
@@ -50,6 +55,9 @@ pub struct CoordinatorConfig {
     /// Maximum size of the keys and values in these operations and in the replies to them. Includes
     /// answered operations that still wait for late replies.
     pub max_in_flight_bytes: usize,
+    /// Number of rounds that reads of one key may have under way. Further reads wait for up to a
+    /// millisecond, and share the next one.
+    pub max_read_rounds: usize,
     /// How long an answered operation stays for late replies.
     pub straggle: Duration,
     /// How long a Paxos round waits for a quorum before the next one starts, at least.
@@ -82,6 +90,7 @@ impl Default for CoordinatorConfig {
         Self {
             max_in_flight: 16_384,
             max_in_flight_bytes: 256 << 20,
+            max_read_rounds: 4,
             straggle: Duration::from_secs(1),
             round_timeout: Duration::from_millis(300),
             lineage: 64,
@@ -113,6 +122,10 @@ pub(crate) struct Coordinator {
     serial: SerialKeys,
     contention: serial::Contention,
     quotas: Quotas,
+    rounds: Rounds,
+    /// What keyspaces and keys hold of the room for operations and scans.
+    shares: Shares,
+    pub(crate) hot: HotKeys,
 }
 
 impl Coordinator {
@@ -129,6 +142,9 @@ impl Coordinator {
             serial: SerialKeys::default(),
             contention: serial::Contention::default(),
             quotas: Quotas::default(),
+            rounds: Rounds::default(),
+            shares: Shares::new(config.max_in_flight, config.max_in_flight_bytes),
+            hot: HotKeys::new(!seed),
         }
     }
 
@@ -193,6 +209,11 @@ impl Coordinator {
         debug_assert_eq!(self.in_flight_bytes, bytes, "all that is held is counted");
         let has_timer = flights().all(|flight| flight.timer.is_some());
         debug_assert!(has_timer, "every operation ends by its deadline");
+        debug_assert!(self.counts_rounds(), "the rounds of reads are counted");
+        let charges = flights().map(|flight| flight.charge);
+        let charges = charges.chain(self.scans.values().map(|scan| scan.charge));
+        let is_balanced = self.shares.consists_of(charges.flatten());
+        debug_assert!(is_balanced, "all that has ended has released its share");
     }
 
     /// Returns the requests of an operation or of a proposer.

@@ -54,7 +54,7 @@ impl Coordinator {
             return false;
         };
         let is_sent = match &flight.machine {
-            Machine::Checking { .. } | Machine::Read(_) => false,
+            Machine::Checking { .. } | Machine::Read(_) | Machine::Sharing(_) => false,
             Machine::Write(_) | Machine::Handed(_) => true,
             Machine::Proposed(key) => {
                 let key = self.serial.get(*key);
@@ -66,6 +66,7 @@ impl Coordinator {
 
     /// Begins an operation again at the replicas that its key has now.
     fn move_flight(&mut self, number: u64, tried: bool, cx: &mut Context<'_>) {
+        self.forget_rounds(number);
         let Some(flight) = self.flights.get_mut(&number) else {
             return;
         };
@@ -102,7 +103,10 @@ impl Coordinator {
         };
         Mark::ReplicasChanged.meet();
         self.in_flight_bytes -= flight.byte_len();
-        let is_plain = matches!(flight.machine, Machine::Write(_) | Machine::Read(_));
+        let is_plain = matches!(
+            flight.machine,
+            Machine::Write(_) | Machine::Read(_) | Machine::Sharing(_)
+        );
         let machine = plain_machine(
             &flight.operation,
             (&flight.aim, &list),

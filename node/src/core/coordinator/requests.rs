@@ -37,6 +37,13 @@ pub(super) struct Requests {
     took: Option<Vec<(NodeId, Duration)>>,
 }
 
+/// What a receipt tells of the requests.
+#[derive(Clone)]
+pub(super) struct Travel {
+    round_trips: u32,
+    took: Option<Vec<(NodeId, Duration)>>,
+}
+
 /// A request that waits for its answer.
 #[derive(Clone, Copy)]
 pub(super) struct Sent {
@@ -202,6 +209,19 @@ impl Requests {
             took.retain(|(other, _)| *other != node);
             took.push((node, time));
         }
+    }
+
+    /// What a receipt tells of the requests so far.
+    pub(super) fn travel(&self) -> Travel {
+        Travel {
+            round_trips: self.round_trips,
+            took: self.took.clone(),
+        }
+    }
+
+    /// Counts the requests of a shared round as if they had been these.
+    pub(super) fn adopt(&mut self, travel: Travel) {
+        (self.round_trips, self.took) = (travel.round_trips, travel.took);
     }
 
     /// The regions whose replicas have answered, the nearest first.

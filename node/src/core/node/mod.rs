@@ -2,6 +2,7 @@
 
 mod activity;
 mod feed;
+mod hot;
 mod machines;
 mod metrics;
 mod repair;

@@ -277,6 +277,10 @@ impl Node {
                 let activity = ReplyBody::Activity(Box::new(self.activity(now)));
                 self.reply_client(now, to, activity, out);
             }
+            ClientRequest::Hot(asked) => {
+                let body = self.hot_keys(now, rights, asked);
+                self.reply_client(now, to, body, out);
+            }
             ClientRequest::RepairStatus => {
                 if repairs(self.gossip.placement()) {
                     self.with_jobs(now, out, |jobs, cx| {
@@ -379,14 +383,14 @@ impl Node {
     /// Sends the replies for which the log is durable far enough now.
     pub(super) fn release(&mut self, now: Now, out: &mut dyn Outbox) {
         while let Some(answered) = self.replica.release() {
-            self.deliver(now, *answered, out);
+            self.deliver(now, answered, out);
         }
     }
 
     /// Goes on with what waited for a read.
     pub(super) fn read_done(&mut self, now: Now, done: ReadDone, out: &mut dyn Outbox) {
         match self.replica.take_in(done) {
-            Done::Checked { flight, found } => {
+            Done::Checked { flight, found, .. } => {
                 self.with_coordinator(now, out, |coordinator, cx| {
                     coordinator.handle_found(flight, found, cx)
                 });

@@ -44,7 +44,7 @@ impl Replica {
         ready: Option<Ready>,
     ) -> Result<(PeerReplyBody, Position), Stop> {
         // This check comes before the rule runs, because `OVERLOADED` says that nothing was stored.
-        if self.is_full() && !matches!(call.request, RegisterRequest::Read { .. }) {
+        if !matches!(call.request, RegisterRequest::Read { .. }) && self.is_full(Some(call), 0) {
             return Err(too_many_answers().into());
         }
         observe_all(clock, wall, &call.request)?;

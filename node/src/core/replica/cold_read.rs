@@ -13,6 +13,7 @@ use super::listing::{JobRead, JobWork};
 use super::reading::Reading;
 use super::store::Store;
 use super::uploads::{HeldChunks, Sweep, SweepPlace, Upload};
+use crate::core::shares::Claim;
 
 /// A read that has to wait for the disk, or a large record to stage there.
 ///
@@ -125,6 +126,7 @@ pub(crate) enum Done {
     },
     Checked {
         flight: u64,
+        keyspace: KeyspaceId,
         found: Option<Found>,
     },
     Listed {
@@ -256,6 +258,7 @@ impl ColdRead {
                 // The write itself will report what cannot be read.
                 Done::Checked {
                     flight,
+                    keyspace,
                     found: found.ok(),
                 }
             }
@@ -351,6 +354,19 @@ impl ColdRead {
         done
     }
 
+    /// On whose behalf it is read, unless it is background work. [`ReadDone::claim`] says the same.
+    pub(super) fn claim(&self) -> Option<Claim<'_>> {
+        match &*self.work {
+            Work::Prepare { call, .. } | Work::Look { call, .. } | Work::Show { call, .. } => {
+                Some(Claim::of_key(call.keyspace, &call.key))
+            }
+            Work::Page { scan, .. } => Some(Claim::of_keyspace(scan.keyspace)),
+            Work::Gather { gather, .. } => Some(Claim::of_keyspace(gather.keyspace)),
+            Work::Check { keyspace, .. } => Some(Claim::of_keyspace(*keyspace)),
+            _ => None,
+        }
+    }
+
     /// Size of the value that waits with it.
     pub(crate) fn bytes(&self) -> usize {
         match &*self.work {
@@ -361,6 +377,19 @@ impl ColdRead {
 }
 
 impl ReadDone {
+    /// On whose behalf it was read. [`ColdRead::claim`] says the same.
+    pub(super) fn claim(&self) -> Option<Claim<'_>> {
+        match &*self.0 {
+            Done::Prepared { call, .. } | Done::Shown { call, .. } => {
+                Some(Claim::of_key(call.keyspace, &call.key))
+            }
+            Done::Page { scan, .. } => Some(Claim::of_keyspace(scan.keyspace)),
+            Done::Gathered { gather, .. } => Some(Claim::of_keyspace(gather.keyspace)),
+            Done::Checked { keyspace, .. } => Some(Claim::of_keyspace(*keyspace)),
+            _ => None,
+        }
+    }
+
     pub(crate) fn into_done(self) -> Done {
         *self.0
     }

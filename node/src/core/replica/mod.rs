@@ -9,6 +9,7 @@ mod carry_out;
 mod cold_read;
 mod collector;
 mod cuts;
+mod disk_queue;
 mod dropped;
 mod empty;
 mod expiry;
@@ -50,9 +51,11 @@ use dunlin_storage::{Engine, Found, Position};
 
 use crate::core::holdings::Holdings;
 use crate::core::reply_to::ReplyTo;
+use crate::core::shares::{Amount, Charge, Claim, Shares};
 use carry_out::{Stop, too_many_answers};
 use collector::ChunkCollector;
 use cuts::Cuts;
+use disk_queue::DiskQueue;
 use expiry::Expiry;
 use gather::Gathers;
 pub(crate) use parked::Parked;
@@ -75,6 +78,9 @@ pub(crate) enum Asker {
 /// A reply and its recipient.
 pub(crate) type Answered = (Asker, PeerReplyBody);
 
+/// A reply that waits for the log, and what it holds of the shares of that queue.
+type Waiting = (Answered, Option<Charge>);
+
 /// This node's replica, with the replies that wait for the disk.
 pub(crate) struct Replica {
     me: NodeId,
@@ -83,11 +89,12 @@ pub(crate) struct Replica {
     times: Times,
     /// Replies that wait for the log, ordered by the position that must be durable. Most arrive in
     /// this order. One that does not is inserted and moves those behind it, so they are boxed.
-    waiting: VecDeque<(Position, Box<Answered>)>,
+    waiting: VecDeque<(Position, Box<Waiting>)>,
     /// Size of the values in these replies.
     waiting_bytes: usize,
-    /// Reads that the outbox has not taken yet.
-    deferred: VecDeque<ColdRead>,
+    /// What keyspaces and keys hold of the room for these replies.
+    waiting_shares: Shares,
+    deferred: DiskQueue,
     /// Number of deferred reads that are not done, and size of the values that wait with them.
     reading: usize,
     reading_bytes: usize,
@@ -147,15 +154,15 @@ impl Replica {
         times: Times,
         reserve: Millis,
     ) -> Self {
-        let (waiting, deferred) = (VecDeque::new(), VecDeque::new());
         Self {
             me,
             config,
             store,
             times,
-            waiting,
+            waiting: VecDeque::new(),
             waiting_bytes: 0,
-            deferred,
+            waiting_shares: Shares::new(config.max_waiting, config.max_waiting_bytes),
+            deferred: DiskQueue::new(config.max_reading, config.max_reading_bytes),
             reading: 0,
             reading_bytes: 0,
             collector: ChunkCollector::new(config.collector),
@@ -221,7 +228,7 @@ impl Replica {
 
     /// Takes the next deferred read.
     pub(crate) fn poll_read(&mut self) -> Option<ColdRead> {
-        self.deferred.pop_front()
+        self.deferred.pop()
     }
 
     /// Carries out a request that is for a replica. Ignores others.
@@ -268,7 +275,7 @@ impl Replica {
         let ready = found.filter(|_| !self.needs_preparing(call));
         let carried_out =
             self.carry_out(wall, placement, clock, asker, call, ready.map(Into::into));
-        self.answer(asker, carried_out)
+        self.answer_call(asker, Some(call), carried_out)
     }
 
     /// Carries out a scan.
@@ -305,10 +312,10 @@ impl Replica {
                 asker,
                 call,
                 ready: Ok(ready),
-            } => (
-                asker,
-                self.carry_out(wall, placement, clock, asker, &call, Some(ready)),
-            ),
+            } => {
+                let answer = self.carry_out(wall, placement, clock, asker, &call, Some(ready));
+                return self.answer_call(asker, Some(&call), answer);
+            }
             Done::Prepared {
                 asker,
                 ready: Err(refusal),
@@ -325,7 +332,7 @@ impl Replica {
                 }
                 let shown =
                     shown.and_then(|shown| self.check(wall, placement, &call).map(|_| shown));
-                (asker, shown.map_err(Stop::Refused))
+                return self.answer_call(asker, Some(&call), shown.map_err(Stop::Refused));
             }
             Done::Page { asker, scan, page } => {
                 let page =
@@ -375,14 +382,19 @@ impl Replica {
                 "too many reads wait for the disk",
             ));
         }
+        let (count, bytes, added) = (self.reading, self.reading_bytes, read.bytes());
+        if let Err(exceeded) = self.deferred.push(Amount { count, bytes }, read) {
+            Mark::TooManyReads.meet();
+            return Err(refuse(Status::Overloaded, exceeded.to_string()));
+        }
         self.reading += 1;
-        self.reading_bytes += read.bytes();
-        self.deferred.push_back(read);
+        self.reading_bytes += added;
         Ok(())
     }
 
     /// Takes back a deferred read that is done.
     pub(crate) fn take_in(&mut self, done: ReadDone) -> Done {
+        self.deferred.finish(&done);
         self.reading -= 1;
         self.reading_bytes -= done.bytes();
         debug_assert!(
@@ -399,21 +411,32 @@ impl Replica {
         asker: Asker,
         answer: Result<(PeerReplyBody, Position), Stop>,
     ) -> Option<Answered> {
+        self.answer_call(asker, None, answer)
+    }
+
+    /// The same, and a reply that waits counts for the keyspace and the key of `call`.
+    fn answer_call(
+        &mut self,
+        asker: Asker,
+        call: Option<&RegisterCall>,
+        answer: Result<(PeerReplyBody, Position), Stop>,
+    ) -> Option<Answered> {
         match answer {
-            Ok((body, position)) => self.when_durable(position, asker, body),
+            Ok((body, position)) => self.when_durable(position, asker, call, body),
             Err(Stop::Refused(refusal)) => Some((asker, refusal)),
             Err(Stop::Cold(work)) => self.defer(work).err().map(|refusal| (asker, refusal)),
         }
     }
 
     /// Takes the next reply for which the log is durable far enough.
-    pub(crate) fn release(&mut self) -> Option<Box<Answered>> {
+    pub(crate) fn release(&mut self) -> Option<Answered> {
         let (position, _) = self.waiting.front()?;
         let is_poisoned = self.store.engine.is_poisoned();
         if !is_poisoned && *position > self.store.engine.durable_upto() {
             return None;
         }
-        let (_, mut answered) = self.waiting.pop_front()?;
+        let (mut answered, charge) = *self.waiting.pop_front()?.1;
+        self.waiting_shares.release(charge);
         self.waiting_bytes -= value_bytes(&answered.1);
         debug_assert!(
             !self.waiting.is_empty() || self.waiting_bytes == 0,
@@ -431,6 +454,7 @@ impl Replica {
         &mut self,
         position: Position,
         asker: Asker,
+        call: Option<&RegisterCall>,
         body: PeerReplyBody,
     ) -> Option<Answered> {
         if position <= self.store.engine.durable_upto() {
@@ -441,8 +465,13 @@ impl Replica {
         }
         let bytes = value_bytes(&body);
         let has_room = fits(self.waiting_bytes, bytes, self.config.max_waiting_bytes);
-        if shows_only(&body) && (self.is_full() || !has_room) {
+        if shows_only(&body) && (self.is_full(call, bytes) || !has_room) {
             return Some((asker, too_many_answers()));
+        }
+        let mut charge = None;
+        if let Some(call) = call {
+            let held = (Claim::of_key(call.keyspace, &call.key), Amount::one(bytes));
+            (self.waiting_shares).recharge(self.waiting_amount(), held, &mut charge);
         }
         self.waiting_bytes += bytes;
         let at = match self.waiting.back() {
@@ -451,7 +480,8 @@ impl Replica {
                 .partition_point(|(other, _)| *other <= position),
             _ => self.waiting.len(),
         };
-        self.waiting.insert(at, (position, Box::new((asker, body))));
+        self.waiting
+            .insert(at, (position, Box::new(((asker, body), charge))));
         debug_assert!(
             self.waiting
                 .get(at + 1)
@@ -461,9 +491,24 @@ impl Replica {
         None
     }
 
-    /// Returns whether the queue for the log is full.
-    fn is_full(&self) -> bool {
-        self.waiting.len() >= self.config.max_waiting
+    /// Returns whether the queue for the log is full, or has the share of a call whose reply has
+    /// this many bytes.
+    fn is_full(&self, call: Option<&RegisterCall>, bytes: usize) -> bool {
+        let has_its_share = |call: &RegisterCall| {
+            let (claim, wants) = (Claim::of_key(call.keyspace, &call.key), Amount::one(bytes));
+            (self
+                .waiting_shares
+                .check(self.waiting_amount(), claim, wants))
+            .is_err()
+        };
+        self.waiting.len() >= self.config.max_waiting || call.is_some_and(has_its_share)
+    }
+
+    fn waiting_amount(&self) -> Amount {
+        Amount {
+            count: self.waiting.len(),
+            bytes: self.waiting_bytes,
+        }
     }
 }
 

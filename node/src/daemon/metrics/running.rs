@@ -111,6 +111,11 @@ fn write_requests(page: &mut Page, node: &NodeMetrics) {
         node.counters.refused_ballots,
     );
     page.counter(
+        "dunlin_shared_reads",
+        "Reads that shared the round of another read of their key",
+        node.counters.shared_reads,
+    );
+    page.counter(
         "dunlin_repairs",
         "Records that this replica lacked and got from reads",
         node.counters.repairs,

@@ -140,6 +140,7 @@ fn is_dispensable(reply: &ClientReply) -> bool {
         | ReplyBody::Counted(_)
         | ReplyBody::Feed(_)
         | ReplyBody::Topology(_)
+        | ReplyBody::Hot(_)
         | ReplyBody::Status { .. } => true,
         ReplyBody::Admission(_) | ReplyBody::Versions(_) | ReplyBody::Repair(_) => false,
     }

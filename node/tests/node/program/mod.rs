@@ -33,6 +33,7 @@ mod session;
 mod shell_idioms;
 mod surroundings;
 mod terminal;
+mod top;
 mod uploads;
 mod watches;
 

@@ -9,14 +9,14 @@ use super::Home;
 
 const PROMPT: &str = "dunlin> ";
 
-struct Terminal {
-    child: Child,
+pub(super) struct Terminal {
+    pub(super) child: Child,
     keys: ChildStdin,
     screen: ChildStdout,
 }
 
 impl Terminal {
-    fn open(home: &Home, command: &str) -> Self {
+    pub(super) fn open(home: &Home, command: &str) -> Self {
         let program = env!("CARGO_BIN_EXE_dunlin");
         let mut child = home
             .command("timeout")
@@ -44,7 +44,7 @@ impl Terminal {
     }
 
     /// Reads until the screen has shown these parts in turn.
-    fn await_parts(&mut self, parts: &[&str]) {
+    pub(super) fn await_parts(&mut self, parts: &[&str]) {
         for part in parts {
             let mut shown = Vec::new();
             while !shown.ends_with(part.as_bytes()) {
@@ -57,7 +57,7 @@ impl Terminal {
         }
     }
 
-    fn press(&mut self, keys: &str) {
+    pub(super) fn press(&mut self, keys: &str) {
         self.keys.write_all(keys.as_bytes()).expect("it reads");
     }
 }

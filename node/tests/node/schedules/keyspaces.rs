@@ -9,7 +9,7 @@ use dunlin_protocol::{
 use super::net::{Body, Message, Net, increment, operation, put, read, value};
 
 /// Lets a node create a keyspace, and returns its id.
-fn create(net: &mut Net, node: usize, name: &str) -> KeyspaceId {
+pub(super) fn create(net: &mut Net, node: usize, name: &str) -> KeyspaceId {
     let change = Change::CreateKeyspace {
         name: name.to_owned(),
         settings: vec![Setting::Replicas(3)],
@@ -26,7 +26,7 @@ fn create(net: &mut Net, node: usize, name: &str) -> KeyspaceId {
 }
 
 /// Passes time until all nodes know a keyspace.
-fn await_all(net: &mut Net, keyspace: KeyspaceId) {
+pub(super) fn await_all(net: &mut Net, keyspace: KeyspaceId) {
     let is_new = |node: &Node| node.placement().topology().keyspace(keyspace).is_none();
     while net.nodes.iter().any(is_new) {
         net.pass(10);

@@ -92,7 +92,11 @@ fn an_increment_that_is_refused_and_made_again_counts_once() {
 #[test]
 fn values_that_a_coordinator_holds_are_bounded_by_their_bytes() {
     const LEN: usize = 1 << 15;
-    let mut net = Net::with(5, |config| config.coordinator.max_in_flight_bytes = 8 * LEN);
+    let mut net = Net::with(5, |config| {
+        config.coordinator.max_in_flight_bytes = 8 * LEN;
+        // Reads that share a round would hold one value together.
+        config.coordinator.max_read_rounds = usize::MAX;
+    });
     let (replicas, stranger) = (net.replicas("big"), net.stranger("big"));
     assert_eq!(
         net.operate(stranger, put("big", &"x".repeat(LEN), Level::All))

@@ -223,7 +223,11 @@ impl Scenario {
     }
 
     pub(crate) fn coordinator(&self) -> CoordinatorConfig {
-        let usual = CoordinatorConfig::default();
+        let mut usual = CoordinatorConfig::default();
+        if self.is_crowded() {
+            // Any two reads of a key that meet at a node wait, and share a round.
+            usual.max_read_rounds = 1;
+        }
         match self.is_tight {
             true => CoordinatorConfig {
                 max_in_flight: 3,

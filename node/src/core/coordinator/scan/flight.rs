@@ -15,6 +15,7 @@ use crate::core::coordinator::Caller;
 use crate::core::coordinator::Demand;
 use crate::core::coordinator::requests::replica_of;
 use crate::core::dispatch::RequestId;
+use crate::core::shares::Charge;
 
 /// Size in bytes at which a page is full. A page must fit a frame.
 pub(super) const PAGE_BYTES: usize = 1 << 20;
@@ -65,7 +66,7 @@ pub(in super::super) struct ScanFlight {
     pub(super) caller: Caller,
     /// The time that decides which values have expired.
     pub(super) op_id: OpId,
-    pub(super) request: ScanRequest,
+    pub(in super::super) request: ScanRequest,
     pub(super) kind: Kind,
     pub(super) level: Level,
     pub(super) demand: Option<Demand>,
@@ -107,6 +108,8 @@ pub(in super::super) struct ScanFlight {
     pub(super) advancing: bool,
     /// Size of the replicas' present pages, and of the rows that earlier pages left.
     pub(super) bytes: usize,
+    /// What it holds of the share of its keyspace.
+    pub(in super::super) charge: Option<Charge>,
 }
 
 /// The machine that scans a run of partitions with the same replicas.

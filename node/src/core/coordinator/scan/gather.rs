@@ -116,7 +116,7 @@ impl Coordinator {
             Reply::Gathered(gathered) => gathered.byte_len(),
             _ => 0,
         };
-        let has_room = bytes == 0 || self.has_room_for(bytes);
+        let has_room = bytes == 0 || self.may_grow(id.number(), bytes);
         let Some(scan) = self.scans.get_mut(&id.number()) else {
             return;
         };

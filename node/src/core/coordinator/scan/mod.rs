@@ -24,6 +24,7 @@ use super::admission::{LONGEST_TIMEOUT, no_keyspace, replicas_of};
 use super::aim::{Aim, Demand, level_of};
 use super::requests::replica_of;
 use super::{Caller, Context, Coordinator, Owner, Reply, RequestId, reply};
+use crate::core::shares::Claim;
 use flight::{Count, Kind, RowState};
 
 /// Maximum number of entries in a page.
@@ -77,6 +78,9 @@ impl Coordinator {
         let refuse = |outcome: Outcome, cx: &mut Context<'_>| reply::send(caller, outcome, cx);
         if self.in_flight() >= self.config.max_in_flight {
             return refuse(Outcome::of(Status::Overloaded), cx);
+        }
+        if let Err(refused) = self.check_share(Claim::of_keyspace(request.keyspace)) {
+            return refuse(refused, cx);
         }
         let topology = cx.placement.topology();
         let keyspace = topology.keyspace(request.keyspace);
@@ -159,9 +163,11 @@ impl Coordinator {
             timer: None,
             advancing: false,
             bytes: 0,
+            charge: None,
             request,
         };
         self.scans.insert(number, flight);
+        self.recharge(number);
         self.advance(number, cx);
     }
 
@@ -169,13 +175,14 @@ impl Coordinator {
     pub(crate) fn scan_reply(&mut self, id: RequestId, reply: Reply, cx: &mut Context<'_>) {
         if (self.scans.get(&id.number())).is_some_and(|scan| scan.round.is_some()) {
             self.take_share(id, reply);
+            self.recharge(id.number());
             return self.advance(id.number(), cx);
         }
         let bytes = match &reply {
             Reply::Page(page) => page.byte_len(),
             _ => 0,
         };
-        let has_room = bytes == 0 || self.has_room_for(bytes);
+        let has_room = bytes == 0 || self.may_grow(id.number(), bytes);
         let Some(scan) = self.scans.get_mut(&id.number()) else {
             return;
         };
@@ -208,6 +215,7 @@ impl Coordinator {
             _ => run.machine.handle_page(replica, Err(Status::Unavailable)),
         }
         self.advance(id.number(), cx);
+        self.recharge(id.number());
     }
 
     /// Begins the present partitions of a scan again, if their replicas have changed.
@@ -402,6 +410,7 @@ impl Coordinator {
 
     fn remove_scan(&mut self, number: u64, cx: &mut Context<'_>) -> Option<ScanFlight> {
         let scan = self.scans.remove(&number)?;
+        self.shares.release(scan.charge);
         self.in_flight_bytes -= scan.bytes;
         if let Some(timer) = scan.timer {
             cx.dispatch.cancel_timer(timer, number);

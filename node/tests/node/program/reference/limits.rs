@@ -134,6 +134,7 @@ fn the_page_has_the_real_limits() {
         ("Memory for one connection", bytes(network.connection_memory_bytes), "`network.connection_memory_bytes`. Further requests wait"),
         ("Operations under way", count(node.max_in_flight), "`OVERLOADED`"),
         ("Keys and values in those operations", bytes(node.max_in_flight_bytes), "`OVERLOADED`"),
+        ("The part of both that one keyspace can take", format!("{0}/{1}", constant("node/src/core", "SHARE_FACTOR"), constant("node/src/core", "SHARE_FACTOR") + 1), "One key can take half of that. `OVERLOADED`"),
         ("Serial operations that wait for one key", format!("{}, with {}", count(node.max_queued), bytes(node.max_queued_bytes)), "`OVERLOADED`"),
     ]);
     section(page, "HTTP", &[

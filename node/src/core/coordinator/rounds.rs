@@ -1,0 +1,263 @@
+//! Lets concurrent reads of one key share a round (docs/protocol.md 2.2).
+//!
+//! A read that finds enough rounds of its key under way waits. Those that have waited together
+//! begin one round: the *leader* has the machine, and the *riders* get a copy of its ending, which
+//! each judges like one of its own. No read joins a round that has sent anything.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::time::Duration;
+
+use dunlin_protocol::{
+    Action, Canary, Failure, Key, KeyspaceId, Level, Operation, PartitionId, Status, Tick,
+};
+use dunlin_quorum::{ReadEnding, Scope};
+
+use super::flight::{Flight, Requester};
+use super::machine::{Ending, Machine, Sharing};
+use super::{Context, Coordinator, reply};
+
+/// How long a read waits at most for a round to end. So slow, far or hanging rounds cost the reads
+/// behind them no more than this.
+const LONGEST_WAIT: Duration = Duration::from_millis(1);
+
+/// A key. The partition comes first, because it is compared fastest.
+type Place = (PartitionId, KeyspaceId, Key);
+
+/// The keys of which clients have reads under way.
+#[derive(Default)]
+pub(super) struct Rounds(BTreeMap<Place, Line>);
+
+/// The reads of one key.
+#[derive(Default)]
+struct Line {
+    /// Number of rounds under way.
+    running: usize,
+    /// The reads that wait for the next round.
+    waiting: Vec<u64>,
+    /// When they begin at the latest, if there are any.
+    due: Option<Tick>,
+}
+
+/// What reads must have in common to share a round.
+#[derive(PartialEq)]
+struct Kind {
+    level: Level,
+    scope: Scope,
+    wants_value: bool,
+    is_timed: bool,
+    /// The time limit up to a factor of two. It says how soon a slow replica is replaced.
+    hurry: Option<u32>,
+}
+
+/// Returns whether an operation may share a round with others.
+pub(super) fn is_shared(requester: Requester, operation: &Operation) -> bool {
+    matches!(requester, Requester::Client(_))
+        && matches!(operation.action, Action::Read { .. })
+        && !operation.keyspace.is_chunks()
+}
+
+impl Coordinator {
+    /// Gives a new read a round of its own, or lets it wait for the next one.
+    pub(super) fn read_in_turn(&mut self, number: u64, cx: &mut Context<'_>) {
+        if Canary::ReadJoinsLate.is_planted() && self.join_late(number) {
+            return;
+        }
+        let Some(flight) = self.flights.get_mut(&number) else {
+            return;
+        };
+        let line = self.rounds.0.entry(place_of(flight)).or_default();
+        let wait = LONGEST_WAIT.min(flight.deadline.since(cx.now.tick) / 8);
+        if line.running < self.config.max_read_rounds.max(1) || wait.is_zero() {
+            line.running += 1;
+            flight.riders = Some(Vec::new());
+            return self.begin(number, cx);
+        }
+        // One timer begins the round for all.
+        let until = Some(cx.now.tick + wait).filter(|it| line.due.is_none_or(|due| *it < due));
+        line.due = until.or(line.due);
+        line.waiting.push(number);
+        flight.machine = Machine::Sharing(Sharing::Waiting { until });
+    }
+
+    /// Handles the timer of a read that waits or rides.
+    pub(super) fn sharing_timeout(&mut self, number: u64, cx: &mut Context<'_>) {
+        let Some(flight) = self.flights.get(&number) else {
+            return;
+        };
+        match flight.machine {
+            Machine::Sharing(Sharing::Waiting { until: Some(until) }) if until <= cx.now.tick => {
+                self.begin_rounds(&place_of(flight), cx);
+            }
+            Machine::Sharing(Sharing::Riding { leader }) if flight.deadline <= cx.now.tick => {
+                if let Some(Machine::Read(read)) = self.flights.get(&leader).map(|it| &it.machine) {
+                    self.answer(number, reply::of_failure(read.timed_out(), false), cx);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Ends the round that an operation leads, if there is one. Without an `ending`, its riders
+    /// read by themselves.
+    pub(super) fn end_round(
+        &mut self,
+        leader: u64,
+        ending: Option<&ReadEnding>,
+        cx: &mut Context<'_>,
+    ) {
+        let Some(flight) = self.flights.get_mut(&leader) else {
+            return;
+        };
+        let Some(riders) = flight.riders.take() else {
+            return;
+        };
+        let place = place_of(flight);
+        if !riders.is_empty() {
+            self.serve_riders(leader, &riders, ending.filter(|it| is_for_all(it)), cx);
+        }
+        let Entry::Occupied(mut entry) = self.rounds.0.entry(place) else {
+            return;
+        };
+        let line = entry.get_mut();
+        line.running -= 1;
+        if line.waiting.is_empty() {
+            if line.running == 0 {
+                entry.remove();
+            }
+        } else if line.running < self.config.max_read_rounds.max(1) {
+            let place = entry.key().clone();
+            self.begin_rounds(&place, cx);
+        }
+    }
+
+    /// Forgets the rounds of an operation's key, because all reads of it begin again by themselves.
+    pub(super) fn forget_rounds(&mut self, number: u64) {
+        if let Some(flight) = self.flights.get_mut(&number)
+            && flight.riders.take().is_some()
+        {
+            self.rounds.0.remove(&place_of(flight));
+        }
+    }
+
+    /// Whether each key counts the rounds that it has, and only keys with a round are kept.
+    pub(super) fn counts_rounds(&self) -> bool {
+        let leaders = || self.flights.values().filter(|it| it.riders.is_some());
+        let lines = &self.rounds.0;
+        leaders().count() == lines.values().map(|line| line.running).sum::<usize>()
+            && lines.values().all(|line| line.running > 0)
+    }
+
+    /// Begins a round for each kind of the reads that wait for a key.
+    fn begin_rounds(&mut self, place: &Place, cx: &mut Context<'_>) {
+        let Some(line) = self.rounds.0.get_mut(place) else {
+            return;
+        };
+        line.due = None;
+        let mut rounds: Vec<(Kind, Vec<(Tick, u64)>)> = Vec::new();
+        for number in std::mem::take(&mut line.waiting) {
+            let Some(flight) = self.flights.get(&number) else {
+                continue;
+            };
+            let (kind, read) = (kind_of(flight), (flight.deadline, number));
+            match rounds.iter_mut().find(|(other, _)| *other == kind) {
+                Some((_, reads)) => reads.push(read),
+                None => rounds.push((kind, vec![read])),
+            }
+        }
+        line.running += rounds.len();
+        for (_, reads) in rounds {
+            // The round lasts as long as any of its reads may.
+            let Some((_, leader)) = reads.iter().max().copied() else {
+                continue;
+            };
+            let riders = reads.into_iter().map(|(_, number)| number);
+            let riders: Vec<_> = riders.filter(|number| *number != leader).collect();
+            for rider in &riders {
+                if let Some(flight) = self.flights.get_mut(rider) {
+                    flight.machine = Machine::Sharing(Sharing::Riding { leader });
+                }
+            }
+            cx.counters.shared_reads += riders.len() as u64;
+            if let Some(flight) = self.flights.get_mut(&leader) {
+                flight.riders = Some(riders);
+            }
+            self.begin(leader, cx);
+            self.drive(leader, cx);
+        }
+    }
+
+    /// Lets each rider go on as if its own machine had ended like that of the leader.
+    fn serve_riders(
+        &mut self,
+        leader: u64,
+        riders: &[u64],
+        ending: Option<&ReadEnding>,
+        cx: &mut Context<'_>,
+    ) {
+        let Some(flight) = self.flights.get(&leader) else {
+            return;
+        };
+        let (confirmed, repairs) = flight.machine.confirmation().unwrap_or_default();
+        let travel = flight.requests.travel();
+        for rider in riders.iter().copied() {
+            // Its time may be over.
+            let Some(flight) = self.flights.get_mut(&rider) else {
+                continue;
+            };
+            flight.machine = Machine::Sharing(Sharing::Served { confirmed, repairs });
+            flight.requests.adopt(travel.clone());
+            match ending {
+                Some(ending) => self.finish(rider, Ending::Read(ending.clone()), cx),
+                None => self.begin(rider, cx),
+            }
+            self.drive(rider, cx);
+        }
+    }
+
+    /// The planted bug: lets a read ride in a round that is under way.
+    fn join_late(&mut self, number: u64) -> bool {
+        let Some(own) = self.flights.get(&number) else {
+            return false;
+        };
+        let wanted = (place_of(own), kind_of(own));
+        let mut leaders = self.flights.iter_mut().filter(|it| it.1.riders.is_some());
+        let Some((&leader, flight)) = leaders.find(|it| (place_of(it.1), kind_of(it.1)) == wanted)
+        else {
+            return false;
+        };
+        flight.riders.get_or_insert_default().push(number);
+        if let Some(own) = self.flights.get_mut(&number) {
+            own.machine = Machine::Sharing(Sharing::Riding { leader });
+        }
+        true
+    }
+}
+
+fn place_of(flight: &Flight) -> Place {
+    let requests = &flight.requests;
+    (requests.partition, requests.keyspace, requests.key.clone())
+}
+
+fn kind_of(flight: &Flight) -> Kind {
+    let operation = &flight.operation;
+    Kind {
+        level: flight.aim.level,
+        scope: flight.aim.scope,
+        wants_value: operation.action == Action::Read { value: true },
+        is_timed: flight.demand.is_some() && operation.wants_receipt,
+        hurry: operation.timeout_millis.checked_ilog2(),
+    }
+}
+
+/// Whether the ending of a round holds for its riders. A write-back has a deadline that follows
+/// from the leader's id, which may be much older than theirs.
+fn is_for_all(ending: &ReadEnding) -> bool {
+    !matches!(
+        ending,
+        ReadEnding::Failed(Failure::Refused {
+            status: Status::OpExpired,
+            ..
+        })
+    )
+}
