@@ -11,6 +11,7 @@ pub(crate) mod change;
 mod claims;
 mod explain;
 pub(crate) mod history;
+pub(crate) mod lives;
 mod register;
 mod violation;
 

@@ -8,6 +8,7 @@ use dunlin_protocol::Stamp;
 
 use super::change::Renewal;
 use super::history::{Call, Event, Expect, Expiry, Promise, Reply, Value};
+use super::lives::serial_from;
 
 use crate::search::{Interval, Model};
 
@@ -379,7 +380,7 @@ pub(crate) fn intervals(events: &[Event], until: u64) -> Vec<Interval<Operation>
             false => Kind::Serial,
             true if reply.is_some()
                 && event.is_acknowledged_plainly()
-                && event.invoked_at <= serial_from =>
+                && event.invoked_at <= serial_from(event) =>
             {
                 Kind::Plain
             }
@@ -396,7 +397,7 @@ pub(crate) fn intervals(events: &[Event], until: u64) -> Vec<Interval<Operation>
             returned_at: returned_at.unwrap_or(u64::MAX),
             decides: event.promise == Promise::Serial
                 || event.call.is_conditional()
-                || event.invoked_at > serial_from,
+                || event.invoked_at > serial_from(event),
         };
         intervals.push(Interval {
             operation,
@@ -437,16 +438,6 @@ fn narrow(intervals: &mut [Interval<Operation>]) {
         interval.returned_at = interval.returned_at.into_iter().chain(ended).min();
     }
     intervals.sort_by_key(|interval| told(interval).map_or((true, Stamp::ZERO), |v| (false, v)));
-}
-
-/// Returns the time from which the key is known to be serial at a quorum: that of the first answer
-/// to an operation that makes it so.
-pub(crate) fn serial_from(events: &[Event]) -> u64 {
-    let answered = events
-        .iter()
-        .filter(|e| e.turns_serial())
-        .filter_map(|e| e.reply());
-    answered.map(|(at, _)| at).min().unwrap_or(u64::MAX)
 }
 
 /// Returns whether the event may depend on `value` having been there. `named` has the values of

@@ -16,6 +16,8 @@ pub(super) struct Sighting {
     pub(super) node: NodeId,
     /// Whether the node knows the newest topology.
     pub(super) is_up_to_date: bool,
+    /// Whether the node knows of damage in the partition, and so answers nobody.
+    pub(super) is_damaged: bool,
     /// The watermarks, in the time of the run.
     pub(super) fresh: Option<Tick>,
     pub(super) complete: Option<Tick>,
@@ -61,6 +63,7 @@ pub(super) fn sightings_in(world: &World, keyspace: KeyspaceId, key: &Key) -> Ve
         Some(Sighting {
             node,
             is_up_to_date: Some(topology.epoch) == newest,
+            is_damaged: probe.is_damaged(keyspace, partition),
             fresh: time(fresh),
             complete: time(complete),
             head: register.head(),

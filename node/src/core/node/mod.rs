@@ -168,6 +168,13 @@ impl Node {
         self.gossip.holdings().stored(keyspace, partition)
     }
 
+    /// Returns whether the node knows its replica of a partition to be damaged. Such a replica
+    /// answers nobody (docs/protocol.md 2.5).
+    pub fn is_damaged(&self, keyspace: KeyspaceId, partition: PartitionId) -> bool {
+        let suspects = self.replica.engine().suspect_partitions();
+        suspects.contains(partition) || self.gossip.holdings().is_damaged(keyspace, partition)
+    }
+
     /// Returns whether the node coordinates operations. Its cluster must be founded, and a majority
     /// must have confirmed its clock. In a region that is cut off, a majority of that will do.
     pub fn is_ready(&self) -> bool {

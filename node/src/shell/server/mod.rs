@@ -250,6 +250,12 @@ impl Probe {
         Some(stored)
     }
 
+    /// Same as [`Node::is_damaged`].
+    pub fn is_damaged(&self, keyspace: KeyspaceId, partition: PartitionId) -> bool {
+        let driver = self.driver.upgrade();
+        driver.is_some_and(|driver| driver.node.borrow().is_damaged(keyspace, partition))
+    }
+
     /// Asks the node to change the topology, without waiting for an answer.
     pub fn change(&self, change: Change) {
         if let Some(driver) = self.driver.upgrade() {

@@ -39,6 +39,7 @@ pub(super) fn event(
         expiry,
         invoked_at,
         returned,
+        life: 0,
     }
 }
 

@@ -5,8 +5,9 @@ use dunlin_protocol::{Consistency, Level, Stamp};
 use super::journal::{Deed, Journal};
 use crate::checker;
 use crate::checker::history::{Ending, Event, Expiry, History, Promise};
+use crate::checker::lives::number_lives;
 use crate::trial::verdict::Violation;
-use crate::trial::verdict::history::{UNNAMED, sort_and_name};
+use crate::trial::verdict::history::{UNNAMED, least_age, sort_and_name};
 
 /// Checks the history of each key. Returns for how many keys the search was given up.
 pub(super) fn check(journal: &Journal) -> u64 {
@@ -25,6 +26,9 @@ pub(super) fn check(journal: &Journal) -> u64 {
             }
         }
         sort_and_name(&mut events);
+        if let Some(grace) = journal.plan.grace {
+            number_lives(&mut events, least_age(grace));
+        }
         let history: History = events.into_iter().collect();
         let checked = match key.is_off {
             true => checker::check_stamps(&history).map(|()| 0),
@@ -60,5 +64,6 @@ fn event_of(deed: &Deed, is_off: bool) -> Event {
         expiry: Expiry::NEVER,
         invoked_at: deed.invoked.0,
         returned: Some((deed.returned.0, deed.ending)),
+        life: 0,
     }
 }

@@ -1,6 +1,5 @@
 //! Converts what the clients saw into a history for the checker.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use dunlin_protocol::message::ScanCursor;
@@ -13,6 +12,7 @@ use crate::checker::change::{self, Change, Renewal};
 use crate::checker::history::{
     Call, Ending, Event, Expect, Expiry, History, Promise, Reply, Value,
 };
+use crate::checker::lives::{number_lives, serial_from};
 use crate::faults::Kind;
 use crate::machine::clock::EPOCH;
 use crate::trial::run::Run;
@@ -37,8 +37,14 @@ pub(super) fn history_of(run: &Run) -> History {
             .flat_map(|scanned| events_of_scan(scanned, run)),
     );
     sort_and_name(&mut events);
+    number_lives(&mut events, least_age(run.scenario.times().grace));
     forgive_lost_writes(run, &mut events);
     events.into_iter().collect()
+}
+
+/// Returns the true time after which a key may seem older than `grace` to confirmed clocks.
+pub(in crate::trial) fn least_age(grace: Duration) -> u64 {
+    nanos(grace.saturating_sub(Duration::from_secs(10)))
 }
 
 /// Sorts events by their start, and finds the ids of the [`UNNAMED`] ones.
@@ -66,13 +72,7 @@ pub(super) fn may_be_lost(run: &Run, invoked: Tick, returned: Tick) -> bool {
 /// If plain writes are synced late, a power failure may lose the latest ones, and with them what
 /// reads have seen. This removes the promises of such writes and reads.
 fn forgive_lost_writes(run: &Run, events: &mut [Event]) {
-    let mut serial_from: BTreeMap<u32, u64> = BTreeMap::new();
-    for event in events.iter().filter(|event| event.turns_serial()) {
-        if let Some((at, _)) = event.reply() {
-            let from = serial_from.entry(event.key).or_insert(u64::MAX);
-            *from = at.min(*from);
-        }
-    }
+    let serial_from = serial_from(events);
     // A serial read of a plain key shows the same as a quorum read.
     let may_be_plain = |event: &Event| event.promise == Promise::Quorum || event.call == Call::Read;
     for event in events
@@ -83,7 +83,7 @@ fn forgive_lost_writes(run: &Run, events: &mut [Event]) {
             continue;
         };
         // Decisions of the serial path are synced before they are answered.
-        if event.invoked_at > serial_from.get(&event.key).copied().unwrap_or(u64::MAX)
+        if event.invoked_at > serial_from(event)
             || !may_be_lost(run, Tick(event.invoked_at), Tick(at))
         {
             continue;
@@ -140,6 +140,7 @@ fn events_of_scan(scanned: &Scanned, run: &Run) -> Vec<Event> {
             expiry: Expiry::NEVER,
             invoked_at: scanned.invoked.0,
             returned: Some((scanned.returned.0, Ending::Done(reply))),
+            life: 0,
         });
     }
     events
@@ -198,6 +199,7 @@ fn query_of(finished: &Finished) -> Option<Event> {
         expiry: Expiry::NEVER,
         invoked_at: asked.since.0,
         returned: Some((asked.returned.0, ending)),
+        life: 0,
     })
 }
 
@@ -218,6 +220,7 @@ fn event_of(finished: &Finished, run: &Run) -> Event {
         expiry: expiry_of(finished, run),
         invoked_at: finished.invoked.0,
         returned: Some((finished.returned.0, ending_of(call, finished))),
+        life: 0,
     }
 }
 
