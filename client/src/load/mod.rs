@@ -14,6 +14,7 @@ mod family;
 mod latencies;
 mod meter;
 mod pace;
+mod pattern;
 mod plan;
 mod report;
 mod run;
@@ -24,6 +25,7 @@ mod traffic;
 #[cfg(test)]
 mod tests;
 
+pub use pattern::{Distribution, Mix, Pattern};
 pub use plan::{InvalidPlan, Plan, Workload};
 pub use report::{Latency, Progress, Report, Series};
 pub use run::{Load, PrepareError};

@@ -20,7 +20,7 @@ pub enum Workload {
     Cas,
     /// Adds one to numbers.
     Increment,
-    /// Half reads and half writes.
+    /// Reads and writes: half of each, or another [`Mix`](super::Mix).
     Mixed,
 }
 
@@ -82,7 +82,8 @@ pub struct Plan {
     pub rate: Option<NonZeroU32>,
     /// How long requests are sent.
     pub duration: Duration,
-    /// Number of keys, without the hot one. Requests are spread evenly over them.
+    /// Number of keys, without the hot one. A [`Pattern`](super::Pattern) spreads the requests
+    /// over them.
     pub keys: u64,
     /// Size of each value.
     pub value_bytes: usize,

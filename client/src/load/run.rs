@@ -13,17 +13,19 @@ use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep};
 
 use super::meter::Meter;
 use super::pace::Pace;
+use super::pattern::Pattern;
 use super::plan::{InvalidPlan, Plan, Workload};
 use super::report::{Progress, Report};
 use super::schedule::Schedule;
 use super::store::{Failed, Request, Store};
-use super::traffic::{Traffic, payload};
+use super::traffic::{Issued, Traffic, payload};
 
 const SECOND: Duration = Duration::from_secs(1);
 /// Pause of a client after a failure. Without it, a store that refuses at once would be asked in a
 /// tight loop.
 const PAUSE: Duration = Duration::from_millis(5);
-/// Number of keys that are stored at the same time before the measurement.
+/// Number of keys that are stored at the same time before the measurement, unless the plan has
+/// more clients.
 const LOADERS: u64 = 64;
 /// How often storing a key is tried again.
 const TRIES: u32 = 5;
@@ -33,6 +35,7 @@ const TRIES: u32 = 5;
 pub struct Load<S> {
     store: S,
     plan: Arc<Plan>,
+    pattern: Pattern,
     payload: Bytes,
     /// Whether an open loop uses the most precise timer. Otherwise it uses tokio's, whose time can
     /// be paused.
@@ -73,9 +76,16 @@ impl<S: Store> Load<S> {
             store,
             payload: payload(&plan),
             plan: Arc::new(plan),
+            pattern: Pattern::default(),
             fine: true,
             versions,
         })
+    }
+
+    /// Sets which keys are asked for, and the mix of operations.
+    #[must_use]
+    pub fn with_pattern(self, pattern: Pattern) -> Self {
+        Self { pattern, ..self }
     }
 
     #[cfg(test)]
@@ -95,20 +105,26 @@ impl<S: Store> Load<S> {
         &mut self,
         mut progress: impl FnMut(u64, u64),
     ) -> Result<(), PrepareError> {
-        let total = self.plan.keys_to_prepare();
+        let all = self.plan.keys_to_prepare();
+        let first = match self.plan.workload {
+            Workload::Cas => 0,
+            _ => self.pattern.stored.min(all),
+        };
+        let total = all - first;
         if total == 0 {
             return Ok(());
         }
         let stored = Arc::new(AtomicU64::new(0));
         let mut loaders = JoinSet::new();
-        let parts = LOADERS.min(total);
+        let parts = LOADERS.max(self.plan.clients as u64).min(total);
         for part in 0..parts {
             let share = move |part: u64| {
-                u64::try_from(u128::from(total) * u128::from(part) / u128::from(parts))
-                    .unwrap_or(total)
+                let before = u128::from(total) * u128::from(part) / u128::from(parts);
+                first + u64::try_from(before).unwrap_or(total)
             };
             let mut traffic = Traffic::new(
                 self.plan.clone(),
+                self.pattern,
                 self.payload.clone(),
                 part as usize,
                 Vec::new(),
@@ -177,7 +193,13 @@ impl<S: Store> Load<S> {
             .map(|rate| Arc::new(Open::new(Schedule::new(start, rate, self.plan.duration))));
         let mut tasks = JoinSet::new();
         for (client, versions) in self.versions.into_iter().enumerate() {
-            let traffic = Traffic::new(self.plan.clone(), self.payload.clone(), client, versions);
+            let traffic = Traffic::new(
+                self.plan.clone(),
+                self.pattern,
+                self.payload.clone(),
+                client,
+                versions,
+            );
             match &open {
                 None => drop(tasks.spawn(closed_loop(shared.clone(), traffic, client, start))),
                 Some(open) => {
@@ -266,7 +288,14 @@ async fn store_key<S: Store>(
     }
 }
 
-impl<S> Shared<S> {
+impl<S: Store> Shared<S> {
+    async fn send(&self, request: Request, issued: Issued) -> Result<Stamp, Failed> {
+        if let Some(read) = issued.read_before(&request) {
+            self.store.send(read).await?;
+        }
+        self.store.send(request).await
+    }
+
     fn meter(&self) -> MutexGuard<'_, Meter> {
         self.meter.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -311,7 +340,7 @@ async fn closed_loop<S: Store>(
     while now < shared.end {
         let (request, issued) = traffic.next();
         shared.meter().begin(client, now);
-        let answer = shared.store.send(request).await;
+        let answer = shared.send(request, issued).await;
         now = Instant::now();
         let pause = shared.count(client, issued.class, begun, now, &answer);
         traffic.learn(issued, &answer);
@@ -384,7 +413,7 @@ async fn open_loop<S: Store>(
         let (request, issued) = traffic.next();
         let intended = open.schedule.at(number);
         shared.meter().begin(client, Instant::now());
-        let answer = shared.store.send(request).await;
+        let answer = shared.send(request, issued).await;
         let now = Instant::now();
         let pause = shared.count(client, issued.class, intended, now, &answer);
         traffic.learn(issued, &answer);

@@ -572,3 +572,26 @@ fn plans_are_checked() {
         Err(InvalidPlan::Workload("puts".to_owned()))
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn mixes_have_their_shares_of_reads_and_stored_keys_are_left_out() {
+    for (mix, gets, puts) in [(Mix::A, 0.5, 0.5), (Mix::B, 0.95, 0.05), (Mix::F, 1.0, 0.5)] {
+        let (store, mut plan) = (Fake::new(ms(100)), Plan::new(Workload::Mixed));
+        let (mut pattern, state) = (Pattern::default(), || store.state.lock().unwrap());
+        for keys in [30, 100] {
+            (plan.keys, pattern.mix) = (keys, mix);
+            let load = Load::new(store.clone(), plan.clone()).unwrap();
+            load.with_pattern(pattern).prepare(|_, _| ()).await.unwrap();
+            pattern.stored = keys;
+        }
+        assert_eq!(Vec::from_iter(state().counts.values()), [&1; 100]);
+        let load = Load::new(store.clone(), plan)
+            .unwrap()
+            .with_pattern(pattern);
+        let operations = load.run(std::future::pending(), |_| ()).await.operations as f64;
+        let written = (state().value_lens[&100] - 100) as f64;
+        let read = (state().stamps - 100) as f64 - written;
+        assert!((written / operations - puts).abs() < 0.03, "{mix:?}");
+        assert!((read / operations - gets).abs() < 0.03, "{mix:?}");
+    }
+}

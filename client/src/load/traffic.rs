@@ -8,6 +8,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, RngExt, SeedableRng};
 
 use super::family::Family;
+use super::pattern::{Draw, Mix, Pattern};
 use super::plan::{Plan, Workload};
 use super::store::{Failed, Request};
 
@@ -28,6 +29,8 @@ pub(crate) struct Class {
 enum Kind {
     Get,
     Put,
+    /// A get, and then a put of the same key.
+    Modify,
     Cas,
     Increment,
 }
@@ -41,6 +44,9 @@ impl Class {
             (Kind::Put, None) => "put",
             (Kind::Put, Some(true)) => "put hot",
             (Kind::Put, Some(false)) => "put other",
+            (Kind::Modify, None) => "get+put",
+            (Kind::Modify, Some(true)) => "get+put hot",
+            (Kind::Modify, Some(false)) => "get+put other",
             (Kind::Cas, _) => "cas",
             (Kind::Increment, None) => "incr",
             (Kind::Increment, Some(true)) => "incr hot",
@@ -61,6 +67,8 @@ pub(crate) fn payload(plan: &Plan) -> Bytes {
 pub(crate) struct Traffic {
     plan: Arc<Plan>,
     family: Family,
+    mix: Mix,
+    draw: Draw,
     random: StdRng,
     payload: Bytes,
     /// For compare-and-set: the versions of the client's own keys, from `first` on.
@@ -77,11 +85,25 @@ pub(crate) struct Issued {
     own: usize,
 }
 
+impl Issued {
+    /// Returns the read that goes before the request, if one does.
+    pub(crate) fn read_before(self, request: &Request) -> Option<Request> {
+        match (self.class.kind, request) {
+            (Kind::Modify, Request::Put { key, level, .. }) => Some(Request::Get {
+                key: key.clone(),
+                level: *level,
+            }),
+            _ => None,
+        }
+    }
+}
+
 impl Traffic {
     /// Creates the requests of client number `client`. `versions` has those of its own keys, if it
     /// has any.
     pub(crate) fn new(
         plan: Arc<Plan>,
+        pattern: Pattern,
         payload: Bytes,
         client: usize,
         versions: Vec<Stamp>,
@@ -91,9 +113,15 @@ impl Traffic {
         } else {
             1 + plan.keys_of_a_client() * client as u64
         };
-        let random = StdRng::seed_from_u64(plan.seed.wrapping_add(1 + client as u64));
+        // No client of one seed repeats a client of another.
+        let mut seed = [0; 32];
+        seed[..8].copy_from_slice(&plan.seed.to_le_bytes());
+        seed[8..16].copy_from_slice(&(client as u64).to_le_bytes());
+        let random = StdRng::from_seed(seed);
         Self {
             family: Family::of(&plan),
+            mix: pattern.mix,
+            draw: Draw::new(&plan, pattern.distribution),
             plan,
             random,
             payload,
@@ -119,8 +147,17 @@ impl Traffic {
             Workload::Get | Workload::Serial => Kind::Get,
             Workload::Cas => Kind::Cas,
             Workload::Increment => Kind::Increment,
-            Workload::Mixed if self.random.random() => Kind::Get,
-            Workload::Mixed => Kind::Put,
+            Workload::Mixed => {
+                let (reads, other) = match self.mix {
+                    Mix::A => (0.5, Kind::Put),
+                    Mix::B => (0.95, Kind::Put),
+                    Mix::F => (0.5, Kind::Modify),
+                };
+                match self.random.random_bool(reads) {
+                    true => Kind::Get,
+                    false => other,
+                }
+            }
         };
         if kind == Kind::Cas {
             let own = self.next;
@@ -144,7 +181,7 @@ impl Traffic {
         let number = if hot {
             HOT
         } else {
-            self.random.random_range(1..=self.plan.keys)
+            self.draw.next(&mut self.random)
         };
         let key = self.family.key(number);
         let level = if self.plan.workload == Workload::Serial {
@@ -155,7 +192,7 @@ impl Traffic {
         let request = match kind {
             Kind::Get => Request::Get { key, level },
             Kind::Increment => Request::Increment { key },
-            Kind::Put | Kind::Cas => Request::Put {
+            Kind::Put | Kind::Modify | Kind::Cas => Request::Put {
                 key,
                 value: self.value(),
                 level,

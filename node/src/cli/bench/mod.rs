@@ -1,6 +1,8 @@
 //! `dunlin bench`: measures a cluster under load.
 
 mod cpu;
+mod kind;
+mod loading;
 mod print;
 mod target;
 #[cfg(test)]
@@ -10,8 +12,12 @@ use std::io::IsTerminal;
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use dunlin_client::load::{InvalidPlan, Load, Plan, PrepareError, Progress, Workload};
+use dunlin_client::load::{
+    Distribution, InvalidPlan, Load, Pattern, Plan, PrepareError, Progress, Workload,
+};
 use dunlin_client::{Client, Consistency};
+use rand::TryRng;
+use rand::rngs::SysRng;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::command::{Common, level};
@@ -20,6 +26,7 @@ use super::failure::Failure;
 use super::forms::{self, Seconds};
 use super::output::{Output, say};
 use cpu::CpuMeter;
+use kind::Kind;
 use print::{count, human, object, span};
 use target::Target;
 
@@ -30,6 +37,12 @@ use target::Target;
 /// Each client sends its next request when the last one has ended. With --rate, requests are due at
 /// even intervals instead, and latency counts from the time at which they were due. So a cluster
 /// that stalls cannot hide it.
+///
+/// Each run draws other keys, so that it does not find those of the last run in the caches. --seed
+/// repeats a run. To measure with much data, store it once with `load`, and then use --stored.
+///
+/// The workloads of YCSB have Zipfian keys. `ycsb-a` has half reads and half writes, `ycsb-b` 95%
+/// reads, and `ycsb-c` only reads. In `ycsb-f`, half of the operations read a key and then write it.
 ///
 /// With `cas`, each client has keys of its own and swaps their values by version. With --hot, all
 /// clients compete for one key: one of them wins at a time, and the others count as
@@ -47,12 +60,16 @@ Examples:
   dunlin bench get --level one --clients 256
   dunlin bench serial --rate 20000 --seconds 30
   dunlin bench cas --hot --clients 16
+  dunlin bench load --keys 20000000
+  dunlin bench ycsb-b --keys 20000000 --stored
   dunlin bench put --hot-share 0.5 --json")]
 pub(crate) struct RawBench {
-    /// put, get, serial (get at level serial), cas, incr or mixed (half get, half put)
+    /// put, get, serial (get at level serial), cas, incr, mixed (half get, half put), ycsb-a,
+    /// ycsb-b, ycsb-c, ycsb-f, or load (store each key once)
     #[arg(default_value = "put")]
     workload: String,
-    /// Number of clients, each with one request at a time [default: 64, or 1024 with --rate]
+    /// Number of clients, each with one request at a time [default: 64, or 1024 with --rate and
+    /// for load]
     #[arg(long, value_name = "N")]
     clients: Option<usize>,
     /// Start this many requests per second, in all
@@ -67,6 +84,16 @@ pub(crate) struct RawBench {
     /// Use the keys of an earlier run, and do not store any before the measurement
     #[arg(long)]
     stored: bool,
+    /// With `load`: leave out so many keys, which an earlier run has stored
+    #[arg(long, value_name = "N")]
+    skip: Option<u64>,
+    /// How often each key is used: uniform, or zipfian (a few keys get most requests) [default:
+    /// uniform, or zipfian for the workloads of YCSB]
+    #[arg(long, value_name = "NAME")]
+    distribution: Option<String>,
+    /// Number that decides keys and values [default: a new one, which the report names]
+    #[arg(long, value_name = "N")]
+    seed: Option<u64>,
     /// Size of a value, such as 100 or 4KiB [default: 100]
     #[arg(long, value_name = "BYTES")]
     value_size: Option<usize>,
@@ -85,7 +112,11 @@ pub(crate) struct RawBench {
 /// A load whose arguments have been checked.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) struct Bench {
+    kind: Kind,
     plan: Plan,
+    pattern: Pattern,
+    /// Whether the seed of the plan is to be replaced by a new one.
+    draws_seed: bool,
     /// The level, also if it is one that the plan cannot name.
     level: Option<Consistency>,
     is_stored: bool,
@@ -100,7 +131,25 @@ impl TryFrom<RawBench> for Bench {
 
     fn try_from(raw: RawBench) -> Result<Self, Failure> {
         let wrong = |e: InvalidPlan| Failure::usage(e.to_string());
-        let workload: Workload = raw.workload.parse().map_err(wrong)?;
+        let kind = Kind::named(&raw.workload)?;
+        let workload = kind.workload;
+        let mut pattern = kind.pattern(raw.distribution.as_deref())?;
+        pattern.stored = raw.skip.unwrap_or(0);
+        let measures = raw.rate.is_some() || raw.stored || raw.hot || raw.hot_share.is_some();
+        if kind.only_loads && (measures || raw.level.is_some() || raw.distribution.is_some()) {
+            return Err(Failure::usage(
+                "load stores each key once, at a quorum and as fast as it can: give it only \
+                 --keys, --skip, --clients, --value-size and --seed",
+            ));
+        }
+        if raw.skip.is_some() && !kind.only_loads {
+            return Err(Failure::usage("--skip is for load. Use --stored instead"));
+        }
+        if workload == Workload::Cas && pattern.distribution != Distribution::Uniform {
+            return Err(Failure::usage(
+                "with cas, each client takes its keys in turn: leave out --distribution",
+            ));
+        }
         let rate = match raw.rate.map(NonZeroU32::new) {
             None => None,
             Some(Some(rate)) => Some(rate),
@@ -113,7 +162,7 @@ impl TryFrom<RawBench> for Bench {
         }
         let defaults = Plan::new(workload);
         let plan = Plan {
-            clients: raw.clients.unwrap_or(if rate.is_some() {
+            clients: raw.clients.unwrap_or(if rate.is_some() || kind.only_loads {
                 OPEN_CLIENTS
             } else {
                 defaults.clients
@@ -128,9 +177,15 @@ impl TryFrom<RawBench> for Bench {
             } else {
                 raw.hot_share.unwrap_or(0.0)
             },
+            seed: raw.seed.unwrap_or(defaults.seed),
             ..defaults
         };
         plan.check().map_err(wrong)?;
+        if pattern.stored >= plan.keys {
+            return Err(Failure::usage(
+                "--skip leaves no key to store: --keys is the number of all keys",
+            ));
+        }
         if raw.stored && workload == Workload::Cas {
             return Err(Failure::usage(
                 "cas has to store its keys to know their versions: leave out --stored",
@@ -152,7 +207,10 @@ impl TryFrom<RawBench> for Bench {
             say("note: --keys has no effect: all requests go to one key");
         }
         Ok(Self {
+            kind,
             plan,
+            pattern,
+            draws_seed: raw.seed.is_none(),
             level,
             is_stored: raw.stored,
         })
@@ -169,18 +227,33 @@ pub(crate) async fn run(common: &Common, bench: Bench, output: &mut Output) -> R
 async fn measure(
     common: &Common,
     client: &Client,
-    Bench {
-        plan,
-        level,
-        is_stored,
-    }: Bench,
+    mut bench: Bench,
     output: &mut Output,
 ) -> Result<(), Failure> {
+    if bench.draws_seed {
+        // It is short enough to type, and every reader of JSON keeps its digits.
+        bench.plan.seed = SysRng
+            .try_next_u32()
+            .map_err(|e| Failure::local(format!("cannot draw a seed: {e}")))?
+            .into();
+    }
     let mut interrupted = signal(SignalKind::interrupt())
         .map_err(|e| Failure::local(format!("cannot handle Ctrl-C: {e}")))?;
     let talks = !output.is_json() || std::io::stderr().is_terminal();
-    let mut load = Load::new(Target::new(client, level), plan.clone())
-        .map_err(|e| Failure::usage(e.to_string()))?;
+    let mut load = Load::new(Target::new(client, bench.level), bench.plan.clone())
+        .map_err(|e| Failure::usage(e.to_string()))?
+        .with_pattern(bench.pattern);
+    // The pid files of the nodes are below the folder of the context file.
+    let folder = find(common.context.as_deref())?
+        .parent()
+        .map(ToOwned::to_owned)
+        .unwrap_or_default();
+    if bench.kind.only_loads {
+        let stop = async {
+            interrupted.recv().await;
+        };
+        return loading::run(load, &bench, (CpuMeter::start(folder), talks), stop, output).await;
+    }
 
     let stored = |done, total| {
         if talks {
@@ -192,7 +265,7 @@ async fn measure(
         }
     };
     let prepare = async {
-        match is_stored {
+        match bench.is_stored {
             true => Ok(()),
             false => load.prepare(stored).await,
         }
@@ -202,11 +275,6 @@ async fn measure(
         _ = interrupted.recv() => return Err(Failure::local("interrupted while the keys were being stored: nothing was measured")),
     }
 
-    // The pid files of the nodes are below the folder of the context file.
-    let folder = find(common.context.as_deref())?
-        .parent()
-        .map(ToOwned::to_owned)
-        .unwrap_or_default();
     let mut cpu = CpuMeter::start(folder);
     let ended = load.run(
         async {
@@ -224,9 +292,9 @@ async fn measure(
 
     let used = cpu.used();
     if output.is_json() {
-        output.object(object(&plan, level, &report, &used))?;
+        output.object(object(&bench, &report, &used))?;
     } else {
-        for line in human(&plan, level, &report, &used) {
+        for line in human(&bench, &report, &used) {
             output.line(line)?;
         }
     }

@@ -2,22 +2,17 @@
 
 use std::time::Duration;
 
-use dunlin_client::Consistency;
-use dunlin_client::load::{Latency, Plan, Report};
+use dunlin_client::load::{Distribution, Latency, Report};
 use serde_json::{Map, Value, json};
 
+use super::Bench;
 use super::cpu::CpuUsed;
 use crate::cli::output::{counted, done};
 
 /// Returns the report as lines of text.
-pub(super) fn human(
-    plan: &Plan,
-    level: Option<Consistency>,
-    report: &Report,
-    cpu: &CpuUsed,
-) -> Vec<String> {
+pub(super) fn human(bench: &Bench, report: &Report, cpu: &CpuUsed) -> Vec<String> {
     let mut lines = vec![
-        plan_line(plan, level),
+        plan_line(bench),
         String::new(),
         row(
             "operations",
@@ -65,16 +60,13 @@ pub(super) fn human(
         ));
     }
     lines.push(row("CPU", cpu_line(report, cpu)));
+    lines.push(row("seed", bench.plan.seed.to_string()));
     lines
 }
 
 /// Returns the report as a JSON object.
-pub(super) fn object(
-    plan: &Plan,
-    level: Option<Consistency>,
-    report: &Report,
-    cpu: &CpuUsed,
-) -> Map<String, Value> {
+pub(super) fn object(bench: &Bench, report: &Report, cpu: &CpuUsed) -> Map<String, Value> {
+    let Bench { plan, level, .. } = bench;
     let mut object = done("");
     let series = report.series.iter().map(|series| {
         json!({"name": series.name, "operations": series.operations, "latency_micros": latency_object(&series.latency)})
@@ -94,10 +86,12 @@ pub(super) fn object(
         "nodes": Value::from_iter(nodes),
     });
     let facts = [
-        ("workload", Value::from(plan.workload.name())),
+        ("workload", Value::from(bench.kind.name)),
         ("clients", plan.clients.into()),
         ("rate_wanted", plan.rate.map(|rate| rate.get()).into()),
         ("keys", plan.keys.into()),
+        ("distribution", bench.pattern.distribution.name().into()),
+        ("seed", plan.seed.into()),
         ("value_bytes", plan.value_bytes.into()),
         ("level", level.map(|level| level.to_string()).into()),
         ("hot_share", plan.hot_share.into()),
@@ -123,7 +117,12 @@ fn row(name: &str, text: String) -> String {
     format!("{name:<14}{text}")
 }
 
-fn plan_line(plan: &Plan, level: Option<Consistency>) -> String {
+fn plan_line(bench: &Bench) -> String {
+    let Bench { plan, level, .. } = bench;
+    let zipfian = match bench.pattern.distribution {
+        Distribution::Zipfian => " Zipfian",
+        _ => "",
+    };
     let pace = match plan.rate {
         None => format!("{} clients", count(plan.clients as u64)),
         Some(rate) => format!(
@@ -134,9 +133,9 @@ fn plan_line(plan: &Plan, level: Option<Consistency>) -> String {
     };
     let keys = match plan.hot_share {
         1.0 => "one hot key".to_owned(),
-        0.0 => format!("{} keys", count(plan.keys)),
+        0.0 => format!("{}{zipfian} keys", count(plan.keys)),
         share => format!(
-            "{} keys and a hot one that gets {:.0}%",
+            "{}{zipfian} keys and a hot one that gets {:.0}%",
             count(plan.keys),
             share * 100.0
         ),
@@ -146,7 +145,7 @@ fn plan_line(plan: &Plan, level: Option<Consistency>) -> String {
         .unwrap_or_default();
     format!(
         "{}: {pace}, {keys}, values of {} bytes{level}",
-        plan.workload,
+        bench.kind.name,
         count(plan.value_bytes as u64)
     )
 }

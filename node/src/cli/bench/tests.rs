@@ -2,7 +2,7 @@
 
 use clap::Parser;
 use dunlin_client::Stamp;
-use dunlin_client::load::{Failed, Report, Request, Store};
+use dunlin_client::load::{Failed, Mix, Report, Request, Store};
 use dunlin_protocol::{Level, Millis, Status};
 
 use super::cpu::CpuUsed;
@@ -11,9 +11,21 @@ use crate::cli::args::Args;
 use crate::cli::command::{self, Command, Task};
 
 fn parse(line: &str) -> Result<Plan, Failure> {
+    bench(line).map(|bench| bench.plan)
+}
+
+/// The load of a plan with one of the plain workloads.
+fn bench_of(plan: &Plan) -> Bench {
+    Bench {
+        plan: plan.clone(),
+        ..bench(&format!("dunlin bench {}", plan.workload)).unwrap()
+    }
+}
+
+fn bench(line: &str) -> Result<Bench, Failure> {
     let args = Args::try_parse_from(line.split(' ')).map_err(|e| Failure::usage(e.to_string()))?;
     match Command::try_from(args)?.task {
-        Task::Request(command::Request::Bench(bench)) => Ok(bench.plan),
+        Task::Request(command::Request::Bench(bench)) => Ok(bench),
         other => panic!("{other:?}"),
     }
 }
@@ -47,9 +59,33 @@ fn arguments_make_a_plan() {
 }
 
 #[test]
+fn a_run_has_a_new_seed_and_the_keys_of_its_workload() {
+    assert!(bench("dunlin bench get").unwrap().draws_seed);
+    let repeated = bench("dunlin bench ycsb-b --seed 7").unwrap();
+    assert_eq!((repeated.draws_seed, repeated.plan.seed), (false, 7));
+    let pattern = repeated.pattern;
+    assert_eq!(
+        (pattern.mix, pattern.distribution),
+        (Mix::B, Distribution::Zipfian)
+    );
+    let even = bench("dunlin bench ycsb-c --distribution uniform").unwrap();
+    assert_eq!(
+        (even.plan.workload, even.pattern),
+        (Workload::Get, Pattern::default())
+    );
+    let more = bench("dunlin bench load --keys 9 --skip 4").unwrap();
+    assert_eq!((more.pattern.stored, more.plan.clients), (4, OPEN_CLIENTS));
+}
+
+#[test]
 fn arguments_that_make_no_sense_are_refused() {
     for (line, part) in [
         ("dunlin bench puts", "`puts` is not a workload"),
+        ("dunlin bench --distribution normal", "uniform or zipfian"),
+        ("dunlin bench cas --distribution zipfian", "in turn"),
+        ("dunlin bench load --rate 5", "each key once"),
+        ("dunlin bench load --keys 5 --skip 5", "no key"),
+        ("dunlin bench get --skip 5", "--stored"),
         ("dunlin bench --rate 0", "--rate"),
         ("dunlin bench --seconds 0", "duration"),
         ("dunlin bench --clients 0", "clients"),
@@ -121,7 +157,7 @@ fn a_report_is_printed_with_all_that_matters() {
         own: Some(second),
         nodes: [(1, second), (2, 2 * second)].into(),
     };
-    let lines = human(&plan, None, &report, &cpu);
+    let lines = human(&bench_of(&plan), &report, &cpu);
     assert_eq!(
         lines[0],
         "put: 10 clients, 100,000 keys and a hot one that gets 50%, values of 100 bytes"
@@ -144,7 +180,7 @@ fn a_report_is_printed_with_all_that_matters() {
         assert!(text.contains(&part), "{part:?} in\n{text}");
     }
 
-    let object = object(&plan, None, &report, &cpu);
+    let object = object(&bench_of(&plan), &report, &cpu);
     assert_eq!(
         (&object["code"], &object["workload"]),
         (&"OK".into(), &"put".into())
@@ -177,9 +213,9 @@ fn what_is_not_known_is_not_printed_as_a_number() {
     };
     let report = measured(&plan);
     assert!(
-        human(&plan, None, &report, &cpu)
+        human(&bench_of(&plan), &report, &cpu)
             .join("\n")
-            .ends_with("CPU           nodes unknown, client unknown")
+            .ends_with("CPU           nodes unknown, client unknown\nseed          1")
     );
-    assert!(object(&plan, None, &report, &cpu)["cpu"]["nodes_micros_per_operation"].is_null());
+    assert!(object(&bench_of(&plan), &report, &cpu)["cpu"]["nodes_micros_per_operation"].is_null());
 }
