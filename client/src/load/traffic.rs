@@ -14,8 +14,9 @@ use super::store::{Failed, Request};
 
 /// Number of the hot key. No other requests use it.
 const HOT: u64 = 0;
-/// Values are cut from the payload at this many different offsets, so that few of them are equal.
-const SLACK: usize = 4_096;
+/// Values are cut from the payload at this many different offsets, so that few of them overlap, and
+/// compression gains nothing.
+const SLACK: usize = 1 << 20;
 
 /// The kinds of operations whose latencies are reported separately.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
