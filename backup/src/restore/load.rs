@@ -26,7 +26,7 @@ use crate::progress::Progress;
 use crate::store::Store;
 
 /// Maximum number of writes under way.
-const MOST_WRITES: usize = 256;
+const MOST_WRITES: usize = 1024;
 /// Maximum length of their values in memory.
 const MOST_BYTES: u64 = 32 << 20;
 /// What a large value holds in memory, however long it is.

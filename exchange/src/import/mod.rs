@@ -24,7 +24,7 @@ use crate::row::Row;
 pub use dry_run::dry_run;
 
 /// Maximum number of writes under way.
-const UNDER_WAY: usize = 512;
+const UNDER_WAY: usize = 1024;
 /// Maximum number of items that wait for their turn.
 const QUEUED: usize = 2_048;
 /// Maximum size of the rows that were read and are not stored yet.
