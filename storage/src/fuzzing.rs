@@ -137,6 +137,8 @@ const OPTIONS: Options = Options {
     memtable_bytes: 1 << 10,
     table_bytes: 2048,
     cache_bytes: 8192,
+    fills_cache: true,
+    compresses: true,
     garbage_percent: 25,
     open_files: 8,
 };

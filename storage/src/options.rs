@@ -9,6 +9,7 @@ use crate::place::Place;
 /// [`Options::table_bytes`].
 const TABLES_IN_ALL: u64 = 128;
 const LEAST_TABLE_BYTES: u64 = 1 << 20;
+const MOST_BLOCK_CACHE_BYTES: u64 = 16 << 20;
 
 /// When a written batch is synced.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -63,6 +64,12 @@ pub struct Options {
     pub table_bytes: u64,
     /// Memory for entries and blocks of tables that were read recently. Default: 96 MiB.
     pub cache_bytes: u64,
+    /// Whether room in the cache that was never used also takes entries that nobody has asked for:
+    /// those that are flushed, and all of a block that is read for one. Default: `false`.
+    pub fills_cache: bool,
+    /// Whether compactions compress the blocks that shrink by a quarter, once the owner
+    /// [allows](crate::Engine::allow_compression) it. Default: `false`.
+    pub compresses: bool,
     /// A segment is collected when more than this percentage of its bytes is dead. 1 to 100.
     /// Default: 20.
     pub garbage_percent: u8,
@@ -85,6 +92,8 @@ impl Default for Options {
             memtable_bytes: 32 << 20,
             table_bytes: 64 << 20,
             cache_bytes: 96 << 20,
+            fills_cache: false,
+            compresses: false,
             garbage_percent: 20,
             open_files: 512,
         }
@@ -141,7 +150,8 @@ impl Options {
     /// A point read finds a cached entry with less work, and thirty entries take the room of one
     /// block. Blocks only help reads that go from key to key.
     pub(crate) fn entry_cache_bytes(&self) -> u64 {
-        self.cache_bytes - (self.cache_bytes / 32 + (8 << 10)).min(self.cache_bytes / 8)
+        let blocks = (self.cache_bytes / 32 + (8 << 10)).min(self.cache_bytes / 8);
+        self.cache_bytes - blocks.min(MOST_BLOCK_CACHE_BYTES)
     }
 
     /// Returns the place of a record with a body of `body_len` bytes: in the index if the body is

@@ -69,6 +69,8 @@ pub struct Stats {
     pub reads: u64,
     /// Reads that had to be handed to another thread, because they would have waited for the disk.
     pub cold_reads: u64,
+    /// Memory that the entry cache takes.
+    pub cache_bytes: u64,
     /// Lookups that found their key in the entry cache.
     pub hot_hits: u64,
     /// Lookups that found their key neither in the memtable nor in the entry cache. They go on to

@@ -308,7 +308,7 @@ The configuration needs `id`, `data`, [cluster] and [tls], and for other hosts
 also `listen`. Several nodes have a list as `id`, and `{id}` in the paths of
 their own files. These settings are optional:
   log_format (\"text\" or \"json\")
-  [storage]  segment_bytes, memtable_bytes, cache_bytes, inline_bytes,
+  [storage]  segment_bytes, memtable_bytes, cache_bytes, inline_bytes, compress,
              stage_bytes, garbage_percent, open_files, sync_interval_millis,
              sync (\"always\", \"interval\" or \"never\"),
              pending_limit_bytes, disk_reserve_bytes,

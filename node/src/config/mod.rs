@@ -10,6 +10,7 @@ mod file;
 mod http;
 mod ids;
 mod log;
+mod memory;
 mod network;
 mod storage;
 #[cfg(all(test, feature = "daemon"))]
@@ -25,6 +26,7 @@ pub use file::{ClusterSection, ConfigFile, FounderSection, TlsSection};
 pub use http::HttpSection;
 pub use ids::Ids;
 pub use log::LogFormat;
+pub use memory::{available_memory, machine_memory};
 pub use network::{ETHERNET_MTU, LARGEST_MTU, NetworkSection, TransportSettings};
 pub use storage::{ScrubPeriod, ScrubSettings, StorageSection, SyncSection};
 pub use values::ValuesSection;

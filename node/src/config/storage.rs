@@ -7,6 +7,7 @@ use dunlin_protocol::parse_duration;
 use dunlin_storage::{Options, Sync};
 use serde::{Deserialize, Serialize};
 
+use super::memory::machine_memory;
 use super::{ConfigProblem, in_range};
 
 /// The storage engine and its scrubber. Sizes are in bytes, or text such as `"64MiB"`.
@@ -29,14 +30,19 @@ pub struct StorageSection {
         deserialize_with = "field::size::<_, u64, _>"
     )]
     pub memtable_bytes: Option<u64>,
-    /// Memory for what was read recently, 64 KiB to 1 TiB. Nearly all of it caches single entries,
-    /// and the rest blocks of tables for scans. The nodes of a file share it equally.
-    /// Default: 96 MiB for each node.
+    /// Memory for the cache, and for the filters and indexes of tables, 64 KiB to 1 TiB. The cache
+    /// takes only as much as the data needs. Beyond 96 MiB it grows only while an eighth of the
+    /// machine's memory stays available. The nodes of a file share it equally. Default: half of
+    /// what the machine or container has beyond 1 GiB, and at least 96 MiB for each node.
     #[serde(
         skip_serializing_if = "Option::is_none",
         deserialize_with = "field::size::<_, u64, _>"
     )]
     pub cache_bytes: Option<u64>,
+    /// Whether the index is compressed with LZ4, where that saves a quarter. It has all keys, and
+    /// the values of up to `inline_bytes`. Default: `true`.
+    #[serde(deserialize_with = "field::boolean")]
+    pub compress: bool,
     /// Largest value, with its attributes, that is stored in the index, 0 to 1,024. One read finds
     /// such a value, but merges copy it. Larger values stay where they were written. Default: 512.
     #[serde(deserialize_with = "field::size::<_, u64, _>")]
@@ -91,6 +97,7 @@ impl Default for StorageSection {
             segment_bytes: options.segment_bytes,
             memtable_bytes: None,
             cache_bytes: None,
+            compress: true,
             inline_bytes: options.inline_bytes as u64,
             stage_bytes: options.stage_bytes as u64,
             garbage_percent: options.garbage_percent,
@@ -131,7 +138,10 @@ impl StorageSection {
             }
         };
         let cache_bytes = match self.cache_bytes {
-            None => Options::default().cache_bytes,
+            None => {
+                let half = machine_memory().unwrap_or(0).saturating_sub(1 << 30) / 2;
+                (half / nodes).max(Options::default().cache_bytes)
+            }
             Some(all) => {
                 in_range("storage.cache_bytes", all, 64 << 10, 1 << 40)?;
                 all / nodes
@@ -205,6 +215,8 @@ impl StorageSection {
             segment_bytes: self.segment_bytes,
             memtable_bytes,
             cache_bytes,
+            fills_cache: true,
+            compresses: self.compress,
             inline_bytes: self.inline_bytes as usize,
             stage_bytes: usize::try_from(self.stage_bytes).unwrap_or(usize::MAX),
             garbage_percent: self.garbage_percent,
@@ -318,6 +330,7 @@ mod tests {
 segment_bytes = 1048576
 memtable_bytes = 2097152
 cache_bytes = 3145728
+compress = false
 inline_bytes = 0
 garbage_percent = 50
 open_files = 100
@@ -334,6 +347,7 @@ scrub_most_rate = 5
             segment_bytes: 1 << 20,
             memtable_bytes: 2 << 20,
             cache_bytes: 3 << 20,
+            fills_cache: true,
             inline_bytes: 0,
             garbage_percent: 50,
             open_files: 100,

@@ -94,6 +94,9 @@ fn what_is_left_out_has_its_default() {
         config.storage,
         Options {
             open_files: 4096,
+            cache_bytes: ((machine_memory().expect("known") - (1 << 30)) / 2).max(96 << 20),
+            fills_cache: true,
+            compresses: true,
             ..Options::default()
         }
     );

@@ -4,6 +4,7 @@
 //! them, it runs the HTTP interface with `/metrics`. It never parses arguments, sets up the log or
 //! handles signals: the program around it does.
 
+mod cache;
 mod check;
 mod descriptors;
 mod error;

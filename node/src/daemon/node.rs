@@ -8,7 +8,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
 
 use super::nodes::{Node, Running};
-use super::{DaemonError, Reloader, joining, renewal};
+use super::{DaemonError, Reloader, cache, joining, renewal};
 use crate::config::Config;
 use crate::{Environment, Server, follow_certificates};
 
@@ -73,7 +73,7 @@ async fn serve(config: Config, orders: Orders) -> Result<(), DaemonError> {
     // Nobody listens any more if the process is about to end.
     let _ = opened.send(());
     drop(opened);
-    let requests = server.admissions();
+    let (requests, probe) = (server.admissions(), server.probe());
     let wake = async || {
         tokio::select! {
             Ok(()) = reading.changed() => {}
@@ -95,6 +95,7 @@ async fn serve(config: Config, orders: Orders) -> Result<(), DaemonError> {
         served = server.run(stop) => served?,
         never = follow_certificates(&config, &transport, expiry, wake) => match never {},
         never = renewal::renew(&config, cluster, address, due) => match never {},
+        never = cache::follow_memory(probe, config.storage.cache_bytes) => match never {},
         never = joining::answer(requests, &config, &file, cluster, address) => match never {},
     }
     tracing::info!(node = %config.id, "stopped");

@@ -27,6 +27,8 @@ const OPTIONS: Options = Options {
     memtable_bytes: 128 << 10,
     table_bytes: 64 << 10,
     cache_bytes: 256 << 10,
+    fills_cache: true,
+    compresses: true,
     garbage_percent: 20,
     open_files: 16,
 };

@@ -8,6 +8,7 @@
 //! No lock that a read or an update takes is held across I/O.
 
 mod blobs;
+mod cache;
 pub(crate) mod counters;
 mod fail;
 mod publish;
@@ -46,7 +47,7 @@ use crate::manifest::Manifest;
 use crate::options::Options;
 use crate::recovery::opening::Opened;
 use crate::recovery::report::Recovery;
-use crate::sync::atomic::AtomicU64;
+use crate::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use crate::sync::{Mutex, RwLock};
 use crate::table::BlockCache;
 
@@ -100,6 +101,8 @@ pub struct Engine {
     /// all shards are locked if the memtable is frozen.
     view: RwLock<Arc<View>>,
     blocks: BlockCache,
+    /// Whether no program that lacks compression will open the directory.
+    may_compress: AtomicBool,
     /// Number of keys that are held.
     keys: AtomicU64,
     /// The log's end at the opening. Replayed entries have no position, and changed before it.
@@ -157,7 +160,9 @@ impl Engine {
             segments,
             memtable,
             view: RwLock::new(Arc::new(view)),
-            blocks: BlockCache::new(options.cache_bytes - options.entry_cache_bytes()),
+            blocks: BlockCache::new(options.cache_bytes - options.entry_cache_bytes())
+                .eager(options.fills_cache),
+            may_compress: AtomicBool::new(false),
             keys: AtomicU64::new(keys),
             opened_at: end,
             pins: Mutex::default(),
@@ -188,5 +193,11 @@ impl Engine {
             })?;
         }
         Ok((engine, recovery))
+    }
+
+    /// Lets [`Options::compresses`] take effect. Release 2bbb64f refuses compressed tables, so the
+    /// owner calls this once that release is locked out, and again after each opening.
+    pub fn allow_compression(&self) {
+        self.may_compress.store(true, Ordering::Relaxed);
     }
 }

@@ -65,6 +65,7 @@ impl Engine {
             merge_time: counters.merge_time.snapshot(),
             reads: counters.reads(),
             cold_reads: counted(&counters.cold_reads),
+            cache_bytes: self.memtable.cache_bytes(),
             hot_hits,
             hot_misses,
             block_hits: self.blocks.hits(),

@@ -2,8 +2,9 @@
 //!
 //! A cached block of 4 KiB would keep some thirty entries in memory for the one that is read. Here
 //! that entry is kept alone, and is found with two or three cache misses of the processor. Only
-//! while there is room, the other entries of a block that is read twice are cached, too. A key that
-//! is in no table, though the filters let it pass, is cached as a forgotten one.
+//! while there is room, the other entries of a block that is read twice are cached, too, or all that
+//! [`Options::fills_cache`](crate::Options::fills_cache) names. A key that is in no table, though
+//! the filters let it pass, is cached as a forgotten one.
 //!
 //! Each shard of the [memtable](crate::index::memtable) has a cache of its own, under the shard's
 //! lock, so nothing in it is ever stale. The invariant: **a key in the cache is in no memtable,
@@ -14,6 +15,7 @@
 //!   ([`Shard::cache_entry`](crate::index::shard::Shard::cache_entry)). Every change goes through
 //!   the memtable, and an entry leaves the memtable only by a freeze, so nothing has changed since
 //!   that view;
+//! - or it is cached after its flush, under the shard's lock, if no memtable has it then;
 //! - a key that enters the memtable is removed here under the same lock;
 //! - flushes and compactions change where a key's newest body is, but not the body, as long as the
 //!   key is not in the memtable. They leave out discarded keys, which nobody reads before they are
@@ -21,13 +23,16 @@
 //!
 //! Entries are stored one after another in chunks. When all chunks are full, the oldest one is
 //! reused, and up to half of it is filled with those of its entries that were read meanwhile (the
-//! CLOCK algorithm). An index of buckets with [`WAYS`] slots finds entries by hash. It grows with
-//! the number of entries.
+//! CLOCK algorithm). But a chunk of which half was removed is reused first, and keeps all its
+//! entries. So the cache takes at most twice the memory of what it holds, however often keys change.
+//! An index of buckets with [`WAYS`] slots finds entries by hash. It grows with the number of
+//! entries.
 
 /// Number of slots in a bucket.
 const WAYS: usize = 16;
-/// The index grows when buckets have more entries than this on average.
-const MOST_PER_BUCKET: usize = 11;
+/// The index grows when buckets have more entries than this on average. One entry in a thousand
+/// then finds its bucket full, and displaces another.
+const MOST_PER_BUCKET: usize = 8;
 const MAX_CHUNK_LEN: usize = 32 << 10;
 const MIN_CHUNK_LEN: usize = 512;
 /// Larger entries are not cached here. Their blocks may be.
@@ -35,6 +40,8 @@ const MAX_ENTRY_LEN: usize = 2 << 10;
 /// The length of an entry's head: the low half of the hash (4), and the lengths of key and body (2
 /// each).
 const HEAD_LEN: usize = 8;
+/// Number of buckets that [`EntryCache::remove_some`] looks at.
+const SWEPT_BUCKETS: u64 = if cfg!(test) { 2 } else { 256 };
 /// Set in a slot if the entry was read since it was cached, or since it was last moved.
 const WAS_READ: u32 = 1 << 31;
 
@@ -70,6 +77,13 @@ impl Slot {
 #[repr(align(128))]
 struct Bucket([Slot; WAYS]);
 
+/// Which entries of a chunk stay when it is reused.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Keep {
+    Read,
+    All,
+}
+
 /// The place of a cached entry's body. It is valid until the cache changes.
 #[derive(Clone, Copy)]
 pub(crate) struct Cached {
@@ -91,6 +105,10 @@ pub(crate) struct EntryCache {
     entries: usize,
     /// A chunk without capacity was freed.
     chunks: Vec<Vec<u8>>,
+    /// For each chunk, the length of its entries that have no slot any more.
+    dead: Vec<u32>,
+    /// Chunks that were half dead when they were listed.
+    sparse: Vec<usize>,
     /// Number of chunks that are not freed.
     held: usize,
     /// The chunk that is being filled.
@@ -106,9 +124,7 @@ impl EntryCache {
     /// Makes a cache that takes at most this many bytes, index included. It caches nothing if that
     /// is less than two chunks.
     pub(crate) fn new(max_bytes: u64) -> Self {
-        let max_bytes = usize::try_from(max_bytes)
-            .unwrap_or(usize::MAX)
-            .min(1 << 29);
+        let max_bytes = max_bytes.min(WAS_READ.into()) as usize;
         let chunk_bits = (max_bytes / 8).clamp(MIN_CHUNK_LEN, MAX_CHUNK_LEN).ilog2();
         if max_bytes < size_of::<Bucket>() + (2 << chunk_bits) {
             return Self::default();
@@ -118,6 +134,21 @@ impl EntryCache {
             chunk_bits,
             ..Self::default()
         }
+    }
+
+    /// Sets how many bytes the cache may take, and frees what is beyond that. It keeps room for its
+    /// index and two chunks.
+    pub(crate) fn limit(&mut self, max_bytes: u64) {
+        if self.max_bytes > 0 {
+            let least = self.buckets.len().max(1) * size_of::<Bucket>() + 2 * self.chunk_len();
+            self.max_bytes = (max_bytes.min(WAS_READ.into()) as usize).max(least);
+            self.free_chunks();
+        }
+    }
+
+    /// The memory that the cache takes.
+    pub(crate) fn bytes(&self) -> usize {
+        self.held * self.chunk_len() + self.buckets.len() * size_of::<Bucket>()
     }
 
     /// Finds a key.
@@ -144,9 +175,9 @@ impl EntryCache {
         &self.chunks[cached.chunk][cached.at..cached.at + cached.len]
     }
 
-    /// Whether there is room that was never used.
+    /// Whether there is room that no entry has to leave for.
     pub(crate) fn has_room(&self) -> bool {
-        self.held < self.max_chunks()
+        self.held < self.max_chunks() || !self.sparse.is_empty()
     }
 
     /// Caches an entry that is in tables, and in no memtable.
@@ -177,12 +208,15 @@ impl EntryCache {
             self.free_chunks();
         }
         let bucket = self.bucket(hash as u32);
-        let Bucket(slots) = &mut self.buckets[bucket];
+        let Bucket(slots) = &self.buckets[bucket];
         let free = slots.iter().position(|slot| slot.is_empty());
-        self.entries += usize::from(free.is_some());
         let unread = || slots.iter().position(|slot| !slot.was_read());
         let way = free.or_else(unread).unwrap_or(at as usize % WAYS);
-        slots[way] = Slot {
+        if free.is_none() {
+            self.vacate(bucket, way);
+        }
+        self.entries += 1;
+        self.buckets[bucket].0[way] = Slot {
             tag: hash as u32,
             at,
         };
@@ -192,31 +226,56 @@ impl EntryCache {
     #[inline]
     pub(crate) fn remove(&mut self, hash: u64, key: &[u8]) {
         if let Some((bucket, way)) = self.slot(hash, key) {
-            self.buckets[bucket].0[way] = Slot::EMPTY;
-            self.entries -= 1;
+            self.vacate(bucket, way);
         }
     }
 
-    /// Removes all keys that `is_gone` names.
-    pub(crate) fn remove_all(&mut self, is_gone: impl Fn(&[u8]) -> bool) {
-        for bucket in 0..self.buckets.len() {
+    /// Empties a slot that is in use.
+    fn vacate(&mut self, bucket: usize, way: usize) {
+        let slot = std::mem::replace(&mut self.buckets[bucket].0[way], Slot::EMPTY);
+        self.entries -= 1;
+        let (chunk, at) = self.place(slot.start());
+        let (key_len, body_len) = lengths(&self.chunks[chunk][at..]);
+        let was_sparse = self.is_sparse(chunk);
+        self.dead[chunk] += (HEAD_LEN + key_len + body_len) as u32;
+        if !was_sparse && self.is_sparse(chunk) {
+            self.sparse.push(chunk);
+        }
+    }
+
+    fn is_sparse(&self, chunk: usize) -> bool {
+        self.dead[chunk] as usize >= self.chunk_len() / 2
+    }
+
+    /// Removes some of the keys that `is_gone` names, in little time. Begin with `from` 0, and go on
+    /// with what this returns, until it returns `None`. The cache may change in between.
+    pub(crate) fn remove_some(
+        &mut self,
+        from: u32,
+        is_gone: impl Fn(&[u8]) -> bool,
+    ) -> Option<u32> {
+        // Buckets are in the order of their tags, however many there are.
+        let tags = (SWEPT_BUCKETS << 32) / self.buckets.len().max(1) as u64;
+        let next = u32::try_from(u64::from(from) + tags).ok();
+        let end = next.map_or(self.buckets.len(), |next| self.bucket(next) + 1);
+        for bucket in self.bucket(from)..end {
             for way in 0..WAYS {
                 let slot = self.buckets[bucket].0[way];
                 if !slot.is_empty() && is_gone(self.key(slot.start())) {
-                    self.buckets[bucket].0[way] = Slot::EMPTY;
-                    self.entries -= 1;
+                    self.vacate(bucket, way);
                 }
             }
         }
+        next
     }
 
-    /// Frees the chunks for which a larger index leaves no room.
+    /// Frees the chunks for which there is no room any more.
     fn free_chunks(&mut self) {
         while self.held > self.max_chunks() {
             let oldest = self.oldest();
             let chunk = std::mem::take(&mut self.chunks[oldest]);
             self.held -= 1;
-            self.keep_read(oldest, &chunk, self.chunk_len());
+            self.keep(oldest, &chunk, self.chunk_len(), Keep::Read);
         }
     }
 
@@ -257,15 +316,25 @@ impl EntryCache {
         &entry[HEAD_LEN..HEAD_LEN + lengths(entry).0]
     }
 
-    /// Continues in a new chunk, or reuses the oldest one. Entries of the latter that were read
-    /// stay. They have to be read again to stay once more.
+    /// Continues in a sparse chunk or a new one, or else reuses the oldest one. Entries of the
+    /// latter that were read stay. They have to be read again to stay once more.
     fn begin_chunk(&mut self) {
         let new = Vec::with_capacity(self.chunk_len());
+        while let Some(chunk) = self.sparse.pop() {
+            if self.is_sparse(chunk) {
+                self.filling = chunk;
+                let old = std::mem::replace(&mut self.chunks[chunk], new);
+                return self.keep(chunk, &old, self.chunk_len() / 2, Keep::All);
+            }
+        }
         if self.has_room() {
+            let find = || self.chunks.iter().position(|chunk| chunk.capacity() == 0);
+            let free = (self.held < self.chunks.len()).then(find).flatten();
             self.held += 1;
-            self.filling = match self.chunks.iter().position(|chunk| chunk.capacity() == 0) {
+            self.filling = match free {
                 Some(free) => free,
                 None => {
+                    self.dead.push(0);
                     self.chunks.push(Vec::new());
                     self.chunks.len() - 1
                 }
@@ -275,7 +344,7 @@ impl EntryCache {
             self.filling = self.oldest();
             let old = std::mem::replace(&mut self.chunks[self.filling], new);
             // Only half of it, so that there is room for new entries.
-            self.keep_read(self.filling, &old, self.chunk_len() / 2);
+            self.keep(self.filling, &old, self.chunk_len() / 2, Keep::Read);
         }
     }
 
@@ -289,9 +358,10 @@ impl EntryCache {
         }
     }
 
-    /// Removes the entries of a chunk from the index, except for those that were read. These move
-    /// to the chunk that is being filled, up to `upto` bytes of it.
-    fn keep_read(&mut self, number: usize, old: &[u8], upto: usize) {
+    /// Removes the entries of a chunk from the index, except for those to `keep`. These move to
+    /// the chunk that is being filled, up to `upto` bytes of it.
+    fn keep(&mut self, number: usize, old: &[u8], upto: usize, keep: Keep) {
+        self.dead[number] = 0;
         let mut from = 0;
         while from < old.len() {
             let entry = &old[from..];
@@ -306,8 +376,13 @@ impl EntryCache {
                 .find(|slot| !slot.is_empty() && slot.start() == start)
             {
                 let chunk = &mut self.chunks[self.filling];
-                if slot.was_read() && chunk.len() + entry.len() <= upto {
-                    slot.at = (self.filling << self.chunk_bits | chunk.len()) as u32;
+                if (slot.was_read() || keep == Keep::All) && chunk.len() + entry.len() <= upto {
+                    let was_read = if keep == Keep::All {
+                        slot.at & WAS_READ
+                    } else {
+                        0
+                    };
+                    slot.at = (self.filling << self.chunk_bits | chunk.len()) as u32 | was_read;
                     chunk.extend_from_slice(entry);
                 } else {
                     *slot = Slot::EMPTY;
@@ -345,12 +420,6 @@ impl EntryCache {
             }
         }
     }
-
-    #[cfg(test)]
-    fn bytes(&self) -> usize {
-        self.chunks.iter().map(Vec::capacity).sum::<usize>()
-            + self.buckets.len() * size_of::<Bucket>()
-    }
 }
 
 /// The lengths of an entry's key and body.
@@ -361,125 +430,4 @@ fn lengths(entry: &[u8]) -> (usize, usize) {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::collections::BTreeMap;
-
-    use proptest::prelude::*;
-
-    use super::*;
-    use crate::key::hash_key;
-
-    fn look(cache: &mut EntryCache, key: &[u8]) -> Option<Vec<u8>> {
-        let Some(found) = cache.find(hash_key(key), key) else {
-            cache.misses += 1;
-            return None;
-        };
-        Some(cache.body(found).to_vec())
-    }
-
-    #[test]
-    fn entries_that_are_read_stay_cached() {
-        let mut cache = EntryCache::new(64 << 10);
-        let mut missed = 0;
-        for n in 0..10_000u32 {
-            // Two hundred keys are read again and again; what comes by once must not push them out.
-            for n in [n, n % 200] {
-                let (key, body) = (n.to_be_bytes(), [n as u8; 100]);
-                match look(&mut cache, &key) {
-                    Some(found) => assert_eq!(found, body),
-                    None => {
-                        missed += 1;
-                        cache.insert(hash_key(&key), &key, &body);
-                    }
-                }
-            }
-        }
-        assert!(missed < 10_800, "{missed}");
-        let left = (200..10_000u32)
-            .filter(|n| look(&mut cache, &n.to_be_bytes()).is_some())
-            .count();
-        assert!((100..600).contains(&left), "{left}");
-        assert!(
-            cache.bytes() <= 64 << 10 && cache.bytes() > 52 << 10,
-            "{}",
-            cache.bytes()
-        );
-        assert_eq!(
-            (cache.hits + cache.misses, cache.misses),
-            (20_000 + 9_800, missed + 9_800 - left as u64)
-        );
-    }
-
-    #[test]
-    fn without_room_nothing_is_cached() {
-        for bytes in [0, 100, 1000] {
-            let mut cache = EntryCache::new(bytes);
-            cache.insert(1, b"a", b"b");
-            assert!(
-                look(&mut cache, b"a").is_none() && cache.bytes() == 0 && !cache.has_room(),
-                "{bytes}"
-            );
-        }
-        let mut cache = EntryCache::new(1 << 20);
-        cache.insert(hash_key(b"a"), b"a", &[0; MAX_ENTRY_LEN]);
-        assert!(look(&mut cache, b"a").is_none());
-    }
-
-    /// The index takes room from the chunks as it grows.
-    #[test]
-    fn the_memory_is_used_and_never_exceeded() {
-        let mut cache = EntryCache::new(256 << 10);
-        for key in (0..10_000u32).map(|n| n.to_be_bytes()) {
-            cache.insert(hash_key(&key), &key, &[7; 100]);
-            assert!(cache.bytes() <= 256 << 10, "{}", cache.bytes());
-        }
-        assert!(
-            !cache.has_room() && cache.bytes() > 224 << 10,
-            "{}",
-            cache.bytes()
-        );
-    }
-
-    proptest! {
-        /// A key that is found has the body that it was last cached with.
-        #[test]
-        fn a_found_entry_is_the_one_that_was_inserted_last(
-            max_bytes in 1200u64..8000,
-            steps in prop::collection::vec((0u8..3, 0u16..60, 0usize..240), 0..600),
-        ) {
-            let mut cache = EntryCache::new(max_bytes);
-            let mut model = BTreeMap::new();
-            let mut version = 0u8;
-            for (step, number, len) in steps {
-                let key = vec![number as u8; usize::from(number)];
-                // Few buckets have keys of one tag: they collide.
-                let hash = u64::from(number % 16) << 60 | u64::from(number % 5) << 30;
-                match step {
-                    0 => {
-                        version = version.wrapping_add(1);
-                        let body = vec![version; len];
-                        cache.remove(hash, &key);
-                        cache.insert(hash, &key, &body);
-                        model.insert(key, body);
-                    }
-                    1 => {
-                        cache.remove(hash, &key);
-                        model.remove(&key);
-                    }
-                    2 if len == 0 => {
-                        cache.remove_all(|key| key.len() % 7 == 0);
-                        model.retain(|key, _| key.len() % 7 != 0);
-                    }
-                    _ => {
-                        if let Some(found) = cache.find(hash, &key) {
-                            prop_assert_eq!(Some(cache.body(found)), model.get(&key).map(|body| &body[..]));
-                        }
-                    }
-                }
-                prop_assert!(cache.bytes() as u64 <= max_bytes);
-                let slots = cache.buckets.iter().flat_map(|bucket| bucket.0);
-                prop_assert_eq!(slots.filter(|slot| !slot.is_empty()).count(), cache.entries);
-            }
-        }
-    }
-}
+mod tests;

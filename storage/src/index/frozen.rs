@@ -70,6 +70,10 @@ impl Frozen {
         self.shards.get(number)
     }
 
+    pub(crate) fn shards(&self) -> &[Shard] {
+        &self.shards
+    }
+
     /// Returns a key's body and position.
     #[inline]
     pub(crate) fn get(&self, hash: u64, key: &[u8]) -> Option<(&[u8], Position)> {

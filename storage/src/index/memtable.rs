@@ -3,11 +3,12 @@
 //! It is divided into [shards](Shard) by partition, each with a lock of its own. Digests of all
 //! partitions and the cache of entries that were read recently are under the same locks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use dunlin_protocol::{KeyspaceId, PartitionId, Size};
 
+use crate::discards::Discards;
 use crate::index::digests::{Captured, DIGEST_LEN, DigestChange, Digests};
 use crate::index::entry_cache::EntryCache;
 use crate::index::frozen::{Frozen, Moment};
@@ -131,14 +132,32 @@ impl Memtable {
         summary.keys
     }
 
-    /// Removes cached entries of keys that `is_gone` names.
-    pub(crate) fn forget_cached(&self, is_gone: impl Fn(&[u8]) -> bool) {
-        for shard in &self.shards {
-            let mut shard = shard
-                .lock()
-                .expect("no thread panics while it holds a shard");
-            shard.cache.remove_all(&is_gone);
+    /// Removes the cached entries of what was discarded. No lock is held for long.
+    pub(crate) fn forget_cached(&self, discards: &Discards) {
+        let shard_of =
+            |[p0, p1, ..]: &Prefix| usize::from(u16::from_be_bytes([*p0, *p1])) % self.shards.len();
+        for number in BTreeSet::from_iter(discards.pairs.keys().map(shard_of)) {
+            let mut from = Some(0);
+            while let Some(tag) = from {
+                let cache = &mut self.lock_shard(number).cache;
+                from = cache.remove_some(tag, |key| discards.has_key(key));
+            }
         }
+    }
+
+    /// Sets how many bytes the caches of all shards may take together.
+    pub(crate) fn limit_cache(&self, bytes: u64) {
+        for number in 0..self.shards.len() {
+            self.lock_shard(number)
+                .cache
+                .limit(bytes / self.shards.len() as u64);
+        }
+    }
+
+    /// Memory that the caches of all shards take.
+    pub(crate) fn cache_bytes(&self) -> u64 {
+        let of_shard = |number| self.lock_shard(number).cache.bytes() as u64;
+        (0..self.shards.len()).map(of_shard).sum()
     }
 
     /// Whether anything is held of a partition that `is_wanted` names.

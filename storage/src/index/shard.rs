@@ -140,6 +140,12 @@ impl Shard {
         )
     }
 
+    /// Hash, key and body of all entries.
+    pub(crate) fn entries(&self) -> impl Iterator<Item = (u64, &[u8], &[u8])> {
+        let entry = |(slot, number): (&Slot, u32)| (slot.hash, self.key(number), self.body(number));
+        self.slots.iter().zip(0..).map(entry)
+    }
+
     pub(crate) fn key(&self, slot: u32) -> &[u8] {
         let slot = &self.slots[slot as usize];
         &self.arena[slot.key_at as usize..][..slot.key_len.into()]

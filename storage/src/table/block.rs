@@ -4,6 +4,7 @@ use std::cmp::Ordering;
 
 use bytes::Bytes;
 
+use super::compression::{Compressor, expand};
 use super::varint::{put_varint, take_varint};
 use super::{BadPart, RESTART, TableId, checksum};
 use crate::error::Malformed;
@@ -58,16 +59,22 @@ impl BlockWriter {
 
     /// Ends the block, appends it to `out`, and begins a new one. The block begins at `offset` of
     /// the table. Returns its length.
-    pub(crate) fn finish(&mut self, out: &mut Vec<u8>, table: TableId, offset: u64) -> usize {
+    pub(crate) fn finish(
+        &mut self,
+        out: &mut Vec<u8>,
+        (table, offset): (TableId, u64),
+        compressor: Option<&mut Compressor>,
+    ) -> usize {
         for restart in &self.restarts {
             self.bytes.extend_from_slice(&restart.to_le_bytes());
         }
         self.bytes
             .extend_from_slice(&(self.restarts.len() as u16).to_le_bytes());
-        let crc = checksum(&self.bytes, table, offset);
-        self.bytes.extend_from_slice(&crc.to_le_bytes());
-        out.extend_from_slice(&self.bytes);
-        let len = self.bytes.len();
+        let compressed = compressor.and_then(|it| it.compress(&self.bytes));
+        let stored = compressed.unwrap_or(&self.bytes);
+        out.extend_from_slice(stored);
+        out.extend_from_slice(&checksum(stored, table, offset).to_le_bytes());
+        let len = stored.len() + 4;
         self.bytes.clear();
         self.restarts.clear();
         self.entries = 0;
@@ -85,7 +92,7 @@ pub(crate) struct Block {
 }
 
 impl Block {
-    /// Checks the block's checksum. Its entries are checked as they are read.
+    /// Checks the block's checksum, and expands it. Its entries are checked as they are read.
     pub(crate) fn check(bytes: Bytes, table: TableId, offset: u64) -> Result<Self, BadPart> {
         let bad = |expected, found| {
             Err(BadPart {
@@ -101,7 +108,7 @@ impl Block {
         if expected != found {
             return bad(expected, found);
         }
-        Self::of_checked(bytes).ok_or(BadPart {
+        expand(bytes).and_then(Self::of_checked).ok_or(BadPart {
             offset,
             expected,
             found,

@@ -23,6 +23,8 @@ pub(crate) struct BlockCache {
     room: u32,
     /// The number of the last read, counted from 1.
     read: AtomicU32,
+    /// Whether the entries of a block are worth caching at its first read.
+    is_eager: bool,
 }
 
 /// The number of the read in which a block was last read from the disk, or 0.
@@ -39,7 +41,13 @@ impl BlockCache {
             kept,
             room: u32::try_from(blocks).unwrap_or(u32::MAX),
             read: AtomicU32::new(0),
+            is_eager: false,
         }
+    }
+
+    /// See [`Options::fills_cache`](crate::Options::fills_cache).
+    pub(crate) fn eager(self, is_eager: bool) -> Self {
+        Self { is_eager, ..self }
     }
 
     /// Makes a cache that keeps every block that is read.
@@ -55,7 +63,7 @@ impl BlockCache {
     }
 
     /// Notes that a block was read from the disk, and caches it if the read before that was recent.
-    /// Returns whether there was an earlier read.
+    /// Returns whether all its entries are worth caching, as they are after an earlier read.
     pub(super) fn note(
         &self,
         table: TableId,
@@ -68,7 +76,7 @@ impl BlockCache {
         if self.room == u32::MAX || last > 0 && read.wrapping_sub(last) <= self.room {
             self.kept.insert((table.0, number as u32), block.clone());
         }
-        last > 0
+        last > 0 || self.is_eager
     }
 
     pub(crate) fn hits(&self) -> u64 {

@@ -1,7 +1,7 @@
 //! `Meta`: what the end of a table's file says about it.
 
 use super::varint::{put_varint, take_varint};
-use super::{MAGIC, TABLE_VERSION, TableId};
+use super::{MAGIC, PLAIN_VERSION, TABLE_VERSION, TableId};
 use crate::checksum::mask;
 use crate::place::{LIMIT, SegmentId};
 
@@ -25,6 +25,8 @@ pub(crate) struct Meta {
     pub(crate) index: Part,
     pub(crate) smallest: Vec<u8>,
     pub(crate) largest: Vec<u8>,
+    /// Whether any block is compressed.
+    pub(crate) is_compressed: bool,
 }
 
 /// A part of the file. Its checksum follows it.
@@ -67,7 +69,11 @@ impl Meta {
         let len = (out.len() - start) as u32;
         let mut last = [0; 16];
         last[..4].copy_from_slice(&len.to_le_bytes());
-        last[4..8].copy_from_slice(&TABLE_VERSION.to_le_bytes());
+        let version = match self.is_compressed {
+            true => TABLE_VERSION,
+            false => PLAIN_VERSION,
+        };
+        last[4..8].copy_from_slice(&version.to_le_bytes());
         last[8..].copy_from_slice(MAGIC);
         let crc = end_checksum(&out[start..], &last);
         out.extend_from_slice(&crc.to_le_bytes());
@@ -112,10 +118,13 @@ impl Meta {
         if expected != found || &end[12..] != MAGIC {
             return Err(BadEnd::Checksum { expected, found });
         }
-        if version != TABLE_VERSION {
+        if !(PLAIN_VERSION..=TABLE_VERSION).contains(&version) {
             return Err(BadEnd::Version(version));
         }
-        Self::parse(&rest[start..]).ok_or(BadEnd::Malformed)
+        Ok(Self {
+            is_compressed: version > PLAIN_VERSION,
+            ..Self::parse(&rest[start..]).ok_or(BadEnd::Malformed)?
+        })
     }
 
     pub(crate) fn parse(mut bytes: &[u8]) -> Option<Self> {
@@ -155,6 +164,7 @@ impl Meta {
             index,
             smallest,
             largest,
+            is_compressed: false,
         };
         is_sound.then_some(meta)
     }

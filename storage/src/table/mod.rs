@@ -14,7 +14,7 @@
 //! | index | for each block: varint length of its separator, the separator, varint length of the block; the checksum of all (4) |
 //! | expiries | for each block in which a value expires: varint number of the blocks since the last such one, the second in which its first value expires (4); the checksum of all (4) |
 //! | meta | see below |
-//! | end | checksum of meta and of the 16 bytes after this checksum (4), length of meta (4), format version 1 (4), `DUNLTBL` and a line feed (8) |
+//! | end | checksum of meta and of the 16 bytes after this checksum (4), length of meta (4), format version (4), `DUNLTBL` and a line feed (8) |
 //!
 //! A **separator** is above the key before the block, and at or below the block's first key. It has
 //! at least the bytes of partition and keyspace.
@@ -28,6 +28,10 @@
 //! remaining bytes (varint), the length of the body (varint), the remaining bytes of the key, and
 //! the body.
 //!
+//! A **compressed block** has all of a block before its checksum, in the block format of LZ4; the
+//! length of that without compression (2); two zero bytes; a checksum (4). A table that has one is
+//! of version 2, and all others are of version 1.
+//!
 //! **Meta** has the table's id (8), the length of the file (8), the log position up to which the
 //! table covers all changes (8), the numbers of entries (8), of markers of forgotten keys among
 //! them (8), and of blocks (4), the offset of the filter (8) and its length without checksum (4),
@@ -40,6 +44,7 @@
 
 mod block;
 mod cache;
+mod compression;
 mod expiries;
 mod filter;
 mod footer;
@@ -70,7 +75,9 @@ pub(crate) struct TableId(pub(crate) u64);
 pub(crate) const BLOCK_LEN: usize = 4096;
 /// The distance between two entries of a block whose keys are written in full.
 pub(crate) const RESTART: usize = 8;
-pub(crate) const TABLE_VERSION: u32 = 1;
+/// The version of a table with compressed blocks, and of one without.
+pub(crate) const TABLE_VERSION: u32 = 2;
+const PLAIN_VERSION: u32 = 1;
 const MAGIC: &[u8; 8] = b"DUNLTBL\n";
 
 impl TableId {

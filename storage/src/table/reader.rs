@@ -26,8 +26,8 @@ const READ_AHEAD: u64 = 128 << 10;
 /// What a table holds for a key.
 pub(crate) struct Located {
     pub(crate) body: Bytes,
-    /// The block that has the entry, if it was just read from the disk, and not for the first time.
-    /// Its other entries are worth caching.
+    /// The block that has the entry, if it was just read from the disk, and if its other entries
+    /// are worth caching.
     pub(crate) block: Option<Block>,
 }
 

@@ -244,7 +244,7 @@ fn small_entries() -> impl Strategy<Value = Entries> {
     prop::collection::btree_map(
         (0u16..3, prop::collection::vec(0u8..4, 1..4))
             .prop_map(|(partition, name)| key_of(partition, &name)),
-        prop::collection::vec(any::<u8>(), 0..40),
+        prop_oneof![prop::collection::vec(any::<u8>(), 0..40), Just(vec![7; 90])],
         0..60,
     )
 }
@@ -270,7 +270,8 @@ proptest! {
         let mut writer = BlockWriter::default();
         entries.iter().for_each(|(key, body)| writer.add(key, body));
         let mut bytes = Vec::new();
-        writer.finish(&mut bytes, ID, 0);
+        let mut compressor = super::compression::Compressor::default();
+        writer.finish(&mut bytes, (ID, 0), (byte % 2 == 0).then_some(&mut compressor));
         bytes.truncate(bytes.len() - 4);
         let at = at.index(bytes.len());
         bytes[at] = byte;

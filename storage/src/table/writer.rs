@@ -6,6 +6,7 @@ use std::sync::Arc;
 use dunlin_protocol::Millis;
 
 use super::block::BlockWriter;
+use super::compression::Compressor;
 use super::expiries::{Expiries, second_of};
 use super::filter::{BITS_PER_KEY, BITS_PER_KEY_ABOVE, Filter};
 use super::footer::{Meta, Part};
@@ -44,6 +45,7 @@ pub(crate) struct TableWriter {
     smallest: Vec<u8>,
     markers: u64,
     expiries: Expiries,
+    compressor: Option<Compressor>,
 }
 
 impl TableWriter {
@@ -68,7 +70,19 @@ impl TableWriter {
             smallest: Vec::new(),
             markers: 0,
             expiries: Expiries::default(),
+            compressor: None,
         })
+    }
+
+    /// Sets whether blocks are compressed where that pays.
+    pub(crate) fn compressing(mut self, compresses: bool) -> Self {
+        self.compressor = compresses.then(Compressor::default);
+        self
+    }
+
+    /// Bytes that compression has saved so far.
+    fn saved(&self) -> u64 {
+        self.compressor.as_ref().map_or(0, |it| it.saved)
     }
 
     pub(crate) fn id(&self) -> TableId {
@@ -79,9 +93,9 @@ impl TableWriter {
         self.hashes.is_empty()
     }
 
-    /// The length of the file so far.
+    /// The length that the file would have so far without compression. It bounds the memory.
     pub(crate) fn len(&self) -> u64 {
-        self.flushed + self.buffer.len() as u64 + self.block.len() as u64
+        self.flushed + self.buffer.len() as u64 + self.block.len() as u64 + self.saved()
     }
 
     /// Adds an entry. Keys must come in ascending order.
@@ -109,7 +123,11 @@ impl TableWriter {
 
     fn end_block(&mut self) -> io::Result<()> {
         let offset = self.flushed + self.buffer.len() as u64;
-        let len = self.block.finish(&mut self.buffer, self.id, offset);
+        let len = self.block.finish(
+            &mut self.buffer,
+            (self.id, offset),
+            self.compressor.as_mut(),
+        );
         self.index.add(&self.last, &self.first, len);
         self.last.clear();
         self.last.extend_from_slice(self.block.last_key());
@@ -161,6 +179,7 @@ impl TableWriter {
             blocks: self.index.blocks() as u32,
             filter: filter_part,
             index: index_part,
+            is_compressed: self.saved() > 0,
             smallest: std::mem::take(&mut self.smallest),
             largest: std::mem::take(&mut self.last),
         };

@@ -39,6 +39,8 @@ const OPTIONS: Options = Options {
     table_bytes: 1 << 10,
     stage_bytes: 1 << 10,
     cache_bytes: 4096,
+    fills_cache: true,
+    compresses: true,
     garbage_percent: 10,
     open_files: 8,
 };

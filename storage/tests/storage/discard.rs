@@ -58,6 +58,8 @@ impl World {
             memtable_bytes: random.pick([1 << 10, 4 << 10, 16 << 10]),
             garbage_percent: random.pick([5, 25, 60]),
             open_files: 8,
+            fills_cache: true,
+            cache_bytes: 1 << 20,
             ..SMALL
         };
         Self {

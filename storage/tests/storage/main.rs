@@ -3,9 +3,11 @@
 #![allow(deprecated, reason = "deprecated functions have to keep working")]
 
 mod basics;
+mod cache;
 mod changes;
 mod cold;
 mod collection;
+mod compression;
 mod crash;
 mod damage;
 mod digests;

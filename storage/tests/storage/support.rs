@@ -20,6 +20,8 @@ pub(crate) const SMALL: Options = Options {
     memtable_bytes: 1 << 20,
     table_bytes: 4096,
     cache_bytes: 8192,
+    fills_cache: false,
+    compresses: true,
     garbage_percent: 25,
     open_files: 512,
 };

@@ -19,7 +19,7 @@ pub(crate) fn open_with(disk: &MemoryDisk, options: Options) -> Engine {
     engine
 }
 
-fn settle(engine: &Engine) {
+pub(crate) fn settle(engine: &Engine) {
     flush(engine);
     maintain(engine);
 }

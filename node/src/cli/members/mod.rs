@@ -269,7 +269,10 @@ fn count(text: &str) -> Result<u16, Failure> {
     if is_word(text, "auto") {
         let cores = std::thread::available_parallelism();
         let cores = cores.map_err(|e| Failure::local(format!("cannot count the cores: {e}")))?;
-        return Ok(machine::nodes_for(cores.get(), machine::memory()));
+        return Ok(machine::nodes_for(
+            cores.get(),
+            dunlin_node::config::machine_memory(),
+        ));
     }
     let count = parse_integer(text)
         .ok()

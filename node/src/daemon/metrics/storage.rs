@@ -84,6 +84,11 @@ pub(super) fn write(page: &mut Page, stats: &Stats) {
             "Memory for the filters and indexes of tables",
             stats.table_memory_bytes,
         ),
+        (
+            "cache_bytes",
+            "Memory of the cache of entries",
+            stats.cache_bytes,
+        ),
         ("pins", "Open snapshots", stats.pins),
         (
             "pinned_bytes",

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use dunlin_protocol::Version;
 use dunlin_storage::{Disk, Engine, FileError, WriteError, store_blob};
 use tokio::time::Instant;
 
@@ -91,7 +92,12 @@ impl Work {
         }
         if let Some(format) = orders.format {
             match Identity::raise(&*self.disk, format) {
-                Ok(()) => shared.report(|p| p.format = Some(format)),
+                Ok(()) => {
+                    if format > Version::OLDEST {
+                        self.engine.allow_compression();
+                    }
+                    shared.report(|p| p.format = Some(format));
+                }
                 // Whoever finishes the upgrade asks again.
                 Err(error) => tracing::warn!(%error, "older programs cannot be locked out"),
             }

@@ -80,6 +80,9 @@ impl Server {
             id: life_id,
             mark: clock.reserved(),
         };
+        if format > Version::OLDEST {
+            engine.allow_compression();
+        }
         let engine = Arc::new(engine);
         let local = Local {
             cluster: standing.topology.cluster,

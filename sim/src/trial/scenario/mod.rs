@@ -281,6 +281,11 @@ impl Scenario {
             sync: self.sync_interval.map_or(Sync::Always, Sync::Interval),
             ..Options::default()
         };
+        let options = Options {
+            fills_cache: options.memtable_bytes < 16 << 10 && options.table_bytes < 16 << 10,
+            compresses: options.table_bytes >= 16 << 10,
+            ..options
+        };
         match self.has_large_values {
             // A segment must be at least as large as a frame.
             true => Options {

@@ -100,8 +100,7 @@ impl Engine {
         if may_be_cached || self.may_log_have_discarded() {
             return Ok(self.freeze_even_empty());
         }
-        self.memtable
-            .forget_cached(|key| view.discards.has_key(key));
+        self.memtable.forget_cached(&view.discards);
         let mut manifest = self.lock_manifest();
         let mut changed = manifest.clone();
         changed.discards.pairs.clear();

@@ -183,6 +183,9 @@ impl Engine {
                 .retain(|other| !frozen.iter().any(|flushed| Arc::ptr_eq(flushed, other)));
             view.discards = discards;
         });
+        if self.options.fills_cache {
+            self.cache_flushed(&frozen[0], &job.discards);
+        }
         self.backlog.covered.store(moment.next, Ordering::Relaxed);
         count(&self.counters.flushes, 1);
         count(&self.counters.flushed_bytes, job.written_bytes());

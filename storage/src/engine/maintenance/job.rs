@@ -29,6 +29,7 @@ pub(crate) struct Job {
     /// The log position that the tables cover.
     position: u64,
     table_bytes: u64,
+    compresses: bool,
     /// Promises from before this time are left out where nothing needs them.
     promises_before: Millis,
     /// What was discarded before the job began. It is left out.
@@ -54,9 +55,15 @@ impl Job {
             moved: 0,
             position,
             table_bytes,
+            compresses: false,
             promises_before: Millis(0),
             discards: Arc::default(),
         }
+    }
+
+    /// Sets whether blocks are compressed where that pays.
+    pub(crate) fn compressing(self, compresses: bool) -> Self {
+        Self { compresses, ..self }
     }
 
     /// Leaves out discarded data.
@@ -101,7 +108,8 @@ impl Job {
                     None => {
                         let id = new_id();
                         let created = TableWriter::create(disk, id, self.is_lowest);
-                        self.writer.insert(created.map_err(failed(id))?)
+                        let created = created.map_err(failed(id))?;
+                        self.writer.insert(created.compressing(self.compresses))
                     }
                 };
                 let purged = Indexed::purged(body, self.promises_before);

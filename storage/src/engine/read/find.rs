@@ -1,7 +1,5 @@
 //! Finding a key's entry: in the memtable, in frozen memtables, and in tables.
 
-use dunlin_protocol::PartitionId;
-
 use crate::disk::Wait;
 use crate::engine::Engine;
 use crate::engine::counters::count;
@@ -19,9 +17,24 @@ impl Engine {
     /// Finds a key on the disk, for a [`try_update`](Self::try_update) or
     /// [`try_entry`](Self::try_entry) that would have had to wait.
     pub fn find(&self, key: KeyRef<'_>) -> Result<Found, ReadError> {
-        let (full, view) = (FullKey::new(key), self.view());
+        let full = FullKey::new(key);
+        let shard = self.memtable.lock(key.partition);
+        let (view, freezes) = (self.view(), shard.freezes);
+        let fills = self.options.fills_cache && shard.cache.has_room();
+        drop(shard);
         match view.glance(full.bytes(), full.hash) {
-            Glance::Unknown => self.find_below(&view, &full, Wait::Allowed),
+            Glance::Unknown => {
+                let InTables { body, again, .. } =
+                    self.search_tables(&view, &full, Wait::Allowed)?;
+                if let Some((table, block)) = again.filter(|_| fills) {
+                    self.cache_block(&view, freezes, table, block);
+                }
+                Ok(Found {
+                    body,
+                    hash: full.hash,
+                    freezes: Some(view.freezes),
+                })
+            }
             Glance::Found(..) | Glance::Absent => Ok(Found {
                 body: None,
                 hash: full.hash,
@@ -81,8 +94,7 @@ impl Engine {
             let has_room = shard.cache.has_room();
             shard.cache_entry(freezes, full.hash, full.bytes(), body);
             drop(shard);
-            // While the cache has room, it also takes the other entries of a block that is read a
-            // second time.
+            // While the cache has room, it also takes the other entries of the block.
             if let Some((table, block)) = again.filter(|_| has_room) {
                 self.cache_block(&view, freezes, table, block);
             }
@@ -90,26 +102,9 @@ impl Engine {
         self.with_body_below(&view, full, (found, wait), cache, call)
     }
 
-    /// Caches the entries of a block that are the newest of their keys.
-    fn cache_block(&self, view: &View, freezes: u64, table: TableId, block: Block) {
-        let mut locked: Option<(PartitionId, _)> = None;
-        view.newest_of(table, block, |key, hash, full, body| {
-            // Only one shard is locked at a time.
-            if locked
-                .as_ref()
-                .is_some_and(|(partition, _)| *partition != key.partition)
-            {
-                locked = None;
-            }
-            let (_, shard) =
-                locked.get_or_insert_with(|| (key.partition, self.memtable.lock(key.partition)));
-            shard.cache_entry(freezes, hash, full, body);
-        });
-    }
-
     /// Like [`with_body`](Self::with_body), for what lies below the memtable. If tables had to be
     /// searched, it first calls `cache` with what they hold, and with the block that holds it if
-    /// that block was read a second time.
+    /// its other entries are worth caching.
     fn with_body_below<T>(
         &self,
         view: &View,

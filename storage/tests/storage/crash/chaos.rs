@@ -71,6 +71,7 @@ impl World {
             pending_limit_bytes: 8 << 10,
             table_bytes: 16 << 10,
             open_files: 8,
+            fills_cache: seed.is_multiple_of(2),
             inline_bytes: random.pick([0, 100, 400]),
             garbage_percent: random.pick([5, 25, 100]),
             memtable_bytes: random.pick([2 << 10, 8 << 10, 32 << 10]),

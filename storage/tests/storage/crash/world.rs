@@ -99,6 +99,9 @@ impl World {
     pub(crate) fn open(&mut self) -> Option<Recovery> {
         self.engine = None;
         let (engine, recovery) = Engine::open(Arc::new(self.disk.clone()), self.options).ok()?;
+        if self.options.fills_cache {
+            engine.allow_compression();
+        }
         self.engine = Some(engine);
         Some(recovery)
     }

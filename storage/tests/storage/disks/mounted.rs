@@ -21,6 +21,8 @@ const OPTIONS: Options = Options {
     memtable_bytes: 256 << 10,
     table_bytes: 256 << 10,
     cache_bytes: 1 << 20,
+    fills_cache: false,
+    compresses: true,
     open_files: 8,
     ..SMALL
 };

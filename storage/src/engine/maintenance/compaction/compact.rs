@@ -432,6 +432,7 @@ impl Engine {
             self.options.merged_table_bytes(levels.total_bytes()),
         );
         let job = job
+            .compressing(self.options.compresses && self.may_compress.load(Ordering::Relaxed))
             .without_promises(self.backlog.promises_before())
             .without(view.discards.clone());
         Ok((job.upto(extent.upto.clone()), lost))

@@ -1,0 +1,61 @@
+//! Lets the cache of a node follow the memory of its machine.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use dunlin_storage::Options;
+use tokio::time::sleep;
+
+use super::on_disk;
+use crate::Probe;
+use crate::config::{available_memory, machine_memory};
+
+const PERIOD: Duration = Duration::from_secs(1);
+
+/// Limits the node's cache anew each second. `setting` is `storage.cache_bytes`.
+pub(super) async fn follow_memory(probe: Probe, setting: u64) -> Infallible {
+    let total = on_disk(machine_memory).await.ok().flatten().unwrap_or(0);
+    loop {
+        if let Some(engine) = probe.engine() {
+            let adjust = move || {
+                let (cached, tables) = engine.cache_memory();
+                // The system is asked only when it matters, which spares a small node the files.
+                let is_small = cached < Options::default().cache_bytes / 2;
+                let available = (!is_small).then(available_memory).flatten();
+                let spare = available.map_or(u64::MAX, |bytes| bytes.saturating_sub(total / 8));
+                engine.limit_cache(limit(setting, (cached, tables), spare));
+            };
+            // It fails only if the process is about to end.
+            let _ = on_disk(adjust).await;
+        }
+        sleep(PERIOD).await;
+    }
+}
+
+/// Returns how much the cache may take, if it has `cached` bytes, the filters and indexes have
+/// `tables`, and the machine can spare so many more.
+fn limit(setting: u64, (cached, tables): (u64, u64), spare: u64) -> u64 {
+    let allowed = setting.saturating_sub(tables).max(setting / 8);
+    let possible = cached.saturating_add(spare);
+    allowed.min(possible.max(Options::default().cache_bytes))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_cache_leaves_room_for_tables_and_for_other_programs() {
+        for (case, setting, used, spare, expected) in [
+            ("tables count", 1_000, (10, 300), 5_000, 700),
+            ("but do not take all", 800, (10, 900), 5_000, 100),
+            ("it grows as far as it can", 1_000, (200, 0), 150, 350),
+            ("and keeps what it has", 1_000, (200, 0), 0, 200),
+            ("a full machine has some", 1_000, (0, 0), 0, 96),
+            ("but not beyond the setting", 16, (0, 0), 0, 16),
+        ] {
+            let limit = limit(setting << 20, (used.0 << 20, used.1 << 20), spare << 20);
+            assert_eq!(limit, expected << 20, "{case}");
+        }
+    }
+}
