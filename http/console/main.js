@@ -152,10 +152,12 @@ class Console {
       return `The cluster does not accept your token or certificate any more.${age} ${advice}`;
     }
     const node = last ? `Node ${last.node}` : "The node";
+    // The usual advice for a late answer is about keys and levels.
+    const why = failure.status === 504 ? "It is too busy, or stuck." : failure.message;
     const what =
       failure.code === "NO_ANSWER"
         ? `${node}, which serves this page at ${location.host}, does not answer.`
-        : `${node} cannot tell how the cluster is. ${failure.message}`;
+        : `${node} cannot tell how the cluster is. ${why}`;
     const others = last?.nodes.length === 1 ? "" : " The console of another node may work.";
     return `${what}${age} The page keeps trying.${others}`;
   }

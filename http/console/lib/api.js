@@ -256,7 +256,8 @@ export async function read(keyspace, key, level) {
   });
   const [found] = results;
   if (found.code === "NOT_FOUND") return undefined;
-  if (found.code === "VALUE_TOO_LARGE") return readLarge(address("kv", keyspace, key), level);
+  // That is how a batch refuses a value that is too large for it.
+  if (found.code === "INVALID_ARGUMENT") return readLarge(address("kv", keyspace, key), level);
   if (found.code) throw new Failure(found);
   const bytes = fromJson(found.value, found.value_base64);
   return {

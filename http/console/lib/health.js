@@ -1,6 +1,6 @@
 // Says in words what is wrong with a node, from what all nodes report.
 
-import { counted, median, micros, millis, nodeList } from "./format.js";
+import { counted, median, micros, millis, nodeList, percent } from "./format.js";
 
 /** @import { Cluster, Member } from "./api.js" */
 /** @import { Tone } from "./dom.js" */
@@ -15,6 +15,8 @@ const SLOW_FACTOR = 4;
 const VERY_SLOW_MICROS = 250_000;
 /** One or two slow syncs happen to any disk. */
 const LEAST_SYNCS = 3;
+/** The part of the answers above which errors are a finding. */
+const MANY_ERRORS = 0.01;
 
 /** @type {Tone[]} */
 const WORST_FIRST = ["bad", "warn", "info", "good"];
@@ -87,6 +89,18 @@ export function findings(member, cluster, recent) {
     add("info", "copying", `Node ${node} has to copy ${counted(member.to_copy, "partition")}.`);
   }
   return all.sort(worstFirst);
+}
+
+/**
+ * Returns a finding if many requests fail, as they may although all nodes are ready.
+ * @param {Interval} recent
+ * @returns {Finding[]}
+ */
+export function failures({ all }) {
+  if (all.errors <= all.count * MANY_ERRORS) return [];
+  const [[code]] = [...all.codes].sort(([, a], [, b]) => b - a);
+  const text = `${percent(all.errors / all.count)} of the answers are errors, mostly \`${code}\`.`;
+  return [{ tone: "warn", word: "errors", text }];
 }
 
 /**

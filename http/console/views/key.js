@@ -3,7 +3,7 @@
 import { address, atLevel, Failure, isEncoded, json, mayWrite, read, send } from "../lib/api.js";
 import { unspell } from "../lib/bytes.js";
 import { badge, button, card, h, message, note, prose, put, table } from "../lib/dom.js";
-import { bytes, moment, UNKNOWN } from "../lib/format.js";
+import { bytes, clock, moment, UNKNOWN } from "../lib/format.js";
 import { Editor, IN_DOUBT } from "./editor.js";
 import { showValue } from "./value.js";
 
@@ -116,7 +116,9 @@ export class KeyPanel {
       return [
         table("Replicas", ["Node", "State", "Version", "Holds", "Written"], rows),
         ...errors,
-        note(`Partition ${found.partition}. Asked before the read, which may repair a replica.`),
+        note(
+          `Partition ${found.partition}, as of ${clock(Date.now())}. A read may repair a replica.`,
+        ),
       ];
     } catch (error) {
       return [message("bad", Failure.of(error).message)];

@@ -10,6 +10,7 @@ import { KeyPanel } from "./key.js";
 /** @import { Page, Session } from "../lib/place.js" */
 
 /** @typedef {{ keyspace: string, prefix: string, level: string, key: string }} Place */
+/** @typedef {{ key?: string, key_base64?: string, value_len: number }} Entry */
 
 const PAGE_KEYS = 50;
 const LEVELS = ["one", "two", "three", "quorum", "all", "serial"];
@@ -25,6 +26,7 @@ class KeyList {
   #entries = [];
   #cursor = "";
   #isLoading = false;
+  #isSorted = true;
   #place;
 
   /** @param {Place} place */
@@ -44,26 +46,41 @@ class KeyList {
     patch(this.#items, items);
   }
 
+  /** @returns {Promise<{ entries: Entry[], cursor?: string }>} */
+  async #nextPage() {
+    const { keyspace, prefix, level } = this.#place;
+    const query = [
+      `keys_only=true&limit=${PAGE_KEYS}&prefix=${toUrl(unspell(prefix))}`,
+      this.#isSorted && "order=asc",
+      atLevel(level),
+      this.#cursor && `cursor=${encodeURIComponent(this.#cursor)}`,
+    ];
+    try {
+      return await json(`v1/kv/${encodeURIComponent(keyspace)}?${query.filter(Boolean).join("&")}`);
+    } catch (error) {
+      // A cluster cannot sort before its upgrade from version 1 is finished.
+      const isRefused = ["INVALID_ARGUMENT", "VERSION_MISMATCH"].includes(Failure.of(error).code);
+      if (!isRefused || !this.#isSorted || this.#cursor) throw error;
+      this.#isSorted = false;
+      return this.#nextPage();
+    }
+  }
+
   /** @param {boolean} movesFocus */
   async #load(movesFocus) {
     if (this.#isLoading) return;
     this.#isLoading = true;
-    const { keyspace, prefix, level } = this.#place;
-    const query = [
-      `keys_only=true&limit=${PAGE_KEYS}&prefix=${toUrl(unspell(prefix))}`,
-      atLevel(level),
-      this.#cursor && `cursor=${encodeURIComponent(this.#cursor)}`,
-    ];
     put(this.#state, note("Listing…"));
     try {
-      const page = await json(`v1/kv/${encodeURIComponent(keyspace)}?${query.join("&")}`);
+      const page = await this.#nextPage();
       const first = this.#entries.length;
       for (const it of page.entries) {
         this.#entries.push({ key: spell(fromJson(it.key, it.key_base64)), len: it.value_len });
       }
       this.#cursor = page.cursor ?? "";
       const found = counted(this.#entries.length, "key");
-      put(this.#state, note(page.cursor ? `${found} so far, in no particular order` : found));
+      const remarks = [page.cursor && " so far", !this.#isSorted && ", in no particular order"];
+      put(this.#state, note(found, remarks));
       this.show(this.#place);
       if (movesFocus) this.#items.querySelectorAll("a")[first]?.focus();
       this.#more.hidden = !page.cursor;

@@ -3,13 +3,15 @@
 import { Chart } from "../lib/chart.js";
 import { badge, card, h, patch, prose } from "../lib/dom.js";
 import { count, counted, micros, millis, nodeList, percent, UNKNOWN } from "../lib/format.js";
-import { findings, repairLag, worstFirst } from "../lib/health.js";
+import { failures, findings, repairLag, worstFirst } from "../lib/health.js";
 import { link, readable } from "../lib/place.js";
 import { ringCard } from "./ring.js";
 import { byLevel, hotKeys } from "./traffic.js";
 
 /** @import { Cluster } from "../lib/api.js" */
 /** @import { Page, Session } from "../lib/place.js" */
+
+const MAX_FINDINGS = 8;
 
 /**
  * @param {string} page The page that says more.
@@ -66,13 +68,16 @@ function verdict(session, cluster) {
   const each = cluster.nodes.map((it) => findings(it, cluster, session.history.recent));
   const troubled = each.filter(([worst]) => worst && worst.tone !== "info").length;
   const working = cluster.nodes.filter((it) => !it.joining).length;
-  let title = working === 1 ? "The node is well" : `All ${working} nodes are well`;
+  let title = working === 1 ? "The node is ready" : `All ${working} nodes are ready`;
   if (troubled) title = `${counted(troubled, "node")} need${troubled === 1 ? "s" : ""} attention`;
   if (session.cluster.failure) title = "The state of the cluster is not known";
-  const items = each
-    .flat()
+  const items = [...each.flat(), ...failures(session.history.recent)]
     .sort(worstFirst)
     .map(({ tone, word, text }) => h("li", {}, badge(tone, word), h("span", {}, prose(text))));
+  if (items.length > MAX_FINDINGS) {
+    const more = h("a", { href: link("nodes") }, `${items.length - MAX_FINDINGS + 1} more`);
+    items.splice(MAX_FINDINGS - 1, items.length, h("li", {}, more));
+  }
   const identity = `Cluster ${cluster.cluster.slice(0, 8)}, epoch ${cluster.epoch}`;
   return [
     h("div", { class: "title" }, h("h1", {}, title), h("span", { class: "muted" }, identity)),
