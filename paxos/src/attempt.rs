@@ -1,6 +1,6 @@
 //! `Attempt`: what a proposer is asked for, and its bounds.
 
-use dunlin_protocol::{Action, Mutation, OpId};
+use dunlin_protocol::{Action, Condition, Mutation, OpId};
 
 /// One attempt at an operation on the proposer's key.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -23,6 +23,13 @@ pub struct Attempt {
 impl Attempt {
     /// The [`need`](Self::need) of a write that a majority of every region must commit.
     pub const EACH_REGION: usize = usize::MAX - 1;
+
+    /// Whether the operation is a compare-and-set, whose retry succeeds only with the present
+    /// version or value.
+    pub(crate) fn compares(&self) -> bool {
+        let compares = |it: &Condition| matches!(it, Condition::Version(_) | Condition::Value(_));
+        matches!(&self.action, Action::Write { conditions, .. } if conditions.iter().any(compares))
+    }
 
     /// Returns how many bytes the operation appends to the value, if it does that.
     pub(crate) fn appended(&self) -> Option<usize> {

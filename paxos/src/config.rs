@@ -33,6 +33,9 @@ pub struct Config {
     /// Maximum size of the values that all replicas send with their promises. A larger one comes
     /// from the nearest replica, or is read when it is needed.
     pub inline_value_bytes: u32,
+    /// Number of compare-and-sets that must win against rivals, one soon after the other, before
+    /// the contenders take turns.
+    pub turns_after: u8,
 }
 
 impl Default for Config {
@@ -44,6 +47,7 @@ impl Default for Config {
             times: Times::default(),
             round_timeout: Duration::from_millis(300),
             inline_value_bytes: 4096,
+            turns_after: 3,
         }
     }
 }

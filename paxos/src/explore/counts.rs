@@ -19,6 +19,8 @@ pub(super) struct Counts {
     pub(super) stubs: u64,
     /// Writes that all replicas confirmed.
     pub(super) at_all: u64,
+    /// Answers that were held back for a turn.
+    pub(super) held: u64,
 }
 
 impl Counts {
@@ -38,5 +40,6 @@ impl Counts {
         self.expired += other.expired;
         self.stubs += other.stubs;
         self.at_all += other.at_all;
+        self.held += other.held;
     }
 }

@@ -56,6 +56,12 @@ pub(crate) enum Rule {
     OwnMemory,
     /// 1.5: a write that needs more than a quorum counts Commits, not Accepts.
     CountsCommits,
+    /// T1: a round answers only the losers that arrived before its Accept was sent.
+    LoserBeforeAccept,
+    /// T2: a loser learns of a later record only when that is chosen.
+    LoserAfterChoice,
+    /// T2: a loser learns of a later record only if that fails its condition, too.
+    LoserStillFails,
 }
 
 /// Returns what a proposer without the rule sees of the views.

@@ -2,7 +2,7 @@
 
 use super::Rule;
 use super::counts::Counts;
-use super::schedule::run;
+use super::schedule::{CONTESTS, run};
 
 fn seeds(default: u64) -> u64 {
     std::env::var("DUNLIN_PAXOS_SEEDS")
@@ -68,6 +68,17 @@ fn every_schedule_is_linearizable() {
 }
 
 #[test]
+fn every_contest_is_linearizable() {
+    let mut counts = Counts::default();
+    for seed in CONTESTS..CONTESTS + seeds(1000) {
+        counts.add(run(seed, None).unwrap_or_else(|| panic!("seed {seed}: no legal order")));
+    }
+    println!("{counts:?}");
+    let met = [counts.held, counts.retried, counts.not_applied];
+    assert!(met.iter().all(|&count| count > 200), "{counts:?}");
+}
+
+#[test]
 fn the_same_seed_gives_the_same_schedule() {
     let of = |seed| format!("{:?}", run(seed, None));
     for seed in 0..20 {
@@ -79,10 +90,10 @@ fn the_same_seed_gives_the_same_schedule() {
 /// records with one stamp or in one lineage contradict each other.
 ///
 /// To save time, the search begins at `from`, a little before the first such seed. With
-/// `DUNLIN_PAXOS_SEEDS`, the number of seeds to try, it begins at 0.
+/// `DUNLIN_PAXOS_SEEDS`, the number of seeds to try, it begins at the first seed of its kind.
 fn check_needed(rule: Rule, from: u64) {
     let from = if std::env::var_os("DUNLIN_PAXOS_SEEDS").is_some() {
-        0
+        from & CONTESTS
     } else {
         from
     };
@@ -116,6 +127,9 @@ fn each_rule_is_needed() {
         (Rule::OwnStamp, 0),
         (Rule::OwnMemory, 0),
         (Rule::CountsCommits, 0),
+        (Rule::LoserBeforeAccept, CONTESTS),
+        (Rule::LoserAfterChoice, CONTESTS + 700),
+        (Rule::LoserStillFails, CONTESTS),
     ] {
         check_needed(rule, from);
     }

@@ -115,6 +115,24 @@ impl Case<'_> {
         }
     }
 
+    /// Returns the answer to a write whose condition is false for a live value. Returns `None` in
+    /// all other cases. It does not ask what became of the operation before.
+    pub(crate) fn failed_condition(&self) -> Option<Ending> {
+        let Action::Write { conditions, .. } = self.action else {
+            return None;
+        };
+        let checked = conditions.iter().try_for_each(|it| self.check(it));
+        (self.is_live() && matches!(checked, Err(Stop::Fails))).then(|| self.found())
+    }
+
+    /// Returns the answer that the present value fails a condition or a limit.
+    fn found(&self) -> Ending {
+        Ending::ConditionFailed {
+            current: self.head().version,
+            found: self.wants_current.then(|| self.current.clone()),
+        }
+    }
+
     fn head(&self) -> &RecordHead {
         &self.current.head
     }
@@ -241,10 +259,7 @@ impl Case<'_> {
         if self.wants_current && self.current.content.is_none() {
             return Judgement::Incomplete;
         }
-        self.fail(Ending::ConditionFailed {
-            current: self.head().version,
-            found: self.wants_current.then(|| self.current.clone()),
-        })
+        self.fail(self.found())
     }
 
     /// P5: answers that the operation changes nothing. If it was tried, this takes a decision,

@@ -90,7 +90,7 @@ impl Case<'_> {
     }
 
     /// Fails if the condition does not hold.
-    fn check(&self, condition: &Condition) -> Result<(), Stop> {
+    pub(super) fn check(&self, condition: &Condition) -> Result<(), Stop> {
         let (head, is_live) = (self.head(), self.is_live());
         let holds = match condition {
             Condition::Absent => !is_live,

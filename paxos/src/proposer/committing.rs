@@ -23,7 +23,11 @@ impl Proposer {
         self.memory.chosen(&self.config, cx.now.wall);
         let accepted = self.tally.yes();
         debug_assert!(self.quorums.is_quorum(accepted), "only a quorum chooses");
+        let contested = self.line_up(cx, &record, accepted.len());
         self.finish_decided(accepted.len());
+        if let Some(record) = contested {
+            self.pass_turn(cx, record);
+        }
         self.next = (!next.is_zero()).then(|| Next {
             ballot: next,
             record: record.clone(),
@@ -38,21 +42,47 @@ impl Proposer {
             until: self.deadline,
             accept_round: self.round,
             accepting,
+            deferred: ReplicaSet::EMPTY,
             committing: all,
         };
         self.interrupted = None;
         self.begin_round(cx, State::Rest(Some(commit)));
         for replica in all.without(accepting).iter() {
-            self.send_commit(cx, replica, !accepted.contains(replica));
+            self.commit_soon(cx, replica, accepted.contains(replica));
         }
-        if !self.queue.is_empty() {
+        if !self.queue.iter().all(|item| self.awaits_turn(cx, item)) {
             self.begin(cx);
+        }
+    }
+
+    /// Sends the Commit to a replica that has answered the Accept. During a short turn the Commit
+    /// waits for the next Accept, so that both take one packet and one sync.
+    fn commit_soon(&mut self, cx: &Context<'_>, replica: usize, has_accepted: bool) {
+        let may_wait = has_accepted
+            && self.turns.open.is_some()
+            && self.owed.is_empty()
+            && !self.quorums.spans_regions();
+        match &mut self.state {
+            State::Rest(Some(commit)) if may_wait => {
+                commit.deferred.insert(replica);
+            }
+            _ => self.send_commit(cx, replica, !has_accepted),
+        }
+    }
+
+    /// Sends the Commits that have waited for the end of a turn.
+    pub(super) fn send_deferred_commits(&mut self, cx: &Context<'_>) {
+        if let State::Rest(Some(commit)) = &mut self.state {
+            for replica in std::mem::take(&mut commit.deferred).iter() {
+                self.send_commit(cx, replica, false);
+            }
         }
     }
 
     /// Stops committing, because the next round begins. Replicas that have not answered the Accept
     /// get their Commit now, before the next Accept replaces their pending.
     pub(super) fn interrupt_commit(&mut self, cx: &Context<'_>) {
+        self.send_deferred_commits(cx);
         let State::Rest(Some(commit)) = &mut self.state else {
             return;
         };
@@ -110,7 +140,7 @@ impl Proposer {
         if round == commit.accept_round && commit.accepting.contains(replica) {
             commit.accepting = commit.accepting.without(only(replica));
             let accepted = matches!(answer, Answer::Reply(RegisterReply::Accepted { .. }));
-            return self.send_commit(cx, replica, !accepted);
+            return self.commit_soon(cx, replica, accepted);
         }
         if round != self.round
             || commit.accepting.contains(replica)
@@ -167,6 +197,7 @@ impl Proposer {
     /// record with its Commit. At the next timeout the proposer stops, unless an operation waits
     /// for these replicas.
     pub(super) fn stop_waiting(&mut self, cx: &Context<'_>) {
+        self.send_deferred_commits(cx);
         let State::Rest(Some(commit)) = &mut self.state else {
             return;
         };

@@ -283,6 +283,8 @@ impl Proposer {
     /// Asks all replicas to accept a record, and to promise a ballot for the next round.
     fn accept(&mut self, cx: &mut Context<'_>, record: Record) {
         Mark::Proposes.meet();
+        #[cfg(test)]
+        self.bend_proposal(cx, &record);
         let is_unused = std::mem::replace(&mut self.proposed, self.ballot) < self.ballot;
         #[cfg(test)]
         let is_unused = is_unused || self.broken.is_some();
@@ -331,9 +333,10 @@ impl Proposer {
             .for_each(|item| self.finish_judged(item));
     }
 
-    /// Answers the operations that won the last round, because the next one does not end soon.
-    pub(super) fn answer_winners(&mut self) {
-        for item in std::mem::take(&mut self.winners) {
+    /// Gives the answers that were held back, because the next round does not end soon.
+    pub(super) fn answer_held(&mut self) {
+        let held = self.turns.take_all().into_iter();
+        for item in held.chain(std::mem::take(&mut self.winners)) {
             self.finish_judged(item);
         }
     }

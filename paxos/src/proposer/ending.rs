@@ -42,6 +42,8 @@ impl Proposer {
         } else if let Some(at) = self.winners.iter().position(is_it) {
             let item = self.winners.remove(at);
             self.finish_judged(item);
+        } else if let Some(item) = self.turns.take(number) {
+            self.finish_judged(item);
         } else if let Some(at) = self.owed.iter().position(is_it) {
             let mut item = self.owed.remove(at);
             item.in_doubt = true;
@@ -60,8 +62,10 @@ impl Proposer {
     /// Whether an operation counts as tried, if this proposer is dropped and another one gets the
     /// operation.
     pub fn has_tried(&self, number: u64) -> bool {
-        let mut undecided = self.batch.iter().chain(&self.queue);
-        let item = undecided.find(|item| item.number == number);
+        let undecided = self.batch.iter().chain(&self.queue);
+        let item = undecided
+            .chain(self.turns.iter())
+            .find(|item| item.number == number);
         item.is_none_or(Item::is_tried)
     }
 
@@ -73,6 +77,7 @@ impl Proposer {
             .iter()
             .chain(&self.queue)
             .chain(&self.winners)
+            .chain(self.turns.iter())
             .chain(&self.owed);
         items
             .find(|item| item.number == number)

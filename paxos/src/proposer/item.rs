@@ -1,6 +1,6 @@
 //! `Item`: an operation in the hands of a proposer.
 
-use dunlin_protocol::{Action, Failure, Quorums, ReplicaSet, Stamp};
+use dunlin_protocol::{Action, Failure, Quorums, ReplicaSet, Stamp, Tick};
 
 use crate::attempt::Attempt;
 use crate::effect::Ending;
@@ -32,6 +32,8 @@ pub(super) struct Item {
     pub(super) accept_round: u32,
     /// The replicas that have committed its record, or a later one.
     pub(super) committed: ReplicaSet,
+    /// Until when its answer may be held back, if it is a compare-and-set that takes turns.
+    pub(super) held_until: Option<Tick>,
 }
 
 impl Item {
@@ -49,6 +51,7 @@ impl Item {
             ending: None,
             accept_round: 0,
             committed: ReplicaSet::EMPTY,
+            held_until: None,
         }
     }
 
@@ -65,6 +68,21 @@ impl Item {
     /// Whether the operation competes with others for its condition.
     pub(super) fn is_conditional(&self) -> bool {
         matches!(&self.attempt.action, Action::Write { conditions, .. } if !conditions.is_empty())
+    }
+
+    /// Whether the operation takes turns with others (docs/protocol.md 1.12).
+    pub(super) fn contends(&self) -> bool {
+        self.held_until.is_some()
+    }
+
+    /// Whether it is a contender that the present proposal applies.
+    pub(super) fn has_won(&self) -> bool {
+        self.contends() && self.is_proposed
+    }
+
+    /// Whether it is a contender whose condition was found false.
+    pub(super) fn has_lost(&self) -> bool {
+        self.contends() && matches!(self.ending, Some(Ending::ConditionFailed { .. }))
     }
 
     /// Whether the operation may have been tried before (docs/protocol.md 1.2).

@@ -1,11 +1,13 @@
-//! `Proposer`: the serial path of one key at one node (docs/protocol.md 1.5, 1.7, 1.8 and 2.1).
+//! `Proposer`: the serial path of one key at one node (docs/protocol.md 1.5 to 2.1).
 //!
 //! This file has the operations that wait, and the rounds: ballots, answers, timeouts and back-off.
 //! `deciding.rs` has the steps from the promises to the proposal, `fetching.rs` those that read
-//! missing parts of a record, and `committing.rs` those after the decision. What an operation does
-//! to a record is judged in [`judge`](crate::judge).
+//! missing parts of a record, and `committing.rs` those after the decision. `contending.rs` lets
+//! compare-and-sets take turns. What an operation does to a record is judged in
+//! [`judge`](crate::judge).
 
 mod committing;
+mod contending;
 mod deciding;
 mod ending;
 mod fetching;
@@ -13,6 +15,7 @@ mod item;
 mod state;
 #[cfg(test)]
 mod tests;
+mod turns;
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -33,6 +36,7 @@ use crate::tally::{Tally, Vote};
 
 use self::item::Item;
 use self::state::{Commit, Next, State};
+use self::turns::Turns;
 
 /// How often the timeout of a round may double.
 const MAX_DOUBLINGS: u32 = 3;
@@ -81,6 +85,8 @@ pub struct Proposer {
     /// Operations that won against others that still wait. They are answered after these, in the
     /// next round. Otherwise the same client would be first again, and win every time.
     winners: Vec<Item>,
+    /// The compare-and-sets that take turns, once the key is contested again and again.
+    turns: Turns,
     /// How many of the next rounds take a single operation. Replicas have refused a round, and the
     /// reason may be only one of its operations.
     single: usize,
@@ -126,6 +132,7 @@ impl Proposer {
             interrupted: None,
             lacking: ReplicaSet::EMPTY,
             winners: Vec::new(),
+            turns: Turns::default(),
             single: 0,
             promised: 0,
             unreserved: None,
@@ -181,13 +188,30 @@ impl Proposer {
 
     /// Takes an operation. `number` names it in [`Effect::Finish`], which comes exactly once.
     pub fn submit(&mut self, cx: &mut Context<'_>, number: u64, attempt: Attempt) {
-        let item = Item::new(number, attempt);
+        self.submit_with_slack(cx, number, attempt, Duration::ZERO);
+    }
+
+    /// Takes an operation like [`submit`](Self::submit). If it is a compare-and-set on a contested
+    /// key, its answer may be held back for up to `slack`, so that the clients take turns.
+    pub fn submit_with_slack(
+        &mut self,
+        cx: &mut Context<'_>,
+        number: u64,
+        attempt: Attempt,
+        slack: Duration,
+    ) {
+        let mut item = Item::new(number, attempt);
         // A coordinator raises its clock to the operation's id before it works on it (1.1).
         if cx.clock.observe(item.attempt.op_id, cx.now.wall).is_err() {
             return self.finish(item, Ending::ClockSkew);
         }
+        if !slack.is_zero() && item.attempt.compares() {
+            item.held_until = Some(cx.now.tick + slack.min(self.longest_hold()));
+        }
+        self.take_turn(cx, &item);
+        let is_due = matches!(self.state, State::Rest(_)) && !self.awaits_turn(cx, &item);
         self.queue.push_back(item);
-        if let State::Rest(_) = self.state {
+        if is_due {
             self.begin(cx);
         }
     }
@@ -250,7 +274,8 @@ impl Proposer {
     /// Call this when the time of [`poll_timeout`](Self::poll_timeout) has come. Earlier calls do
     /// nothing.
     pub fn handle_timeout(&mut self, cx: &mut Context<'_>) {
-        if self.poll_timeout().is_none_or(|at| cx.now.tick < at) {
+        self.handle_turn_timeout(cx);
+        if self.round_timer().is_none_or(|at| cx.now.tick < at) {
             return;
         }
         match self.state {
@@ -270,14 +295,17 @@ impl Proposer {
     pub fn poll_effect(&mut self) -> Option<Effect> {
         let undecided = self.queue.len() + self.batch.len() + self.winners.len();
         debug_assert!(
-            undecided == 0 || !matches!(self.state, State::Rest(_)),
-            "no operation waits for a proposer that rests"
+            undecided == 0 && self.turns.is_empty()
+                || self.turns.open.is_some()
+                || !matches!(self.state, State::Rest(_)),
+            "operations wait only for a round or a turn"
         );
         let effect = self.effects.pop_front();
         if effect.is_none() && self.is_idle() {
             // It may stay for long. A driver keeps many of them.
             self.queue.shrink_to_fit();
             self.effects.shrink_to_fit();
+            self.turns.shrink_to_fit();
         }
         effect
     }
@@ -285,6 +313,11 @@ impl Proposer {
     /// The time at which to call [`handle_timeout`](Self::handle_timeout), or `None` if the
     /// proposer waits only for operations.
     pub fn poll_timeout(&self) -> Option<Tick> {
+        let timers = self.round_timer().into_iter();
+        timers.chain(self.turns.poll_timeout()).min()
+    }
+
+    fn round_timer(&self) -> Option<Tick> {
         match self.state {
             State::Rest(None) => None,
             _ => Some(self.timer),
@@ -294,7 +327,7 @@ impl Proposer {
     /// Whether the proposer has nothing to do. It is still worth keeping for a while: it may decide
     /// the next operations in one round trip, and remembers the last ones.
     pub fn is_idle(&self) -> bool {
-        matches!(self.state, State::Rest(None)) && self.owed.is_empty() && self.effects.is_empty()
+        self.poll_timeout().is_none() && self.owed.is_empty() && self.effects.is_empty()
     }
 
     /// The highest stamp or ballot that this proposer has seen or used.
@@ -345,7 +378,7 @@ impl Proposer {
     /// Starts a round with the operations that wait, or rests if there are none.
     fn begin(&mut self, cx: &mut Context<'_>) {
         if self.batch.is_empty() && self.queue.is_empty() {
-            self.answer_winners();
+            self.answer_held();
             return self.rest(cx);
         }
         self.interrupt_commit(cx);
@@ -391,7 +424,7 @@ impl Proposer {
 
     /// P1: asks all replicas for a promise.
     fn prepare(&mut self, cx: &mut Context<'_>) {
-        self.answer_winners();
+        self.answer_held();
         self.leave_accept();
         self.gather();
         if self.batch.is_empty() {
@@ -440,7 +473,7 @@ impl Proposer {
 
     /// Begins the next round after a pause, or at once if all operations of this one have ended.
     fn try_again(&mut self, cx: &mut Context<'_>) {
-        self.answer_winners();
+        self.answer_held();
         self.leave_accept();
         if self.batch.is_empty() {
             return self.begin(cx);

@@ -13,8 +13,11 @@ impl World {
         let idle = |c: &Client| c.left > 0 && c.waits_for.is_none();
         let idle: Vec<usize> = (0..self.clients.len())
             .filter(|&c| idle(&self.clients[c]))
+            // One contender stays free, to overtake the node at which the others wait.
+            .filter(|&c| c > 0 || self.focus != Focus::Contest || self.deaf_for > 0)
             .collect();
-        if idle.is_empty() || self.operations.len() >= MAX_OPERATIONS {
+        let most = MAX_OPERATIONS * if self.focus == Focus::Contest { 2 } else { 1 };
+        if idle.is_empty() || self.operations.len() >= most {
             return false;
         }
         // The plain writer mostly comes first, because later the key is serial.
@@ -32,13 +35,51 @@ impl World {
 
     /// Returns the node that gets the next operation.
     fn node(&mut self) -> usize {
+        if self.focus == Focus::Contest {
+            let is_elsewhere = self.random.percent(if self.deaf_for > 0 { 70 } else { 4 });
+            return usize::from(is_elsewhere) * self.random.below(self.nodes.len());
+        }
         if self.focus != Focus::Meeting || self.random.percent(15) {
             self.meeting = self.random.below(self.nodes.len());
         }
         self.meeting
     }
 
+    /// Returns the next operation of a contender. The few values make conditions true again.
+    fn contend(&mut self, client: usize) -> Asked {
+        let is_open = |o: &Operation| {
+            [Status::Unknown, Status::Running].contains(&o.status)
+                && matches!(o.asked, Asked::Write { .. })
+        };
+        let open = self.operations.iter().rposition(is_open);
+        let Client { version, value, .. } = &self.clients[client];
+        let (condition, is_delete) = match (self.random.below(40), open) {
+            (0..20, _) if client == 0 => (None, false),
+            _ if version.is_zero() => (Some(Condition::Absent), false),
+            (0 | 1, Some(of)) if self.with_queries => return Asked::Outcome { of },
+            (2..6, _) => return Asked::Read,
+            (6 | 7, _) => (None, false),
+            (8, _) => (Some(Condition::Version(*version)), true),
+            _ if client % 2 == 1 && value.is_some() => (value.clone().map(Condition::Value), false),
+            _ => (Some(Condition::Version(*version)), false),
+        };
+        let expires = self.expiring && self.random.percent(30);
+        let put = Mutation::Put {
+            value: self.random.below(3).to_string().into(),
+            attributes: Attributes::default(),
+            ttl_millis: u64::from(expires) * (1 + self.random.below(60) as u64),
+        };
+        Asked::Write {
+            condition,
+            mutation: if is_delete { Mutation::Delete } else { put },
+            plain: false,
+        }
+    }
+
     fn ask(&mut self, client: usize) -> Asked {
+        if self.focus == Focus::Contest {
+            return self.contend(client);
+        }
         let ttl = if self.expiring && self.random.percent(60) {
             1 + self.random.below(60) as u64
         } else {
@@ -93,6 +134,7 @@ impl World {
             Focus::Endings => &[0, 0, 0, 0, 0, 2],
             Focus::Retries => &[0, 2, 3, 4, 4, 4],
             Focus::Meeting => &[0, 0, 2, 5, 8, 8, 8],
+            Focus::Contest => unreachable!("contenders ask by themselves"),
         };
         match self.random.pick(kinds) {
             0 | 1 => Asked::Read,
@@ -147,7 +189,7 @@ impl World {
             Focus::Broad => &[5, 40, 400, 400, 3000],
             Focus::Duels => &[400],
             Focus::Endings => &[20],
-            Focus::Retries | Focus::Meeting => &[400],
+            Focus::Retries | Focus::Meeting | Focus::Contest => &[400],
         };
         let width = Duration::from_millis(self.random.pick(widths));
         let state = &mut self.operations[operation];

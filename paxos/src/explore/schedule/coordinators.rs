@@ -11,7 +11,7 @@ use crate::config::Context;
 use crate::effect::{Effect, Ending};
 use crate::proposer::Proposer;
 
-use super::{Asked, Attempt, Machine, Status, Work, World};
+use super::{Asked, Attempt, Focus, Machine, Status, Work, World};
 
 impl World {
     pub(super) fn write_plainly(&mut self, attempt: usize, mutation: Mutation, resend: bool) {
@@ -81,8 +81,12 @@ impl World {
         };
         let state = &mut self.attempts[attempt];
         (state.machine, state.deadline) = (machine, Some(deadline));
+        let slack = Duration::from_millis(match self.focus {
+            Focus::Contest => self.random.pick(&[8, 100, 100]),
+            _ => 0,
+        });
         self.drive(machine, |proposer, cx| {
-            proposer.submit(cx, attempt as u64, asked)
+            proposer.submit_with_slack(cx, attempt as u64, asked, slack)
         });
     }
 
@@ -114,6 +118,7 @@ impl World {
         let Some(Work::Serial(proposer)) = &mut self.machines[machine].work else {
             return;
         };
+        let held = proposer.held();
         with(
             proposer,
             &mut Context {
@@ -121,6 +126,7 @@ impl World {
                 clock: &mut self.nodes[node].clock,
             },
         );
+        self.counts.held += proposer.held().saturating_sub(held) as u64;
         let mut endings = Vec::new();
         while let Some(effect) = proposer.poll_effect() {
             match effect {
@@ -276,7 +282,9 @@ impl World {
                     .record(*version)
                     .is_some_and(|record| record.op_id != op_id);
             }
-            Ending::ConditionFailed { current, .. } => {
+            Ending::ConditionFailed { current, found } => {
+                let content = found.as_ref().and_then(|found| found.content.as_ref());
+                self.clients[client].value = content.and_then(Content::bytes).cloned();
                 self.clients[client].version = *current;
                 self.counts.conditions_failed += 1;
             }

@@ -7,6 +7,7 @@ mod told;
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use dunlin_protocol::{
     Condition, HybridClock, Millis, Mutation, NodeId, Now, OpId, Record, ReplicaSet, SplitMix,
     Stamp, Tick, Times,
@@ -23,6 +24,8 @@ use super::{Random, Rule};
 
 const START: Millis = Millis(1_000_000_000);
 const MAX_OPERATIONS: usize = 12;
+/// The first seed of the schedules with [`Focus::Contest`].
+pub(super) const CONTESTS: u64 = 1 << 32;
 /// How much more often a machine's timer fires than an attempt ends.
 const MACHINES: usize = 12;
 
@@ -41,6 +44,9 @@ enum Focus {
     /// Operations that meet at one node, which decides them together and without a Prepare. Now and
     /// then another node takes its place.
     Meeting,
+    /// Compare-and-sets that meet at one node, where they take turns. Each client retries with what
+    /// its failure brought. Values come back, and other nodes decide while that node hears nothing.
+    Contest,
 }
 
 /// A coordinating node.
@@ -125,6 +131,8 @@ struct Client {
     waits_for: Option<usize>,
     /// The last version that it saw.
     version: Stamp,
+    /// The value that its last failed condition brought.
+    value: Option<Bytes>,
 }
 
 /// A schedule under way.
@@ -146,6 +154,8 @@ struct World {
     last_plain: OpId,
     /// The node at which operations meet.
     meeting: usize,
+    /// For how many more steps no answer reaches the node at which a contest is.
+    deaf_for: usize,
     next_value: i64,
     focus: Focus,
     expiring: bool,
@@ -170,6 +180,7 @@ impl World {
     fn new(seed: u64, broken: Option<Rule>) -> Self {
         let mut random = Random(SplitMix::new(seed));
         let focus = match seed % 8 {
+            _ if seed >= CONTESTS => Focus::Contest,
             4 => Focus::Meeting,
             5 => Focus::Retries,
             6 => Focus::Duels,
@@ -197,6 +208,13 @@ impl World {
                 slow: 30,
                 accepts_lost: 40,
                 refused: 0,
+            },
+            Focus::Contest => Faults {
+                lost: random.pick(&[0, 0, 3]),
+                doubled: random.pick(&[0, 5]),
+                slow: random.pick(&[0, 10, 30]),
+                accepts_lost: random.pick(&[0, 0, 20]),
+                refused: random.pick(&[0, 0, 0, 2]),
             },
             Focus::Retries => Faults {
                 lost: 0,
@@ -226,6 +244,7 @@ impl World {
             ..Times::default()
         };
         let config = Config {
+            turns_after: 1,
             lineage: random.pick(&[1, 1, 1, 2, 4, 64]),
             batch: random.pick(&[1, 3, 64]),
             memory: random.pick(&[Duration::ZERO, Duration::from_secs(10)]),
@@ -252,6 +271,8 @@ impl World {
             .collect();
         let writers = if focus == Focus::Broad {
             1 + random.below(3)
+        } else if focus == Focus::Contest {
+            4 + random.below(3)
         } else {
             3
         };
@@ -259,12 +280,15 @@ impl World {
         let client = |random: &mut Random, writes_plainly| Client {
             left: if focus == Focus::Duels {
                 1 + random.below(2)
+            } else if focus == Focus::Contest {
+                8
             } else {
                 1 + random.below(4)
             },
             writes_plainly,
             waits_for: None,
             version: Stamp::ZERO,
+            value: None,
         };
         let mut clients: Vec<Client> = (0..writers).map(|_| client(&mut random, false)).collect();
         if plain_writer {
@@ -289,6 +313,7 @@ impl World {
             operations: Vec::new(),
             last_plain: OpId::ZERO,
             meeting: 0,
+            deaf_for: 0,
             next_value: 100,
             focus,
             expiring,
@@ -299,15 +324,25 @@ impl World {
     }
 
     fn run(&mut self) {
-        let timers = self.random.pick(&[1, 4, 12]);
+        let is_contest = self.focus == Focus::Contest;
+        // A turn lasts for milliseconds, and a timer lets them pass at once.
+        let (timers, steps, longest_step) = match is_contest {
+            true => (self.random.pick(&[0, 0, 1]), 1200, 200),
+            false => (self.random.pick(&[1, 4, 12]), 600, 800),
+        };
         let quitting = match self.focus {
             Focus::Broad => self.random.pick(&[0, 2, 5]),
             Focus::Retries => 8,
+            Focus::Contest => self.random.pick(&[0, 0, 1, 3]),
             Focus::Duels | Focus::Endings | Focus::Meeting => 0,
         };
         let repairs = self.random.pick(&[0, 0, 3]);
-        for _ in 0..600 {
-            self.tick = self.tick + Duration::from_micros(self.random.below(800) as u64);
+        for _ in 0..steps {
+            self.tick = self.tick + Duration::from_micros(self.random.below(longest_step) as u64);
+            self.deaf_for = match self.deaf_for {
+                0 if is_contest && self.random.percent(1) => self.random.below(150),
+                left => left.saturating_sub(1),
+            };
             let die = self.random.below(100);
             if die < timers {
                 self.fire_timer();
@@ -321,10 +356,14 @@ impl World {
                 self.network.install(from, to, self.wall());
             } else if die < 30 {
                 self.begin();
-            } else if !self.deliver(None) && !self.begin() && !self.fire_timer() {
-                break;
+            } else if !self.deliver(None) && !self.begin() {
+                let was_deaf = std::mem::take(&mut self.deaf_for) > 0;
+                if !was_deaf && !self.fire_timer() {
+                    break;
+                }
             }
         }
+        self.deaf_for = 0;
     }
 
     /// Heals the network and reads twice. These reads must succeed, and show the result of it all.
@@ -344,6 +383,7 @@ impl World {
             writes_plainly: false,
             waits_for: None,
             version: Stamp::ZERO,
+            value: None,
         });
         for _ in 0..2 {
             let operation = self.invoke(Asked::Read, 0);
@@ -374,11 +414,13 @@ impl World {
     /// there is none.
     fn deliver(&mut self, machine: Option<usize>) -> bool {
         let is_of = |m: usize| machine.is_none_or(|machine| machine == m);
+        let is_deaf = |m: usize| self.deaf_for > 0 && self.machines[m].node == 0;
         let requests: Vec<usize> = (0..self.network.requests.len())
             .filter(|&i| is_of(self.network.requests[i].machine))
             .collect();
         let replies: Vec<usize> = (0..self.network.replies.len())
             .filter(|&i| is_of(self.network.replies[i].machine))
+            .filter(|&i| !is_deaf(self.network.replies[i].machine))
             .collect();
         if requests.is_empty() && replies.is_empty() {
             return false;
@@ -427,12 +469,11 @@ impl World {
         if machines.is_empty() && attempts.is_empty() {
             return false;
         }
-        let chosen = self
-            .random
-            .below(MACHINES * machines.len() + attempts.len());
-        match machines.get(chosen / MACHINES) {
+        let weight = MACHINES * if self.focus == Focus::Contest { 8 } else { 1 };
+        let chosen = self.random.below(weight * machines.len() + attempts.len());
+        match machines.get(chosen / weight) {
             Some(&machine) => self.fire(machine),
-            None => self.give_up(attempts[chosen - MACHINES * machines.len()]),
+            None => self.give_up(attempts[chosen - weight * machines.len()]),
         }
         true
     }

@@ -3,6 +3,7 @@
 
 mod combining;
 mod committing;
+mod contending;
 mod script;
 
 use bytes::Bytes;

@@ -59,10 +59,14 @@ impl Coordinator {
         if flight.demand.is_some() && operation.wants_receipt {
             serial.requests.time_answers();
         }
+        // The rest of the time is for a last round, and for the way back.
+        let slack = flight.deadline.since(cx.now.tick) * 3 / 4;
         flight.machine = Machine::Proposed(key);
         self.set_timer(number, cx);
         self.serial.wake(key);
-        self.with_proposer(key, cx, |proposer, cx| proposer.submit(cx, number, attempt));
+        self.with_proposer(key, cx, |proposer, cx| {
+            proposer.submit_with_slack(cx, number, attempt, slack)
+        });
     }
 
     /// Returns the number of the proposer for an operation. Creates the proposer if there is none.
