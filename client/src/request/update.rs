@@ -15,8 +15,8 @@ use crate::found::Found;
 use crate::ticks::end_of;
 use crate::value::{FromBytes, IntoBytes, ValueError};
 
-/// Maximum length of the first pause after another client was faster. Doubles each time, up to
-/// [`MAX_PAUSE`].
+/// Maximum length of the first pause after a failure that brought no value. Doubles with each
+/// failure, up to [`MAX_PAUSE`].
 const PAUSE: Duration = Duration::from_millis(2);
 const MAX_PAUSE: Duration = Duration::from_millis(100);
 
@@ -136,6 +136,7 @@ impl<'a, T: FromBytes + IntoBytes + PartialEq + Send + 'a> Update<'a, T> {
                 }) => write.attributes(attributes).if_version(version),
                 None => write.if_absent(),
             };
+            let mut has_turn = false;
             found = match write.return_current().timeout(left()).settle().await {
                 Settled::Applied(written) => {
                     return Ok(Updated {
@@ -158,13 +159,20 @@ impl<'a, T: FromBytes + IntoBytes + PartialEq + Send + 'a> Update<'a, T> {
                     current,
                     found: None,
                 }) if !current.is_zero() => read().await?,
-                Settled::NotApplied(Error::Precondition { found, .. }) => found,
+                Settled::NotApplied(Error::Precondition { found, .. }) => {
+                    has_turn = found.is_some();
+                    found
+                }
                 Settled::NotApplied(reason) if reason.status() == Status::NotApplied => {
                     read().await?
                 }
                 Settled::NotApplied(reason) => return Err(reason),
             };
-            sleep(pause.mul_f64(jitter.next())).await;
+            // The cluster paces rivals by when it answers them (docs/protocol.md 1.12). A client
+            // that paused would miss its turn.
+            if !has_turn {
+                sleep(pause.mul_f64(jitter.next())).await;
+            }
             pause = (pause * 2).min(MAX_PAUSE);
         }
     }

@@ -12,3 +12,4 @@ mod regions;
 mod repeat;
 mod slow_nodes;
 mod sorted;
+mod turns;
