@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Compares the keys a second of the Python package's batches with those of `wrk`, in turns.
 
-`wrk` runs twice: with one key in each request over 64 connections, and with batches of 1,000 keys
+`wrk` runs twice: with one key in each request over 64 connections, and with batches of 250 keys
 that it has built beforehand, over four connections as the package has. All of them ask one node of
 `dunlin dev`, at quorum, for values of 100 bytes. It needs `wrk`, and the package installed.
 """
@@ -107,7 +107,7 @@ def main() -> None:
         db.with_options(plain_writes=True).put_many((f"plain{n}", VALUE) for n in range(KEYS))
         turns = {
             "wrk, single keys": partial(by_wrk, cluster, 1),
-            "wrk, 1,000": partial(by_wrk, cluster, 1000),
+            "wrk, 250": partial(by_wrk, cluster, 250),
             **{f"Python, {size:,}": partial(by_python, db, size) for size in options.sizes},
         }
         print(f"| Keys a second | {' | '.join(turns)} |\n|---|{'---:|' * len(turns)}")

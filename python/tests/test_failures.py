@@ -3,9 +3,8 @@
 import io
 import pickle
 import random
-import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
@@ -24,6 +23,9 @@ def test_a_write_whose_answer_is_lost_takes_effect_once(flaky: Client, network: 
         network.faults = [network.lose_answer] * times
         return flaky
 
+    def cut_answer(request: httpx.Request) -> httpx.Response:
+        return httpx.Response(200, content=network.real.handle_request(request).read()[:20])
+
     assert losing(2).incr("n", 5) == 5
     assert len({request.url.port for request in network.requests}) == 3
     assert losing().put("new", "1", if_absent=True) == flaky.get_entry("new").version
@@ -34,6 +36,8 @@ def test_a_write_whose_answer_is_lost_takes_effect_once(flaky: Client, network: 
     items = [op.incr("n"), op.incr("m"), op.incr("n"), op.put("new", "3", if_absent=True)]
     assert losing().batch(items, return_errors=True)[3].code == "PRECONDITION_FAILED"
     assert losing().get_many(["n", "m", "new"]) == [b"7", b"1", b"1"]
+    network.faults = [cut_answer]
+    assert [it.number for it in flaky.batch([op.incr("x"), op.incr("y")])] == [1, 1]
     key = dunlin.new_idempotency_key()
     assert [flaky.incr("m", idempotency_key=key) for _ in range(2)] == [2, 2]
 
@@ -122,54 +126,31 @@ def test_a_transfer_goes_on_after_a_break(flaky: Client, network: Any) -> None:
 
 
 def test_counts_are_exact_through_kills_and_a_pause(cluster: Cluster, db: Client) -> None:
-    rounds = threading.Semaphore(0)
-    is_over = threading.Event()
-    patient = db.with_options(timeout=15)
+    patient = db.with_options(timeout=20)
+    ways = [
+        lambda: patient.incr("incr"),
+        lambda: patient.update("update", lambda old: str(int(old or 0) + 1)),
+        lambda: patient.batch([op.incr("a"), op.incr("b"), op.incr("a")]),
+    ]
 
-    def count(name: str) -> int:
-        done = 0
-        while not is_over.is_set():
-            try:
-                if name == "incr":
-                    patient.incr(name)
-                elif name == "update":
-                    patient.update(name, lambda old: str(int(old or 0) + 1))
-                else:
-                    patient.batch(op.incr(f"batch{n}") for n in range(8))
-                done += 1
-            finally:
-                rounds.release()
-        return done
+    def count_through(*faults: Callable[[], object]) -> None:
+        calls = [pool.submit(way) for way in ways * 10]
+        calls[3].result()
+        for fault in faults:
+            fault()
+        for call in calls:
+            call.result()
 
-    def let_them_count() -> None:
-        while rounds.acquire(blocking=False):
-            pass
-        assert all(rounds.acquire(timeout=30) for _ in range(15))
-
-    names = ["incr", "incr", "update", "update", "batch"]
-    with ThreadPoolExecutor(len(names)) as pool, db.watch("end") as watch:
-        counts = pool.map(count, names)
-        try:
-            for _ in cluster.nodes:
-                let_them_count()
-                node = cluster.node_of(db)
-                node.kill()
-                let_them_count()
-                node.restart()
+    with ThreadPoolExecutor(6) as pool, db.watch("end") as watch:
+        for _ in range(2):
             node = cluster.node_of(db)
-            node.pause()
-            db.with_options(timeout=5).incr("paused")
-            # The node now finds the requests that were repeated elsewhere.
-            node.resume()
-            let_them_count()
-        finally:
-            is_over.set()
-        a, b, c, d, batches = counts
+            count_through(node.kill, node.restart)
+        node = cluster.node_of(db)
+        # When the node goes on, it finds a request that was repeated elsewhere.
+        count_through(node.pause, lambda: db.with_options(timeout=8).incr("incr"), node.resume)
         db.put("end", "seen")
-        assert watch.poll(30).value == b"seen"
-    keys = ["paused", "incr", "update", *(f"batch{n}" for n in range(8))]
-    stored = [int(value) for value in db.get_many(keys, level="serial")]
-    assert stored == [1, a + b, c + d, *[batches] * 8]
+        assert next(event.value for event in watch if event.kind == "put") == b"seen"
+    assert db.get_many(["incr", "update", "a", "b"], level="serial") == [b"31", b"30", b"60", b"30"]
 
 
 def test_a_minority_serves_the_level_one_and_loses_a_lock(cluster: Cluster, db: Client) -> None:

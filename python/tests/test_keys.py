@@ -7,6 +7,7 @@ import random
 import zipfile
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -109,6 +110,7 @@ def test_mistakes_are_named(db: Client) -> None:
         (lambda: db.with_options(keyspace="none").get("a"), "UNKNOWN_KEYSPACE"),
         (lambda: db.with_options(keyspace="none").put("a", "1"), "UNKNOWN_KEYSPACE"),
         (lambda: db.open("a"), "NOT_FOUND"),
+        (lambda: db.delete_prefix(""), "INVALID_ARGUMENT"),
         (lambda: db.watch(), "INVALID_ARGUMENT"),
         (lambda: db.watch("a", resume="x"), "INVALID_ARGUMENT"),
         (lambda: db.lock("a", ttl=0.01), "INVALID_ARGUMENT"),
@@ -129,20 +131,26 @@ def test_mistakes_are_named(db: Client) -> None:
     assert list(db.keys()) == ["text"]
 
 
-def test_batches_and_scans_have_any_size(db: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("dunlin._core.batch._GROUP_ITEMS", 1000)
-    values = {f"k{n:04}": str(n).encode() for n in range(1100)}
-    db = db.with_options(plain_writes=True)
-    assert db.put_many(iter(values.items())) == 1100
+def test_batches_and_scans_have_any_size(
+    flaky: Client, network: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    values = {f"k{n:04}": str(n).encode() for n in range(1010)}
+    db = flaky.with_options(plain_writes=True)
+    with monkeypatch.context() as patch:
+        patch.setattr("dunlin._core.batch._GROUP_ITEMS", 1000)
+        patch.setattr("dunlin._core.batch._REQUEST_BYTES", 1000)
+        assert db.put_many(iter(values.items())) == 1010
+    # Each has about 125 items, where their number alone would allow 250.
+    assert max(request.content.count(b'"op"') for request in network.requests) < 150
     assert {entry.key: entry.value for entry in db.scan("k")} == values
-    assert len(list(db.keys(limit=1001))) == 1001
+    assert list(db.keys(limit=1001, order="desc")) == sorted(values, reverse=True)[:1001]
+    assert [db.count(), db.count("k1", end="k1005"), db.count(end="")] == [1010, 5, 0]
     assert sorted(db.keys(start="k0007", end="k0009")) == ["k0007", "k0008"]
-    monkeypatch.undo()
-    # More than four full requests.
-    assert db.get_many(list(values) * 4) == list(values.values()) * 4
-    # More bytes than one request takes.
-    assert db.put_many((f"wide{n}", LARGE[:250_000]) for n in range(26)) == 26
-    assert db.get("wide25") == LARGE[:250_000]
+    # With one request at a time, the first is as large as a node allows.
+    monkeypatch.setattr("dunlin._core.batch._UNDER_WAY", 1)
+    assert db.get_many(values) == list(values.values())
+    assert db.delete_prefix("k10", start="k1002") == 8
+    assert list(db.keys("k1", order="asc")) == ["k1000", "k1001"]
 
 
 def test_items_of_a_batch_keep_the_order_of_their_key_and_fail_alone(db: Client) -> None:
@@ -184,9 +192,7 @@ def test_files_stream_in_and_out(db: Client, tmp_path: Path) -> None:
     assert sorted(os.listdir(tmp_path)) == ["in.zip", "out.zip"]
 
 
-def test_a_session_goes_on_in_another_client(
-    cluster: Cluster, flaky: Client, network: object
-) -> None:
+def test_a_session_goes_on_in_another_client(cluster: Cluster, flaky: Client, network: Any) -> None:
     session = flaky.session()
     tokens = [session.session_token]
     session.put("a", "1")
@@ -198,5 +204,6 @@ def test_a_session_goes_on_in_another_client(
     assert network.requests[-1].url.params["consistency"] == "session"
     with cluster.client(flaky.keyspace) as other:
         assert other.session(tokens[2]).get_many(["a", "c"]) == [b"1", b"3"]
+        assert other.session(tokens[2]).count() == 3
         with pytest.raises(dunlin.InvalidRequest):
             other.session("damaged").get("a")

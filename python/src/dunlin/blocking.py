@@ -88,6 +88,8 @@ class Client(BaseClient):
     get_many = _method(operations.get_many)
     put_many = _method(operations.put_many)
     delete_many = _method(operations.delete_many)
+    count = _method(operations.count)
+    delete_prefix = _method(operations.delete_prefix)
     put_file = _method(operations.put_file)
     get_file = _method(operations.get_file)
 

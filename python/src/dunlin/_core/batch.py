@@ -24,6 +24,8 @@ _REQUEST_BYTES = 1 << 20
 _UNDER_WAY = 4
 # A smaller request is not worth a thread.
 _LEAST_ITEMS = 64
+# Seconds before the rest of a request is repeated.
+_PAUSE = 0.05
 # So much of the input is in memory at once.
 _GROUP_ITEMS = 32_000
 _GROUP_BYTES = 32 << 20
@@ -183,6 +185,8 @@ class Batch:
             if not places and not anew:
                 return
             if has_advanced:
+                # Under a quota each request gets a few items through, and would come at once again.
+                await scope.link.io.sleep(_PAUSE)
                 attempts.renew()
             if not await attempts.go_on():
                 for at in places + anew:

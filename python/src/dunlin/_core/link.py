@@ -84,6 +84,7 @@ class Answer:
     stream: Stream
     body: bytes
     node: int
+    _json: Any = None
 
     @property
     def headers(self) -> Mapping[str, str]:
@@ -91,7 +92,8 @@ class Answer:
 
     def json(self) -> Any:
         try:
-            return json.loads(self.body)
+            self._json = self._json or json.loads(self.body)
+            return self._json
         except ValueError:
             detail = f"the answer is not that of a Dunlin node: {self.body[:80]!r}"
             raise error_of("BAD_FRAME", detail) from None
@@ -254,6 +256,12 @@ class Attempts:
             elif stream.status >= 500:
                 self._link.avoid(self._node)
             raise AttemptFailed(error)
+        if request.method == "POST":
+            try:
+                answer.json()
+            except DunlinError as error:
+                # A proxy of HTTP/1.0 cannot say that an answer has broken off.
+                raise Broken(error.detail) from None
         if request.is_batch and request.session is not None:
             request.session.token = answer.json()["session"]
         return answer

@@ -21,10 +21,13 @@ from . import forms
 from .download import Download
 from .forms import Key, Level, Ttl, Value
 from .link import Backoff
+from .scan import Range, Scan, ScanOptions, ranged
 from .scope import ONE_CONDITION, Scope, fits_headers
 from .sources import PART_BYTES, File, Parts
 
 FilePath = str | os.PathLike[str]
+
+_DELETED_TOGETHER = 4000
 
 
 async def get(scope: Scope, key: Key, *, level: Level | None = None) -> bytes | None:
@@ -250,6 +253,41 @@ async def put_many(
 async def delete_many(scope: Scope, keys: Iterable[Key], *, level: Level | None = None) -> int:
     """Deletes any number of keys as `put_many` stores them, and returns their number."""
     return await _write_many(scope, map(op.delete, _many(keys)), level)
+
+
+async def count(scope: Scope, prefix: Key = "", **options: Unpack[Range]) -> int:
+    """Returns the number of keys with a prefix. The cluster counts them, and sends no key."""
+    if (request := ranged(scope, prefix, options, Range)) is None:
+        return 0
+    request.path, total = f"/v1/count/{forms.escaped(scope.keyspace)}", 0
+    while True:
+        part = (await scope.read(request)).json()
+        total += part["count"]
+        if part["complete"]:
+            return int(total)
+        if "cursor" in part:
+            request.query["cursor"] = part["cursor"]
+
+
+async def delete_prefix(scope: Scope, prefix: Key, **options: Unpack[Range]) -> int:
+    """Deletes all keys with a prefix, and returns their number.
+
+    After any error, some of them may be gone: call it again. A key that is written meanwhile may be
+    deleted or stay.
+    """
+    if not forms.key_bytes(prefix):
+        raise invalid("the prefix is empty: to delete all keys, drop the keyspace")
+    # The node's route for this takes no idempotency key. If it were repeated at another node, the
+    # first copy could delete what is written after this call has returned.
+    bounds = ScanOptions(**options, limit=None, order=None)
+    scan, total = Scan(scope, prefix, bounds, keys_only=True), 0
+    while True:
+        keys: list[str] = []
+        while len(keys) < _DELETED_TOGETHER and (entry := await scan.next()) is not None:
+            keys.append(entry.key)
+        if not keys:
+            return total
+        total += await delete_many(scope, keys, level=options.get("level"))
 
 
 async def put_file(

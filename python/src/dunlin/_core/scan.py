@@ -3,55 +3,69 @@
 from __future__ import annotations
 
 from collections import deque
-from typing import Any, TypedDict
+from typing import Any, Literal, TypedDict
 
 from ..errors import invalid
 from ..results import Entry
 from . import forms
 from .forms import Key, Level
+from .link import Request
 from .scope import Scope
 
 _PAGE_KEYS = 1000
 
 
-class ScanOptions(TypedDict, total=False):
-    """Which keys a scan brings."""
+class Range(TypedDict, total=False):
+    """Which of the keys with a prefix are meant, and at which level they are read."""
 
     start: Key | None
-    """The lowest key."""
+    """The lowest key, in either order."""
     end: Key | None
     """The key before which the range ends."""
+    level: Level | None
+
+
+class ScanOptions(Range, total=False):
+    """Which keys a scan brings."""
+
     limit: int | None
     """Maximum number of keys."""
-    level: Level | None
+    order: Literal["asc", "desc"] | None
+    """Sorts the keys by their bytes."""
+
+
+def ranged(scope: Scope, prefix: Key, options: Range, known: type) -> Request | None:
+    """Returns a request for the keys of a range, or `None` if there can be none."""
+    if unknown := options.keys() - known.__annotations__.keys():
+        raise TypeError(f"unexpected keyword argument {min(unknown)!r}")
+    request = scope.request("GET", "", scope.level_of(options.get("level")))
+    bounds = {"prefix": prefix, "start": options.get("start"), "end": options.get("end")}
+    request.query |= {name: forms.key_bytes(it) for name, it in bounds.items() if it is not None}
+    # A node takes an empty `end` for none, but no key lies before it.
+    return None if request.query.get("end") == b"" else request
 
 
 class Scan:
     """Each page is a request of its own, so a scan goes on at any node, and may pause for long."""
 
     def __init__(self, scope: Scope, prefix: Key, options: ScanOptions, keys_only: bool) -> None:
-        if unknown := options.keys() - ScanOptions.__annotations__.keys():
-            raise TypeError(f"unexpected keyword argument {min(unknown)!r}")
-        self._scope, self._level = scope, scope.level_of(options.get("level"))
+        self._scope, self._level = scope, options.get("level")
         self._left = options.get("limit")
         if self._left is not None and self._left < 0:
             raise invalid(f"`limit` is 0 or more, not {self._left}")
-        self._request = scope.request("GET", "", self._level)
-        bounds = {"prefix": prefix, "start": options.get("start"), "end": options.get("end")}
-        self._request.query |= {
-            n: forms.key_bytes(it) for n, it in bounds.items() if it is not None
-        }
-        if keys_only:
-            self._request.query["keys_only"] = "true"
+        # The request for the next page, if there is one.
+        self._request = ranged(scope, prefix, options, ScanOptions)
+        if self._request is not None:
+            self._request.query["keys_only"] = str(keys_only)
+            if (order := options.get("order")) is not None:
+                self._request.query["order"] = order
         self._page: deque[dict[str, Any]] = deque()
-        # A node takes an empty `end` for none, but no key lies before it.
-        self._has_more = self._request.query.get("end") != b""
 
     async def next(self) -> Entry | None:
         """Returns `None` at the end."""
-        while self._left != 0 and (self._page or self._has_more):
-            if not self._page:
-                await self._fetch()
+        while self._left != 0 and (self._page or self._request):
+            if self._request and not self._page:
+                await self._fetch(self._request)
                 continue
             fields = self._page[0]
             entry: Entry | None = forms.entry_in(key := forms.key_in(fields), fields)
@@ -63,10 +77,11 @@ class Scan:
                 return entry
         return None
 
-    async def _fetch(self) -> None:
-        query = self._request.query
-        query["limit"] = str(min(self._left or _PAGE_KEYS, _PAGE_KEYS))
-        page = (await self._scope.read(self._request)).json()
+    async def _fetch(self, request: Request) -> None:
+        request.query["limit"] = str(min(self._left or _PAGE_KEYS, _PAGE_KEYS))
+        page = (await self._scope.read(request)).json()
         self._page.extend(page["entries"])
-        self._has_more = "cursor" in page
-        query["cursor"] = page.get("cursor", "")
+        if "cursor" in page:
+            request.query["cursor"] = page["cursor"]
+        else:
+            self._request = None

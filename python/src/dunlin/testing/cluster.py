@@ -115,12 +115,12 @@ class Node:
         if not self.is_running:
             tail = self.log.read_text(errors="replace")[-1500:]
             raise error_of("LOCAL", f"node {self.id} has ended. Its log ends with:\n{tail}")
-        return self._cluster._ask(f"{self.url}/readyz") is not None
+        return self._cluster._succeeds(f"{self.url}/readyz")
 
     def _serves_all(self) -> bool:
         """Whether a read through this node reaches every replica."""
         url = f"{self.url}/v1/kv/default?consistency=all&limit=1&prefix=%00&timeout=1s"
-        return self._is_ready() and self._cluster._ask(url) is not None
+        return self._is_ready() and self._cluster._succeeds(url)
 
 
 class Cluster:
@@ -152,6 +152,7 @@ class Cluster:
         self.nodes: list[Node] = []
         self._token: str | None = None
         self._is_whole = False
+        self._last_answer = ""
         with ExitStack() as undo:
             folder = undo.enter_context(tempfile.TemporaryDirectory(prefix="dunlin-test-"))
             self.folder = Path(folder).resolve()
@@ -300,18 +301,20 @@ class Cluster:
         if tls:
             _set(self.context, "http", self.urls)
 
-    def _ask(self, url: str) -> httpx.Response | None:
+    def _succeeds(self, url: str) -> bool:
         try:
-            response = self._http.get(url, timeout=2)
-        except httpx.TransportError:
-            return None
-        return response if response.is_success else None
+            response = self._http.get(url, timeout=10)
+        except httpx.TransportError as error:
+            self._last_answer = f"{url}: {error!r}"
+            return False
+        self._last_answer = f"{url}: {response.text.strip()}"
+        return response.is_success
 
     def _await(self, is_reached: Callable[[], bool], otherwise: str) -> None:
         end, pause = time.monotonic() + _PATIENCE, 0.01
         while not is_reached():
             if time.monotonic() > end:
-                raise error_of("NOT_READY", f"{otherwise} after {_PATIENCE} s")
+                raise error_of("NOT_READY", f"{otherwise} after {_PATIENCE} s: {self._last_answer}")
             time.sleep(pause := min(pause * 1.5, 0.1))
 
     def _end(self) -> None:
