@@ -172,7 +172,7 @@ impl Gathering {
             return self.finish(GatherEnding::Failed(failure));
         }
         self.hedge_at = Some(now + self.speculate_after);
-        self.go_on();
+        self.go_on(true);
     }
 
     /// Takes the answer to a request, or the reason why there is none.
@@ -208,11 +208,12 @@ impl Gathering {
             counts |= !group.partitions.is_empty();
         }
         self.groups.retain(|group| !group.partitions.is_empty());
+        let has_failed = answer.is_err() || !split_off.is_empty();
         self.groups.extend(split_off);
         if counts {
             self.shares[request] = answer.ok().map(|(_, share)| share);
         }
-        self.go_on();
+        self.go_on(has_failed);
     }
 
     /// Call this when the time of [`poll_timeout`](Self::poll_timeout) has come.
@@ -252,11 +253,15 @@ impl Gathering {
         (!self.ended).then(|| self.hedge_at.map_or(deadline, |at| at.min(deadline)))
     }
 
-    /// Ends if it can or must. Otherwise asks the replicas that are missing.
-    fn go_on(&mut self) {
+    /// Ends if it can or must. Otherwise asks more replicas, if some may be missing. That looks at
+    /// every group, and a large cluster has thousands of them.
+    fn go_on(&mut self, lacks_replicas: bool) {
         if self.groups.iter().all(|group| group.candidates.is_met()) {
             let ending = self.merge();
             return self.finish(ending);
+        }
+        if !lacks_replicas {
+            return;
         }
         if let Some(lost) = self.groups.iter().find(|it| !it.candidates.is_possible()) {
             return self.finish(GatherEnding::Failed(lost.candidates.refused()));

@@ -22,8 +22,8 @@ use crate::deadline::Deadline;
 use crate::problem::Problem;
 use crate::request::{Query, Target, headers, session};
 
-const USUAL_LIMIT: u32 = 1_000;
-const MAX_LIMIT: u32 = 10_000;
+const USUAL_DELETED: u32 = 1_000;
+const MAX_DELETED: u32 = 10_000;
 /// Number of keys that are listed at once.
 const PAGE: u32 = 1_000;
 /// Memory for a page of keys.
@@ -33,7 +33,7 @@ const UNDER_WAY: usize = 32;
 
 /// What a request has deleted.
 #[derive(Serialize, ToSchema)]
-pub(super) struct Deleted {
+pub(super) struct DeletedKeys {
     /// The number of keys that this request has deleted.
     deleted: u64,
     /// `false` if `limit` or the time has ended the request, and more keys may follow.
@@ -66,7 +66,7 @@ pub(super) struct Deleted {
         ),
     ),
     responses(
-        (status = 200, description = "Some or all of the keys are deleted", body = Deleted),
+        (status = 200, description = "Some or all of the keys are deleted", body = DeletedKeys),
         NotWritten,
         Refused,
     )
@@ -85,7 +85,7 @@ pub(super) async fn delete_prefix(
     let (bounds, is_confirmed) = (Bounds::of(&mut query)?, query.flag("confirm")?);
     query.end()?;
     headers::refuse_conditions(&head.headers, "delete each key with its own condition")?;
-    let limit = limit.unwrap_or(USUAL_LIMIT);
+    let limit = limit.unwrap_or(USUAL_DELETED);
     check(&bounds, is_confirmed, limit)?;
 
     let deadline = Deadline::after(timeout);
@@ -103,7 +103,7 @@ pub(super) async fn delete_prefix(
     let ended = deletion.run(bounds, limit).await;
     let cursor = deletion.at.map(|at| Cursor::from(at).to_string());
     match ended {
-        Ok(complete) => Ok(json_response(&Deleted {
+        Ok(complete) => Ok(json_response(&DeletedKeys {
             deleted: deletion.deleted,
             complete,
             cursor: cursor.filter(|_| !complete),
@@ -126,8 +126,8 @@ fn check(bounds: &Bounds, is_confirmed: bool, limit: u32) -> Result<(), Problem>
         "this would delete all keys with the prefix: add `confirm=true`. \
          GET /v1/count/KEYSPACE?prefix=PREFIX tells how many there are"
             .to_owned()
-    } else if !(1..=MAX_LIMIT).contains(&limit) {
-        format!("`limit` is 1 to {MAX_LIMIT}: repeat the request with its `cursor` for more keys")
+    } else if !(1..=MAX_DELETED).contains(&limit) {
+        format!("`limit` is 1 to {MAX_DELETED}: repeat the request with its `cursor` for more keys")
     } else {
         return Ok(());
     }))

@@ -6,7 +6,7 @@ use std::rc::Rc;
 
 use dunlin_node::Input;
 use dunlin_protocol::message::{
-    ClientRequest, Direction, PeerRequest, ReplyBody, ScanCursor, ScanRequest,
+    ClientRequest, Direction, PeerReplyBody, PeerRequest, ReplyBody, ScanCursor, ScanRequest, Share,
 };
 use dunlin_protocol::{
     Action, Change, KeyspaceId, Level, Mutation, NodeId, PartitionId, SplitMix, Stamp, Status,
@@ -328,6 +328,42 @@ fn sorted_scan_goes_on_while_members_change() {
     }
     assert!(checks > 0);
     check(&mut net, 4, &model, &everything(1_000));
+}
+
+/// A node with many keys tallies only some partitions with each request, and gives no number for
+/// one that is too large.
+#[test]
+fn count_goes_on_behind_the_last_tally_and_at_its_cursor() {
+    let (mut net, _) = filled(3);
+    net.hold(|it| matches!(&it.body, Body::Reply(_, reply) if matches!(reply.body, PeerReplyBody::Gathered(_))));
+    let (mut scan, mut steps) = (everything(1), Vec::new());
+    while steps.is_empty() || scan.cursor.is_some() {
+        let request = net.send(0, ClientRequest::Count(scan.clone(), None));
+        net.run();
+        while net.reply(request).is_none() {
+            for mut message in std::mem::take(&mut net.held) {
+                if let Body::Reply(_, reply) = &mut message.body
+                    && let PeerReplyBody::Gathered(gathered) = &mut reply.body
+                    && let Share::Tallies { tallies, upto } = &mut gathered.share
+                    && tallies.len() > 3
+                {
+                    tallies.truncate(3);
+                    (tallies[1].live, *upto) = (None, Some(tallies[2].partition));
+                }
+                net.deliver(message);
+            }
+            net.pass(200);
+        }
+        let ReplyBody::Counted(counted) = answer(&mut net, request) else {
+            panic!("not a count")
+        };
+        steps.push(counted.keys);
+        scan.cursor = counted.next;
+    }
+    assert!(
+        steps.len() > 1 && steps.iter().sum::<u64>() == 200,
+        "{steps:?}"
+    );
 }
 
 #[test]

@@ -20,6 +20,9 @@ const TALLY_ALLOWANCE: Duration = Duration::from_millis(300);
 /// A node is asked for a quarter more than its part of a page, and for this many keys. Keys are
 /// spread by chance, and some are deleted.
 const SPARE_KEYS: usize = 16;
+/// In later rounds of a page, a node is asked for this many times its part. With more, a large
+/// cluster would send more keys than the coordinator should merge at once.
+const LATER_BOOST: usize = 4;
 
 impl Coordinator {
     /// Starts the next machine of a scan, at `at`.
@@ -152,7 +155,7 @@ impl Coordinator {
                 // If the page needs another round, there were keys without a value, or one node
                 // has more than its part.
                 scan.lengthen_stride();
-                scan.boost = scan.boost.saturating_mul(4);
+                scan.boost = LATER_BOOST;
                 scan.take_items(items);
             }
             (GatherEnding::Counts { counts, upto }, Kind::Count(count)) => {
