@@ -5,13 +5,14 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use rustix::fs::{Access, access};
+use rustls::CertificateError;
 
-use super::Report;
+use super::{Report, Verdict};
 use crate::config::{Config, HttpSection, host_of, ip_of};
 use crate::daemon::own;
 use crate::shell::Texts;
-use crate::system_time;
-use crate::transport::tls::{Expiry, hosts_of};
+use crate::transport::tls::{Expiry, TlsError, hosts_of};
+use crate::{ServeError, system_time};
 
 /// Reads the files as a start does, and then looks for trouble that comes later.
 pub(super) fn check(config: &Config, report: &mut Report) {
@@ -19,7 +20,12 @@ pub(super) fn check(config: &Config, report: &mut Report) {
     let (cert, ca) = (files.cert.display(), files.ca.display());
     let tls = match Texts::read(files).and_then(|texts| texts.check(node, files)) {
         Ok(tls) => tls,
-        Err(error) => return report.fail("certificate", error),
+        Err(error) => {
+            let Some(message) = explain(&error, config) else {
+                return report.fail("certificate", error);
+            };
+            return report.add("certificate", Verdict::Error(error.status()), message);
+        }
     };
     let end = tls.expiry();
     match end.warning(now) {
@@ -61,6 +67,40 @@ pub(super) fn check(config: &Config, report: &mut Report) {
         let message = format!("the node cannot renew its certificate: it may not write {folder}");
         report.warn("renewal", message);
     }
+}
+
+/// Says the usual mistakes in the terms of the configuration, and not in those of TLS.
+fn explain(error: &ServeError, config: &Config) -> Option<String> {
+    let ServeError::Tls { source, .. } = error else {
+        return None;
+    };
+    let (TlsError::NotOurs { source, .. } | TlsError::Unusable(source)) = source else {
+        return None;
+    };
+    let (node, files) = (config.id, &config.tls);
+    let (cert, ca, key) = (
+        files.cert.display(),
+        files.ca.display(),
+        files.key.display(),
+    );
+    let mistake = match source {
+        rustls::Error::InconsistentKeys(_) => format!("does not belong to the key {key}"),
+        rustls::Error::InvalidCertificate(error) => match error {
+            CertificateError::UnknownIssuer => format!("is from another authority than {ca}"),
+            CertificateError::NotValidForNameContext { .. } => format!("is not for node {node}"),
+            CertificateError::ExpiredContext { .. } => "has ended".to_owned(),
+            CertificateError::NotValidYetContext { .. } => {
+                return Some(format!(
+                    "{cert} is not valid yet: check this machine's clock"
+                ));
+            }
+            _ => return None,
+        },
+        _ => return None,
+    };
+    Some(format!(
+        "{cert} {mistake}: use the right files, or make new ones with `dunlin certificate node {node}`"
+    ))
 }
 
 /// Checks that clients of HTTP find the node's host in its certificate. Other clients and nodes do

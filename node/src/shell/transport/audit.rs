@@ -10,7 +10,8 @@ use bytes::Bytes;
 use dunlin_protocol::message::{ClientRequest, ReplyBody, Upgrade};
 use dunlin_protocol::{
     Action, Change, Condition, Content, KeyspaceEdit, KeyspaceId, Member, MemberChange, Mutation,
-    NodeId, Operation, Outcome, RegionSettings, Setting, Stamp, Status, Token, Tokens, system,
+    NodeId, Operation, Outcome, RegionSettings, Rights, Setting, Stamp, Status, Token, Tokens,
+    system,
 };
 
 use super::tls;
@@ -57,7 +58,7 @@ impl Audit {
     pub(super) fn note(
         &self,
         request: &ClientRequest,
-        connection: &quinn::Connection,
+        (connection, rights): (&quinn::Connection, &Rights),
         name: impl Fn(KeyspaceId) -> String,
     ) -> Option<Box<Noted>> {
         let (entries, record) = match request {
@@ -65,7 +66,7 @@ impl Audit {
                 if operation.keyspace != KeyspaceId::SYSTEM {
                     return None;
                 }
-                let (entries, record) = self.of_record(operation)?;
+                let (entries, record) = self.of_record(operation, rights)?;
                 (entries, Some(record))
             }
             request => (vec![of_request(request, &name)?], None),
@@ -113,7 +114,7 @@ impl Audit {
         }
     }
 
-    fn of_record(&self, operation: &Operation) -> Option<(Vec<Entry>, Record)> {
+    fn of_record(&self, operation: &Operation, rights: &Rights) -> Option<(Vec<Entry>, Record)> {
         let key = operation.key.as_bytes();
         let Action::Write {
             conditions,
@@ -124,7 +125,8 @@ impl Audit {
         };
         let whole = |action| vec![Entry::new(action, "", "")];
         match (key, mutation) {
-            (system::TOKENS, Mutation::Put { value, .. }) => {
+            // Other clients are refused, and get one line however many tokens they have made up.
+            (system::TOKENS, Mutation::Put { value, .. }) if rights.are_all() => {
                 let known = self.tokens.borrow();
                 let old = conditions.iter().find_map(|it| match (it, &*known) {
                     (Condition::Absent, _) => Some(Tokens::default()),

@@ -314,12 +314,11 @@ async fn read_requests(
             held.resize(len + POLL_BYTES);
             stream.polls.update(|it| it + 1);
         }
-        let noted = shared
-            .audit
-            .note(&request, &stream.client.connection, |id| {
-                let name = shared.receiver().and_then(|node| node.keyspace_name(id));
-                name.unwrap_or_else(|| format!("#{}", id.0))
-            });
+        let client = (&stream.client.connection, &stream.rights);
+        let noted = shared.audit.note(&request, client, |id| {
+            let name = shared.receiver().and_then(|node| node.keyspace_name(id));
+            name.unwrap_or_else(|| format!("#{}", id.0))
+        });
         shared.asked();
         let asked = stream.in_flight.borrow_mut().insert(Asked {
             request_id: frame.request_id,

@@ -63,6 +63,19 @@ fn the_check_finds_each_mistake_of_a_new_node_and_creates_nothing() {
         assert_eq!(check(&home, "node.toml", code).join(" "), expected, "{new}");
     }
     assert!(!home.path("new").exists());
+    for (old, new, told) in [
+        ("'node-1", "'node-2", "is not for node 1"),
+        (
+            "'node-1-key",
+            "'soon/node-1-key",
+            "does not belong to the key",
+        ),
+        ("'ca.pem", "'other/ca.pem", "is from another authority"),
+    ] {
+        fs::write(home.path("node.toml"), CONFIG.replace(old, new)).expect("written");
+        let ran = home.dunlin("serve --check --config node.toml").expect(2);
+        assert!(ran.text().contains(told), "{}", ran.text());
+    }
     let missing = home.dunlin("serve --check --json --config none");
     assert_eq!(missing.expect(2).json()["code"], "INVALID_CONFIG");
 }
