@@ -14,7 +14,7 @@ use dunlin_protocol::{
 use dunlin_storage::{Engine, FileDisk, KeyRef, Options, Position, ScanRange, WriteError};
 
 use crate::keys::{Key, fill_value, key};
-use crate::store::Store;
+use crate::store::{CACHE_BYTES, Store};
 
 /// About how many bytes one step of the upkeep moves.
 const SLICE: u64 = 4 << 20;
@@ -42,7 +42,14 @@ fn partition(key: &Key) -> PartitionId {
 impl Ours {
     pub(crate) fn open(dir: &Path) -> Self {
         let disk = FileDisk::open(dir).expect("a folder");
-        let (engine, _) = Engine::open(Arc::new(disk), Options::default()).expect("opened");
+        let options = Options {
+            cache_bytes: CACHE_BYTES,
+            fills_cache: true,
+            compresses: true,
+            ..Options::default()
+        };
+        let (engine, _) = Engine::open(Arc::new(disk), options).expect("opened");
+        engine.allow_compression();
         // The writer thread waits in `wait_pending`, and wakes at the end of a turn.
         engine.set_turn_waker(Box::new(|| {}));
         let shared = Arc::new(Shared {

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::ptr;
 
 use crate::keys::{Key, fill_value, key};
-use crate::store::Store;
+use crate::store::{CACHE_BYTES, Store};
 
 #[link(name = "rocksdb")]
 unsafe extern "C" {
@@ -18,6 +18,8 @@ unsafe extern "C" {
     fn rocksdb_options_set_block_based_table_factory(options: *mut c_void, table: *mut c_void);
     fn rocksdb_block_based_options_create() -> *mut c_void;
     fn rocksdb_block_based_options_set_filter_policy(options: *mut c_void, policy: *mut c_void);
+    fn rocksdb_block_based_options_set_block_cache(options: *mut c_void, cache: *mut c_void);
+    fn rocksdb_cache_create_lru(bytes: usize) -> *mut c_void;
     fn rocksdb_filterpolicy_create_bloom_full(bits: f64) -> *mut c_void;
     fn rocksdb_open(
         options: *const c_void,
@@ -103,6 +105,8 @@ impl Rocksdb {
                 table,
                 rocksdb_filterpolicy_create_bloom_full(10.0),
             );
+            let cache = rocksdb_cache_create_lru(CACHE_BYTES as usize);
+            rocksdb_block_based_options_set_block_cache(table, cache);
             rocksdb_options_set_block_based_table_factory(options, table);
             let write_synced = rocksdb_writeoptions_create();
             rocksdb_writeoptions_set_sync(write_synced, 1);

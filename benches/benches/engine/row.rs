@@ -21,6 +21,10 @@ pub(crate) enum Row {
     Memory,
     LoadMany,
     ScanMany,
+    GetBeyondCache,
+    LoadMost,
+    SlowestSecond,
+    SlowPuts,
 }
 
 /// What the table says about a row.
@@ -47,7 +51,14 @@ impl Row {
     ];
 
     /// Rows that take long. They are measured only if the command line names them.
-    const LONG: [Self; 2] = [Self::LoadMany, Self::ScanMany];
+    const LONG: [Self; 6] = [
+        Self::LoadMany,
+        Self::ScanMany,
+        Self::GetBeyondCache,
+        Self::LoadMost,
+        Self::SlowestSecond,
+        Self::SlowPuts,
+    ];
 
     fn about(self) -> About {
         let about = |name, is_of, unit, work| About {
@@ -116,6 +127,24 @@ impl Row {
                 let is_of = "most memory ever in use while 20 M keys are loaded";
                 about("load-20m", is_of, Unit::Memory, Work::LoadMany)
             }
+            Self::GetBeyondCache => {
+                let is_of = "random gets of 8 M keys, ten times the cache";
+                about("get-10x", is_of, Unit::Rate, Work::ReadBeyondCache)
+            }
+            Self::LoadMost => {
+                let is_of = "100 M random puts, no sync, one thread";
+                about("load-100m", is_of, Unit::Rate, Work::LoadMost)
+            }
+            Self::SlowestSecond => {
+                let is_of = "the second with the fewest of them";
+                about("load-100m-slowest", is_of, Unit::Rate, Work::LoadMost)
+            }
+            Self::SlowPuts => about(
+                "load-100m-p99.9",
+                "their p99.9",
+                Unit::Millis,
+                Work::LoadMost,
+            ),
             Self::ScanMany => about(
                 "scan-5m",
                 "ordered scan with values, 5 M entries",
@@ -152,6 +181,7 @@ impl Row {
             Unit::Bytes => format!("{:.0} MB/s", value / 1e6),
             Unit::Factor => format!("{value:.2}"),
             Unit::Seconds => format!("{value:.2} s"),
+            Unit::Millis => format!("{value:.3} ms"),
             Unit::Memory => format!("{:.0} MB", value / 1e6),
         }
     }
@@ -162,6 +192,7 @@ enum Unit {
     Bytes,
     Factor,
     Seconds,
+    Millis,
     Memory,
 }
 

@@ -4,6 +4,9 @@ use std::path::Path;
 
 use crate::keys::Key;
 
+/// The cache of our engine, and that of RocksDB.
+pub(crate) const CACHE_BYTES: u64 = 96 << 20;
+
 /// An open store.
 pub(crate) trait Store: Send + Sync {
     /// Stores the values of these numbers without waiting for the disk, in batches that suit the

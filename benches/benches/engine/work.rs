@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::keys::{VALUE_LEN, absent_key, fill_value, key, mix};
 use crate::measure::{Meter, allocated, memory, peak_memory};
 use crate::row::{Measured, Row};
-use crate::store::{Kind, Store};
+use crate::store::{CACHE_BYTES, Kind, Store};
 
 /// The length of a large value.
 const LARGE: usize = 16 << 10;
@@ -28,6 +28,8 @@ pub(crate) enum Work {
     Reopen,
     LoadMany,
     ScanMany,
+    ReadBeyondCache,
+    LoadMost,
 }
 
 impl Work {
@@ -72,6 +74,15 @@ impl Work {
                 fill(store, 5 * million);
                 vec![scan(Row::ScanMany, store, 1, 5 * million)]
             }
+            Self::ReadBeyondCache => {
+                let keys = scaled(10 * CACHE_BYTES / ENTRY);
+                fill(store, keys);
+                let there = |n| assert_eq!(store.get(&key(mix(n) % keys)), Some(VALUE_LEN));
+                // Other keys fill the caches than are measured.
+                (million..2 * million).for_each(there);
+                vec![repeat(Row::GetBeyondCache, million, there)]
+            }
+            Self::LoadMost => load_evenly(store, 100 * million),
             Self::LoadMany => {
                 store.load(&mut (0..20 * million), VALUE_LEN);
                 store.sync();
@@ -120,6 +131,35 @@ impl Work {
             }
         }
     }
+}
+
+/// Loads keys, and measures the time from each put to the next.
+fn load_evenly(store: &dyn Store, keys: u64) -> Vec<Measured> {
+    // Puts by their microseconds, up to a second, and by the second in which they began.
+    let (mut by_latency, mut by_second) = (vec![0u64; 1_000_000], Vec::<u64>::new());
+    let (meter, mut before) = (Meter::start(), Duration::ZERO);
+    let note = |_: &u64| {
+        let now = meter.elapsed();
+        let micros = (now - std::mem::replace(&mut before, now)).as_micros() as usize;
+        by_latency[micros.min(999_999)] += 1;
+        by_second.resize(now.as_secs() as usize + 1, 0);
+        by_second[now.as_secs() as usize] += 1;
+    };
+    store.load(&mut (0..keys).inspect(note), VALUE_LEN);
+    store.sync();
+    let rate = Measured::rate(Row::LoadMost, keys, &meter);
+    // The last second is not whole.
+    let slowest = by_second.iter().rev().skip(1).min().unwrap_or(&keys);
+    let mut slower = 0;
+    let p999 = by_latency.iter().rposition(|puts| {
+        slower += puts;
+        slower > keys / 1_000
+    });
+    vec![
+        rate,
+        Measured::of(Row::SlowestSecond, *slowest as f64),
+        Measured::of(Row::SlowPuts, p999.unwrap_or(0) as f64 / 1e3),
+    ]
 }
 
 fn open_again(kind: Kind, dir: &Path, keys: u64) -> Vec<Measured> {

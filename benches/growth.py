@@ -1,0 +1,244 @@
+#!/usr/bin/env python3
+"""Measures how cost, memory and the time of a restart grow with the number of keys.
+
+One cluster with the usual settings is loaded up to each size in turn. Every run asks for other keys.
+Three nodes take about 10 GB of disk for 20 million keys, and one node 17 GB for 100 million.
+"""
+
+import argparse
+import json
+import math
+import os
+import random
+import re
+import signal
+import subprocess
+import tempfile
+import time
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from pathlib import Path
+from statistics import median
+from typing import Any
+
+from dunlin_dev import Cluster, Processes, folder_on_disk
+
+COLD_RATE = 3_000
+
+
+@dataclass
+class Step:
+    """The figures of one size. CPU times are those of all nodes, in microseconds."""
+
+    keys: int
+    loaded: dict[str, Any]
+    gets: float
+    get_cpu: float
+    put_cpu: float
+    memory_bytes: int
+    disk_bytes: int
+    sorted_page_seconds: float
+
+
+def pids(cluster: Cluster) -> list[int]:
+    return [int(file.read_text()) for file in sorted(Path(cluster.data).glob("n*/pid"))]
+
+
+def peak_memory(pid: int) -> int:
+    """Returns the most bytes that a process has ever had."""
+    status = Path(f"/proc/{pid}/status").read_text()
+    return int(re.findall(r"VmHWM:\s+(\d+)", status)[0]) << 10
+
+
+def tables(cluster: Cluster) -> list[Path]:
+    return sorted(Path(cluster.data).rglob("*.tbl"))
+
+
+def disk_bytes(folder: Path) -> int:
+    counted = subprocess.run(["du", "-sB1", folder], capture_output=True, check=False)
+    return int(counted.stdout.split()[0])
+
+
+def empty_page_cache(cluster: Cluster) -> None:
+    """Has the system forget what it has cached of the cluster's files."""
+    os.sync()
+    for file in [*tables(cluster), *Path(cluster.data).rglob("*.seg")]:
+        try:
+            with file.open("rb") as opened:
+                os.posix_fadvise(opened.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+        except FileNotFoundError:
+            continue  # A compaction has removed it.
+
+
+def sorted_page(cluster: Cluster) -> float:
+    """Returns the seconds for a sorted page of 100 keys, without the start of the program."""
+
+    def seconds(*words: object) -> float:
+        began = time.monotonic()
+        cluster.ask(*words)
+        return time.monotonic() - began
+
+    page = median(seconds("scan", "--sorted", "--limit", 100) for _ in range(5))
+    return page - median(seconds("get", "bench:v:0000000000000001") for _ in range(5))
+
+
+def step(cluster: Cluster, stored: int, keys: int, seconds: int) -> Step:
+    """Loads the keys that are missing, and measures."""
+    loaded = cluster.ask("bench", "load", "--keys", keys, "--skip", stored)
+
+    def run(work: str) -> Any:
+        known = ["--stored"] if work == "get" else []
+        return cluster.ask("bench", work, "--keys", keys, "--seconds", seconds, *known)
+
+    def cpu(runs: tuple[Any, ...]) -> float:
+        return float(median(it["cpu"]["nodes_micros_per_operation"] for it in runs))
+
+    gets, puts = zip(*[(run("get"), run("put")) for _ in range(3)], strict=True)
+    return Step(
+        keys,
+        loaded,
+        median(it["per_second"] for it in gets),
+        cpu(gets),
+        cpu(puts),
+        max(map(peak_memory, pids(cluster))),
+        disk_bytes(Path(cluster.data) / "n1"),
+        sorted_page(cluster),
+    )
+
+
+def bare_reads(cluster: Cluster, rate: int, seconds: int) -> float:
+    """Returns the p99 in ms of random reads of 4 KiB of the tables, from when each was due."""
+    files = [(os.open(it, os.O_RDONLY), it.stat().st_size) for it in tables(cluster)]
+    chosen = random.choices(files, [size for _, size in files], k=rate * seconds)
+    began = time.monotonic()
+
+    def read(descriptor: int, size: int, due: float) -> float:
+        os.pread(descriptor, 4096, random.randrange(size))
+        return time.monotonic() - due
+
+    with ThreadPoolExecutor(32) as threads:
+        reads = []
+        for number, (descriptor, size) in enumerate(chosen):
+            due = began + number / rate
+            time.sleep(max(0, due - time.monotonic()))
+            reads.append(threads.submit(read, descriptor, size, due))
+    for descriptor, _ in files:
+        os.close(descriptor)
+    return sorted(it.result() for it in reads)[len(reads) * 99 // 100] * 1e3
+
+
+def restart(cluster: Cluster, keys: int, seconds: int) -> str:
+    """Kills all nodes under load, starts them without any cache, and reads."""
+    load = cluster.start("bench", "put", "--keys", str(keys), "--seconds", "60")
+    time.sleep(seconds)
+    nodes = pids(cluster)
+    for pid in nodes:
+        os.kill(pid, signal.SIGKILL)
+    for process in [load, *cluster.processes.started]:
+        process.terminate()
+        process.wait()
+    # A quorum read of three replicas asks two.
+    asked = COLD_RATE * (len(nodes) // 2 + 1)
+    empty_page_cache(cluster)
+    bare = bare_reads(cluster, asked, seconds)
+    empty_page_cache(cluster)
+    began = time.monotonic()
+    told = cluster.start("dev", "--json", "--data", cluster.data).stdout.readline()
+    ready = time.monotonic() - began
+    if json.loads(told or "{}").get("code") != "OK":
+        raise SystemExit(f"the cluster does not start again: {told}")
+    empty_page_cache(cluster)
+    words = ["--keys", keys, "--stored", "--rate", COLD_RATE, "--seconds", seconds]
+    latency = cluster.ask("bench", "get", *words)["latency_micros"]
+    return (
+        f"After `kill -9` of all nodes under load, with {keys:,} keys and an empty page cache, the "
+        f"cluster takes writes again {ready:.1f} s after its start. Then {COLD_RATE:,} gets a "
+        f"second, which find no cache, take {latency['p50'] / 1e3:.1f} ms at p50 and "
+        f"{latency['p99'] / 1e3:.1f} ms at p99. {asked:,} bare reads a second of the same files "
+        f"take {bare:.1f} ms at p99."
+    )
+
+
+def table(steps: list[Step]) -> str:
+    head = "| Keys | Loaded a second | In the slowest | Gets a second | CPU for a get, µs "
+    head += "| For a put | Memory of a node, MB | Its disk, MB | Sorted page, ms |"
+    lines = [head, "|---:" * 9 + "|"]
+    for it in steps:
+        figures = [it.keys, it.loaded["per_second"], it.loaded["slowest_second"], it.gets]
+        figures += [it.get_cpu, it.put_cpu, it.memory_bytes / 1e6, it.disk_bytes / 1e6]
+        figures += [it.sorted_page_seconds * 1e3]
+        cells = ["" if figure is None else f"{figure:,.0f}" for figure in figures]
+        lines.append(f"| {' | '.join(cells)} |")
+    return "\n".join(lines)
+
+
+def plot(steps: list[Step]) -> str:
+    """Returns an SVG of the CPU times against the keys. Its colours suit white and black."""
+    left, top, width, height, grey = 60, 44, 560, 240, "#7a828e"
+    most = 20 * math.ceil(max(max(it.get_cpu, it.put_cpu) for it in steps) * 1.15 / 20)
+    span = math.log(steps[-1].keys / steps[0].keys) or 1
+
+    def x(keys: int) -> float:
+        return left + 30 + (width - 60) * math.log(keys / steps[0].keys) / span
+
+    def y(micros: float) -> float:
+        return top + height * (1 - micros / most)
+
+    def text(at: tuple[float, float], words: str, anchor: str, colour: str = grey) -> str:
+        place = f'x="{at[0]:.0f}" y="{at[1]:.0f}" text-anchor="{anchor}"'
+        return f'<text {place} fill="{colour}">{words}</text>'
+
+    def line(points: list[tuple[float, float]], colour: str, thickness: float) -> str:
+        path = " ".join(f"{px:.1f},{py:.1f}" for px, py in points)
+        return (
+            f'<polyline points="{path}" fill="none" stroke="{colour}" stroke-width="{thickness}"/>'
+        )
+
+    parts = [text((left, 22), "CPU of all nodes for one operation, in µs", "start")]
+    for micros in range(0, most + 1, most // 4):
+        parts.append(line([(left, y(micros)), (left + width, y(micros))], grey, 0.4))
+        parts.append(text((left - 8, y(micros) + 5), str(micros), "end"))
+    parts += [text((x(it.keys), top + height + 20), f"{it.keys:,}", "middle") for it in steps]
+    parts.append(text((left + width / 2, top + height + 42), "Keys", "middle"))
+    for name, colour, times in [
+        ("get", "#2f81f7", [it.get_cpu for it in steps]),
+        ("put", "#d9730d", [it.put_cpu for it in steps]),
+    ]:
+        points = [(x(it.keys), y(micros)) for it, micros in zip(steps, times, strict=True)]
+        parts.append(line(points, colour, 2.5))
+        parts += [
+            f'<circle cx="{px:.1f}" cy="{py:.1f}" r="4" fill="{colour}"/>' for px, py in points
+        ]
+        parts.append(text((points[-1][0] + 10, points[-1][1] - 6), name, "start", colour))
+    box = f'viewBox="0 0 {left + width + 30} {top + height + 52}"'
+    font = 'font-family="system-ui, sans-serif" font-size="14"'
+    return "\n".join([f'<svg xmlns="http://www.w3.org/2000/svg" {box} {font}>', *parts, "</svg>\n"])
+
+
+def measure(program: str, nodes: int, sizes: list[int], seconds: int) -> tuple[list[Step], str]:
+    """Returns the figures of each size, and a paragraph on the restart at the last one."""
+    with tempfile.TemporaryDirectory(dir=folder_on_disk()) as folder, Processes() as processes:
+        cluster = Cluster(program, folder, processes, ["--nodes", str(nodes)])
+        steps: list[Step] = []
+        for stored, keys in zip([0, *sizes], sizes, strict=False):
+            steps.append(step(cluster, stored, keys, seconds))
+            print(*table(steps).splitlines()[-1 if stored else 0 :], sep="\n", flush=True)
+        return steps, restart(cluster, sizes[-1], 2 * seconds)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("program", help="the program dunlin, built with --release")
+    parser.add_argument("--nodes", type=int, default=3)
+    parser.add_argument("--keys", type=int, nargs="+", default=[200_000, 2_000_000, 20_000_000])
+    parser.add_argument("--seconds", type=int, default=5, help="time of each run")
+    parser.add_argument("--plot", type=Path, help="SVG file to write")
+    options = parser.parse_args()
+    steps, restarted = measure(options.program, options.nodes, options.keys, options.seconds)
+    print(restarted)
+    if options.plot:
+        options.plot.write_text(plot(steps))
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,118 @@
+"""Three nodes of Valkey and three of Garage on loopback, from conda-forge, for `compare.py`."""
+
+import csv
+import io
+import secrets
+import shutil
+import socket
+import subprocess
+import sys
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+from dunlin_dev import Processes, folder_on_disk
+
+NODES = 3
+
+
+def installed(package: str, program: str) -> Path:
+    """Returns a program of a package, which is installed below target/ if it is missing."""
+    prefix = Path(folder_on_disk()) / package.split("=")[0]
+    found = shutil.which(program, path=prefix / "bin") or shutil.which(program)
+    if found:
+        return Path(found)
+    if not shutil.which("micromamba"):
+        sys.exit(f"{program} is missing: install it, or micromamba")
+    words = ["micromamba", "create", "-y", "-q", "-p", str(prefix), "-c", "conda-forge", package]
+    subprocess.run(words, check=True)
+    return prefix / "bin" / program
+
+
+def free_ports(count: int) -> list[int]:
+    sockets = [socket.create_server(("127.0.0.1", 0)) for _ in range(count)]
+    ports = [it.getsockname()[1] for it in sockets]
+    for it in sockets:
+        it.close()
+    return ports
+
+
+def output(*words: object) -> str:
+    return subprocess.run([*map(str, words)], capture_output=True, text=True, check=True).stdout
+
+
+def wait_until(what: str, holds: Callable[[], bool]) -> None:
+    """Waits for a minute. A command that fails counts as "not yet"."""
+    for _ in range(300):
+        try:
+            if holds():
+                return
+        except subprocess.CalledProcessError:
+            pass
+        time.sleep(0.2)
+    sys.exit(f"waited in vain until {what}")
+
+
+class Valkey:
+    """A primary and two replicas. All sync each write, but the primary waits only for itself."""
+
+    def __init__(self, folder: Path, processes: Processes) -> None:
+        server = installed("valkey-server=9.1", "valkey-server")
+        self.tools = server.parent
+        ports = free_ports(NODES)
+        self.address = ["-h", "127.0.0.1", "-p", ports[0]]
+        for port in ports:
+            (data := folder / f"valkey-{port}").mkdir()
+            words = [server, "--bind", "127.0.0.1", "--port", port, "--dir", data, "--save", ""]
+            words += ["--appendonly", "yes", "--appendfsync", "always"]
+            words += [] if port == ports[0] else ["--replicaof", "127.0.0.1", ports[0]]
+            processes.start([*map(str, words)], stdout=subprocess.DEVNULL)
+        info = [self.tools / "valkey-cli", *self.address, "info", "replication"]
+        wait_until("Valkey has replicas", lambda: output(*info).count("state=online") == NODES - 1)
+
+    def rate(self, work: str, clients: int, keys: int, requests: int) -> float:
+        """Returns the requests a second of Valkey's own load generator, with keys of 24 bytes."""
+        key = "bench:v:0000__rand_int__"
+        command = ["SET", key, secrets.token_hex(50)] if work == "put" else ["GET", key]
+        load = ["-c", clients, "-r", keys, "-n", requests, "--csv", *command]
+        told = output(self.tools / "valkey-benchmark", *self.address, *load)
+        return float(next(csv.DictReader(io.StringIO(told)))["rps"])
+
+
+class Garage:
+    """Three nodes with three replicas, which sync data and metadata, and compress nothing."""
+
+    def __init__(self, folder: Path, processes: Processes) -> None:
+        program = installed("garage=2.2", "garage")
+        ports, secret = free_ports(2 * NODES), secrets.token_hex(32)
+        self.url = f"http://127.0.0.1:{ports[NODES]}/bench"
+        self.key = f"GK{secrets.token_hex(12)}", secrets.token_hex(32)
+        nodes = []
+        for rpc, api in zip(ports[:NODES], ports[NODES:], strict=True):
+            config = folder / f"garage-{rpc}.toml"
+            config.write_text(
+                f"metadata_dir = '{folder}/meta-{rpc}'\ndata_dir = '{folder}/data-{rpc}'\n"
+                f"replication_factor = {NODES}\nmetadata_fsync = true\ndata_fsync = true\n"
+                f"compression_level = 'none'\nrpc_secret = '{secret}'\n"
+                f"rpc_bind_addr = '127.0.0.1:{rpc}'\nrpc_public_addr = '127.0.0.1:{rpc}'\n"
+                f"[s3_api]\ns3_region = 'garage'\napi_bind_addr = '127.0.0.1:{api}'\n"
+            )
+            nodes.append([str(program), "-c", str(config)])
+            processes.start([*nodes[-1], "server"], stderr=subprocess.DEVNULL)
+        wait_until("Garage runs", lambda: all(output(*node, "status") for node in nodes))
+        first = nodes[0]
+        for zone, node in enumerate(nodes):
+            name = output(*node, "node", "id", "--quiet").strip()
+            if node != first:
+                output(*first, "node", "connect", name)
+            output(*first, "layout", "assign", "--zone", zone, "--capacity", "10G", name[:16])
+        output(*first, "layout", "apply", "--version", 1)
+        wait_until("Garage has its layout", lambda: bool(output(*first, "bucket", "list")))
+        output(*first, "key", "import", "--yes", *self.key)
+        output(*first, "bucket", "create", "bench")
+        output(*first, "bucket", "allow", "--read", "--write", "bench", "--key", self.key[0])
+
+    def curl_words(self, name: str) -> list[str]:
+        """Returns what curl needs to reach an object. The body is not signed, which spares a hash."""
+        signed = ["--aws-sigv4", "aws:amz:garage:s3", "--user", ":".join(self.key)]
+        return [*signed, "-H", "x-amz-content-sha256: UNSIGNED-PAYLOAD", f"{self.url}/{name}"]
