@@ -134,6 +134,16 @@ impl Feed {
         &self.partitions
     }
 
+    /// Whether any replica cannot go on from where the reader is.
+    pub(super) fn has_strangers(&self) -> bool {
+        let (members, _) = self.core.members_to_follow(&self.holders.topology);
+        let is_stranger = |node: NodeId, group: &Group| {
+            self.holders.known(node, group) != self.holders.held(node, &group.partitions)
+        };
+        let mut groups = self.groups.iter();
+        groups.any(|group| members.iter().any(|node| is_stranger(*node, group)))
+    }
+
     /// Lets the reader have nothing of some partitions.
     pub(super) fn forget(&mut self, partitions: &PartitionSet) {
         for at in 0..self.groups.len() {

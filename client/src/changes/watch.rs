@@ -93,7 +93,7 @@ pub enum WatchEvent {
     },
     /// Forget all keys. The live ones follow, and then a [`Progress`](Self::Progress). This begins
     /// an [initial](WatchRequest::initial) watch, and comes when no replica can tell what was
-    /// deleted meanwhile: after a pause of hours, or if all replicas were replaced.
+    /// deleted meanwhile: after a pause of hours, or if those that could are gone.
     Reset,
     /// The watch is alive. This comes about every ten seconds.
     #[non_exhaustive]
@@ -153,9 +153,10 @@ impl WatchRequest {
         let (client, mut asked) = (self.client.clone(), AskFeed::default());
         let core = &client.core;
         asked.keyspace = core.keyspace_now(client.keyspace(), core.timeout()).await?;
-        let (topology, deadline) = (
-            core.topology(),
-            end_of(core.timeout() + 8 * core.distance()),
+        let (topology, limit) = (core.topology(), core.timeout() + 8 * core.distance());
+        let (deadline, mut halfway) = (
+            end_of(limit),
+            self.token.is_some().then(|| end_of(limit / 2)),
         );
         let only = match self.is_exact {
             true => Some(topology.partition_of(asked.keyspace, &prefix)),
@@ -185,8 +186,16 @@ impl WatchRequest {
         }
         // The first answer shows that the watch is allowed.
         loop {
-            let got = timeout_at(deadline, poll_fn(|it| watch.feed.poll_next(it))).await;
-            let Ok(got) = got else {
+            let next = poll_fn(|it| watch.feed.poll_next(it));
+            let Ok(got) = timeout_at(halfway.unwrap_or(deadline), next).await else {
+                if halfway.take().is_some() {
+                    // Those that know the token are silent. The caller cannot wait as long as a
+                    // running watch would, so the others get their turn.
+                    if watch.feed.has_strangers() {
+                        watch.reset();
+                    }
+                    continue;
+                }
                 let silence = || Error::refused(Status::ReadTimeout, "no replica answers");
                 return Err(watch.feed.trouble.take().unwrap_or_else(silence));
             };

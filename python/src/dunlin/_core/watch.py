@@ -52,7 +52,7 @@ class Feed:
 
     async def begin(self) -> None:
         """Returns once every later write is seen. Fails if the cluster does not begin in time."""
-        answer = await (self._open({}) if self.token is None else self._resume(self.token))
+        answer = await self._open({} if self.token is None else {"resume": self.token})
         self._stream, self._node, self._rest = answer.stream, answer.node, b""
         while self._stream is not None and not self._events and not self.is_closed:
             await self._receive(self._stream)
@@ -67,16 +67,6 @@ class Feed:
 
     async def _open(self, query: dict[str, Key]) -> Answer:
         return await self._scope.read(replace(self._request, query=self._request.query | query))
-
-    async def _resume(self, token: str) -> Answer:
-        with suppress(Unavailable):
-            return await self._open({"resume": token})
-        # The only replica that knows the token may be gone. A node would reset the watch after
-        # 30 s, but gives a request less. So the client resets it if only new watches can begin.
-        await (await self._open({"initial": "false"})).stream.close()
-        with suppress(Unavailable):
-            return await self._open({"resume": token})
-        return await self._open({"initial": "true"})
 
     async def next(self, timeout: float | None) -> Event | None:
         """Returns `None` if the time is over, or the watch is closed."""

@@ -218,6 +218,30 @@ fn a_watch_begins_while_its_first_replica_hangs() {
 }
 
 #[test]
+fn a_token_that_only_a_dead_replica_knows_is_resumed_with_a_reset() {
+    cluster(3, 3).run(async |net| {
+        let mut resets = 0;
+        for node in 1..=3 {
+            let (admin, name) = (net.client().await?, format!("new{node}"));
+            admin.create_keyspace(&name, &[]).await?;
+            let (client, mut mirror) = (admin.in_keyspace(&name), Mirror::default());
+            // The replicas of a new keyspace have no cursors for each other yet.
+            let token = client.watch("k0").await?.token();
+            net.crash(node);
+            put_some(&net, &client, 0..1, "new").await;
+            let mut watch = client.watch("k0").resume(token).await?;
+            mirror.follow(&mut watch, SECOND).await?;
+            mirror.check("the watch", &stored(&client, "").await?)?;
+            resets += mirror.resets;
+            net.restart(node);
+            net.sleep(5 * SECOND).await;
+        }
+        assert!(resets > 0, "no token was known to one replica alone");
+        Ok(())
+    });
+}
+
+#[test]
 fn a_token_outlasts_a_restart() {
     cluster(1, 1).run(async |net| {
         let (client, mut mirror) = (net.client().await?, Mirror::default());
