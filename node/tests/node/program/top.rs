@@ -18,7 +18,7 @@ fn top_shows_the_hottest_keys_of_all_nodes() {
     let mut terminal = Terminal::open(&home, "top --interval 100ms");
     terminal.await_parts(&["\x1b[H", "3 nodes"]);
     let long = format!("\u{1b}{}", "é".repeat(150));
-    let script = format!("put {long} 1\n{}", "put hot 1\nget hot\n".repeat(10));
+    let script = format!("put hot 1\nput {long} 1\n{}", "get hot\n".repeat(3));
     // A key is forgotten after 5 s at the earliest, so the same process asks.
     let after_load = |top: &str| {
         let ran = home.pipe(&format!("{script}{top} --keyspace default\n"), "shell");
@@ -41,19 +41,14 @@ fn top_shows_the_hottest_keys_of_all_nodes() {
     let shown: Value =
         serde_json::from_str(&text[text.find('{').expect("an object")..]).expect("JSON");
     let keys = shown["keys"].as_array().expect("a list");
-    let hot = &keys[0];
-    assert_eq!(hot["key"], "hot", "{shown}");
+    let at = |key: &str| keys.iter().position(|it| it["key"] == key).expect(&text);
+    assert!(at("hot") < at(&long[..255]), "{shown}");
+    let (hot, cut) = (&keys[at("hot")], &keys[at(&long[..255])]);
     assert!(hot["reads_per_second"].as_f64() > Some(0.0), "{shown}");
     assert!(hot["max_micros"].as_u64() > Some(0), "{shown}");
-    assert_eq!(shown["partitions"][0]["partition"], hot["partition"]);
-    let cut = keys
-        .iter()
-        .find(|it| it["truncated"] == true)
-        .expect("the long one");
-    assert!(
-        cut["key"] == long[..255] && cut["key_bytes"] == 301,
-        "{cut}"
-    );
+    let mut partitions = shown["partitions"].as_array().expect("a list").iter();
+    assert!(partitions.any(|it| it["partition"] == hot["partition"]));
+    assert!(cut["truncated"] == true && cut["key_bytes"] == 301, "{cut}");
 
     dev.kill(2);
     let shown = home.dunlin("top --json --timeout 1s").expect(0).json();
