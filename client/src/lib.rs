@@ -116,6 +116,9 @@
 //! # }
 //! ```
 //!
+//! **Traces.** [`in_trace`] makes requests part of an OpenTelemetry trace, which the nodes go on
+//! with.
+//!
 //! # In a simulator
 //!
 //! The client reads the time from tokio, and its random numbers depend on [`Options::seed`] alone.
@@ -169,6 +172,7 @@ mod scan;
 mod session;
 mod task;
 mod ticks;
+mod trace;
 mod upgrade;
 mod value;
 
@@ -187,6 +191,7 @@ pub use dunlin_protocol::{
     Consistency, ParseConsistencyError, RegionAnswers, RegionSettings, RegionalReceipt,
     Replication, Serial,
 };
+pub use dunlin_protocol::{ParseTraceError, TraceParent};
 
 pub use changes::{ChangePage, ChangeToken, Changed, Changes, ParseTokenError};
 pub use changes::{Watch, WatchEvent, WatchRequest};
@@ -214,6 +219,7 @@ pub use request::{
     UploadError, Uploaded, Write, WriteMany, Written,
 };
 pub use scan::{Pages, Scan};
+pub use trace::{current_trace, in_trace};
 pub use upgrade::{MemberVersion, UpgradeStatus};
 #[cfg(feature = "json")]
 pub use value::Json;

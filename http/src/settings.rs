@@ -33,6 +33,8 @@ pub struct Settings {
     pub idle_timeout: Duration,
     /// Longest time limit that a request can ask for.
     pub longest_timeout: Duration,
+    /// Whether the header `traceparent` is passed on to the nodes.
+    pub carries_traces: bool,
 }
 
 impl Settings {
@@ -49,6 +51,7 @@ impl Settings {
             stall_timeout: Duration::from_secs(30),
             idle_timeout: Duration::from_secs(620),
             longest_timeout: Duration::from_secs(60),
+            carries_traces: false,
         }
     }
 }

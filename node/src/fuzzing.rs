@@ -11,7 +11,7 @@ use dunlin_protocol::frame::{Frame, FrameError, read_frame, read_frame_of};
 use dunlin_protocol::message::{
     ClientReply, ClientRequest, Hello, PeerReply, PeerRequest, Welcome,
 };
-use dunlin_protocol::{Outgoing, Version};
+use dunlin_protocol::{Outgoing, TraceParent, Version};
 
 use crate::core::Standing;
 
@@ -24,6 +24,7 @@ pub fn wire(bytes: &[u8]) {
             assert!(frame.opcode.since() <= version);
             send_on(&frame, Hello::read, Hello::write);
             send_on(&frame, Welcome::read, Welcome::write);
+            send_on(&frame, TraceParent::read, TraceParent::write);
             send_on(&frame, ClientRequest::read, ClientRequest::write);
             send_on(&frame, ClientReply::read, ClientReply::write);
             send_on(&frame, PeerRequest::read, PeerRequest::write);

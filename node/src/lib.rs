@@ -21,6 +21,7 @@ pub use self::core::{
     Node, NodeConfig, NodeMetrics, Outbox, PeerMetrics, ReadDone, ReplicaConfig, ReplyTo,
     RequestCounts, RequestKind, Standing,
 };
+pub use self::core::{Ending, Span, SpanKind, Subject, TracerConfig, TracerCounts};
 pub use self::shell::{
     Admissions, Environment, Liveness, Meter, Metrics, Probe, Reminder, ServeError, Server, Stuck,
     WriterPlace, follow_certificates, install_authorities, install_certificate, prepare_member,

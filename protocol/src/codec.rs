@@ -11,6 +11,8 @@ use crate::frame::{Frame, FrameError, write_frame};
 use crate::message::{ClientReply, ClientRequest, Hello, Opcode, PeerReply, PeerRequest, Welcome};
 use crate::outgoing::Outgoing;
 use crate::shared;
+use crate::trace_parent::TraceParent;
+use crate::version::Version;
 
 /// Maximum nesting of a message.
 const MAX_DEPTH: usize = 32;
@@ -129,6 +131,39 @@ macro_rules! plain_message {
 }
 
 plain_message! { Hello Welcome PeerReply ClientReply }
+
+impl TraceParent {
+    /// Appends the context as a frame.
+    pub fn write(&self, out: &mut Outgoing, request_id: u64) -> Result<(), FrameError> {
+        write_frame(out, Opcode::Trace, request_id, |out| encode_body(out, self))
+    }
+
+    /// Decodes the context in a frame.
+    pub fn read(frame: &Frame) -> Result<Self, DecodeError> {
+        match frame.opcode {
+            Opcode::Trace => decode_body(frame.opcode, &frame.body),
+            other => Err(DecodeError::Unexpected(other)),
+        }
+    }
+
+    /// Appends the context, and then the request that `write` appends. Leaves the context out if
+    /// the connection's version lacks it.
+    ///
+    /// # Errors
+    /// Fails if `write` does. `out` is then as it was before.
+    pub fn announce(
+        &self,
+        out: &mut Outgoing,
+        version: Version,
+        write: impl FnOnce(&mut Outgoing) -> Result<(), FrameError>,
+    ) -> Result<(), FrameError> {
+        let before = out.len();
+        if version >= Opcode::Trace.since() {
+            self.write(out, 0)?;
+        }
+        write(out).inspect_err(|_| drop(out.split_last(out.len() - before)))
+    }
+}
 
 impl PeerRequest {
     /// The kind of its frame.

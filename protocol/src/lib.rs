@@ -45,6 +45,7 @@ pub mod system;
 mod time;
 mod tokens;
 mod topology;
+mod trace_parent;
 mod version;
 
 pub use answer::Answer;
@@ -82,4 +83,5 @@ pub use topology::{
     ReplicaSet, Replicas, Setting, Size, Topology,
 };
 pub use topology::{Extended, Extension, NeedsFinish, RegionSettings, Replication, Serial};
+pub use trace_parent::{ParseTraceError, TraceParent};
 pub use version::Version;

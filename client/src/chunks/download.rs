@@ -24,6 +24,7 @@ use crate::core::Core;
 use crate::error::Error;
 use crate::found::Found;
 use crate::task::Task;
+use crate::trace::in_trace;
 
 /// A value that is read piece by piece, as [`Client::get_stream`](crate::Client::get_stream) finds
 /// it.
@@ -65,6 +66,8 @@ pub(crate) struct Origin {
     pub(crate) key: Key,
     /// How long a chunk may take while no data moves.
     pub(crate) timeout: Duration,
+    /// The trace of the read. Another task may take the chunks.
+    pub(crate) trace: Option<dunlin_protocol::TraceParent>,
 }
 
 enum Body {
@@ -205,8 +208,9 @@ impl Download {
         while self.ahead.len() < self.most_ahead && first + (self.ahead.len() as u64) < end {
             let index = (first + self.ahead.len() as u64) as u32;
             let (origin, manifest, version) = (origin.clone(), manifest.clone(), self.version);
+            let trace = origin.trace;
             let fetching = async move { origin.fetch(&manifest, index, version).await };
-            self.ahead.push_back(Task::spawn(fetching));
+            self.ahead.push_back(Task::spawn(in_trace(trace, fetching)));
         }
         let next = self.ahead.front_mut().expect("there is more to read");
         let fetched = ready!(Pin::new(next).poll(context));

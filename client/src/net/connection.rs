@@ -21,6 +21,7 @@ use rustls::pki_types::CertificateDer;
 use tokio::sync::{Notify, oneshot};
 
 use crate::error::ProtocolError;
+use crate::trace::write_traced;
 
 /// Values above this size use the second stream, so that small requests never wait behind them.
 const SMALL_BYTES: usize = 64 << 10;
@@ -186,7 +187,9 @@ impl Connection {
         write: impl FnOnce(&mut Outgoing, u64) -> Result<(), FrameError>,
     ) -> Result<PendingReply, Closed> {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
-        lane.queue(id, room, |out| write(out, id))
+        lane.queue(id, room, |out| {
+            write_traced(out, self.version, |out| write(out, id))
+        })
     }
 }
 

@@ -32,6 +32,7 @@ impl Client {
             keyspace,
             key: key.clone(),
             timeout: self.core.timeout(),
+            trace: crate::trace::current_trace(),
         };
         Box::pin(origin.fetch(manifest, index, version)).await
     }

@@ -15,6 +15,7 @@ use crate::client::Client;
 use crate::error::Error;
 use crate::found::Found;
 use crate::task::Task;
+use crate::trace::inherit;
 use crate::value::IntoBytes;
 
 /// Maximum number of requests under way at the same time, and of results that wait for the ones
@@ -219,7 +220,7 @@ where
             && let Some(request) = self.requests.next()
         {
             let request = configure(request).into_future();
-            self.under_way.push_back(Task::spawn(request));
+            self.under_way.push_back(Task::spawn(inherit(request)));
         }
         let Some(first) = self.under_way.front_mut() else {
             return Poll::Ready(None);

@@ -228,6 +228,7 @@ impl Answer {
             keyspace: self.keyspace,
             key: self.key,
             timeout,
+            trace: crate::trace::current_trace(),
         };
         Download::of(origin, self.outcome)
     }

@@ -143,6 +143,7 @@ pub(super) fn answer(
     });
     let mut tasks: VecDeque<_> = tasks.collect::<Result<_, _>>()?;
     let (mut out, body) = Channel::<Bytes, Infallible>::new(1);
+    let trace = dunlin_client::current_trace();
     tokio::spawn(async move {
         let _reserved = reserved;
         let mut under_way: VecDeque<JoinHandle<Ended>> = VecDeque::new();
@@ -153,7 +154,7 @@ pub(super) fn answer(
                 && let Some((task, op_id)) = tasks.pop_front()
             {
                 let ending = carry_out(client.clone(), task, op_id, terms, is_late);
-                under_way.push_back(tokio::spawn(ending));
+                under_way.push_back(tokio::spawn(dunlin_client::in_trace(trace, ending)));
             }
             let Some(first) = under_way.pop_front() else {
                 break;

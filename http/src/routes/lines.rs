@@ -73,12 +73,13 @@ pub(super) async fn answer(mut lines: Lines, budget: &Budget) -> Result<Response
         reserved.shrink(2 * len);
     }
     let (out, queue) = mpsc::channel(1);
+    let trace = dunlin_client::current_trace();
     tokio::spawn(async move {
         let _reserved = reserved;
         tokio::select! {
             biased;
             () = out.closed() => {}
-            _ = lines.send(first, began, &out) => {}
+            _ = dunlin_client::in_trace(trace, lines.send(first, began, &out)) => {}
         }
     });
     let kind = HeaderValue::from_static(LINES);

@@ -21,6 +21,7 @@ mod openapi;
 mod post;
 mod scan;
 mod session;
+mod trace;
 mod unheeded;
 mod value;
 mod watch;
@@ -46,6 +47,7 @@ use crate::settings::Settings;
 pub(crate) use access::{Access, Certified, TokenCache};
 pub(crate) use audit::Remote;
 pub use batch::BatchItem;
+pub(crate) use trace::traced;
 
 /// Default time limit of a request.
 const TIMEOUT: Duration = Duration::from_secs(5);

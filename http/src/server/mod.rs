@@ -150,6 +150,7 @@ async fn serve(
         metrics.clone(),
         budget.clone(),
     );
+    let router = routes::traced(router, settings.carries_traces);
     let limits = ConnectionLimits::new(&settings, budget, metrics);
     let mut connections = JoinSet::new();
     let told = stopping.clone();

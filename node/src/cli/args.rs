@@ -254,7 +254,8 @@ Examples:
   dunlin dev
   dunlin dev --nodes 5 --data ./cluster --port auto --zones a,b,c
   dunlin dev --nodes 9 --regions eu-west-1,us-west-1,ap-southeast-1 --wan aws
-  dunlin dev --regions a,b,c --wan 200ms --wan-loss 0.1%")]
+  dunlin dev --regions a,b,c --wan 200ms --wan-loss 0.1%
+  dunlin dev --traces http://localhost:4318")]
 pub(crate) struct RawDev {
     /// Number of nodes, from 1 to 32 [default: 3, or as many as the cluster in DIR has]
     #[arg(long, value_name = "N")]
@@ -286,6 +287,10 @@ pub(crate) struct RawDev {
     /// Format of the nodes' logs, for this run [default: text]
     #[arg(long, value_name = "FORMAT", ignore_case = true)]
     pub(crate) log_format: Option<Format>,
+    /// Trace every request, for this run, and send the spans to this OpenTelemetry collector, such
+    /// as http://localhost:4318
+    #[arg(long, value_name = "URL")]
+    pub(crate) traces: Option<String>,
 }
 
 /// Run a node until SIGTERM or Ctrl-C
@@ -322,6 +327,8 @@ their own files. These settings are optional:
   [http]     listen, tls, open_to_everybody, max_connections,
              max_connections_per_address, max_watches, memory_bytes,
              stall_timeout_millis, idle_timeout_millis
+  [tracing]  endpoint, sample, follow_callers, show_keys, queue_bytes,
+             slow_request_millis, slow_disk_millis
   [wan]      round_trips, loss
 Sizes and times may have units, in quotes: cache_bytes = \"1GiB\",
 keep_alive_millis = \"1.5s\".

@@ -108,6 +108,8 @@ pub(crate) struct Dev {
     pub(crate) zones: Vec<String>,
     pub(crate) wan: Option<Wan>,
     pub(crate) log_format: LogFormat,
+    /// Where the spans of all requests go.
+    pub(crate) traces: Option<String>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -297,6 +299,8 @@ impl TryFrom<RawDev> for Dev {
         let round_trips = round_trips.map_err(|why| wrong("--wan", why))?;
         let loss = raw.wan_loss.as_deref().map(str::parse).transpose();
         let loss = loss.map_err(|why| wrong("--wan-loss", why))?;
+        let traces = raw.traces.as_deref().map(dunlin_node::config::traces_url);
+        let traces = traces.transpose().map_err(|why| wrong("--traces", why))?;
         if raw.nodes.is_some_and(|n| n == 0 || n > MAX_NODES) {
             return Err(Failure::usage(format!(
                 "--nodes must be between 1 and {MAX_NODES}"
@@ -351,6 +355,7 @@ impl TryFrom<RawDev> for Dev {
             name,
             regions: raw.regions,
             zones: raw.zones,
+            traces,
             wan: round_trips.map(|it| Wan::new(it, loss.unwrap_or_default())),
             log_format: raw.log_format.map(log_format).unwrap_or_default(),
         })

@@ -42,6 +42,10 @@ const VARIABLES: &[(&str, &str)] = &[
         "DUNLIN_HOURS",
         "Only for such tests: run new seeds for this many hours",
     ),
+    (
+        "OTEL_EXPORTER_OTLP_ENDPOINT",
+        "The collector to which a node sends traces. It heeds [further `OTEL_` variables](docs/tracing.md#variables)",
+    ),
     ("NO_COLOR", "If set, the help and the log have no colours"),
     (
         "NOTIFY_SOCKET",
@@ -188,6 +192,8 @@ fn the_variables_are_those_that_the_code_reads() {
     }
     // Libraries read these.
     read.extend(["NO_COLOR", "NOTIFY_SOCKET"].map(str::to_owned));
+    // This one stands for all that docs/tracing.md lists.
+    read.insert("OTEL_EXPORTER_OTLP_ENDPOINT".to_owned());
     let listed = VARIABLES.iter().map(|(name, _)| name.to_string());
     assert_eq!(read, listed.collect(), "VARIABLES has to list them");
 }

@@ -142,6 +142,7 @@ fn wrong_arguments_have_exit_code_2_and_say_what_is_wrong() {
         ("dev --wan azure", "`aws`, `gcp`"),
         ("dev --wan aws --wan-loss 0.1", "--wan-loss"),
         ("dev --wan-loss 1%", "--wan"),
+        ("dev --traces localhost:4318", "http://localhost:4318"),
         ("serve --config f --listen 7400", "--listen"),
         ("certificate", "Usage"),
         ("certificate node", "required"),

@@ -13,6 +13,7 @@ use super::{
     Config, ConfigProblem, HttpSection, Ids, LogFormat, NetworkSection, StorageSection,
     ValuesSection, WanSection, host_of, in_range, loopback,
 };
+use crate::config::TracingSection;
 use crate::config::ids::path_of;
 
 /// The configuration file of `dunlin serve`. Relative paths start at the folder of the file. A
@@ -59,6 +60,9 @@ pub struct ConfigFile {
     /// The HTTP interface. Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub http: Option<HttpSection>,
+    /// Traces, and the log of slow requests.
+    #[serde(default, skip_serializing_if = "TracingSection::is_default")]
+    pub tracing: TracingSection,
     /// Emulated distances between regions. Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wan: Option<WanSection>,
@@ -230,6 +234,7 @@ impl ConfigFile {
             scrub,
             network,
             http: self.http.clone().map(HttpSection::check).transpose()?,
+            tracing: self.tracing.check()?,
             shutdown: Duration::from_millis(self.network.shutdown_millis),
             coordinator,
             replica,

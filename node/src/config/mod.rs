@@ -17,9 +17,13 @@ mod storage;
 mod tests;
 #[cfg(feature = "daemon")]
 mod text;
+mod tracing;
 mod values;
 mod wan;
 
+#[cfg(feature = "daemon")]
+pub(crate) use self::tracing::TRACES_PATH;
+pub use self::tracing::{Tracing, TracingSection, traces_url};
 pub use address::{check_public_address, host_of, ip_of, listen_address, wildcard_for};
 pub use error::{ConfigError, ConfigProblem};
 pub use file::{ClusterSection, ConfigFile, FounderSection, TlsSection};
@@ -69,6 +73,8 @@ pub struct Config {
     /// The HTTP interface, if there is one. The nodes of a process share it. Only the program
     /// `dunlin` serves it.
     pub http: Option<HttpSection>,
+    /// Traces, and the log of slow requests.
+    pub tracing: Tracing,
     /// How long a stopping node waits for requests that are under way.
     pub shutdown: Duration,
     /// Limits of what the node does for clients. Only simulations change them.

@@ -15,6 +15,7 @@ use crate::core::distance::{Distance, are_apart};
 use crate::core::outbox::Outbox;
 use crate::core::peers::Peers;
 use crate::core::replica::{Asker, Replica};
+use crate::core::tracer::{Ending, Tracer};
 
 /// The time, the node's own replica, and what is known of the other nodes.
 pub(crate) struct Context<'a> {
@@ -27,6 +28,7 @@ pub(crate) struct Context<'a> {
     pub(crate) peers: &'a mut Peers,
     pub(crate) counters: &'a mut Counters,
     pub(crate) dispatch: &'a mut Dispatch,
+    pub(crate) tracer: &'a mut Tracer,
     pub(crate) out: &'a mut dyn Outbox,
 }
 
@@ -45,7 +47,12 @@ impl Context<'_> {
     /// Either way the reply comes through the [`Dispatch`].
     pub(crate) fn send(&mut self, to: NodeId, id: RequestId, request: &PeerRequest) {
         if to != self.me {
-            if !self.out.request(to, id.0, request) {
+            let is_sent = match self.tracer.context_of(id) {
+                None => self.out.request(to, id.0, request),
+                Some(parent) => self.out.request_traced(to, id.0, request, parent),
+            };
+            if !is_sent {
+                self.tracer.end_call(id, Ending::NOT_SENT, self.now.tick);
                 self.peers.avoidance.not_sent(to, id.0, self.now.tick);
                 self.dispatch.push_reply(id, Reply::Answer(Answer::NotSent));
             }
@@ -57,6 +64,7 @@ impl Context<'_> {
             .serve(wall, placement, self.clock, asker, request);
         if let Some((_, body)) = answered {
             self.peers.avoidance.replied(to, id.0, &body, self.now.tick);
+            self.tracer.replied(to, id, &body, self.now.tick);
             self.dispatch.push_reply(id, body.into());
         }
     }

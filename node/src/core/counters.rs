@@ -69,7 +69,7 @@ impl RequestKind {
         }
     }
 
-    fn of_operation(operation: &Operation, topology: &Topology) -> Self {
+    pub(crate) fn of_operation(operation: &Operation, topology: &Topology) -> Self {
         let is_chunk = operation.keyspace.is_chunks();
         let name = match &operation.action {
             Action::Read { .. } if is_chunk => "get_chunk",

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use dunlin_protocol::message::{ClientRequest, Life, PeerReply, PeerRequest, ReplyBody};
-use dunlin_protocol::{Millis, NodeId, Rights, Status, Version};
+use dunlin_protocol::{Millis, NodeId, Rights, Status, TraceParent, Version};
 
 use crate::core::replica::ReadDone;
 use crate::core::reply_to::ReplyTo;
@@ -67,6 +67,13 @@ pub enum Input {
         version: Version,
         /// The request.
         request: ClientRequest,
+    },
+    /// The request that comes next, from a client or a peer, is part of a trace.
+    Traced {
+        /// Where the reply to that request goes.
+        reply_to: ReplyTo,
+        /// The span that has sent it.
+        parent: TraceParent,
     },
     /// A datagram of the failure detector arrived.
     Datagram {

@@ -26,6 +26,7 @@ mod shares;
 mod throttle;
 mod timekeeper;
 mod topology;
+mod tracer;
 
 pub use coordinator::CoordinatorConfig;
 pub use counters::{Counters, Durations, RequestCounts, RequestKind};
@@ -39,3 +40,4 @@ pub use repair::LISTED_KEY_BYTES;
 pub(crate) use replica::{CURSORS, DROPPED};
 pub use replica::{ColdRead, CollectorConfig, ReadDone, ReplicaConfig};
 pub use reply_to::ReplyTo;
+pub use tracer::{Ending, Span, SpanKind, Subject, TracerConfig, TracerCounts};

@@ -2,10 +2,11 @@
 
 use bytes::Bytes;
 use dunlin_protocol::message::{ClientReply, Joining, PeerReply, PeerRequest};
-use dunlin_protocol::{Member, Millis, NodeId, Status, Version};
+use dunlin_protocol::{Member, Millis, NodeId, Status, TraceParent, Version};
 
 use crate::core::replica::ColdRead;
 use crate::core::reply_to::ReplyTo;
+use crate::core::tracer::Span;
 
 /// Carries out what a node decides. The driver of a node implements it: over QUIC and a disk in
 /// production, over a seeded queue of events in the simulator.
@@ -19,6 +20,21 @@ pub trait Outbox {
     /// Otherwise [`Input::PeerReply`](crate::Input::PeerReply) with this id or
     /// [`Input::PeerLost`](crate::Input::PeerLost) follows, unless the network swallows it.
     fn request(&mut self, to: NodeId, request_id: u64, request: &PeerRequest) -> bool;
+
+    /// Like [`request`](Self::request), for one that is part of a trace. The peer gets
+    /// [`Input::Traced`](crate::Input::Traced) first, if its version has that.
+    fn request_traced(
+        &mut self,
+        to: NodeId,
+        request_id: u64,
+        request: &PeerRequest,
+        _parent: TraceParent,
+    ) -> bool {
+        self.request(to, request_id, request)
+    }
+
+    /// Takes a span that has ended, or drops it. Has no answer.
+    fn span(&mut self, _span: Span) {}
 
     /// Queues a reply to a peer. Drops it if the stream is gone.
     fn reply_peer(&mut self, to: ReplyTo, reply: &PeerReply);

@@ -32,6 +32,7 @@ pub(super) fn start(
         max_connections: section.max_connections,
         max_connections_per_address: section.max_connections_per_address,
         max_watches: section.max_watches,
+        carries_traces: running.all().iter().any(|node| node.spans.is_some()),
         memory: section.memory_bytes,
         stall_timeout: Duration::from_millis(section.stall_timeout_millis),
         idle_timeout: Duration::from_millis(section.idle_timeout_millis),

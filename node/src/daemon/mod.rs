@@ -16,6 +16,7 @@ mod nodes;
 mod own;
 mod renewal;
 mod stat;
+mod traces;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -45,6 +46,7 @@ pub struct Reloader(watch::Sender<()>);
 pub struct Serving {
     http: Option<dunlin_http::Server>,
     nodes: Nodes,
+    traces: Option<traces::Exporter>,
     /// How long HTTP requests may take to end when the process stops.
     drain_timeout: Duration,
 }
@@ -89,7 +91,9 @@ impl Daemon {
             .iter()
             .map(|config| (config.id, config.listen))
             .collect();
-        let mut nodes = Nodes::start(configs, &self.file, &self.reloader);
+        let traces = traces::Exporter::start(&mut configs)?;
+        let spans = traces.as_ref().map(traces::Exporter::queue);
+        let mut nodes = Nodes::start(configs, &self.file, &self.reloader, spans);
         let Some(running) = nodes.first().await else {
             return nodes.ended().await.map(|()| None);
         };
@@ -102,6 +106,7 @@ impl Daemon {
         Ok(Some(Serving {
             http,
             nodes,
+            traces,
             drain_timeout,
         }))
     }
@@ -133,7 +138,11 @@ impl Serving {
             http.drain(self.drain_timeout).await;
         }
         self.nodes.stop();
-        self.nodes.ended().await
+        let ended = self.nodes.ended().await;
+        if let Some(traces) = self.traces {
+            traces.finish().await;
+        }
+        ended
     }
 }
 

@@ -8,6 +8,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
 
 use super::nodes::{Node, Running};
+use super::traces::SpanQueue;
 use super::{DaemonError, Reloader, cache, joining, renewal};
 use crate::config::Config;
 use crate::{Environment, Server, follow_certificates};
@@ -21,6 +22,8 @@ const RENEWAL_PERIOD: Duration = Duration::from_secs(600);
 pub(super) struct Orders {
     /// The configuration file.
     pub(super) file: PathBuf,
+    /// Takes its spans, if the process exports traces.
+    pub(super) spans: Option<SpanQueue>,
     /// Where the node is listed while it runs.
     pub(super) running: Running,
     /// Told once the node runs.
@@ -47,6 +50,7 @@ pub(super) fn run(config: Config, orders: Orders) -> Result<(), DaemonError> {
 async fn serve(config: Config, orders: Orders) -> Result<(), DaemonError> {
     let Orders {
         file,
+        spans,
         running,
         opened,
         mut stopping,
@@ -66,6 +70,7 @@ async fn serve(config: Config, orders: Orders) -> Result<(), DaemonError> {
         address,
         meter: server.meter(),
         liveness: server.liveness(),
+        spans: spans.map(|queue| queue.record(&server, &config)),
         thread: fs::read_link("/proc/thread-self")
             .map(|thread| Path::new("/proc").join(thread).join("stat"))
             .ok(),

@@ -11,6 +11,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
 use super::node::{self, Orders};
+use super::traces::{SpanCounts, SpanQueue};
 use super::{DaemonError, Reloader};
 use crate::config::Config;
 use crate::{Liveness, Meter};
@@ -37,6 +38,8 @@ pub(super) struct Node {
     pub(super) address: SocketAddr,
     pub(super) meter: Meter,
     pub(super) liveness: Liveness,
+    /// What has become of its spans, if it traces requests.
+    pub(super) spans: Option<Arc<SpanCounts>>,
     /// What the system tells of its thread.
     pub(super) thread: Option<PathBuf>,
 }
@@ -47,13 +50,19 @@ pub(super) struct Running(Arc<Mutex<BTreeMap<NodeId, Arc<Node>>>>);
 
 impl Nodes {
     /// Starts a node for each configuration. All come from `file`.
-    pub(super) fn start(configs: Vec<Config>, file: &Path, reloader: &Reloader) -> Self {
+    pub(super) fn start(
+        configs: Vec<Config>,
+        file: &Path,
+        reloader: &Reloader,
+        spans: Option<SpanQueue>,
+    ) -> Self {
         let (opened, hear_opened) = mpsc::unbounded_channel();
         let (stop, stopping) = watch::channel(false);
         let (running, mut threads) = (Running::default(), JoinSet::new());
         for config in configs {
             let orders = Orders {
                 file: file.to_owned(),
+                spans: spans.clone(),
                 running: running.clone(),
                 opened: opened.clone(),
                 stopping: stopping.clone(),

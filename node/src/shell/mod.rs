@@ -21,6 +21,8 @@ pub use server::{
     Admissions, Environment, Liveness, Meter, Metrics, Probe, ServeError, Server, Stuck,
     prepare_member,
 };
+#[cfg(feature = "daemon")]
+pub(crate) use wall_clock::since_epoch;
 pub use wall_clock::system_time;
 #[cfg(feature = "daemon")]
 pub(crate) use {certificate_files::Texts, server::inspect};

@@ -115,6 +115,7 @@ impl Cluster {
                 ..Default::default()
             },
             http: None,
+            tracing: Default::default(),
             wan: None,
         };
         let nodes = file.check(Path::new("/nowhere"));

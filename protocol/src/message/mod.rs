@@ -49,6 +49,8 @@ pub use crate::version::Version;
 pub enum Opcode {
     Hello = 0x01,
     Welcome = 0x02,
+    /// The [trace](crate::TraceParent) of the next request on its stream. It gets no reply.
+    Trace = 0x1e,
     PeerRegister = 0x10,
     PeerScan = 0x11,
     PeerTopology = 0x12,
@@ -85,9 +87,10 @@ pub enum Opcode {
 }
 
 impl Opcode {
-    const ALL: [Self; 35] = [
+    const ALL: [Self; 36] = [
         Self::Hello,
         Self::Welcome,
+        Self::Trace,
         Self::PeerRegister,
         Self::PeerScan,
         Self::PeerTopology,
@@ -152,6 +155,7 @@ impl Opcode {
             | Self::ClientHot
             | Self::PeerOperateAt
             | Self::PeerRelay
+            | Self::Trace
             | Self::ClientOperateAt
             | Self::ClientScanAt
             | Self::PeerGather

@@ -36,6 +36,7 @@ fn decode(frame: &Frame) -> usize {
         accepted(ClientReply::read(frame)),
         accepted(Hello::read(frame)),
         accepted(Welcome::read(frame)),
+        accepted(dunlin_protocol::TraceParent::read(frame)),
     ];
     taken.into_iter().filter(|t| *t).count()
 }

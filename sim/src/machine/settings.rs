@@ -65,6 +65,7 @@ impl Settings {
             scrub: ScrubSettings::default(),
             network: TransportSettings::default(),
             http: None,
+            tracing: Default::default(),
             shutdown: Duration::ZERO,
             coordinator: self.coordinator,
             replica: self.replica,

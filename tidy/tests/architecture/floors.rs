@@ -56,7 +56,7 @@ const FLOORS: &[(&str, &[&str])] = &[
             "job",
             "coordinator gossip",
             "context",
-            "dispatch input outbox throttle",
+            "dispatch input outbox throttle tracer",
             "replica",
         ],
     ),

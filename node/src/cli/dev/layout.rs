@@ -119,7 +119,7 @@ impl Layout {
             id = Some(checked[0].founders.cluster());
         }
         for node in joined(root, begun.nodes, begun.address)? {
-            wan::set(dev.wan, &node.config)?;
+            wan::set(dev, &node.config)?;
             nodes.push(node);
         }
         let context = Context {
@@ -326,6 +326,7 @@ impl Node {
                 open_to_everybody: is_local,
                 ..HttpSection::new(listen)
             }),
+            tracing: super::traces::section(dev, Default::default()),
             wan: dev.wan.map(WanSection::from),
         };
         store_toml(&self.config, &config)?;
@@ -465,6 +466,7 @@ mod tests {
             zones,
             wan: None,
             log_format: Default::default(),
+            traces: None,
         }
     }
 

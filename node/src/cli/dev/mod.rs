@@ -4,6 +4,7 @@ mod joined;
 mod layout;
 mod ports;
 mod processes;
+mod traces;
 mod wan;
 
 use std::net::SocketAddr;

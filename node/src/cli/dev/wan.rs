@@ -9,6 +9,7 @@ use dunlin_protocol::Status;
 use dunlin_protocol::forms::read_text;
 
 use super::layout::{Node, cannot, store_toml};
+use crate::cli::command::Dev;
 use crate::cli::failure::Failure;
 
 /// Checks that the founders have regions whose distances are known.
@@ -26,13 +27,19 @@ pub(super) fn check(wan: Option<Wan>, founders: &[Node]) -> Result<(), Failure> 
     checked.map_err(|why| Failure::usage(format!("--wan {why}")))
 }
 
-/// Gives a node that has joined the distances of this run. Leaves its file alone if it has them.
-pub(super) fn set(wan: Option<Wan>, file: &Path) -> Result<(), Failure> {
+/// Gives a node that has joined the distances and the collector of this run. Leaves its file alone
+/// if it has them.
+pub(super) fn set(dev: &Dev, file: &Path) -> Result<(), Failure> {
     let text = File::open(file).and_then(read_text);
     let config: ConfigFile = toml::from_str(&text.map_err(|e| cannot("read", file, &e))?)
         .map_err(|e| Failure::new(Status::InvalidConfig, format!("{}: {e}", file.display())))?;
-    match wan.map(WanSection::from) {
-        wan if wan == config.wan => Ok(()),
-        wan => store_toml(file, &ConfigFile { wan, ..config }),
+    let wanted = ConfigFile {
+        wan: dev.wan.map(WanSection::from),
+        tracing: super::traces::section(dev, config.tracing.clone()),
+        ..config.clone()
+    };
+    match wanted == config {
+        true => Ok(()),
+        false => store_toml(file, &wanted),
     }
 }

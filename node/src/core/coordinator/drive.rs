@@ -15,6 +15,7 @@ use super::load::served;
 use super::machine::{Ending, Machine, Step};
 use super::requests::replica_of;
 use super::serial::is_answer;
+use super::watched::sender_of;
 use super::{Context, Coordinator, Reply, RequestId, reply};
 
 /// The shortest time after which a timer fires.
@@ -60,13 +61,20 @@ impl Coordinator {
         let Some(requests) = self.requests_mut(number) else {
             return;
         };
+        let open_since = requests.open_since(replica);
         let Some((to, id)) = requests.ask(name, replica, round, cx.now.tick) else {
             return;
         };
+        if let Some(since) = open_since {
+            cx.tracer.slow.unanswered(number, to, (since, cx.now.tick));
+        }
         if matches!(request, RegisterRequest::Commit { .. }) {
             requests.await_commit(replica);
         }
         let call = requests.call(request, deadline);
+        if cx.tracer.is_busy() {
+            self.trace_call((number, round), (to, id, &call), cx);
+        }
         cx.ask(to, id, &call);
     }
 
@@ -86,6 +94,9 @@ impl Coordinator {
         let Some(sent) = requests.take(id) else {
             return;
         };
+        if let Some(node) = requests.asked(replica) {
+            (cx.tracer.slow).replied(number, node, &reply, (sent.at, cx.now.tick));
+        }
         // On a far link, a chunk's time is mostly that of the chunks before it.
         let is_timed = |node: &NodeId| !requests.keyspace.is_chunks() || !cx.is_remote(*node);
         let node = requests.asked(replica).filter(is_timed);
@@ -267,10 +278,16 @@ impl Coordinator {
             // It sent nothing, so no reply can be late.
             flight.deadline = cx.now.tick;
         }
-        if flight.demand.is_none() || !flight.operation.wants_receipt {
-            return self.deliver(requester, outcome, cx);
+        let is_slow =
+            sender_of(flight).is_some() && cx.tracer.slow.is_due(flight.since, cx.now.tick);
+        let regional = (flight.demand.is_some() && flight.operation.wants_receipt)
+            .then(|| Box::new(flight.regional_receipt(receipt, cx.placement.topology())));
+        if is_slow {
+            self.log_slow(number, (outcome.status, receipt.round_trips), cx);
         }
-        let receipt = Box::new(flight.regional_receipt(receipt, cx.placement.topology()));
+        let Some(receipt) = regional else {
+            return self.deliver(requester, outcome, cx);
+        };
         match requester {
             Requester::Client(caller) => {
                 reply::send_body(caller, ReplyBody::Receipted(outcome, receipt), cx)

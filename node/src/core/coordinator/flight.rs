@@ -39,6 +39,8 @@ pub(super) struct Flight {
     pub(super) riders: Option<Vec<u64>>,
     /// What it holds of the shares of its keyspace and key.
     pub(super) charge: Option<Charge>,
+    /// When the operation began here.
+    pub(super) since: Tick,
     /// When the operation times out. Once it is answered: when it stops waiting for late replies.
     pub(super) deadline: Tick,
     pub(super) timer: Option<Tick>,

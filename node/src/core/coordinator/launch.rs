@@ -127,6 +127,7 @@ impl Coordinator {
             riders: None,
             charge: None,
             deadline,
+            since: cx.now.tick,
             timer: None,
             answered: false,
             in_doubt: false,

@@ -35,7 +35,11 @@ pub(super) enum Sharing {
     /// It waits for the ending of the round that this operation leads.
     Riding { leader: u64 },
     /// The round has ended, with this [confirmation](Machine::confirmation).
-    Served { confirmed: usize, repairs: bool },
+    Served {
+        leader: u64,
+        confirmed: usize,
+        repairs: bool,
+    },
 }
 
 /// How a machine ended.
@@ -85,7 +89,9 @@ impl Machine {
     pub(super) fn confirmation(&self) -> Option<(usize, bool)> {
         match self {
             Self::Read(read) => Some((read.confirmed(), read.repairs())),
-            Self::Sharing(Sharing::Served { confirmed, repairs }) => Some((*confirmed, *repairs)),
+            Self::Sharing(Sharing::Served {
+                confirmed, repairs, ..
+            }) => Some((*confirmed, *repairs)),
             _ => None,
         }
     }

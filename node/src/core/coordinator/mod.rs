@@ -21,6 +21,7 @@ mod requests;
 mod rounds;
 mod scan;
 mod serial;
+mod watched;
 
 pub(crate) use aim::Demand;
 pub(crate) use flight::Requester;

@@ -43,6 +43,7 @@ pub(crate) fn tell(to: ReplyTo, outcome: Outcome, cx: &mut Context<'_>) {
 
 /// Sends an outcome to the node that handed the operation over.
 pub(super) fn send_peer(to: ReplyTo, body: PeerReplyBody, cx: &mut Context<'_>) {
+    cx.tracer.answered(to, &body, cx.now.tick);
     let reply = PeerReply {
         now: cx.now.wall,
         epoch: cx.placement.epoch(),
@@ -59,6 +60,7 @@ pub(super) fn send_body(caller: Caller, body: ReplyBody, cx: &mut Context<'_>) {
         _ => Status::Ok,
     };
     cx.counters.answered(caller.kind, status, held);
+    cx.tracer.answered(caller.to, status, cx.now.tick);
     let reply = ClientReply {
         now: cx.now.wall,
         held_micros: u32::try_from(held.as_micros()).unwrap_or(u32::MAX),

@@ -187,6 +187,17 @@ impl Requests {
         self.sent[self.list.number_of(node)?].map(|sent| sent.id)
     }
 
+    /// Returns when a replica was last asked, unless it has answered.
+    pub(super) fn open_since(&self, replica: usize) -> Option<Tick> {
+        Some(self.sent.get(replica)?.as_ref()?.at)
+    }
+
+    /// The nodes that have not answered their latest requests, and when these were sent.
+    pub(super) fn silent(&self) -> impl Iterator<Item = (NodeId, Tick)> {
+        let all = self.list.nodes.iter().zip(&self.sent);
+        all.filter_map(|(node, sent)| Some((*node, sent.as_ref()?.at)))
+    }
+
     /// Size of the last answer of a replica.
     pub(super) fn answered(&self, replica: usize) -> usize {
         self.answer_bytes.get(replica).copied().unwrap_or_default()

@@ -177,6 +177,9 @@ impl Coordinator {
                 if let Some(flight) = self.flights.get_mut(rider) {
                     flight.machine = Machine::Sharing(Sharing::Riding { leader });
                 }
+                if cx.tracer.is_busy() {
+                    self.trace_proposal(*rider, leader, cx);
+                }
             }
             cx.counters.shared_reads += riders.len() as u64;
             if let Some(flight) = self.flights.get_mut(&leader) {
@@ -205,7 +208,11 @@ impl Coordinator {
             let Some(flight) = self.flights.get_mut(&rider) else {
                 continue;
             };
-            flight.machine = Machine::Sharing(Sharing::Served { confirmed, repairs });
+            flight.machine = Machine::Sharing(Sharing::Served {
+                leader,
+                confirmed,
+                repairs,
+            });
             flight.requests.adopt(travel.clone());
             match ending {
                 Some(ending) => self.finish(rider, Ending::Read(ending.clone()), cx),

@@ -8,6 +8,7 @@ use dunlin_protocol::{ClusterId, Epoch, KeyspaceId, NodeId, Now, PartitionId};
 
 use crate::core::counters::Counters;
 use crate::core::job::JobStatus;
+use crate::core::tracer::TracerCounts;
 
 use super::Node;
 
@@ -42,6 +43,8 @@ pub struct NodeMetrics {
     pub peers: Vec<PeerMetrics>,
     /// How often it has begun to avoid a node. `repair` names those that it avoids.
     pub avoidances: u64,
+    /// What was slow, and the spans that it could not record.
+    pub tracer: TracerCounts,
     /// What its background jobs are doing.
     pub jobs: Vec<JobStatus>,
     /// How far it is with catch-up and collection.
@@ -105,6 +108,7 @@ impl Node {
                 .collect(),
             peers: peers.collect(),
             avoidances: self.peers.avoidance.ejections(),
+            tracer: self.tracer.counts(),
             jobs: self.jobs(),
             repair: self.repair_status(now),
             backups_at: has_backups

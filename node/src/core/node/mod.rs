@@ -35,6 +35,7 @@ use crate::core::outbox::Outbox;
 use crate::core::peers::Peers;
 use crate::core::repair::Healing;
 use crate::core::replica::{Parked, Replica, ReplicaConfig, Store};
+use crate::core::tracer::{Tracer, TracerConfig};
 
 use feed::Feed;
 use machines::{Jobs, Machines};
@@ -102,6 +103,7 @@ pub struct Node {
     is_drained: bool,
     backlog: Backlog,
     healing: Healing,
+    tracer: Tracer,
     feed: Feed,
 }
 
@@ -149,8 +151,19 @@ impl Node {
             is_drained: false,
             backlog: Backlog::default(),
             healing: Healing::new(node),
+            tracer: Tracer::new(seed ^ life.id),
             feed: Feed::default(),
         }
+    }
+
+    /// Says what the node traces, and logs as slow. Call it before the first input.
+    pub fn configure_tracer(&mut self, config: TracerConfig) {
+        self.tracer.configure(config);
+    }
+
+    /// Lets the node give the spans of sampled requests to [`Outbox::span`] from now on.
+    pub fn record_spans(&mut self) {
+        self.tracer.turn_on();
     }
 
     /// The node's id.
@@ -234,6 +247,10 @@ impl Node {
 
     /// Handles one event. Everything that follows from it goes to the outbox before this returns.
     pub fn handle(&mut self, now: Now, input: Input, out: &mut dyn Outbox) {
+        if self.tracer.is_on() {
+            let topology = self.gossip.placement().topology();
+            self.tracer.see(now.tick, &input, topology);
+        }
         self.route(now, input, out);
         if self.replica.lacks_chunks() || self.machines.jobs.chunks.is_wanted() {
             let wall = self.time(now);
@@ -262,6 +279,9 @@ impl Node {
             out.read(read);
         }
         self.gossip.connect(out);
+        if self.tracer.is_on() {
+            self.tracer.flush(now.tick, out);
+        }
         debug_assert!(
             self.dispatch.is_drained(),
             "no reply waits for the next input"
@@ -359,6 +379,7 @@ impl Node {
                 version,
                 request,
             } => self.serve_client(judging, reply_to, (&rights, version), request, out),
+            Input::Traced { .. } => {}
             Input::FormatStored(format) => self.format = self.format.max(format),
             Input::Datagram { from, bytes } => {
                 self.gossip
@@ -498,6 +519,7 @@ impl Node {
             peers: &mut self.peers,
             counters: &mut self.counters,
             dispatch: &mut self.dispatch,
+            tracer: &mut self.tracer,
             out,
         };
         let result = act(&mut self.machines, &mut cx);

@@ -21,6 +21,7 @@ use crate::core::repair::ChunkFetcher;
 use crate::core::replica::{Answered, Asker, Done, ReadDone, refuse};
 use crate::core::reply_to::ReplyTo;
 use crate::core::topology::Waiter;
+use crate::core::tracer::SpanKind;
 
 use super::Node;
 use super::machines::repairs;
@@ -190,6 +191,7 @@ impl Node {
             if let Some(kind) = RequestKind::of(&request, self.gossip.placement().topology()) {
                 self.counters.answered(kind, status, Duration::ZERO);
             }
+            self.tracer.answered(to, status, now.tick);
             let outcome = Outcome::because(status, why);
             return self.reply_client(now, to, ReplyBody::Outcome(outcome), out);
         }
@@ -349,7 +351,8 @@ impl Node {
         Some((Status::Forbidden, missing.to_string()))
     }
 
-    fn reply_peer(&self, now: Now, to: ReplyTo, body: PeerReplyBody, out: &mut dyn Outbox) {
+    fn reply_peer(&mut self, now: Now, to: ReplyTo, body: PeerReplyBody, out: &mut dyn Outbox) {
+        self.tracer.answered(to, &body, now.tick);
         out.reply_peer(
             to,
             &PeerReply {
@@ -382,13 +385,18 @@ impl Node {
 
     /// Sends the replies for which the log is durable far enough now.
     pub(super) fn release(&mut self, now: Now, out: &mut dyn Outbox) {
-        while let Some(answered) = self.replica.release() {
+        while let Some((answered, since)) = self.replica.release() {
+            self.tracer
+                .waited(answered.0, SpanKind::Sync, since, now.tick);
             self.deliver(now, answered, out);
         }
     }
 
     /// Goes on with what waited for a read.
     pub(super) fn read_done(&mut self, now: Now, done: ReadDone, out: &mut dyn Outbox) {
+        if let Some((asker, since)) = done.waiter() {
+            self.tracer.waited(asker, SpanKind::Disk, since, now.tick);
+        }
         match self.replica.take_in(done) {
             Done::Checked { flight, found, .. } => {
                 self.with_coordinator(now, out, |coordinator, cx| {
@@ -425,6 +433,7 @@ impl Node {
             Asker::Client(to) => self.reply_page(now, to, body, out),
             Asker::Own(id) => {
                 self.peers.avoidance.replied(self.id, id, &body, now.tick);
+                self.tracer.replied(self.id, RequestId(id), &body, now.tick);
                 let (id, reply) = (RequestId(id), body.into());
                 self.with_machines(now, out, |_, cx| cx.dispatch.push_reply(id, reply));
             }

@@ -2,7 +2,7 @@
 
 use dunlin_protocol::message::{Gather, PeerReplyBody, RegisterCall, RepairRequest, ReplicaScan};
 use dunlin_protocol::register::{RegisterReply, RegisterRequest, Want};
-use dunlin_protocol::{Key, KeyspaceId, Millis, PartitionId, Record, Times};
+use dunlin_protocol::{Key, KeyspaceId, Millis, PartitionId, Record, Tick, Times};
 use dunlin_storage::{Entry, Found, KeyRef, Position, Prepared, Wait};
 
 use super::Asker;
@@ -23,11 +23,13 @@ use crate::core::shares::Claim;
 pub struct ColdRead {
     work: Box<Work>,
     store: Store,
+    /// When it was deferred.
+    since: Tick,
 }
 
 /// The result of a [`ColdRead`].
 #[derive(Debug)]
-pub struct ReadDone(Box<Done>);
+pub struct ReadDone(Box<Done>, Tick);
 
 /// What is to be read.
 #[derive(Debug)]
@@ -172,8 +174,8 @@ impl From<Found> for Ready {
 }
 
 impl ColdRead {
-    pub(super) fn new(work: Box<Work>, store: Store) -> Self {
-        Self { work, store }
+    pub(super) fn new(work: Box<Work>, store: Store, since: Tick) -> Self {
+        Self { work, store, since }
     }
 
     /// Does the work. Blocks while the disk is busy.
@@ -182,7 +184,7 @@ impl ColdRead {
             store: &self.store,
             wait: Wait::Allowed,
         };
-        ReadDone(Box::new(match *self.work {
+        let done = Box::new(match *self.work {
             Work::Prepare {
                 asker,
                 call,
@@ -303,7 +305,8 @@ impl ColdRead {
                 }
                 Done::Synced(synced.is_ok())
             }
-        }))
+        });
+        ReadDone(done, self.since)
     }
 
     /// Returns whether this stages a large record. Several of these are best carried out
@@ -321,17 +324,17 @@ impl ColdRead {
     pub(crate) fn carry_out_together(reads: Vec<Self>) -> Vec<ReadDone> {
         let mut done = Vec::with_capacity(reads.len());
         let (mut calls, mut stores) = (Vec::new(), Vec::new());
-        for Self { work, store } in reads {
+        for Self { work, store, since } in reads {
             match *work {
                 Work::Prepare {
                     asker,
                     call,
                     removals,
                 } => {
-                    calls.push((asker, call, removals));
+                    calls.push((asker, call, removals, since));
                     stores.push(store);
                 }
-                other => done.push(Self::new(Box::new(other), store).carry_out()),
+                other => done.push(Self::new(Box::new(other), store, since).carry_out()),
             }
         }
         // The latest of them knows best what the node holds.
@@ -342,14 +345,11 @@ impl ColdRead {
             store,
             wait: Wait::Allowed,
         };
-        let all = reading.prepare(&calls.iter().map(|(_, call, _)| call).collect::<Vec<_>>());
+        let all = reading.prepare(&calls.iter().map(|(_, call, ..)| call).collect::<Vec<_>>());
         let prepared = calls.into_iter().zip(all);
-        done.extend(prepared.map(|((asker, call, removals), ready)| {
-            ReadDone(Box::new(Done::Prepared {
-                asker,
-                call,
-                ready: ready.map(|ready| Ready { removals, ..ready }),
-            }))
+        done.extend(prepared.map(|((asker, call, removals, since), ready)| {
+            let ready = ready.map(|ready| Ready { removals, ..ready });
+            ReadDone(Box::new(Done::Prepared { asker, call, ready }), since)
         }));
         done
     }
@@ -392,6 +392,17 @@ impl ReadDone {
 
     pub(crate) fn into_done(self) -> Done {
         *self.0
+    }
+
+    /// Returns who has waited for the read and since when, unless that is background work.
+    pub(crate) fn waiter(&self) -> Option<(Asker, Tick)> {
+        match &*self.0 {
+            Done::Prepared { asker, .. }
+            | Done::Shown { asker, .. }
+            | Done::Page { asker, .. }
+            | Done::Gathered { asker, .. } => Some((*asker, self.1)),
+            _ => None,
+        }
     }
 
     /// Same as [`ColdRead::bytes`].

@@ -79,7 +79,7 @@ pub(crate) enum Asker {
 pub(crate) type Answered = (Asker, PeerReplyBody);
 
 /// A reply that waits for the log, and what it holds of the shares of that queue.
-type Waiting = (Answered, Option<Charge>);
+type Waiting = (Answered, Option<Charge>, Tick);
 
 /// This node's replica, with the replies that wait for the disk.
 pub(crate) struct Replica {
@@ -369,7 +369,7 @@ impl Replica {
     /// Defers a read to a thread that may wait for the disk. Returns a refusal if too many are
     /// deferred.
     pub(crate) fn defer(&mut self, work: impl Into<Box<Work>>) -> Result<(), PeerReplyBody> {
-        let read = ColdRead::new(work.into(), self.store.clone());
+        let read = ColdRead::new(work.into(), self.store.clone(), self.tick);
         let has_room = fits(
             self.reading_bytes,
             read.bytes(),
@@ -428,14 +428,14 @@ impl Replica {
         }
     }
 
-    /// Takes the next reply for which the log is durable far enough.
-    pub(crate) fn release(&mut self) -> Option<Answered> {
+    /// Takes the next reply for which the log is durable far enough, and since when it has waited.
+    pub(crate) fn release(&mut self) -> Option<(Answered, Tick)> {
         let (position, _) = self.waiting.front()?;
         let is_poisoned = self.store.engine.is_poisoned();
         if !is_poisoned && *position > self.store.engine.durable_upto() {
             return None;
         }
-        let (mut answered, charge) = *self.waiting.pop_front()?.1;
+        let (mut answered, charge, since) = *self.waiting.pop_front()?.1;
         self.waiting_shares.release(charge);
         self.waiting_bytes -= value_bytes(&answered.1);
         debug_assert!(
@@ -446,7 +446,7 @@ impl Replica {
             // What the reply shows will never become durable, so nobody may learn of it.
             answered.1 = log_failed();
         }
-        Some(answered)
+        Some((answered, since))
     }
 
     /// Returns the reply if the log is durable up to `position`. Otherwise queues it.
@@ -481,7 +481,7 @@ impl Replica {
             _ => self.waiting.len(),
         };
         self.waiting
-            .insert(at, (position, Box::new(((asker, body), charge))));
+            .insert(at, (position, Box::new(((asker, body), charge, self.tick))));
         debug_assert!(
             self.waiting
                 .get(at + 1)

@@ -9,6 +9,7 @@ mod page;
 mod repair;
 mod running;
 mod storage;
+mod traces;
 mod usage;
 
 use std::fmt;
@@ -86,6 +87,7 @@ impl Collector for Shown {
             if let Some((node, transport)) = &metrics.running {
                 running::write(page, node, transport);
                 repair::write(page, node);
+                traces::write_tracer(page, &node.tracer);
                 backups::write(page, node, backups.as_ref());
                 running::write_keys(page, node, &metrics.values);
             }

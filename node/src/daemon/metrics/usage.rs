@@ -38,6 +38,8 @@ pub(super) struct NodeUsage {
     cpu_seconds: Option<f64>,
     /// Free and total bytes.
     disk: Option<(u64, u64)>,
+    /// Its exported, overflowed and failed spans.
+    spans: [u64; 3],
 }
 
 impl Usage {
@@ -101,6 +103,7 @@ impl NodeUsage {
         let disk = statvfs(&node.config.data).ok();
         Self {
             cpu_seconds: thread.as_ref().map(seconds),
+            spans: node.spans.as_ref().map_or([0; 3], |counts| counts.read()),
             // Some blocks are reserved for root. They are neither free nor part of the size.
             disk: disk.map(|disk| {
                 let used = disk.f_blocks - disk.f_bfree;
@@ -111,6 +114,7 @@ impl NodeUsage {
     }
 
     pub(super) fn write(&self, page: &mut Page) {
+        super::traces::write_export(page, self.spans);
         let thread = || vec![("thread", "node".to_owned())];
         let cpu = self.cpu_seconds.map(|seconds| (thread(), seconds));
         page.counters(THREADS.0, THREADS.1, cpu);

@@ -1,19 +1,21 @@
 //! [`Driver`]: runs a node: gives it its inputs, and carries out what it wants done.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use dunlin_protocol::message::{ClientReply, Joining, Life, PeerReply, PeerRequest};
-use dunlin_protocol::{Epoch, KeyspaceId, Member, Millis, NodeId, Now, Status, Tick, Version};
+use dunlin_protocol::{
+    Epoch, KeyspaceId, Member, Millis, NodeId, Now, Status, Tick, TraceParent, Version,
+};
 use dunlin_storage::Engine;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::joining::Waiting;
 use super::meter::{Meter, Questions};
-use crate::core::{ColdRead, Input, Node, Outbox, ReplyTo};
+use crate::core::{ColdRead, Input, Node, Outbox, ReplyTo, Span};
 use crate::shell::log_writer::{LogWriter, Progress};
 use crate::shell::readers::Readers;
 use crate::shell::transport::{Membership, Receiver, Transport};
@@ -39,6 +41,8 @@ pub(super) struct Driver {
     pub(super) wall: Box<dyn Fn() -> Millis>,
     pub(super) watch: Option<Box<dyn Fn(bool)>>,
     pub(super) start: Instant,
+    /// Takes the spans of traced requests, if the program exports them.
+    pub(super) spans: OnceCell<Box<dyn Fn(Span)>>,
     /// When the node gets its next timeout.
     pub(super) alarm: Cell<Tick>,
     /// Notified if the node needs its timeout earlier than that.
@@ -233,6 +237,22 @@ impl Receiver for Driver {
 impl Outbox for &Driver {
     fn request(&mut self, to: NodeId, request_id: u64, request: &PeerRequest) -> bool {
         self.transport.request(to, request_id, request)
+    }
+
+    fn request_traced(
+        &mut self,
+        to: NodeId,
+        request_id: u64,
+        request: &PeerRequest,
+        parent: TraceParent,
+    ) -> bool {
+        (self.transport).request_traced(to, request_id, request, Some(parent))
+    }
+
+    fn span(&mut self, span: Span) {
+        if let Some(take) = self.spans.get() {
+            take(span);
+        }
     }
 
     fn reply_peer(&mut self, to: ReplyTo, reply: &PeerReply) {

@@ -21,7 +21,7 @@ pub use meter::{Meter, Metrics};
 pub(crate) use opened::inspect;
 pub use prepare::prepare_member;
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
@@ -38,7 +38,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::config::Config;
-use crate::core::{Input, Node, NodeConfig, ReplyTo};
+use crate::core::{Input, Node, NodeConfig, ReplyTo, Span};
 use crate::shell::log_writer::LogWriter;
 use crate::shell::readers::Readers;
 use crate::shell::transport::{Local, Receiver, Transport};
@@ -103,7 +103,8 @@ impl Server {
             replica: config.replica,
             seed,
         };
-        let node = Node::new(node, engine.clone());
+        let mut node = Node::new(node, engine.clone());
+        node.configure_tracer(config.tracing.tracer);
         let transport = Transport::open(socket, &tls, local, config.network.clone())
             .map_err(ServeError::System)?;
         let readers = Readers::start(&writer).map_err(ServeError::System)?;
@@ -127,6 +128,7 @@ impl Server {
             wall,
             watch,
             start: Instant::now(),
+            spans: OnceCell::new(),
             alarm: Cell::new(Tick(0)),
             earlier: Notify::new(),
             turn: Notify::new(),
@@ -173,6 +175,21 @@ impl Server {
         let (waiting, requests) = Admissions::new(Rc::downgrade(&self.driver));
         self.driver.join_requests.replace(Some(waiting));
         requests
+    }
+
+    /// The time of the node's tick 0.
+    pub fn started(&self) -> Instant {
+        self.driver.start
+    }
+
+    /// Lets the node trace requests. `take` gets each span that ends, and must not block.
+    ///
+    /// # Panics
+    /// If called twice.
+    pub fn record_spans(&self, take: impl Fn(Span) + 'static) {
+        let is_first = self.driver.spans.set(Box::new(take)).is_ok();
+        assert!(is_first, "spans have one taker");
+        self.driver.node.borrow_mut().record_spans();
     }
 
     /// Returns a view of the node for while it runs.

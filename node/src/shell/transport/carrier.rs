@@ -8,9 +8,7 @@ use std::rc::{Rc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use dunlin_protocol::message::{
-    ClientReply, Hello, Life, PeerReply, PeerRequest, Version, Welcome,
-};
+use dunlin_protocol::message::{ClientReply, Hello, Life, PeerReply, Version, Welcome};
 use dunlin_protocol::{BootNumber, ClusterId, NodeId, Status};
 use quinn::crypto::rustls::HandshakeData;
 use quinn::{Endpoint, Incoming};
@@ -297,15 +295,6 @@ impl Transport {
 }
 
 impl Transport {
-    /// Queues a request to a peer. Returns `false` if there is no connection or its queue is full.
-    pub fn request(&self, to: NodeId, request_id: u64, request: &PeerRequest) -> bool {
-        let table = self.shared.table.borrow();
-        let Some(link) = table.peers.get(&to).and_then(|slot| slot.links.last()) else {
-            return false;
-        };
-        link.request(request_id, request)
-    }
-
     /// Queues a reply to a peer. Drops it if the stream is gone.
     pub fn reply_peer(&self, to: ReplyTo, reply: &PeerReply) {
         if let Some(Stream::Peer(link)) = self.shared.table.borrow().streams.get(&to.stream) {

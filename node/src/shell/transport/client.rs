@@ -6,8 +6,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use dunlin_protocol::frame::FrameError;
-use dunlin_protocol::message::{ClientReply, ClientRequest, Hello, ReplyBody};
-use dunlin_protocol::{Outcome, Rights, Status, Version};
+use dunlin_protocol::message::{ClientReply, ClientRequest, Hello, Opcode, ReplyBody};
+use dunlin_protocol::{Outcome, Rights, Status, TraceParent, Version};
 use quinn::{RecvStream, SendStream};
 use slab::Slab;
 use tokio::sync::Notify;
@@ -286,7 +286,9 @@ async fn read_requests(
     (number, version): (u64, Version),
     frames: &mut FrameReader,
 ) -> Result<(), ReadError> {
+    let mut announced = None;
     loop {
+        let parent = announced.take();
         let Some(len) = frames.next_len().await? else {
             return Ok(());
         };
@@ -295,6 +297,11 @@ async fn read_requests(
         let mut held = stream.reserve(len).await;
         drop(waiting);
         let frame = match frames.next(version).await? {
+            Some(Ok(frame)) if frame.opcode == Opcode::Trace => {
+                announced = Some(TraceParent::read(&frame)?);
+                tokio::task::coop::consume_budget().await;
+                continue;
+            }
             Some(Ok(frame)) => frame,
             Some(Err(unknown)) => {
                 stream.push(unknown.request_id, &shared.refuse_client(unknown));
@@ -330,6 +337,7 @@ async fn read_requests(
             stream: number,
             request_id: asked as u64,
         };
+        shared.announce_trace(reply_to, parent);
         shared.deliver(Input::ClientRequest {
             reply_to,
             rights: stream.rights.clone(),

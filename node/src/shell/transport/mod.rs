@@ -25,6 +25,7 @@ mod frames;
 mod peer;
 mod receiver;
 mod regions;
+mod requests;
 mod socket;
 mod table;
 pub mod tls;

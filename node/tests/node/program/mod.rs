@@ -34,6 +34,7 @@ mod shell_idioms;
 mod surroundings;
 mod terminal;
 mod top;
+mod traces;
 mod uploads;
 mod watches;
 
@@ -130,6 +131,8 @@ impl Home {
             .env_remove("DUNLIN_CONTEXT")
             .env_remove("DUNLIN_CONFIG")
             .env_remove("DUNLIN_REGION")
+            .env_remove("OTEL_EXPORTER_OTLP_ENDPOINT")
+            .env_remove("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT")
             .stdin(Stdio::null());
         command
     }

@@ -33,5 +33,6 @@ mod scans;
 mod sharing;
 mod slow;
 mod sorted;
+mod traces;
 mod unused_chunks;
 mod upgrades;

@@ -80,6 +80,10 @@ impl Outbox for Out {
         self.clients.push((to.request_id, reply.clone()));
     }
 
+    fn span(&mut self, span: dunlin_node::Span) {
+        super::traces::keep(span);
+    }
+
     fn datagram(&mut self, _: NodeId, _: &[u8]) {}
 
     fn connect(&mut self, _: &[Member]) {}

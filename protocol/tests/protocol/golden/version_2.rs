@@ -286,6 +286,26 @@ fn activity_is_what_it_was() {
 }
 
 #[test]
+fn traces_are_what_they_were_and_version_1_has_none() {
+    let all = [true, false].map(|it| TraceParent::new(1 << 120 | 2, 1 << 56 | 3, it).expect("ids"));
+    let (write, read) = (TraceParent::write, TraceParent::read);
+    check((GOLDEN, "Trace"), &all, write, read);
+
+    let ping = |out: &mut Outgoing| PeerRequest::Ping.write(out, 7);
+    let refuse = |_: &mut Outgoing| Err(frame::FrameError::TooLarge { len: 0 });
+    let mut out = Outgoing::default();
+    all[0].announce(&mut out, Version(1), ping).expect("small");
+    assert!(all[0].announce(&mut out, Version(2), refuse).is_err());
+    all[0].announce(&mut out, Version(2), ping).expect("small");
+    let mut sent = bytes::BytesMut::from(&out.to_vec()[..]);
+    let frames = std::iter::from_fn(|| frame::read_frame(&mut sent).expect("frames"));
+    assert_eq!(
+        Vec::from_iter(frames.map(|frame| frame.opcode)),
+        [Opcode::PeerPing, Opcode::Trace, Opcode::PeerPing]
+    );
+}
+
+#[test]
 fn relays_are_what_they_were() {
     let call = RegisterCall {
         keyspace: KeyspaceId(1),

@@ -134,7 +134,7 @@ pub(super) struct Round {
     pub(super) nodes: Vec<NodeId>,
     pub(super) machine: Gathering,
     /// The open requests, each with its node and the number that the machine has given it.
-    pub(super) sent: BTreeMap<RequestId, (NodeId, usize)>,
+    pub(super) sent: BTreeMap<RequestId, (NodeId, (usize, Tick))>,
 }
 
 /// A key of the page.

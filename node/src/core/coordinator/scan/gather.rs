@@ -98,7 +98,7 @@ impl Coordinator {
         };
         scan.sequence = scan.sequence.wrapping_add(1);
         let (id, to) = (RequestId::new(number, scan.sequence), round.nodes[source]);
-        round.sent.insert(id, (to, request));
+        round.sent.insert(id, (to, (request, cx.now.tick)));
         let gather = Gather {
             keyspace: scan.request.keyspace,
             epoch: cx.placement.epoch(),
@@ -110,11 +110,13 @@ impl Coordinator {
             end: scan.request.end.clone(),
             task,
         };
-        cx.ask(to, id, &PeerRequest::Gather(gather));
+        let call = PeerRequest::Gather(gather);
+        scan.trace_call((to, id, &call), cx);
+        cx.ask(to, id, &call);
     }
 
     /// Gives a node's reply to the round that has asked for it.
-    pub(super) fn take_share(&mut self, id: RequestId, reply: Reply) {
+    pub(super) fn take_share(&mut self, id: RequestId, reply: Reply, cx: &mut Context<'_>) {
         let bytes = match &reply {
             Reply::Gathered(gathered) => gathered.byte_len(),
             _ => 0,
@@ -124,9 +126,10 @@ impl Coordinator {
             return;
         };
         let Some(round) = &mut scan.round else { return };
-        let Some((_, request)) = round.sent.remove(&id) else {
+        let Some((node, (request, since))) = round.sent.remove(&id) else {
             return;
         };
+        (cx.tracer.slow).replied(id.number(), node, &reply, (since, cx.now.tick));
         let answer = match reply {
             // The replicas have changed. The scan goes on once this node knows how.
             Reply::Answer(Answer::Refused {

@@ -9,6 +9,7 @@
 mod flight;
 mod gather;
 mod run;
+mod watched;
 
 pub(super) use flight::ScanFlight;
 
@@ -174,7 +175,7 @@ impl Coordinator {
     /// Handles a replica's page. Only an answer to the latest request counts.
     pub(crate) fn scan_reply(&mut self, id: RequestId, reply: Reply, cx: &mut Context<'_>) {
         if (self.scans.get(&id.number())).is_some_and(|scan| scan.round.is_some()) {
-            self.take_share(id, reply);
+            self.take_share(id, reply, cx);
             self.recharge(id.number());
             return self.advance(id.number(), cx);
         }
@@ -188,14 +189,13 @@ impl Coordinator {
         };
         let Some(run) = &mut scan.run else { return };
         let replica = replica_of(id);
-        if run
-            .sent
-            .get_mut(replica)
-            .and_then(|sent| sent.take_if(|(latest, _)| *latest == id))
-            .is_none()
-        {
+        let sent = run.sent.get_mut(replica);
+        let Some((_, since)) = sent.and_then(|sent| sent.take_if(|(latest, _)| *latest == id))
+        else {
             return;
-        }
+        };
+        let node = run.list.nodes[replica];
+        (cx.tracer.slow).replied(id.number(), node, &reply, (since, cx.now.tick));
         match reply {
             // The replicas have changed. The scan goes on once this node knows how.
             Reply::Answer(Answer::Refused {
@@ -411,6 +411,7 @@ impl Coordinator {
     fn remove_scan(&mut self, number: u64, cx: &mut Context<'_>) -> Option<ScanFlight> {
         let scan = self.scans.remove(&number)?;
         self.shares.release(scan.charge);
+        scan.log_if_slow(number, cx);
         self.in_flight_bytes -= scan.bytes;
         if let Some(timer) = scan.timer {
             cx.dispatch.cancel_timer(timer, number);

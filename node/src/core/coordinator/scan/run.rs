@@ -128,7 +128,9 @@ impl Coordinator {
             limit_bytes: limit_bytes as u32,
             want: page.want,
         };
-        cx.ask(to, id, &PeerRequest::Scan(call));
+        let call = PeerRequest::Scan(call);
+        scan.trace_call((to, id, &call), cx);
+        cx.ask(to, id, &call);
     }
 
     /// Takes the keys that a machine found into the page.

@@ -94,6 +94,9 @@ impl Coordinator {
             ),
             None => PeerRequest::Operate(operation),
         };
+        if cx.tracer.is_busy() {
+            self.trace_call((number, 0), (to, id, &request), cx);
+        }
         cx.send(to, id, &request);
         self.set_timer(number, cx);
     }
@@ -273,6 +276,7 @@ impl Coordinator {
             // The node that waits for this one does not know of that attempt.
             flight.in_doubt |= flight.operation.action.is_write() && !flight.operation.tried;
         }
+        self.note_take_over(number, cx);
         self.go_serial(number, true, cx);
     }
 }

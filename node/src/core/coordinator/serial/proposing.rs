@@ -64,6 +64,9 @@ impl Coordinator {
         flight.machine = Machine::Proposed(key);
         self.set_timer(number, cx);
         self.serial.wake(key);
+        if cx.tracer.is_busy() {
+            self.trace_proposal(number, key, cx);
+        }
         self.with_proposer(key, cx, |proposer, cx| {
             proposer.submit_with_slack(cx, number, attempt, slack)
         });

@@ -21,7 +21,7 @@ use bytes::Bytes;
 use dunlin_protocol::frame::FrameError;
 use dunlin_protocol::message::{Life, Opcode, PeerReply, PeerReplyBody, PeerRequest};
 use dunlin_protocol::register::RegisterReply;
-use dunlin_protocol::{NodeId, Outgoing, Stamp, Status, Version};
+use dunlin_protocol::{NodeId, Outgoing, Stamp, Status, TraceParent, Version};
 use quinn::Connection;
 use tokio::task::spawn_local;
 use tokio::time::timeout;
@@ -113,11 +113,21 @@ impl PeerLink {
     }
 
     /// Queues a request. Returns `false` if it does not fit, or the peer's version lacks it.
-    pub(super) fn request(&self, request_id: u64, request: &PeerRequest) -> bool {
+    pub(super) fn request(
+        &self,
+        request_id: u64,
+        request: &PeerRequest,
+        parent: Option<TraceParent>,
+    ) -> bool {
         if self.small.len() >= MAX_REQUEST_BYTES || request.opcode().since() > self.version {
             return false;
         }
-        match self.small.push(|out| request.write(out, request_id)) {
+        let write = |out: &mut Outgoing| request.write(out, request_id);
+        let pushed = self.small.push(|out| match parent {
+            Some(parent) => parent.announce(out, self.version, write),
+            None => write(out),
+        });
+        match pushed {
             Ok(len) if len > SMALL_FRAME => {
                 let frame = self.small.split_last(len);
                 let fits = self.bulk.len() < MAX_REQUEST_BYTES;
@@ -248,8 +258,15 @@ async fn read_frames(
     link: &PeerLink,
     mut frames: FrameReader,
 ) -> Result<(), ReadError> {
+    let mut announced = None;
     while let Some(frame) = frames.next(link.version).await? {
+        let parent = announced.take();
         let frame = match frame {
+            Ok(frame) if frame.opcode == Opcode::Trace => {
+                announced = Some(TraceParent::read(&frame)?);
+                tokio::task::coop::consume_budget().await;
+                continue;
+            }
             Ok(frame) => frame,
             Err(unknown) => {
                 link.reply(unknown.request_id, &shared.refuse_peer(unknown));
@@ -272,6 +289,7 @@ async fn read_frames(
                 stream: link.number,
                 request_id,
             };
+            shared.announce_trace(reply_to, parent);
             Input::PeerRequest {
                 from,
                 reply_to,

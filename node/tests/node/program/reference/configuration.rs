@@ -243,7 +243,7 @@ fn the_page_has_every_setting_with_its_real_default() {
 #[test]
 fn the_help_of_serve_names_every_optional_setting() {
     let help = Home::new().dunlin("serve --help").expect(0);
-    for section in ["storage", "network", "values", "http"] {
+    for section in ["storage", "network", "values", "http", "tracing"] {
         let (_, listed) = help
             .text()
             .split_once(&format!("  [{section}]"))

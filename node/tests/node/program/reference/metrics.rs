@@ -10,6 +10,10 @@ use crate::program::metrics::scrape;
 /// What each label means.
 const LABELS: &[(&str, &str)] = &[
     ("cache", "`entries` or `blocks`"),
+    (
+        "cause",
+        "Why spans were [dropped](docs/tracing.md#when-the-collector-fails): `open`, `queue` or `collector`",
+    ),
     ("cluster", "Id of the cluster"),
     (
         "code",
@@ -66,6 +70,10 @@ const GROUPS: &[(&str, &[&str])] = &[
             "dunlin_settled",
             "dunlin_tombstones",
         ],
+    ),
+    (
+        "Traces and slow requests",
+        &["dunlin_spans_", "dunlin_slow_"],
     ),
     ("HTTP", &["dunlin_http_"]),
     ("Peers", &["dunlin_peer_"]),

@@ -115,6 +115,10 @@ impl World {
                 config.standing = Standing::new(config.node, topology);
             }
         });
+        if seed % 2 == 1 {
+            // The tracer checks its own tables, and changes no run.
+            crate::schedules::traces::trace_all(&mut net);
+        }
         for node in 0..NODES {
             net.skew[node] = [0, 0, 0, 40, -40][random.draw() as usize % 5];
         }

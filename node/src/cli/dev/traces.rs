@@ -1,0 +1,20 @@
+//! `--traces`: the collector of a dev cluster. Each node reads it from its configuration, so one
+//! that is started by hand or joins has it, too.
+
+use dunlin_node::config::TracingSection;
+
+use crate::cli::command::Dev;
+
+/// Returns a node's settings with the collector of this run, or without any.
+pub(super) fn section(dev: &Dev, before: TracingSection) -> TracingSection {
+    let default = TracingSection::default();
+    let (endpoint, sample) = match &dev.traces {
+        Some(url) => (url.clone(), "100%".to_owned()),
+        None => (default.endpoint, default.sample),
+    };
+    TracingSection {
+        endpoint,
+        sample,
+        ..before
+    }
+}

@@ -1,0 +1,44 @@
+//! What a scan tells the tracer.
+
+use dunlin_protocol::NodeId;
+use dunlin_protocol::message::PeerRequest;
+
+use super::{Caller, Context, RequestId, ScanFlight};
+use crate::core::tracer::{Cause, SlowRequest, Subject};
+
+impl ScanFlight {
+    /// The client's request.
+    pub(in super::super) fn caller(&self) -> Caller {
+        self.caller
+    }
+
+    /// Begins the span of a request to a node, if the scan is traced.
+    pub(super) fn trace_call(&self, call: (NodeId, RequestId, &PeerRequest), cx: &mut Context<'_>) {
+        if cx.tracer.is_busy() {
+            let cause = Cause::Request(self.caller.to);
+            cx.tracer.call(cause, call, cx.now.tick);
+        }
+    }
+
+    /// Logs the scan with this number, which ends now, if it took long.
+    pub(super) fn log_if_slow(&self, number: u64, cx: &mut Context<'_>) {
+        let Caller { to, since, kind } = self.caller;
+        if !cx.tracer.slow.is_due(since, cx.now.tick) {
+            return;
+        }
+        let asked = (self.run.iter()).flat_map(|run| run.list.nodes.iter().zip(&run.sent));
+        let silent = asked.filter_map(|(node, sent)| Some((*node, sent.as_ref()?.1)));
+        let shares = self.round.iter().flat_map(|round| round.sent.values());
+        let silent = silent.chain(shares.map(|(node, (_, since))| (*node, *since)));
+        let request = SlowRequest {
+            subject: Subject::new(kind, (self.request.keyspace, None), cx.placement.topology()),
+            status: None,
+            since,
+            owners: vec![number],
+            silent: silent.collect(),
+            round_trips: None,
+            trace: cx.tracer.trace_of(to),
+        };
+        cx.tracer.slow.log(&request, cx.now.tick);
+    }
+}

@@ -1,0 +1,38 @@
+//! Sends requests to peers, with the traces that they belong to.
+
+use dunlin_protocol::message::PeerRequest;
+use dunlin_protocol::{NodeId, TraceParent};
+
+use super::carrier::{Shared, Transport};
+use crate::core::{Input, ReplyTo};
+
+impl Transport {
+    /// Queues a request to a peer. Returns `false` if there is no connection or its queue is full.
+    pub fn request(&self, to: NodeId, request_id: u64, request: &PeerRequest) -> bool {
+        self.request_traced(to, request_id, request, None)
+    }
+
+    /// The same for a request that may be part of a trace. A peer of version 1 is not told that.
+    pub fn request_traced(
+        &self,
+        to: NodeId,
+        request_id: u64,
+        request: &PeerRequest,
+        parent: Option<TraceParent>,
+    ) -> bool {
+        let table = self.shared.table.borrow();
+        let Some(link) = table.peers.get(&to).and_then(|slot| slot.links.last()) else {
+            return false;
+        };
+        link.request(request_id, request, parent)
+    }
+}
+
+impl Shared {
+    /// Tells the node the trace of the request that it gets next, if that has one.
+    pub(super) fn announce_trace(&self, reply_to: ReplyTo, parent: Option<TraceParent>) {
+        if let Some(parent) = parent {
+            self.deliver(Input::Traced { reply_to, parent });
+        }
+    }
+}
