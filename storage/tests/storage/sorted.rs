@@ -111,3 +111,44 @@ fn sorted_pages_are_those_of_a_model() {
     }
     assert!(pages > 500 && shown > 4_000, "{pages} pages, {shown} keys");
 }
+
+#[test]
+fn later_sorted_pages_read_few_blocks() {
+    const MANY: u16 = 128;
+    let (disk, mut options) = (MemoryDisk::new(), SMALL);
+    (options.memtable_bytes, options.table_bytes) = (256 << 10, 1 << 20);
+    let (engine, _) = Engine::open(Arc::new(disk.clone()), options).expect("opens");
+    let mut random = Random(1);
+    for number in 0..6_000 {
+        let name = format!("{:04}", number * 7 % 6_000);
+        let at = key(random.below(MANY.into()) as u16, name.as_bytes());
+        store(&engine, at, &record(5, [7; 90])).expect("stores");
+        flush(&engine);
+        maintain(&engine);
+    }
+    let partitions = Vec::from_iter((0..MANY).map(|it| (PartitionId(it), KeyspaceId::DEFAULT)));
+    disk.watch(true);
+    for is_reverse in [false, true] {
+        let (mut after, mut reads) = (Some(b"3000".to_vec()), Vec::new());
+        for _ in 0..5 {
+            let range = SortedRange {
+                partitions: &partitions,
+                keyspace: KeyspaceId::DEFAULT,
+                is_reverse,
+                after: after.as_deref(),
+                prefix: b"",
+                start: b"",
+                end: b"",
+            };
+            let before = disk.waits();
+            after = engine.scan_sorted(range, 4, &mut |_| true).expect("reads");
+            reads.push(disk.waits() - before);
+        }
+        let last = if is_reverse { b"2980" } else { b"3020" };
+        assert_eq!(after.as_deref(), Some(&last[..]));
+        assert!(
+            reads[1..].iter().all(|later| 3 * later < reads[0]),
+            "{reads:?}"
+        );
+    }
+}

@@ -147,6 +147,7 @@ fn the_page_has_the_real_limits() {
         ("The parameter `timeout`", time(longest_http), ""),
         ("Items of a batch", count(constant("http/src", "MAX_ITEMS")), "`dunlin batch` takes any number"),
         ("Keys in a page of a list", count(constant("http/src", "MAX_LIMIT")), "A cursor leads to the next page"),
+        ("Keys that one request deletes by prefix", count(constant("http/src", "MAX_DELETED")), "A cursor leads to the next ones"),
         ("Attributes that a response has as headers", count(constant("http/src/request", "MAX_COUNT")), "`X-Dunlin-Attrs-Omitted` counts the others"),
     ]);
     page.assert_is("docs/reference/limits.md");
