@@ -108,7 +108,8 @@ enum Reading {
 type Fetched = (Pages, Result<Option<Vec<Entry>>, Error>);
 
 const PAGE: u32 = 256;
-/// The pages of a sorted scan grow to this size, because each one looks into every partition.
+/// The pages of a sorted scan grow to this size while they are quick, because each one looks into
+/// every partition.
 const LARGEST_PAGE: u32 = 4096;
 /// Pause after a page that has not advanced.
 const PAUSE: Duration = Duration::from_millis(20);
@@ -364,7 +365,8 @@ impl Pages {
             self.ended = done;
             self.request.cursor = page.next;
             if matches!(self.kind, Kind::Sorted(_)) && !self.has_own_size {
-                self.request.limit = (self.request.limit * 4).min(LARGEST_PAGE);
+                let took = self.timeout.saturating_sub(time_until(deadline));
+                self.request.limit = next_size(self.request.limit, took, self.timeout);
             }
             if !entries.is_empty() {
                 return Ok(Some(entries));
@@ -484,6 +486,18 @@ impl Pages {
             observer.page_ended(number, page.as_ref().map(|page| page.entries.len()));
         }
         page
+    }
+}
+
+/// Returns the size of a sorted page, after one of `size` keys has taken so long. A node has to
+/// answer within a part of the time limit, also from a slow disk.
+fn next_size(size: u32, took: Duration, timeout: Duration) -> u32 {
+    if took < timeout / 32 {
+        (size * 2).min(LARGEST_PAGE)
+    } else if took > timeout / 8 {
+        (size / 2).max(PAGE)
+    } else {
+        size
     }
 }
 
