@@ -33,7 +33,7 @@ pub struct StorageSection {
     /// Memory for the cache, and for the filters and indexes of tables, 64 KiB to 1 TiB. The cache
     /// takes only as much as the data needs. Beyond 96 MiB it grows only while an eighth of the
     /// machine's memory stays available. The nodes of a file share it equally. Default: half of
-    /// what the machine or container has beyond 1 GiB, and at least 96 MiB for each node.
+    /// what the machine or container has beyond 1 GiB for each node, and at least 96 MiB.
     #[serde(
         skip_serializing_if = "Option::is_none",
         deserialize_with = "field::size::<_, u64, _>"
@@ -139,7 +139,7 @@ impl StorageSection {
         };
         let cache_bytes = match self.cache_bytes {
             None => {
-                let half = machine_memory().unwrap_or(0).saturating_sub(1 << 30) / 2;
+                let half = machine_memory().unwrap_or(0).saturating_sub(nodes << 30) / 2;
                 (half / nodes).max(Options::default().cache_bytes)
             }
             Some(all) => {
@@ -215,6 +215,8 @@ impl StorageSection {
             segment_bytes: self.segment_bytes,
             memtable_bytes,
             cache_bytes,
+            // The index of a shard's cache grows under its lock, so it must stay small.
+            shards: (cache_bytes >> 28).clamp(Options::default().shards as u64, 4_096) as usize,
             fills_cache: true,
             compresses: self.compress,
             inline_bytes: self.inline_bytes as usize,

@@ -95,6 +95,7 @@ fn what_is_left_out_has_its_default() {
         Options {
             open_files: 4096,
             cache_bytes: ((machine_memory().expect("known") - (1 << 30)) / 2).max(96 << 20),
+            shards: config.storage.shards.max(32),
             fills_cache: true,
             compresses: true,
             ..Options::default()

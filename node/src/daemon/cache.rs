@@ -23,7 +23,8 @@ pub(super) async fn follow_memory(probe: Probe, setting: u64) -> Infallible {
                 let is_small = cached < Options::default().cache_bytes / 2;
                 let available = (!is_small).then(available_memory).flatten();
                 let spare = available.map_or(u64::MAX, |bytes| bytes.saturating_sub(total / 8));
-                engine.limit_cache(limit(setting, (cached, tables), spare));
+                let (most, growth) = limits(setting, (cached, tables), spare);
+                engine.limit_cache(most, growth);
             };
             // It fails only if the process is about to end.
             let _ = on_disk(adjust).await;
@@ -32,12 +33,12 @@ pub(super) async fn follow_memory(probe: Probe, setting: u64) -> Infallible {
     }
 }
 
-/// Returns how much the cache may take, if it has `cached` bytes, the filters and indexes have
+/// Returns how much the cache may take and how much more, if it has `cached` bytes, the filters and indexes have
 /// `tables`, and the machine can spare so many more.
-fn limit(setting: u64, (cached, tables): (u64, u64), spare: u64) -> u64 {
+fn limits(setting: u64, (cached, tables): (u64, u64), spare: u64) -> (u64, u64) {
     let allowed = setting.saturating_sub(tables).max(setting / 8);
-    let possible = cached.saturating_add(spare);
-    allowed.min(possible.max(Options::default().cache_bytes))
+    let granted = Options::default().cache_bytes.saturating_sub(cached);
+    (allowed, spare.max(granted))
 }
 
 #[cfg(test)]
@@ -54,8 +55,8 @@ mod tests {
             ("a full machine has some", 1_000, (0, 0), 0, 96),
             ("but not beyond the setting", 16, (0, 0), 0, 16),
         ] {
-            let limit = limit(setting << 20, (used.0 << 20, used.1 << 20), spare << 20);
-            assert_eq!(limit, expected << 20, "{case}");
+            let (most, growth) = limits(setting << 20, (used.0 << 20, used.1 << 20), spare << 20);
+            assert_eq!(most.min((used.0 << 20) + growth), expected << 20, "{case}");
         }
     }
 }

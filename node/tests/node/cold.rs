@@ -229,3 +229,20 @@ fn a_node_never_waits_for_its_disk() {
             .expect("it was told to");
     });
 }
+
+#[test]
+fn a_new_cluster_compresses_without_a_restart() {
+    run(async {
+        let mut cluster = Cluster::new(1);
+        let mut config = cluster.config(0);
+        config.storage.compresses = true;
+        cluster.bind(0).await;
+        let server = Server::open(&config, cluster.environment(0, &config)).expect("opened");
+        let engine = server.probe().engine().expect("it runs");
+        assert!(!engine.compresses(), "older programs are not locked out");
+        let _task = spawn_local(server.run(std::future::pending()));
+        let outcome = ask(&mut cluster.asker(0).await, &put("k", "1", Level::Quorum)).await;
+        assert_eq!(outcome.status, Status::Ok, "{outcome:?}");
+        assert!(engine.compresses());
+    });
+}

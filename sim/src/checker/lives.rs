@@ -34,18 +34,21 @@ pub(crate) fn number_lives(events: &mut [Event], age: u64) {
         if matches!(event.call, Call::Read | Call::Outcome) || event.is_failed() {
             continue;
         }
-        let lasts = matches!(event.call, Call::Put(_)) && event.expiry == Expiry::NEVER;
+        let stores = matches!(event.call, Call::Put(_) | Call::Cas { new: Some(_), .. });
+        let lasts = stores && event.expiry == Expiry::NEVER;
+        // An increment keeps the expiry that the value has.
+        let may_empty = !lasts && !matches!(event.call, Call::Increment(_));
         match event.reply() {
             Some((_, Reply::ConditionFailed { .. })) => {}
             Some((at, reply)) if event.promise != Promise::Weak => {
                 past.written_at = event.invoked_at;
-                if !lasts {
+                if may_empty {
                     past.emptied_at = past.emptied_at.max(at);
-                } else if ![Stamp::ZERO, event.op_id].contains(&reply.version()) {
+                } else if lasts && ![Stamp::ZERO, event.op_id].contains(&reply.version()) {
                     past.filled_at = event.invoked_at;
                 }
             }
-            _ if lasts => {}
+            _ if !may_empty => {}
             _ => past.emptied_at = u64::MAX,
         }
     }

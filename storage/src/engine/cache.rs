@@ -14,11 +14,13 @@ const CACHED_TOGETHER: usize = 64;
 
 impl Engine {
     /// Lets the cache take at most `bytes` from now on, and never more than
-    /// [`Options::cache_bytes`](crate::Options::cache_bytes). What is beyond that is freed.
-    pub fn limit_cache(&self, bytes: u64) {
+    /// [`Options::cache_bytes`](crate::Options::cache_bytes). Until the next call it grows by at
+    /// most `growth`. If it is too large, each call frees a part, so that no lock is held for long.
+    pub fn limit_cache(&self, bytes: u64, growth: u64) {
         let entries = self.options.entry_cache_bytes();
         let less = self.options.cache_bytes.saturating_sub(bytes);
-        self.memtable.limit_cache(entries.saturating_sub(less));
+        self.memtable
+            .limit_cache(entries.saturating_sub(less), growth);
     }
 
     /// Returns the memory that [`limit_cache`](Self::limit_cache) counts, and that which the

@@ -200,4 +200,9 @@ impl Engine {
     pub fn allow_compression(&self) {
         self.may_compress.store(true, Ordering::Relaxed);
     }
+
+    /// Whether compactions compress.
+    pub fn compresses(&self) -> bool {
+        self.options.compresses && self.may_compress.load(Ordering::Relaxed)
+    }
 }

@@ -26,6 +26,9 @@ use crate::table::marker::is_marker;
 /// are applied in a row.
 const DIGEST_CHANGES: usize = 64;
 
+/// Most bytes that the cache of a shard frees under one lock. That takes about a millisecond.
+const MOST_FREED: u64 = 2 << 20;
+
 /// What has changed since the last flush.
 pub(crate) struct Memtable {
     shards: Vec<Mutex<Shard>>,
@@ -145,12 +148,15 @@ impl Memtable {
         }
     }
 
-    /// Sets how many bytes the caches of all shards may take together.
-    pub(crate) fn limit_cache(&self, bytes: u64) {
+    /// Sets how many bytes the caches of all shards may take together, and by how many they
+    /// may grow.
+    pub(crate) fn limit_cache(&self, bytes: u64, growth: u64) {
+        let shards = self.shards.len() as u64;
         for number in 0..self.shards.len() {
-            self.lock_shard(number)
-                .cache
-                .limit(bytes / self.shards.len() as u64);
+            let cache = &mut self.lock_shard(number).cache;
+            let own = cache.bytes() as u64;
+            let least = own.saturating_sub(MOST_FREED);
+            cache.limit((bytes / shards).clamp(least, own.saturating_add(growth / shards)));
         }
     }
 

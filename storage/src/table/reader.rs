@@ -228,6 +228,11 @@ impl Table {
         self.index.separator(block)
     }
 
+    /// The length of a block in the file.
+    pub(crate) fn stored_len(&self, number: usize) -> u64 {
+        self.index.offset(number + 1) - self.index.offset(number)
+    }
+
     /// Whether all keys of the table are below `key`, whose [head](key_head) is `head`.
     #[inline]
     pub(crate) fn ends_before(&self, key: &[u8], head: u128) -> bool {

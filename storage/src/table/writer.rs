@@ -81,7 +81,7 @@ impl TableWriter {
     }
 
     /// Bytes that compression has saved so far.
-    fn saved(&self) -> u64 {
+    pub(crate) fn saved(&self) -> u64 {
         self.compressor.as_ref().map_or(0, |it| it.saved)
     }
 

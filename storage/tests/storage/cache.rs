@@ -43,7 +43,11 @@ fn what_was_written_is_read_from_memory_until_the_cache_is_limited() {
 
     write(&engine, 1_200..6_000);
     assert!(engine.cache_memory().0 > 600_000);
-    engine.limit_cache(300_000);
+    let full = engine.cache_memory().0;
+    (0..10).for_each(|_| engine.limit_cache(u64::MAX, 0));
+    write(&engine, 6_000..7_000);
+    assert!((full * 9 / 10..=full).contains(&engine.cache_memory().0));
+    engine.limit_cache(300_000, 0);
     assert!(
         engine.cache_memory().0 <= 340_000,
         "{:?}",

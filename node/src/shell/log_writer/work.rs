@@ -93,9 +93,7 @@ impl Work {
         if let Some(format) = orders.format {
             match Identity::raise(&*self.disk, format) {
                 Ok(()) => {
-                    if format > Version::OLDEST {
-                        self.engine.allow_compression();
-                    }
+                    self.note_format(format);
                     shared.report(|p| p.format = Some(format));
                 }
                 // Whoever finishes the upgrade asks again.
@@ -127,10 +125,18 @@ impl Work {
         }
     }
 
+    /// Takes note that programs without this version are locked out of the directory.
+    fn note_format(&self, format: Version) {
+        if format > Version::OLDEST {
+            self.engine.allow_compression();
+        }
+    }
+
     /// Stores a topology. If that fails, tries again later, as a full disk may get free space.
     fn store_topology(&mut self, topology: Bytes, shared: &Shared) {
         match store_standing(&*self.disk, &topology) {
-            Ok(()) => {
+            Ok(format) => {
+                self.note_format(format);
                 self.unstored = None;
                 shared.report(|p| p.topology = true);
             }
@@ -190,13 +196,15 @@ impl Work {
     }
 }
 
-/// Stores the file TOPOLOGY, and what follows from it for the directory's identity.
-fn store_standing(disk: &dyn Disk, encoded: &[u8]) -> Result<(), FileError> {
+/// Stores the file TOPOLOGY, and what follows from it for the directory's identity. Returns the
+/// format that the directory has at least.
+fn store_standing(disk: &dyn Disk, encoded: &[u8]) -> Result<Version, FileError> {
     let standing = Standing::decode(encoded).ok();
     // This comes first: an older program would read the topology, and drop its extension.
-    if let Some(standing) = &standing {
-        Identity::raise(disk, standing.extension.version)?;
-    }
+    let format = standing
+        .as_ref()
+        .map_or(Version::OLDEST, |it| it.extension.version);
+    Identity::raise(disk, format)?;
     store_blob(disk, TOPOLOGY, encoded)?;
     // Once the cluster is founded, a start without a topology is an error.
     let founded = standing.filter(|standing| standing.topology.is_founded());
@@ -205,7 +213,8 @@ fn store_standing(disk: &dyn Disk, encoded: &[u8]) -> Result<(), FileError> {
             cluster: Some(standing.topology.cluster),
             ..identity
         }
-        .store(disk),
-        _ => Ok(()),
+        .store(disk)?,
+        _ => {}
     }
+    Ok(format)
 }

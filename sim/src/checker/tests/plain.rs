@@ -157,4 +157,5 @@ fn a_key_is_plain_again_only_if_it_may_have_been_collected() {
     let broken = Some(Claim::Linearizable);
     assert_eq!(verdict_after(Call::Delete, 2_000), broken, "too young");
     assert_eq!(verdict_after(Call::Put(5), 900), broken, "it has a value");
+    assert_eq!(verdict_after(cas(1, 5), 900), broken, "it has a value");
 }

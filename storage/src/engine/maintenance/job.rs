@@ -25,7 +25,9 @@ pub(crate) struct Job {
     /// Nothing older lies below, so markers of forgotten keys have nothing to hide and are dropped.
     is_lowest: bool,
     /// Bytes that were moved so far.
-    pub(crate) moved: u64,
+    moved: u64,
+    /// Bytes that compression has saved in finished tables.
+    saved: u64,
     /// The log position that the tables cover.
     position: u64,
     table_bytes: u64,
@@ -53,6 +55,7 @@ impl Job {
             outputs: Vec::new(),
             is_lowest,
             moved: 0,
+            saved: 0,
             position,
             table_bytes,
             compresses: false,
@@ -133,6 +136,7 @@ impl Job {
             return Ok(());
         };
         let id = writer.id();
+        self.saved += writer.saved();
         let table = writer.finish(self.position).map_err(|error| {
             self.unfinished = Some(id);
             failed(id)(error)
@@ -162,6 +166,12 @@ impl Job {
             .map(|table| table.id())
             .chain(begun)
             .collect()
+    }
+
+    /// Bytes that were moved so far, as they are stored.
+    pub(crate) fn moved_bytes(&self) -> u64 {
+        let saved = self.saved + self.writer.as_ref().map_or(0, TableWriter::saved);
+        self.moved.saturating_sub(saved)
     }
 
     /// The length of all finished tables.

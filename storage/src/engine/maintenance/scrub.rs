@@ -96,8 +96,8 @@ impl Engine {
             return Ok(false);
         }
         match table.read_block(number, Wait::Allowed) {
-            Ok(block) => {
-                check.bytes += block.bytes().len() as u64;
+            Ok(_) => {
+                check.bytes += table.stored_len(number);
                 Ok(false)
             }
             Err(ReadError::Damaged(damage)) => {

@@ -431,8 +431,10 @@ impl Engine {
             position,
             self.options.merged_table_bytes(levels.total_bytes()),
         );
+        // A full disk has no room for tables that grow.
+        let must_compress = self.is_disk_full() && all().any(|table| table.meta().is_compressed);
         let job = job
-            .compressing(self.options.compresses && self.may_compress.load(Ordering::Relaxed))
+            .compressing(self.compresses() || must_compress)
             .without_promises(self.backlog.promises_before())
             .without(view.discards.clone());
         Ok((job.upto(extent.upto.clone()), lost))

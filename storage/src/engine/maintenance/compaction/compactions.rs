@@ -44,7 +44,7 @@ impl Compactions {
     pub(crate) fn merged_bytes(&self) -> u64 {
         self.current
             .as_ref()
-            .map_or(0, |compaction| compaction.job.moved)
+            .map_or(0, |compaction| compaction.job.moved_bytes())
     }
 
     /// Gives up the current compaction. Returns the files that it has made.
