@@ -211,7 +211,9 @@ impl World {
             },
             Focus::Contest => Faults {
                 lost: random.pick(&[0, 0, 3]),
-                doubled: random.pick(&[0, 5]),
+                // The transport doubles no request (2.1). The Reject of a second copy would hide
+                // that the first was accepted, and a failure would wrongly be definite.
+                doubled: 0,
                 slow: random.pick(&[0, 10, 30]),
                 accepts_lost: random.pick(&[0, 0, 20]),
                 refused: random.pick(&[0, 0, 0, 2]),
