@@ -16,7 +16,8 @@ FILES = Path(__file__).parents[3] / "http" / "console"
 FLAGS = ["--disable-gpu", "--disable-quic", "--disable-background-networking"]
 
 
-@pytest.fixture(scope="package")
+# Playwright holds the thread's event loop, so it must end before any test of asyncio begins.
+@pytest.fixture(scope="module")
 def browser() -> Iterator[Browser]:
     program = os.environ.get("DUNLIN_CHROMIUM") or shutil.which("chromium")
     if not program:
