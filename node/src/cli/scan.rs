@@ -173,7 +173,7 @@ async fn list(
         let fact = [("count", count.into())];
         return match output.is_json() {
             true => output.result(&counted(count, "key"), fact),
-            false => output.line(&count.to_string()),
+            false => output.line(count.to_string()),
         };
     }
     let mut pages = match scan.direction {

@@ -29,13 +29,17 @@ fn stored(is_allowed: bool, mut value: impl FnMut(u64) -> Vec<u8>) -> (u64, u8) 
     let engine = open_with(&disk, OPTIONS);
     check(&engine, &model);
     let version = |name: &String| {
-        let (file, mut end) = (disk.open(&format!("tables/{name}")).unwrap(), [0; 12]);
-        file.read_at(file.len().unwrap() - 12, &mut end).unwrap();
+        let (file, mut end) = (
+            disk.open(&format!("tables/{name}")).expect("a table"),
+            [0; 12],
+        );
+        file.read_at(file.len().expect("a table") - 12, &mut end)
+            .expect("a table");
         end[0]
     };
-    let names = disk.list("tables").unwrap();
+    let names = disk.list("tables").expect("a table");
     let versions = names.iter().filter(|it| it.ends_with(".tbl")).map(version);
-    (engine.stats().table_bytes, versions.max().unwrap())
+    (engine.stats().table_bytes, versions.max().expect("a table"))
 }
 
 #[test]

@@ -33,7 +33,6 @@ pub struct ReadDone(Box<Done>, Tick);
 
 /// What is to be read.
 #[derive(Debug)]
-#[expect(clippy::large_enum_variant, reason = "a `ColdRead` has it in a box")]
 pub(crate) enum Work {
     /// Looks a key up in the tables and stages the call's record if it is large. Checks a chunk,
     /// and looks for the chunks of a manifest. The register's rule then runs on the node's thread.

@@ -80,6 +80,7 @@ impl Audit {
     }
 
     /// Logs a request with its reply.
+    #[expect(clippy::boxed_local, reason = "it waits for its reply in a box")]
     pub(super) fn answer(&self, mut noted: Box<Noted>, body: &ReplyBody) {
         let outcome = match body {
             ReplyBody::Outcome(outcome) | ReplyBody::Receipted(outcome, _) => outcome,
