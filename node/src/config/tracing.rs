@@ -30,8 +30,8 @@ pub struct TracingSection {
     /// shown. Default: false.
     #[serde(deserialize_with = "field::boolean")]
     pub show_keys: bool,
-    /// Memory for the spans that wait for the collector, 64 KiB to 1 GiB. Further spans are dropped.
-    /// Default: 8 MiB.
+    /// Memory for the spans that wait for the collector, 64 KiB to 1 GiB. Further spans are
+    /// dropped. Default: 8 MiB.
     #[serde(deserialize_with = "field::size::<_, usize, _>")]
     pub queue_bytes: usize,
     /// Requests that take this long are logged, with where their time went, up to 3,600,000. With

@@ -41,7 +41,7 @@ impl Coordinator {
         cx.tracer.call(cause, (to, id, request), cx.now.tick);
     }
 
-    /// Lets the trace of an operation show the rounds of its proposer, or of the read that leads it.
+    /// Lets the trace of an operation show the rounds of its proposer or leading read.
     #[cold]
     pub(super) fn trace_proposal(&self, number: u64, proposer: u64, cx: &mut Context<'_>) {
         if let Some(served) = self.served_by(number) {

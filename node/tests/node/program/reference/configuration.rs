@@ -30,7 +30,7 @@ key = "node-1-key.pem"
 const HTTP: &str = "[http]\nlisten = \"0.0.0.0:7480\"";
 
 /// Settings whose default is a rule, and no value that could be typed.
-const DERIVED: [&str; 2] = ["listen", "cluster.founders.host"];
+const DERIVED: [&str; 3] = ["listen", "cluster.founders.host", "storage.cache_bytes"];
 
 /// A struct that a table of a file is read into.
 struct Section {
