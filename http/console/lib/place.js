@@ -1,4 +1,4 @@
-// Where the user is. It stands behind the `#`, so it can be linked, and no server logs a key.
+// Where the user is. It stands behind the `#`, so it can be linked.
 
 /** @import { Backup, Cluster, Hot, Keyspace, Rights, Source } from "./api.js" */
 /** @import { History } from "./history.js" */

@@ -13,7 +13,7 @@ use crate::request::Query;
 #[into_params(parameter_in = Query)]
 #[expect(dead_code, reason = "this only describes them")]
 pub(super) struct Range {
-    /// The lowest key. It must not be above `end`.
+    /// The lowest key. Only a list without `order` takes one above `end`, and is empty then.
     start: Option<String>,
     /// The key before which the range ends.
     end: Option<String>,
@@ -32,14 +32,20 @@ pub(super) struct Bounds {
 impl Bounds {
     /// Takes the parameters `prefix`, `start`, `end` and `cursor`.
     pub(super) fn of(query: &mut Query) -> Result<Self, Problem> {
-        let [prefix, start, end] =
-            ["prefix", "start", "end"].map(|name| query.bytes(name).unwrap_or_default());
-        if !end.is_empty() && start > end {
+        let bounds = Self::even_backwards(query)?;
+        if !bounds.end.is_empty() && bounds.start > bounds.end {
             return Err(Problem::invalid(
                 "`start` sorts after `end`, so no key lies between them: swap them. `start` is the \
                  lowest key, also with `order=desc`",
             ));
         }
+        Ok(bounds)
+    }
+
+    /// Also takes a `start` above `end`. Programs rely on an unsorted list being empty then.
+    pub(super) fn even_backwards(query: &mut Query) -> Result<Self, Problem> {
+        let [prefix, start, end] =
+            ["prefix", "start", "end"].map(|name| query.bytes(name).unwrap_or_default());
         Ok(Self {
             prefix,
             start,

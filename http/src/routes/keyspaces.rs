@@ -272,6 +272,7 @@ pub(super) async fn create(
         let (kept, (settings, regional)) = (settings.keep_deleted()?, settings.check()?);
         let create = client.create_keyspace_in(&name, &settings, &regional);
         change_within(limit, create).await??;
+        entry.is_begun = true;
         if kept.is_some() {
             change_within(limit, client.keep_deleted(&name, kept)).await??;
         }
@@ -325,6 +326,7 @@ pub(super) async fn alter(
         }
         let client = app.link.client()?;
         change_within(limit, client.alter_keyspace_in(&name, &settings, &regional)).await??;
+        entry.is_begun = true;
         if kept.is_some() {
             change_within(limit, client.keep_deleted(&name, kept)).await??;
         }

@@ -138,7 +138,11 @@ pub(super) async fn list(
     let timeout = query.timeout(app.longest_timeout)?;
     let keys_only = query.flag("keys_only")?;
     let has_summary = query.flag("summary")?;
-    let (bounds, order) = (Bounds::of(&mut query)?, query.parsed("order")?);
+    let order = query.parsed("order")?;
+    let bounds = match order {
+        Some(_) => Bounds::of(&mut query)?,
+        None => Bounds::even_backwards(&mut query)?,
+    };
     query.end()?;
     let wants_lines = prefers(request.headers(), LINES);
     if !wants_lines && has_summary {

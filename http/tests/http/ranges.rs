@@ -66,13 +66,14 @@ fn lists_are_sorted_on_request_and_keys_are_counted() {
 }
 
 #[test]
-fn a_start_above_the_end_is_refused() {
+fn a_start_above_the_end_is_refused_except_by_an_unsorted_list() {
     let setup = Setup::new();
     let mut http = setup.connect();
-    for path in [LIST, "/v1/count/default"] {
-        let refused = send(&mut http, "GET", &format!("{path}?start=b&end=a"), 400);
+    send(&mut http, "GET", &format!("{LIST}?start=b&end=a"), 200);
+    for path in [&format!("{LIST}?order=desc&"), "/v1/count/default?"] {
+        let refused = send(&mut http, "GET", &format!("{path}start=b&end=a"), 400);
         assert!(refused.to_string().contains("swap them"), "{refused}");
-        send(&mut http, "GET", &format!("{path}?start=b&end="), 200);
+        send(&mut http, "GET", &format!("{path}start=b&end="), 200);
     }
 }
 

@@ -33,8 +33,8 @@ pub(super) async fn follow_memory(probe: Probe, setting: u64) -> Infallible {
     }
 }
 
-/// Returns how much the cache may take and how much more, if it has `cached` bytes, the filters and indexes have
-/// `tables`, and the machine can spare so many more.
+/// Returns how much the cache may take and how much more, if it has `cached` bytes, the filters and
+/// indexes have `tables`, and the machine can spare so many more.
 fn limits(setting: u64, (cached, tables): (u64, u64), spare: u64) -> (u64, u64) {
     let allowed = setting.saturating_sub(tables).max(setting / 8);
     let granted = Options::default().cache_bytes.saturating_sub(cached);

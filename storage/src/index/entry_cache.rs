@@ -2,9 +2,9 @@
 //!
 //! A cached block of 4 KiB would keep some thirty entries in memory for the one that is read. Here
 //! that entry is kept alone, and is found with two or three cache misses of the processor. Only
-//! while there is room, the other entries of a block that is read twice are cached, too, or all that
-//! [`Options::fills_cache`](crate::Options::fills_cache) names. A key that is in no table, though
-//! the filters let it pass, is cached as a forgotten one.
+//! while there is room, the other entries of a block that is read twice are cached, too, or all
+//! that [`Options::fills_cache`](crate::Options::fills_cache) names. A key that is in no table,
+//! though the filters let it pass, is cached as a forgotten one.
 //!
 //! Each shard of the [memtable](crate::index::memtable) has a cache of its own, under the shard's
 //! lock, so nothing in it is ever stale. The invariant: **a key in the cache is in no memtable,
@@ -24,9 +24,9 @@
 //! Entries are stored one after another in chunks. When all chunks are full, the oldest one is
 //! reused, and up to half of it is filled with those of its entries that were read meanwhile (the
 //! CLOCK algorithm). But a chunk of which half was removed is reused first, and keeps all its
-//! entries. So the cache takes at most twice the memory of what it holds, however often keys change.
-//! An index of buckets with [`WAYS`] slots finds entries by hash. It grows with the number of
-//! entries.
+//! entries. So the cache takes at most twice the memory of what it holds, however often keys
+//! change. An index of buckets with [`WAYS`] slots finds entries by hash. It grows with the number
+//! of entries.
 
 /// Number of slots in a bucket.
 const WAYS: usize = 16;
@@ -247,8 +247,8 @@ impl EntryCache {
         self.dead[chunk] as usize >= self.chunk_len() / 2
     }
 
-    /// Removes some of the keys that `is_gone` names, in little time. Begin with `from` 0, and go on
-    /// with what this returns, until it returns `None`. The cache may change in between.
+    /// Removes some of the keys that `is_gone` names, in little time. Begin with `from` 0, and go
+    /// on with what this returns, until it returns `None`. The cache may change in between.
     pub(crate) fn remove_some(
         &mut self,
         from: u32,

@@ -42,7 +42,7 @@ use target::Target;
 /// repeats a run. To measure with much data, store it once with `load`, and then use --stored.
 ///
 /// The workloads of YCSB have Zipfian keys. `ycsb-a` has half reads and half writes, `ycsb-b` 95%
-/// reads, and `ycsb-c` only reads. In `ycsb-f`, half of the operations read a key and then write it.
+/// reads, and `ycsb-c` only reads. In `ycsb-f`, half of the operations read and then write a key.
 ///
 /// With `cas`, each client has keys of its own and swaps their values by version. With --hot, all
 /// clients compete for one key: one of them wins at a time, and the others count as

@@ -53,7 +53,11 @@ impl Settings {
         if is_disabled || !variables.text("OTEL_TRACES_EXPORTER").is_none_or(is_otlp) {
             return Ok(None);
         }
-        let Some(url) = variables.url().or(configured) else {
+        let named = variables.url();
+        // Headers and certificate belong to the collector that the environment names.
+        let is_for_another =
+            named.is_none() && variables.text(&variables.of_exporter("ENDPOINT")).is_some();
+        let Some(url) = named.or(configured) else {
             return Ok(None);
         };
         variables.choose_sampler(&mut tracing.tracer);
@@ -63,8 +67,11 @@ impl Settings {
         let authority = variables.text(&variables.of_exporter("CERTIFICATE"));
         Ok(Some(Self {
             url,
-            headers: variables.headers(),
-            authority: authority.map(PathBuf::from),
+            headers: match is_for_another {
+                true => Default::default(),
+                false => variables.headers(),
+            },
+            authority: authority.filter(|_| !is_for_another).map(PathBuf::from),
             timeout: (variables.millis(&variables.of_exporter("TIMEOUT"))).unwrap_or(TIMEOUT),
             delay: variables.millis("OTEL_BSP_SCHEDULE_DELAY").unwrap_or(DELAY),
             resource,
@@ -207,6 +214,10 @@ mod tests {
         );
         check(file, &[(all, "otel:4318")], file);
         check(None, &[(all, "http://a:4317"), grpc], None);
+        let secret = ("EXPORTER_OTLP_HEADERS", "authorization=secret");
+        let headers = |variables: &[_]| read(file, variables).map(|(it, _)| it.headers.len());
+        assert_eq!(headers(&[secret]), Some(1));
+        assert_eq!(headers(&[(all, "http://a:4317"), grpc, secret]), Some(0));
         check(file, &[("SDK_DISABLED", "TRUE")], None);
         check(file, &[("TRACES_EXPORTER", "none")], None);
 

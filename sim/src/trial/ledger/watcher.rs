@@ -80,8 +80,8 @@ impl Ledger {
     }
 
     /// No majority holds a value that a write at a quorum has ended, and no replica one that all
-    /// have seen end. Rot may take a tombstone and bare the value below, but the replica has to know
-    /// of the damage by then.
+    /// have seen end. Rot may take a tombstone and bare the value below, but the replica has to
+    /// know of the damage by then.
     fn check_values(&self, account: &mut Account, nodes: &[NodeId], mut seen: Vec<Sighting>) {
         seen.retain(|it| it.is_up_to_date && !it.is_damaged && nodes.contains(&it.node));
         let at_quorum = account.latest(Some(Tick::NEVER), true);
