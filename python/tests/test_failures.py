@@ -13,6 +13,7 @@ import pytest
 
 import dunlin
 from dunlin import Client, op
+from dunlin._core.link import uuid7
 from dunlin.testing import Cluster
 
 LARGE = random.Random(2).randbytes(1 << 20)
@@ -78,6 +79,23 @@ def test_an_unknown_outcome_is_told_and_can_be_settled(flaky: Client, network: A
     with pytest.raises(dunlin.BatchError, match="2 of 2") as failed:
         flaky.with_options(timeout=0.1).batch([op.incr("a"), op.incr("a")])
     assert [error.code for error in failed.value.errors.values()] == ["CONNECT", "UNAVAILABLE"]
+
+
+def test_an_expired_key_of_the_caller_leaves_the_outcome_unknown(db: Client) -> None:
+    key = uuid7(int(time.time() - 130) * 1000, 0)
+    with pytest.raises(dunlin.OutcomeUnknown, match="OP_EXPIRED") as raised:
+        db.incr("n", idempotency_key=key)
+    assert (raised.value.key, raised.value.idempotency_key) == ("n", key)
+
+
+def test_a_file_that_takes_little_at_a_time_gets_all(db: Client) -> None:
+    class Unbuffered(io.BytesIO):
+        def write(self, part: Any) -> int:
+            return super().write(part[:1000])
+
+    db.put("a", LARGE[:5000])
+    db.get_file("a", file := Unbuffered())
+    assert file.getvalue() == LARGE[:5000]
 
 
 def test_a_plain_write_is_repeated_only_if_it_was_not_sent(flaky: Client, network: Any) -> None:

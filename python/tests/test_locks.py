@@ -52,6 +52,20 @@ def test_a_watch_whose_token_nobody_knows_is_reset(flaky: Client, network: Any) 
         assert [next(watch).kind, next(watch).value] == ["reset", b"1"]
 
 
+def test_a_replica_that_is_behind_hides_no_large_value(flaky: Client, network: Any) -> None:
+    def behind(request: httpx.Request) -> httpx.Response:
+        if request.method == "GET" and request.url.params.get("consistency") == "one":
+            return httpx.Response(404, json={"status": 404, "code": "NOT_FOUND"})
+        return network.real.handle_request(request)
+
+    with flaky.with_options(level="one").watch("a") as watch:
+        network.faults = [behind] * 1000
+        version = flaky.put("a", bytes(300_000))
+        event = watch.poll(10)
+        assert event is not None
+        assert (event.version, event.value) == (version, bytes(300_000))
+
+
 def test_a_watch_fails_when_its_keyspace_is_dropped(cluster: Cluster, db: Client) -> None:
     with db.watch(prefix="") as watch:
         cluster.drop_keyspace(db.keyspace)
@@ -128,6 +142,14 @@ def test_a_removed_key_is_reported(db: Client) -> None:
     with pytest.raises(dunlin.LockLost, match="deleted"), db.lock("job"):
         db.put("lock:job", "no lock")
     assert not db.lock("job", wait=0).acquire()
+
+
+def test_a_released_lock_fails_its_check(db: Client) -> None:
+    with db.lock("job") as lock:
+        lock.check()
+    assert not lock.is_lost
+    with pytest.raises(dunlin.LockLost, match="released"):
+        lock.check()
 
 
 def test_an_interrupted_attempt_is_withdrawn(db: Client, flaky: Client, network: Any) -> None:

@@ -14,6 +14,7 @@ import threading
 import time
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Mapping
 from contextlib import AbstractAsyncContextManager, contextmanager, suppress
+from functools import partial
 from typing import Any, Generic, TypeVar
 
 import httpx
@@ -23,7 +24,8 @@ from ._core.io import Broken, Message, NotSent, Source, Untrusted
 T = TypeVar("T")
 
 # Each watch has a connection, so the pool must not make requests wait for one.
-_LIMITS = httpx.Limits(max_connections=None, max_keepalive_connections=64, keepalive_expiry=60)
+_KEPT = 64
+_LIMITS = httpx.Limits(max_connections=None, max_keepalive_connections=_KEPT, keepalive_expiry=60)
 
 
 def run(work: Coroutine[Any, Any, T]) -> T:
@@ -82,6 +84,9 @@ class _Clock:
     def wall(self) -> float:
         return time.time()
 
+    def process(self) -> int:
+        return os.getpid()
+
 
 class _BlockingStream(_Answer):
     def __init__(self, request: httpx.Request, response: httpx.Response, message: Message) -> None:
@@ -90,13 +95,18 @@ class _BlockingStream(_Answer):
         self._parts = filter(None, response.stream)
         self._reading = threading.Lock()
         self._is_closed = False
+        self._process = os.getpid()
 
     async def read(self) -> bytes:
+        if self._process != os.getpid():
+            raise Broken("the connection belongs to the process that was forked")
         with self._reading, _translated():
             return b"" if self._is_closed else next(self._parts, b"")
 
     async def close(self) -> None:
         self._is_closed = True
+        if self._process != os.getpid():
+            return
         network = self._response.extensions.get("network_stream")
         if self._reading.locked() and network is not None:
             # Closing a socket does not wake the thread that reads it.
@@ -182,6 +192,9 @@ class BlockingIo(_Clock):
     def spawn(self, work: Coroutine[Any, Any, T]) -> _Thread[T]:
         return _Thread(work)
 
+    async def finish(self, work: Coroutine[Any, Any, T]) -> T:
+        return await work
+
     def signal(self) -> _BlockingSignal:
         return _BlockingSignal()
 
@@ -193,20 +206,38 @@ class BlockingIo(_Clock):
 
 
 class _AsyncStream(_Answer):
-    def __init__(self, request: httpx.Request, response: httpx.Response, message: Message) -> None:
+    def __init__(
+        self,
+        request: httpx.Request,
+        response: httpx.Response,
+        message: Message,
+        give_back: Callable[[bool], None],
+    ) -> None:
         super().__init__(request, response, message)
         assert isinstance(response.stream, httpx.AsyncByteStream)
         self._parts = aiter(response.stream)
+        self._give_back: Callable[[bool], None] | None = give_back
+        self._is_sound = True
 
     async def read(self) -> bytes:
+        was_sound, self._is_sound, part = self._is_sound, False, b""
         with _translated():
             async for part in self._parts:
                 if part:
-                    return part
-        return b""
+                    break
+        self._is_sound = was_sound
+        return part
 
     async def close(self) -> None:
-        await self._response.aclose()
+        give_back, self._give_back = self._give_back, None
+        if give_back is None:
+            return
+        is_sound = False
+        try:
+            await self._response.aclose()
+            is_sound = self._is_sound
+        finally:
+            give_back(is_sound)
 
 
 class _Task(Generic[T]):
@@ -244,20 +275,47 @@ async def _parts(source: Source) -> AsyncIterator[bytes]:
 
 
 class AsyncIo(_Clock):
-    """Runs on the event loop of its caller."""
+    """Runs on the event loop of its caller.
+
+    A pool of httpx keeps a connection open and unused for ever if its request is cancelled at the
+    wrong moment. So each request borrows a pool for itself, which is closed unless all goes well.
+    """
 
     def __init__(self, tls: ssl.SSLContext, transport: httpx.AsyncBaseTransport | None) -> None:
-        self._transport = transport or httpx.AsyncHTTPTransport(verify=tls, limits=_LIMITS)
+        self._tls, self._given = tls, transport
+        self._open: set[httpx.AsyncBaseTransport] = set() if transport is None else {transport}
+        self._idle: list[httpx.AsyncBaseTransport] = []
         # The loop keeps only weak references to its tasks.
         self._tasks: set[asyncio.Task[Any]] = set()
+        self._finishing: set[asyncio.Task[Any]] = set()
 
     async def send(self, message: Message) -> _AsyncStream:
         body = message.body
         request = _request(message, body if isinstance(body, bytes) else _parts(body))
-        with _translated():
-            return _AsyncStream(
-                request, await self._transport.handle_async_request(request), message
-            )
+        transport = self._given or self._borrow()
+        try:
+            with _translated():
+                response = await transport.handle_async_request(request)
+        except BaseException:
+            self._give_back(transport, False)
+            raise
+        return _AsyncStream(request, response, message, partial(self._give_back, transport))
+
+    def _borrow(self) -> httpx.AsyncBaseTransport:
+        if self._idle:
+            return self._idle.pop()
+        transport = httpx.AsyncHTTPTransport(verify=self._tls, limits=_LIMITS)
+        self._open.add(transport)
+        return transport
+
+    def _give_back(self, transport: httpx.AsyncBaseTransport, is_sound: bool) -> None:
+        if transport is self._given or transport not in self._open:
+            return
+        if is_sound and len(self._idle) < _KEPT:
+            self._idle.append(transport)
+        else:
+            self._open.remove(transport)
+            self._begin_finishing(transport.aclose())
 
     async def sleep(self, seconds: float) -> None:
         await asyncio.sleep(seconds)
@@ -271,8 +329,20 @@ class AsyncIo(_Clock):
         task.add_done_callback(self._forget)
         return _Task(task)
 
+    async def finish(self, work: Coroutine[Any, Any, T]) -> T:
+        # Unlike `await task`, this does not pass a cancellation on.
+        await asyncio.wait([task := self._begin_finishing(work)])
+        return task.result()
+
+    def _begin_finishing(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+        task = asyncio.create_task(work)
+        self._finishing.add(task)
+        task.add_done_callback(self._forget)
+        return task
+
     def _forget(self, task: asyncio.Task[Any]) -> None:
         self._tasks.discard(task)
+        self._finishing.discard(task)
         if not task.cancelled():
             # Whoever needs the error asks for it. Without this, the loop would log it, too.
             task.exception()
@@ -283,5 +353,13 @@ class AsyncIo(_Clock):
     def mutex(self) -> AbstractAsyncContextManager[Any]:
         return asyncio.Lock()
 
+    async def drain(self) -> None:
+        """Waits for the work of `finish` whose callers were cancelled."""
+        while self._finishing:
+            await asyncio.wait(self._finishing)
+
     async def close(self) -> None:
-        await self._transport.aclose()
+        self._idle.clear()
+        while self._open:
+            self._begin_finishing(self._open.pop().aclose())
+        await self.drain()

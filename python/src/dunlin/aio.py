@@ -30,7 +30,7 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 # Further calls wait before their time limit begins. Each has a connection, and a node takes 512
-# from one address. The pool of httpx also gets slow with many.
+# from one address.
 _CALLS_UNDER_WAY = 32
 
 
@@ -132,8 +132,11 @@ class AsyncClient(BaseClient):
     async def aclose(self) -> None:
         """Closes the connections. Close watches and release locks first."""
         if not self._is_view:
-            self._scope.link.is_closed = True
-            await self._io.close()
+            try:
+                await self._io.drain()
+            finally:
+                self._scope.link.is_closed = True
+                await self._io.close()
 
     async def __aenter__(self) -> Self:
         return self
@@ -154,13 +157,18 @@ class AsyncReader:
         self._is_open = False
 
     async def read(self, size: int = -1) -> bytes:
-        """Returns so many bytes, or all that are left."""
+        """Returns so many bytes, or all that are left. If it is interrupted, it takes none."""
         if not self._is_open:
             raise RuntimeError("the file is not open: use it in `async with`")
         parts, left = [], self.size if size < 0 else size
-        while left and (part := await self._download.read(left)):
-            parts.append(part)
-            left -= len(part)
+        start = self._download.position
+        try:
+            while left and (part := await self._download.read(left)):
+                parts.append(part)
+                left -= len(part)
+        except BaseException:
+            await self._download.seek(start)
+            raise
         return b"".join(parts)
 
     async def seek(self, position: int) -> None:

@@ -75,8 +75,8 @@ class Download:
 
     async def seek(self, position: int) -> None:
         if position != self.position:
-            await self.close()
             self.position = position
+            await self.close()
 
     async def close(self) -> None:
         stream, self._stream, self._rest = self._stream, None, memoryview(b"")

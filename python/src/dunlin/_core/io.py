@@ -90,6 +90,9 @@ class Io(Protocol):
     def wall(self) -> float:
         """Returns the seconds since 1970."""
 
+    def process(self) -> int:
+        """Returns a number that is another one after a fork."""
+
     async def sleep(self, seconds: float) -> None: ...
 
     async def send(self, message: Message) -> Stream:
@@ -99,6 +102,9 @@ class Io(Protocol):
         """Calls a function that may wait for a disk."""
 
     def spawn(self, work: Coroutine[Any, Any, T]) -> Task[T]: ...
+
+    async def finish(self, work: Coroutine[Any, Any, T]) -> T:
+        """Awaits work that goes on to its end if the caller is cancelled."""
 
     def signal(self) -> Signal: ...
 

@@ -148,7 +148,7 @@ class Acquisition:
             return lease
         finally:
             if lease is None and self._doubts:
-                await self._withdraw()
+                await self._io.finish(self._withdraw())
 
     async def _take(self, end: float) -> tuple[str, float] | None:
         io, backoff, late_grants = self._io, Backoff(), 0
@@ -262,6 +262,7 @@ class Lease:
         self._loss: str | None = None
         self.is_released = False
         self._guard = threading.Lock()
+        self._process = self._io.process()
         # Set when the key turns out to be removed, and at the release.
         self._ended = self._io.signal()
         self._renewal = self._io.spawn(self._renew())
@@ -271,6 +272,9 @@ class Lease:
 
     def loss(self) -> LockLost | None:
         """Whoever looks first after the end of the lease notes the loss: no renewal revives it."""
+        if self._is_inherited():
+            detail = "it belongs to the process that took it, and this one is a fork"
+            return LockLost("LOCK_LOST", f"{self._terms.key!r} is not held: {detail}")
         with self._guard:
             if self._loss is None and not self.is_released and self.left() <= 0:
                 cause = f". The last renewal failed: {self._failure}" if self._failure else ""
@@ -278,6 +282,9 @@ class Lease:
         if self._loss is None:
             return None
         return LockLost("LOCK_LOST", f"{self._terms.key!r} is lost: {self._loss}")
+
+    def _is_inherited(self) -> bool:
+        return self._io.process() != self._process
 
     async def wait_lost(self, timeout: float) -> LockLost | None:
         """Returns `None` after the time, or after the release."""
@@ -333,10 +340,13 @@ class Lease:
         """Deletes the key if it is still this lock's."""
         self.loss()
         self.is_released = True
+        if self._is_inherited():
+            return
         self._ended.set()
         self._renewal.abandon()
         try:
-            was_there = await self._terms.remove(self._terms.scope, self._version, self._is_own)
+            removal = self._terms.remove(self._terms.scope, self._version, self._is_own)
+            was_there = await self._io.finish(removal)
         except DunlinError as error:
             if error.code != "UNKNOWN_KEYSPACE":
                 raise
@@ -381,9 +391,11 @@ class Holder:
         return 0 if lease.loss() or lease.is_released else max(0, lease.left())
 
     def check(self) -> None:
-        """Raises `LockLost` if the lock is lost. Sends no request."""
+        """Raises `LockLost` if the lock is lost or released. Sends no request."""
         if loss := self._held().loss():
             raise loss
+        if self._held().is_released:
+            raise LockLost("LOCK_LOST", f"{self._terms.key!r} is not held: it was released")
 
     def _held(self) -> Lease:
         if self._lease is None:
@@ -423,8 +435,8 @@ class Holder:
         except DunlinError as error:
             # The work is done, so this is no reason to fail it.
             log.warning("%r stays taken until its lease ends: %s", self._terms.key, error)
-        if not has_failed:
-            self.check()
+        if not has_failed and (loss := self._held().loss()):
+            raise loss
 
 
 async def _report(lease: Lease, on_lost: Callable[[LockLost], object]) -> None:

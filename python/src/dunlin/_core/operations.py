@@ -326,6 +326,12 @@ async def put_file(
     return await upload(Parts(io, source))
 
 
+def _write_all(file: IO[bytes], part: bytes) -> None:
+    """A file without a buffer may take only some bytes. Objects like files may return no number."""
+    while type(taken := file.write(part)) is int and 0 < taken < len(part):
+        part = part[taken:]
+
+
 async def get_file(
     scope: Scope, key: Key, target: FilePath | IO[bytes], *, level: Level | None = None
 ) -> str:
@@ -337,7 +343,7 @@ async def get_file(
 
     async def copy(file: IO[bytes]) -> None:
         while part := await download.read(PART_BYTES):
-            await io.call(partial(file.write, part))
+            await io.call(partial(_write_all, file, part))
 
     try:
         await download.begin()

@@ -44,6 +44,9 @@ class Trial:
         owns_id = self.op_id is not None and not self.is_callers_id
         if owns_id and error.code == "TIMEOUT" and (refused := _REFUSED.search(error.detail)):
             error = error_of(refused[1], "the cluster has refused the write")
+        if self.is_callers_id and error.code == "OP_EXPIRED":
+            # Another process may have sent the write while its id was valid.
+            error = OutcomeUnknown(error.code, error.detail, error.status)
         if isinstance(error, OutcomeUnknown) and not self.is_write:
             if error.code != "TIMEOUT":
                 # This is the answer to a question for an outcome.

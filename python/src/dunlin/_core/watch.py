@@ -9,12 +9,15 @@ from dataclasses import replace
 from typing import Any, Literal
 
 from ..errors import Unavailable, error_in, error_of, invalid
-from ..results import Event
+from ..results import Entry, Event
 from . import forms
 from .forms import Key
 from .io import Broken, Stream, Task
 from .link import Answer, Backoff, Request
 from .scope import Scope
+
+# Seconds for a read of all replicas, of which one may be down.
+_ASK_ALL = 1.0
 
 
 class Feed:
@@ -48,6 +51,7 @@ class Feed:
         self._rest = b""
         self._events: deque[tuple[str, str | None, Any]] = deque()
         self._advancing: Task[None] | None = None
+        self._process = self._io.process()
         self._backoff = Backoff()
 
     async def begin(self) -> None:
@@ -70,6 +74,9 @@ class Feed:
 
     async def next(self, timeout: float | None) -> Event | None:
         """Returns `None` if the time is over, or the watch is closed."""
+        if self._process != self._io.process():
+            # A fork has none of the threads.
+            self._process, self._advancing = self._io.process(), None
         end = None if timeout is None else self._io.now() + timeout
         while not self.is_closed:
             if self._advancing is None and self._events and not self._lacks_value():
@@ -128,7 +135,7 @@ class Feed:
     async def _fetch_value(self) -> None:
         """Replaces the first event, whose value is too large for one, by the key's state."""
         _, token, fields = self._events[0]
-        entry = await self._scope.entry(forms.key_in(fields), None)
+        entry = await self._at_least(forms.key_in(fields), fields["version"])
         if entry is None:
             # It has expired, or the event of its deletion follows.
             self._events[0] = ("progress", token, {})
@@ -136,6 +143,16 @@ class Feed:
         at = entry.expires_at and round(entry.expires_at.timestamp() * 1000)
         fields |= {"value_omitted": False, "fetched": entry.value, "version": entry.version}
         fields |= {"attributes": entry.attributes, "expires_at_millis": at}
+
+    async def _at_least(self, key: str, version: str) -> Entry | None:
+        """An event comes only once, and from a replica that may be ahead of those of a read."""
+        scope = self._scope
+        entry = await scope.entry(key, None)
+        if entry is not None and entry.version >= version:
+            return entry
+        with suppress(Unavailable):
+            return await replace(scope, timeout=min(scope.timeout, _ASK_ALL)).entry(key, "all")
+        return await scope.entry(key, "quorum")
 
     async def _receive(self, stream: Stream) -> None:
         try:
