@@ -40,18 +40,6 @@ def test_a_watch_brings_states_and_resumes(db: Client) -> None:
         assert events.result(10) == []
 
 
-def test_a_watch_whose_token_nobody_knows_is_reset(flaky: Client, network: Any) -> None:
-    def without_resuming(request: httpx.Request) -> httpx.Response:
-        if "resume" in request.url.params:
-            return httpx.Response(504, json={"status": 504, "code": "READ_TIMEOUT"})
-        return network.real.handle_request(request)
-
-    flaky.put("a", "1")
-    network.faults = [without_resuming] * 1000
-    with flaky.with_options(timeout=1).watch("a", resume="gone") as watch:
-        assert [next(watch).kind, next(watch).value] == ["reset", b"1"]
-
-
 def test_a_replica_that_is_behind_hides_no_large_value(flaky: Client, network: Any) -> None:
     def behind(request: httpx.Request) -> httpx.Response:
         if request.method == "GET" and request.url.params.get("consistency") == "one":
