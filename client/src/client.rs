@@ -16,6 +16,7 @@ use crate::connecting::connect;
 use crate::core::Core;
 use crate::error::{ConnectError, Error};
 use crate::history::History;
+use crate::net::door::Doors;
 use crate::options::Options;
 use crate::request::{Get, GetMany, GetStream, OutcomeQuery, PutStream, Update, Write, WriteMany};
 use crate::scan::Scan;
@@ -122,7 +123,16 @@ impl Client {
     /// # Errors
     /// Fails if no contact point accepts the client within [`Options::timeout`].
     pub async fn connect(options: Options) -> Result<Self, ConnectError> {
-        Self::over(options, None).await
+        Self::over(options, None, Doors::default()).await
+    }
+
+    /// Connects from within the process of some nodes, and reaches those without QUIC.
+    ///
+    /// # Errors
+    /// Fails like [`connect`](Self::connect).
+    #[doc(hidden)]
+    pub async fn connect_beside(options: Options, doors: Doors) -> Result<Self, ConnectError> {
+        Self::over(options, None, doors).await
     }
 
     /// Connects through an existing endpoint, for other kinds of sockets, such as those of a
@@ -137,16 +147,17 @@ impl Client {
         options: Options,
         endpoint: quinn::Endpoint,
     ) -> Result<Self, ConnectError> {
-        Self::over(options, Some(endpoint)).await
+        Self::over(options, Some(endpoint), Doors::default()).await
     }
 
     async fn over(
         options: Options,
         endpoint: Option<quinn::Endpoint>,
+        doors: Doors,
     ) -> Result<Self, ConnectError> {
         let keyspace = options.keyspace.as_str().into();
         Ok(Self {
-            core: Arc::new(connect(options, endpoint).await?),
+            core: Arc::new(connect(options, endpoint, doors).await?),
             keyspace,
             history: Arc::default(),
         })

@@ -12,6 +12,7 @@ use crate::core::{Core, decode_topology};
 use crate::error::{ConnectError, ProtocolError};
 use crate::net::connection::Connection;
 use crate::net::dial::Dialer;
+use crate::net::door::Doors;
 use crate::net::race::race;
 use crate::net::tls::provider;
 use crate::options::Options;
@@ -25,6 +26,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 pub(crate) async fn connect(
     options: Options,
     endpoint: Option<quinn::Endpoint>,
+    doors: Doors,
 ) -> Result<Core, ConnectError> {
     if options.contact_points.is_empty() {
         return Err(ConnectError::NoContactPoints);
@@ -33,6 +35,7 @@ pub(crate) async fn connect(
         &options.credentials,
         options.max_mtu,
         endpoint,
+        doors,
     )?);
     let seed = match options.seed {
         Some(seed) => seed,

@@ -233,6 +233,11 @@ pub use clock::ClusterClock;
 #[doc(hidden)]
 pub use context::named_file;
 #[doc(hidden)]
+pub use net::{
+    direct::{Call, Guest},
+    door::{Door, Doors, Knock},
+};
+#[doc(hidden)]
 pub use session::Session;
 
 #[cfg(doctest)]

@@ -33,6 +33,20 @@ impl Route {
         Self::to_partition(topology, operation.keyspace, partition, turn)
     }
 
+    /// Like [`of`](Self::of), but a plain operation starts at a replica that `is_preferred`.
+    pub(crate) fn preferring(
+        operation: &Operation,
+        topology: &Topology,
+        turn: usize,
+        is_preferred: impl Fn(NodeId) -> bool,
+    ) -> Self {
+        let mut route = Self::of(operation, topology, turn);
+        if !is_serial(operation, topology) {
+            route.nodes[..route.replicas].sort_by_key(|node| !is_preferred(*node));
+        }
+        route
+    }
+
     /// Returns the route of a page, to the partition in which it begins.
     pub(crate) fn of_page(page: &ScanRequest, topology: &Topology, turn: usize) -> Self {
         let only = topology.partition_of_all(page.keyspace, &page.prefix);

@@ -174,11 +174,14 @@ pub(crate) async fn send(
     mut value: dunlin_client::Download,
     reserved: Reserved,
 ) -> Result<Body, Problem> {
-    Ok(Body::from_stream(Sent {
-        first: value.next().await.transpose()?,
-        value,
-        _reserved: reserved,
-    }))
+    Ok(match value.next().await.transpose()? {
+        Some(whole) if whole.len() as u64 == value.len => reserved.hold(whole).into(),
+        first => Body::from_stream(Sent {
+            first,
+            value,
+            _reserved: reserved,
+        }),
+    })
 }
 
 struct Sent {

@@ -8,7 +8,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use dunlin_client::{
-    Client, ClusterStatus, Credentials, Health, NodeId, Options, RepairStatus, Status,
+    Client, ClusterStatus, Credentials, Doors, Health, NodeId, Options, RepairStatus, Status,
 };
 use dunlin_protocol::{Right, Rights};
 use prometheus_client::collector::Collector;
@@ -33,6 +33,7 @@ type Read = Arc<dyn Fn() -> io::Result<Credentials> + Send + Sync>;
 pub struct Cluster {
     nodes: Vec<NodeId>,
     options: Options,
+    doors: Doors,
     read: Read,
     metrics: Option<ReadNode>,
     liveness: Liveness,
@@ -75,6 +76,7 @@ impl Cluster {
         Self {
             nodes,
             options,
+            doors: Doors::default(),
             read: Arc::new(read),
             metrics: None,
             liveness: Liveness(Arc::new(|| Ok(()))),
@@ -88,6 +90,12 @@ impl Cluster {
     {
         self.metrics = Some(Arc::new(move || Box::pin(read())));
         self
+    }
+
+    /// Reaches these nodes of the same process without QUIC, and prefers them as coordinators.
+    #[doc(hidden)]
+    pub fn with_doors(self, doors: Doors) -> Self {
+        Self { doors, ..self }
     }
 
     /// Lets `/healthz` fail with the error of `check`, which must not block.
@@ -220,7 +228,7 @@ impl Link {
         let mut is_connected = false;
         loop {
             if !is_connected {
-                match Client::connect(options.clone()).await {
+                match Client::connect_beside(options.clone(), cluster.doors.clone()).await {
                     Ok(client) => {
                         is_connected = true;
                         self.place(&client);

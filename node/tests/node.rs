@@ -10,6 +10,8 @@ mod cold;
 mod data_files;
 #[path = "node/diagnostics.rs"]
 mod diagnostics;
+#[path = "node/direct.rs"]
+mod direct;
 #[path = "node/health.rs"]
 mod health;
 #[path = "node/hosts/mod.rs"]

@@ -37,6 +37,8 @@ pub(crate) enum Source<'a> {
         /// The piece that is being read, and the number of its bytes that are there.
         piece: BytesMut,
         filled: usize,
+        /// Whether a whole piece was read before. Further ones get all their memory at once.
+        is_large: bool,
     },
 }
 
@@ -46,6 +48,7 @@ impl<'a> Source<'a> {
             reader: Box::pin(reader),
             piece: BytesMut::new(),
             filled: 0,
+            is_large: false,
         }
     }
 
@@ -55,17 +58,19 @@ impl<'a> Source<'a> {
         context: &mut Context<'_>,
         len: usize,
     ) -> Poll<io::Result<Bytes>> {
-        let (reader, piece, filled) = match self {
+        let (reader, piece, filled, is_large) = match self {
             Self::Memory(value) => return Poll::Ready(Ok(value.split_to(len.min(value.len())))),
             Self::Reader {
                 reader,
                 piece,
                 filled,
-            } => (reader, piece, filled),
+                is_large,
+            } => (reader, piece, filled, is_large),
         };
         while *filled < len {
             if *filled == piece.len() {
-                piece.resize((2 * *filled).clamp(FIRST_BYTES.min(len), len), 0);
+                let least = if *is_large { len } else { FIRST_BYTES.min(len) };
+                piece.resize((2 * *filled).clamp(least, len), 0);
             }
             let mut free = ReadBuf::new(&mut piece[*filled..]);
             ready!(reader.as_mut().poll_read(context, &mut free))?;
@@ -74,6 +79,7 @@ impl<'a> Source<'a> {
                 read => *filled += read,
             }
         }
+        *is_large = *filled == len;
         let mut full = std::mem::take(piece);
         full.truncate(std::mem::take(filled));
         Poll::Ready(Ok(full.freeze()))

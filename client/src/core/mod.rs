@@ -4,6 +4,7 @@ mod asking;
 mod avoiding;
 mod distance;
 mod nearness;
+mod own;
 mod polling;
 mod transfer;
 
@@ -215,7 +216,7 @@ impl Core {
         topology: &Topology,
         turn: usize,
     ) -> (Vec<NodeId>, usize) {
-        let route = Route::of(operation, topology, turn);
+        let route = self.route_of(operation, topology, turn);
         let (mut nodes, near) =
             self.near_first(route, topology, terms.and_then(|it| it.consistency));
         self.arrange(&mut nodes, topology, operation.keyspace);

@@ -14,7 +14,6 @@ use tokio::time::Instant;
 
 use super::{ANSWER_TIMEOUT, Core, PAUSE};
 use crate::error::{ConnectError, Error};
-use crate::route::Route;
 use crate::ticks::end_of;
 
 /// A node is as near as the nearest one if its round trip is at most twice as long, and this much
@@ -153,7 +152,7 @@ impl Core {
     fn nearest(&self, operation: &Operation, consistency: Option<Consistency>) -> Vec<NodeId> {
         let topology = self.topology();
         let turn = self.next_turn();
-        let route = Route::of(operation, &topology, turn);
+        let route = self.route_of(operation, &topology, turn);
         let round_trip = |node| self.bulk.live(node).map(|live| live.round_trip());
         let least = route
             .nodes

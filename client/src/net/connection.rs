@@ -1,4 +1,4 @@
-//! `Connection`: a QUIC connection to a node.
+//! `Connection`: a connection to a node, by QUIC or by a [direct link](super::direct).
 //!
 //! It has two long-lived streams, one for small requests and one for large ones. Replies are
 //! matched with their requests by number.
@@ -20,6 +20,7 @@ use quinn::{RecvStream, SendStream, VarInt};
 use rustls::pki_types::CertificateDer;
 use tokio::sync::{Notify, oneshot};
 
+use super::direct::{self, DirectLink};
 use crate::error::ProtocolError;
 use crate::trace::write_traced;
 
@@ -36,10 +37,15 @@ pub(crate) struct Connection {
     pub(crate) version: Version,
     /// Maximum length in bytes of a value that the node takes.
     pub(crate) max_value_len: u64,
-    quic: quinn::Connection,
     next_id: AtomicU64,
-    small: Arc<Lane>,
-    large: Arc<Lane>,
+    carrier: Carrier,
+}
+
+#[derive(Debug)]
+enum Carrier {
+    /// The connection, with its lanes for small and for large requests.
+    Quic(quinn::Connection, [Arc<Lane>; 2]),
+    Direct(DirectLink),
 }
 
 /// The connection was lost before the request was sent, or before its answer came.
@@ -96,45 +102,64 @@ impl Connection {
             lanes.next().expect("the first of two"),
             lanes.next().expect("the second of two"),
         );
-        Ok(Self {
+        Ok(Self::new(&welcome, Carrier::Quic(quic, [small, large])))
+    }
+
+    /// Returns the connection over a link that the node has accepted.
+    pub(super) fn direct(welcome: &Welcome, link: DirectLink) -> Self {
+        Self::new(welcome, Carrier::Direct(link))
+    }
+
+    fn new(welcome: &Welcome, carrier: Carrier) -> Self {
+        Self {
             node: welcome.node,
             version: welcome.version,
             max_value_len: welcome.max_value_len,
-            quic,
             next_id: AtomicU64::new(1),
-            small,
-            large,
-        })
+            carrier,
+        }
     }
 
     /// Returns the node's certificate, in DER.
     pub(crate) fn certificate(&self) -> Option<Vec<u8>> {
-        let chain = self
-            .quic
-            .peer_identity()?
-            .downcast::<Vec<CertificateDer<'static>>>()
-            .ok()?;
+        let identity = match &self.carrier {
+            Carrier::Quic(quic, _) => quic.peer_identity()?,
+            Carrier::Direct(link) => return Some(link.certificate.clone()),
+        };
+        let chain = identity.downcast::<Vec<CertificateDer<'static>>>().ok()?;
         Some(chain.first()?.to_vec())
     }
 
     /// Returns a number that grows whenever the connection carries data.
     pub(crate) fn progress(&self) -> u64 {
-        let stats = self.quic.stats();
+        let stats = match &self.carrier {
+            Carrier::Quic(quic, _) => quic.stats(),
+            Carrier::Direct(link) => return link.progress(),
+        };
         stats.frame_tx.stream + stats.frame_rx.stream
     }
 
     pub(crate) fn round_trip(&self) -> Duration {
-        self.quic.rtt()
+        match &self.carrier {
+            Carrier::Quic(quic, _) => quic.rtt(),
+            Carrier::Direct(_) => Duration::ZERO,
+        }
     }
 
     /// Returns the round trip without any queue.
     pub(crate) fn shortest_round_trip(&self) -> Duration {
-        self.quic.min_rtt()
+        match &self.carrier {
+            Carrier::Quic(quic, _) => quic.min_rtt(),
+            Carrier::Direct(_) => Duration::ZERO,
+        }
     }
 
     /// Returns whether the connection is lost or closed.
     pub(crate) fn is_closed(&self) -> bool {
-        self.quic.close_reason().is_some()
+        match &self.carrier {
+            Carrier::Quic(quic, _) => quic.close_reason().is_some(),
+            Carrier::Direct(link) => link.is_closed(),
+        }
     }
 
     /// Queues an operation. Fails, too, if `room` bytes or more wait to be sent already.
@@ -144,52 +169,57 @@ impl Connection {
         terms: Option<Terms>,
         room: usize,
     ) -> Result<PendingReply, Closed> {
-        self.queue(
-            if operation.byte_len() > SMALL_BYTES {
-                &self.large
-            } else {
-                &self.small
-            },
-            room,
-            |out, id| {
-                use dunlin_protocol::{codec::encode_body, frame::write_frame};
-                match terms {
-                    Some(terms) => write_frame(out, Opcode::ClientOperateAt, id, |out| {
-                        encode_body(out, &(operation, terms))
-                    }),
-                    None => write_frame(out, Opcode::ClientOperate, id, |out| {
-                        encode_body(out, operation)
-                    }),
-                }
-            },
-        )
+        let (id, is_large) = (self.draw_id(), operation.byte_len() > SMALL_BYTES);
+        let lane = match &self.carrier {
+            Carrier::Quic(_, lanes) => &lanes[usize::from(is_large)],
+            Carrier::Direct(link) => return link.operate((id, is_large), (operation, terms), room),
+        };
+        self.queue(lane, (id, room), |out| {
+            use dunlin_protocol::{codec::encode_body, frame::write_frame};
+            match terms {
+                Some(terms) => write_frame(out, Opcode::ClientOperateAt, id, |out| {
+                    encode_body(out, &(operation, terms))
+                }),
+                None => write_frame(out, Opcode::ClientOperate, id, |out| {
+                    encode_body(out, operation)
+                }),
+            }
+        })
     }
 
     /// Queues a request that is not an operation.
     pub(crate) fn ask(&self, request: &ClientRequest) -> Result<PendingReply, Closed> {
         // Small replies do not wait behind the pages of a backup.
-        let lane = match request {
-            ClientRequest::Feed(asked) if asked.wait_millis == 0 => &self.large,
-            _ => &self.small,
-        };
-        self.queue(lane, usize::MAX, |out, id| request.write(out, id))
+        let is_large = matches!(request, ClientRequest::Feed(asked) if asked.wait_millis == 0);
+        let id = self.draw_id();
+        match &self.carrier {
+            Carrier::Quic(_, lanes) => {
+                let lane = &lanes[usize::from(is_large)];
+                self.queue(lane, (id, usize::MAX), |out| request.write(out, id))
+            }
+            Carrier::Direct(link) => link.ask((id, is_large), request),
+        }
     }
 
     /// Closes the connection.
     pub(crate) fn close(&self) {
-        self.quic.close(VarInt::from_u32(0), b"done");
+        match &self.carrier {
+            Carrier::Quic(quic, _) => quic.close(VarInt::from_u32(0), b"done"),
+            Carrier::Direct(link) => link.close(),
+        }
+    }
+
+    fn draw_id(&self) -> u64 {
+        self.next_id.fetch_add(1, Ordering::Relaxed)
     }
 
     fn queue(
         &self,
         lane: &Arc<Lane>,
-        room: usize,
-        write: impl FnOnce(&mut Outgoing, u64) -> Result<(), FrameError>,
+        (id, room): (u64, usize),
+        write: impl FnOnce(&mut Outgoing) -> Result<(), FrameError>,
     ) -> Result<PendingReply, Closed> {
-        let id = self.next_id.fetch_add(1, Ordering::Relaxed);
-        lane.queue(id, room, |out| {
-            write_traced(out, self.version, |out| write(out, id))
-        })
+        lane.queue(id, room, |out| write_traced(out, self.version, write))
     }
 }
 
@@ -203,8 +233,25 @@ impl Drop for Connection {
 #[derive(Debug)]
 pub(crate) struct PendingReply {
     id: u64,
-    lane: Arc<Lane>,
+    source: Source,
     receiver: oneshot::Receiver<ClientReply>,
+}
+
+/// Where a reply comes from.
+#[derive(Debug)]
+pub(super) enum Source {
+    Quic(Arc<Lane>),
+    Direct(Arc<direct::Shared>),
+}
+
+impl PendingReply {
+    pub(super) fn new(id: u64, source: Source, receiver: oneshot::Receiver<ClientReply>) -> Self {
+        Self {
+            id,
+            source,
+            receiver,
+        }
+    }
 }
 
 impl Future for PendingReply {
@@ -219,14 +266,17 @@ impl Future for PendingReply {
 impl Drop for PendingReply {
     fn drop(&mut self) {
         if !self.receiver.is_terminated() {
-            self.lane.state().pending.remove(&self.id);
+            match &self.source {
+                Source::Quic(lane) => drop(lane.state().pending.remove(&self.id)),
+                Source::Direct(link) => link.abandon(self.id),
+            }
         }
     }
 }
 
 /// One stream, with the bytes to send and the requests that wait for a reply.
 #[derive(Debug)]
-struct Lane {
+pub(super) struct Lane {
     state: Mutex<LaneState>,
     changed: Notify,
 }
@@ -285,11 +335,7 @@ impl Lane {
         state.pending.insert(id, sender);
         drop(state);
         self.changed.notify_one();
-        Ok(PendingReply {
-            id,
-            lane: self.clone(),
-            receiver,
-        })
+        Ok(PendingReply::new(id, Source::Quic(self.clone()), receiver))
     }
 
     /// Fails all requests that still wait for a reply.

@@ -15,9 +15,11 @@ use socket2::SockRef;
 use tokio::time::{Instant, timeout_at};
 
 use super::connection::{Connection, GreetError};
+use super::door::Doors;
 use super::race::race;
 use super::tls::{ANY_NODE, Credentials, CredentialsError, client_crypto};
 use crate::error::ConnectError;
+use crate::ticks::end_of;
 
 /// A connection is lost after this time without any packet.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
@@ -34,6 +36,8 @@ const DRAIN_TIME: Duration = Duration::from_millis(5);
 
 #[derive(Debug)]
 pub(crate) struct Dialer {
+    /// The nodes of this process.
+    pub(crate) doors: Doors,
     config: ClientConfig,
     /// An endpoint that the caller supplied. It is used for all addresses.
     given: Option<Endpoint>,
@@ -46,6 +50,7 @@ impl Dialer {
         credentials: &Credentials,
         max_mtu: u16,
         given: Option<Endpoint>,
+        doors: Doors,
     ) -> Result<Self, CredentialsError> {
         let mut config = ClientConfig::new(Arc::new(client_crypto(credentials)?));
         let mut mtu = MtuDiscoveryConfig::default();
@@ -64,6 +69,7 @@ impl Dialer {
             .datagram_receive_buffer_size(None);
         config.transport_config(Arc::new(transport));
         Ok(Self {
+            doors,
             config,
             given,
             v4: OnceLock::new(),
@@ -79,11 +85,31 @@ impl Dialer {
         cluster: Option<ClusterId>,
         within: Duration,
     ) -> Result<Connection, ConnectError> {
+        if let Some(node) = node.filter(|node| self.doors.has(*node))
+            && let Some(link) = self.knock(address, node, cluster, end_of(within)).await?
+        {
+            return Ok(link);
+        }
         race(address, within, |target, end| {
             let (dialer, address) = (self.clone(), address.to_owned());
             async move { dialer.dial_at(&address, target, node, cluster, end).await }
         })
         .await
+    }
+
+    /// Connects to a node of this process. Returns `None` if it has to be dialled after all.
+    async fn knock(
+        &self,
+        address: &str,
+        node: NodeId,
+        cluster: Option<ClusterId>,
+        end: Instant,
+    ) -> Result<Option<Connection>, ConnectError> {
+        let answered = timeout_at(end, self.doors.knock(node, cluster)).await;
+        answered.map_err(|_| ConnectError::Unreachable {
+            address: address.to_owned(),
+            reason: "it runs in this process, and has not answered in time".to_owned(),
+        })
     }
 
     /// Connects to `target`, which is one address of `address`.
@@ -126,7 +152,12 @@ impl Dialer {
             Some(node) if connection.node != node => Err(ConnectError::OtherNode {
                 address: address.to_owned(),
             }),
-            _ => Ok(connection),
+            Some(_) => Ok(connection),
+            None => {
+                // The contact point may turn out to be a node of this process.
+                let link = self.knock(address, connection.node, cluster, end).await?;
+                Ok(link.unwrap_or(connection))
+            }
         }
     }
 

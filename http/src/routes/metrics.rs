@@ -1,9 +1,8 @@
 //! `/metrics`, for Prometheus.
 
-use axum::extract::{Request, State};
+use axum::extract::State;
 use axum::http::HeaderValue;
 use axum::http::header::CONTENT_TYPE;
-use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use dunlin_client::Status;
 use prometheus_client::encoding::prometheus_text;
@@ -32,12 +31,4 @@ pub(super) async fn show(State(app): State<App>) -> Result<Response, Problem> {
     let text = shown.map_err(|error| Problem::of(Status::Local, error.to_string()))?;
     let kind = HeaderValue::from_static(prometheus_text::CONTENT_TYPE);
     Ok(([(CONTENT_TYPE, kind)], text).into_response())
-}
-
-/// Counts every request.
-pub(super) async fn count(State(app): State<App>, request: Request, next: Next) -> Response {
-    let method = request.method().clone();
-    let response = next.run(request).await;
-    app.metrics.answered(&method, response.status());
-    response
 }

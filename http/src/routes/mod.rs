@@ -9,6 +9,7 @@ mod console;
 mod count;
 mod delete_prefix;
 mod events;
+mod gate;
 mod health;
 mod hot;
 mod insight;
@@ -27,6 +28,8 @@ mod value;
 mod watch;
 mod write;
 
+use std::ops::Deref;
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
@@ -52,9 +55,21 @@ pub(crate) use trace::traced;
 /// Default time limit of a request.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What all requests share.
+/// A handle of what all requests share. The router clones it several times for each request.
 #[derive(Clone, Debug)]
-pub(crate) struct App {
+pub(crate) struct App(Arc<Shared>);
+
+impl Deref for App {
+    type Target = Shared;
+
+    fn deref(&self) -> &Shared {
+        &self.0
+    }
+}
+
+/// What all requests share.
+#[derive(Debug)]
+pub(crate) struct Shared {
     link: Link,
     access: Access,
     metrics: Metrics,
@@ -72,14 +87,14 @@ pub(crate) fn router(
     metrics: Metrics,
     budget: Budget,
 ) -> Router {
-    let app = App {
+    let app = App(Arc::new(Shared {
         link,
-        access: access.clone(),
+        access,
         metrics,
         budget,
         stall_timeout: settings.stall_timeout,
         longest_timeout: settings.longest_timeout,
-    };
+    }));
     let key = get(key::get).put(key::put).delete(key::delete);
     Router::new()
         .route("/v1/kv/{keyspace}/{*key}", key.clone())
@@ -122,10 +137,7 @@ pub(crate) fn router(
         .route("/readyz", get(health::ready))
         .fallback(unknown)
         .method_not_allowed_fallback(not_allowed)
-        .layer(from_fn_with_state(app.clone(), session::carry))
-        .layer(from_fn_with_state(app.clone(), unheeded::refuse))
-        .layer(from_fn_with_state(access, access::check))
-        .layer(from_fn_with_state(app.clone(), metrics::count))
+        .layer(from_fn_with_state(app.clone(), gate::pass))
         .with_state(app)
 }
 

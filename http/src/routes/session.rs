@@ -1,7 +1,6 @@
 //! Gives a request for keys its session, and its answer the token.
 
-use axum::extract::{Request, State};
-use axum::middleware::Next;
+use axum::extract::Request;
 use axum::response::Response;
 
 use super::App;
@@ -13,20 +12,23 @@ use crate::request::session::Session;
 #[derive(Clone, Copy)]
 pub(super) struct TokenInBody;
 
-pub(super) async fn carry(
-    State(app): State<App>,
-    mut request: Request,
-    next: Next,
-) -> Result<Response, Problem> {
+/// Gives a request its session, if it wants one.
+pub(super) fn begin(app: &App, request: &mut Request) -> Result<Option<Session>, Problem> {
     let (uri, headers) = (request.uri(), request.headers());
     if !uri.path().starts_with("/v1/kv/") || !Session::is_wanted(headers, uri.query()) {
-        return Ok(next.run(request).await);
+        return Ok(None);
     }
     let session = Session::resume(&app.link.client()?, headers)?;
     request.extensions_mut().insert(session.clone());
-    let mut response = next.run(request).await;
-    if response.extensions().get::<TokenInBody>().is_none() {
+    Ok(Some(session))
+}
+
+/// Adds the token of a request's session to its answer.
+pub(super) fn end(session: Option<Session>, mut response: Response) -> Response {
+    if let Some(session) = session
+        && response.extensions().get::<TokenInBody>().is_none()
+    {
         session.show(response.headers_mut());
     }
-    Ok(response)
+    response
 }

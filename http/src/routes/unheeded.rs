@@ -1,10 +1,8 @@
 //! Refuses the parts of a request that no handler would heed.
 
 use axum::body::{Body, HttpBody};
-use axum::extract::{Request, State};
+use axum::extract::Request;
 use axum::http::{Method, StatusCode};
-use axum::middleware::Next;
-use axum::response::Response;
 use tokio::time::timeout;
 
 use super::App;
@@ -22,11 +20,7 @@ fn is_empty(body: &[u8]) -> bool {
 }
 
 /// Checks the headers of every request, and that reads and deletes have no body.
-pub(super) async fn refuse(
-    State(app): State<App>,
-    mut request: Request,
-    next: Next,
-) -> Result<Response, Problem> {
+pub(super) async fn refuse(app: &App, request: &mut Request) -> Result<(), Problem> {
     let method = request.method().clone();
     headers::check(&method, request.headers())?;
     let needs_none = [Method::GET, Method::HEAD, Method::DELETE].contains(&method);
@@ -43,5 +37,5 @@ pub(super) async fn refuse(
             )));
         }
     }
-    Ok(next.run(request).await)
+    Ok(())
 }

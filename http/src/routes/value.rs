@@ -35,6 +35,8 @@ const RESOURCE_POLICY: HeaderName = HeaderName::from_static("cross-origin-resour
 const ISOLATED: HeaderValue = HeaderValue::from_static("default-src 'none'; sandbox");
 /// When the value expires. `Expires` would tell caches how long they may keep it.
 const EXPIRY: HeaderName = HeaderName::from_static("x-dunlin-expires-at-millis");
+/// Number of headers that the answer with a value has, unless it has attributes.
+const USUAL_HEADERS: usize = 12;
 
 /// All that is known about a value but its bytes.
 #[derive(Serialize)]
@@ -54,7 +56,7 @@ struct Attribute<'a> {
 
 /// Returns the headers that a value and the news that it is unchanged have in common.
 pub(super) fn validators(found: &Download) -> HeaderMap {
-    let mut headers = HeaderMap::new();
+    let mut headers = HeaderMap::with_capacity(USUAL_HEADERS);
     headers.insert(ETAG, etag(found.version));
     // Caches may keep a value, but have to ask whether it is still the present one.
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache"));
@@ -129,7 +131,9 @@ pub(super) async fn show(
         true => body_of(found, part, reserved, budget).await?,
         false => Body::empty(),
     };
-    Ok((status, headers, body).into_response())
+    let mut response = Response::new(body);
+    (*response.status_mut(), *response.headers_mut()) = (status, headers);
+    Ok(response)
 }
 
 /// Returns a part of a value as a body, which takes no more memory than that part needs.

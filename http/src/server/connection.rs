@@ -96,7 +96,12 @@ fn too_many_fields() -> Response {
 
 /// Tells a client of HTTP/1 how long its connection stays open. Returns how it knows where the
 /// response ends.
-fn frame(response: &mut Response, version: Version, tap: Tap, idle_timeout: Duration) -> Framing {
+fn frame(
+    response: &mut Response,
+    version: Version,
+    tap: Tap,
+    keep_alive: Option<HeaderValue>,
+) -> Framing {
     if version >= Version::HTTP_2 {
         return Framing::Stream;
     }
@@ -108,7 +113,7 @@ fn frame(response: &mut Response, version: Version, tap: Tap, idle_timeout: Dura
     }
     if has_stalled {
         headers.insert(CONNECTION, HeaderValue::from_static("close"));
-    } else if let Ok(time) = format!("timeout={}", idle_timeout.as_secs()).try_into() {
+    } else if let Some(time) = keep_alive {
         headers.insert(KEEP_ALIVE, time);
     }
     Framing::Marked(tap)
@@ -128,9 +133,11 @@ async fn talk(
     let (pulse, router) = (&slot.pulse, TowerToHyperService::new(router));
     let has_asked = AtomicBool::new(false);
     let closing = watch::Sender::new(false);
+    let keep_alive =
+        HeaderValue::try_from(format!("timeout={}", settings.idle_timeout.as_secs())).ok();
     let service = service_fn(|mut request: Request<Incoming>| {
         has_asked.store(true, Ordering::Relaxed);
-        let (version, tap, idle_timeout) = (request.version(), tap.clone(), settings.idle_timeout);
+        let (version, tap, keep_alive) = (request.version(), tap.clone(), keep_alive.clone());
         if let Some(certified) = &certified {
             request.extensions_mut().insert(certified.clone());
         }
@@ -160,7 +167,7 @@ async fn talk(
             // Some caches keep errors and lists for minutes if nobody forbids it.
             let cached = response.headers_mut().entry(CACHE_CONTROL);
             cached.or_insert(HeaderValue::from_static("no-store"));
-            let framing = frame(&mut response, version, tap, idle_timeout);
+            let framing = frame(&mut response, version, tap, keep_alive);
             let response = response.map(|body| Download::new(body, busy, framing));
             Ok::<_, std::convert::Infallible>(response)
         }

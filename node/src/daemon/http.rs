@@ -4,6 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use dunlin_client::Doors;
 use dunlin_http::{Cluster, Server, Settings};
 use dunlin_protocol::NodeId;
 
@@ -11,13 +12,13 @@ use super::nodes::Running;
 use super::{DaemonError, metrics, own};
 use crate::config::HttpSection;
 
-/// Starts the interface. It reaches the cluster through the nodes of this process, and presents the
-/// certificate of the first one that runs. The others may run later. `nodes` are all of them, with
-/// the addresses that the configuration names.
+/// Starts the interface. It reaches the nodes of this process through their `doors`. To other nodes
+/// it presents the certificate of the first one that runs. The others may run later. `nodes` are
+/// all of them, with the addresses that the configuration names.
 pub(super) fn start(
     section: &HttpSection,
     running: &Running,
-    nodes: &[(NodeId, SocketAddr)],
+    (nodes, doors): (&[(NodeId, SocketAddr)], Doors),
     metrics: metrics::Reader,
 ) -> Result<Server, DaemonError> {
     if section.open_to_everybody && !section.listen.ip().is_loopback() {
@@ -57,5 +58,6 @@ pub(super) fn start(
     let watched = running.clone();
     let cluster = cluster.with_liveness(move || watched.check_liveness());
     let address = section.listen;
-    Server::start(settings, cluster).map_err(|source| DaemonError::Http { address, source })
+    Server::start(settings, cluster.with_doors(doors))
+        .map_err(|source| DaemonError::Http { address, source })
 }

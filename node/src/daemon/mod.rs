@@ -98,7 +98,8 @@ impl Daemon {
             return nodes.ended().await.map(|()| None);
         };
         let metrics = metrics::Reader::new(running.clone(), self.dropped_log_lines);
-        let http = http.map(|section| http::start(&section, &running, &all, metrics));
+        let doors = nodes.doors.clone();
+        let http = http.map(|section| http::start(&section, &running, (&all, doors), metrics));
         let http = http.transpose()?;
         if let Some(http) = &http {
             tracing::info!(address = %http.local_addr(), "serving HTTP");

@@ -4,6 +4,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use dunlin_client::Door;
+use dunlin_protocol::Rights;
 use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
 
@@ -32,6 +34,8 @@ pub(super) struct Orders {
     pub(super) stopping: watch::Receiver<bool>,
     /// Says when to look at the certificates at once.
     pub(super) reloader: Reloader,
+    /// Where the HTTP interface reaches the node.
+    pub(super) door: Door,
 }
 
 /// Runs a node until it is told to stop, or stops for a reason of its own.
@@ -55,6 +59,7 @@ async fn serve(config: Config, orders: Orders) -> Result<(), DaemonError> {
         opened,
         mut stopping,
         reloader,
+        door,
     } = orders;
     let (mut reading, mut renewing) = (reloader.0.subscribe(), reloader.0.subscribe());
     // The socket needs the runtime, so the server is opened inside it.
@@ -79,6 +84,8 @@ async fn serve(config: Config, orders: Orders) -> Result<(), DaemonError> {
     let _ = opened.send(());
     drop(opened);
     let (requests, probe) = (server.admissions(), server.probe());
+    // These are the rights of the node's certificate. The interface checks those of its callers.
+    transport.open_door(door, Rights::all());
     let wake = async || {
         tokio::select! {
             Ok(()) = reading.changed() => {}

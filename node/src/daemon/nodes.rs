@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use dunlin_client::Doors;
 use dunlin_protocol::{ClusterId, NodeId};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
@@ -28,6 +29,8 @@ pub(super) struct Nodes {
     /// Hears of each node that has opened its data directory.
     opened: mpsc::UnboundedReceiver<()>,
     stop: watch::Sender<bool>,
+    /// Where a client of this process reaches the nodes.
+    pub(super) doors: Doors,
 }
 
 /// A node that runs.
@@ -59,6 +62,7 @@ impl Nodes {
         let (opened, hear_opened) = mpsc::unbounded_channel();
         let (stop, stopping) = watch::channel(false);
         let (running, mut threads) = (Running::default(), JoinSet::new());
+        let mut doors = Doors::default();
         for config in configs {
             let orders = Orders {
                 file: file.to_owned(),
@@ -67,6 +71,7 @@ impl Nodes {
                 opened: opened.clone(),
                 stopping: stopping.clone(),
                 reloader: reloader.clone(),
+                door: doors.add(config.id),
             };
             threads.spawn_blocking(move || (config.id, node::run(config, orders)));
         }
@@ -75,6 +80,7 @@ impl Nodes {
             threads,
             opened: hear_opened,
             stop,
+            doors,
         }
     }
 

@@ -44,6 +44,16 @@ pub(crate) struct Running {
 }
 
 impl Running {
+    pub(crate) fn of(server: Server) -> Self {
+        let (stop, stopped) = oneshot::channel();
+        let task = spawn_local(server.run(async move {
+            // A dropped sender stops the node, too.
+            let _ = stopped.await;
+        }));
+        let stop = Some(stop);
+        Self { stop, task }
+    }
+
     pub(crate) async fn stop(mut self) {
         self.stop
             .take()
@@ -166,16 +176,7 @@ impl Cluster {
 
     /// Starts a node on the socket that it was given.
     pub(crate) fn start_bound(&mut self, index: usize, config: &Config) -> Running {
-        let server = self.open(index, config).expect("opened");
-        let (stop, stopped) = oneshot::channel();
-        let task = spawn_local(server.run(async move {
-            // A dropped sender stops the node, too.
-            let _ = stopped.await;
-        }));
-        Running {
-            stop: Some(stop),
-            task,
-        }
+        Running::of(self.open(index, config).expect("opened"))
     }
 
     /// Binds a node to its port again. The earlier endpoint keeps the port until its connections

@@ -6,12 +6,12 @@
 mod certified;
 mod token_cache;
 
-use axum::extract::{Request, State};
+use std::sync::LazyLock;
+
+use axum::extract::Request;
 use axum::http::header::{AUTHORIZATION, HOST, WWW_AUTHENTICATE};
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, StatusCode};
-use axum::middleware::Next;
-use axum::response::Response;
 use dunlin_client::Status;
 use dunlin_protocol::{Right, Rights};
 
@@ -24,6 +24,7 @@ pub(crate) use token_cache::TokenCache;
 
 /// What programs need before they know any token.
 const PUBLIC: [&str; 3] = ["/healthz", "/readyz", "/openapi.json"];
+static ALL_RIGHTS: LazyLock<Rights> = LazyLock::new(Rights::all);
 
 /// How the interface knows its clients.
 #[derive(Clone, Debug)]
@@ -81,15 +82,11 @@ impl Pass {
 
 /// Finds out the rights of a client for the handlers. Refuses clients that the cluster does not
 /// know.
-pub(super) async fn check(
-    State(access): State<Access>,
-    mut request: Request,
-    next: Next,
-) -> Result<Response, Problem> {
-    let rights = match &access {
+pub(super) async fn check(access: &Access, request: &mut Request) -> Result<(), Problem> {
+    let rights = match access {
         Access::Open => {
-            check_host(&request)?;
-            Rights::all()
+            check_host(request)?;
+            ALL_RIGHTS.clone()
         }
         Access::Checked(_) if is_public(request.uri().path()) => Rights::default(),
         Access::Checked(tokens) => match request.headers().get(AUTHORIZATION) {
@@ -97,7 +94,7 @@ pub(super) async fn check(
                 let token = bearer(shown).ok_or_else(|| {
                     stranger("the header must have the form `Authorization: Bearer TOKEN`")
                 })?;
-                let rights = match deadline_of(&request) {
+                let rights = match deadline_of(request) {
                     Some(deadline) => deadline.bound(tokens.rights_of(token)).await??,
                     None => tokens.rights_of(token).await?,
                 };
@@ -111,7 +108,7 @@ pub(super) async fn check(
         },
     };
     request.extensions_mut().insert(rights);
-    Ok(next.run(request).await)
+    Ok(())
 }
 
 fn is_public(path: &str) -> bool {

@@ -15,6 +15,9 @@ use super::uploads::HeldChunks;
 pub(super) const PAGE_BYTES: usize = 1 << 20;
 /// Maximum number of entries in a page.
 pub(super) const PAGE_ENTRIES: u32 = 4096;
+/// Maximum size in bytes of a chunk that the node's thread reads. To copy and check a full one
+/// takes as long as many small requests, even if it is cached.
+const MOST_AT_ONCE: u32 = 512 << 10;
 
 /// Access to the store for a thread that may, or may not, wait for the disk.
 pub(crate) struct Reading<'a> {
@@ -148,6 +151,10 @@ impl Reading<'_> {
                 lineage: None,
                 content: tombstone,
             });
+        }
+        let is_long = key.keyspace.is_chunks() && held.place.frame_len() > MOST_AT_ONCE;
+        if is_long && self.wait == Wait::Never {
+            return Err(Unread::Cold);
         }
         let stored = self
             .store

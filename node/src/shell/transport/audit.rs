@@ -14,7 +14,7 @@ use dunlin_protocol::{
     system,
 };
 
-use super::tls;
+use super::carrier::Shared;
 
 /// Maximum number of characters of a text in an entry.
 const MAX_CHARS: usize = 1_000;
@@ -53,12 +53,29 @@ struct Entry {
     details: String,
 }
 
-impl Audit {
-    /// Returns `None` if the request does not concern the log. `name` names a keyspace.
+impl Shared {
+    /// Returns `None` if the request does not concern the log. `client` returns the name in the
+    /// client's certificate, and its address.
     pub(super) fn note(
         &self,
         request: &ClientRequest,
-        (connection, rights): (&quinn::Connection, &Rights),
+        rights: &Rights,
+        client: impl FnOnce() -> (String, IpAddr),
+    ) -> Option<Box<Noted>> {
+        self.audit.note(request, rights, client, |id| {
+            let name = self.receiver().and_then(|node| node.keyspace_name(id));
+            name.unwrap_or_else(|| format!("#{}", id.0))
+        })
+    }
+}
+
+impl Audit {
+    /// `name` names a keyspace.
+    fn note(
+        &self,
+        request: &ClientRequest,
+        rights: &Rights,
+        client: impl FnOnce() -> (String, IpAddr),
         name: impl Fn(KeyspaceId) -> String,
     ) -> Option<Box<Noted>> {
         let (entries, record) = match request {
@@ -71,9 +88,10 @@ impl Audit {
             }
             request => (vec![of_request(request, &name)?], None),
         };
+        let (by, address) = client();
         Some(Box::new(Noted {
-            by: format!("certificate:{}", short(&tls::name_of(connection))),
-            address: connection.remote_address().ip().to_canonical(),
+            by: format!("certificate:{}", short(&by)),
+            address: address.to_canonical(),
             entries,
             record,
         }))

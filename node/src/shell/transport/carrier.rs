@@ -71,8 +71,8 @@ pub(super) struct Shared {
     pub(super) settings: TransportSettings,
     pub(super) dial_config: RefCell<quinn::ClientConfig>,
     /// The certificates for new connections.
-    tls: RefCell<NodeTls>,
-    is_draining: Cell<bool>,
+    pub(super) tls: RefCell<NodeTls>,
+    pub(super) is_draining: Cell<bool>,
     /// The cluster's version, which every peer must have.
     pub(super) oldest_peer: Cell<Version>,
     pub(super) table: RefCell<Table>,
@@ -256,25 +256,12 @@ impl Transport {
     /// Ends the streams of all clients after the queued replies. Waits until these have arrived, or
     /// the client is gone.
     pub async fn finish_clients(&self) {
-        let streams: Vec<_> = {
-            let table = self.shared.table.borrow();
-            table
-                .streams
-                .values()
-                .filter_map(|s| {
-                    if let Stream::Client(c) = s {
-                        Some(c.clone())
-                    } else {
-                        None
-                    }
-                })
-                .collect()
-        };
+        let streams = self.shared.table.borrow().clients();
         for stream in &streams {
-            stream.queue.finish();
+            stream.finish();
         }
         for stream in streams {
-            stream.ended.notified().await;
+            stream.ended().notified().await;
         }
     }
 
@@ -283,6 +270,9 @@ impl Transport {
     pub async fn close(&self, status: Status, reason: &str) {
         for slot in self.shared.table.borrow_mut().peers.values_mut() {
             slot.dialer = None;
+        }
+        for stream in self.shared.table.borrow().clients() {
+            stream.close();
         }
         let endpoints = [Some(&self.shared.endpoint), self.shared.other_family.get()];
         for endpoint in endpoints.iter().flatten() {

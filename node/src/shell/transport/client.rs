@@ -1,6 +1,5 @@
 //! Connections of clients: any number of streams, each with requests in and replies out.
 
-use std::cell::{Cell, RefCell};
 use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
@@ -9,96 +8,68 @@ use dunlin_protocol::frame::FrameError;
 use dunlin_protocol::message::{ClientReply, ClientRequest, Hello, Opcode, ReplyBody};
 use dunlin_protocol::{Outcome, Rights, Status, TraceParent, Version};
 use quinn::{RecvStream, SendStream};
-use slab::Slab;
 use tokio::sync::Notify;
 use tokio::task::spawn_local;
 use tokio::time::timeout;
 
-use super::audit::{Audit, Noted};
+use super::audit::Audit;
 use super::budget::Held;
 use super::carrier::{HANDSHAKE_TIME, Shared};
 use super::connection_limits::Client;
 use super::ending::CertificateEnd;
 use super::frames::{FrameReader, ReadError, SendError, SendQueue, close};
-use super::table::Stream;
+use super::table::{ClientStream, Stream};
 use super::tls;
+use super::unanswered::{Unanswered, is_dispensable, overloaded};
 use crate::core::{Input, ReplyTo};
 
-/// Maximum number of unanswered requests on one stream.
-const MAX_IN_FLIGHT: usize = 1_024;
 /// Maximum size in bytes of the replies that wait for a client. The node reads no request beyond
 /// it.
 const WAITING_BYTES: usize = 1 << 20;
-/// What a request that waits for changes counts for beside its bytes.
-const POLL_BYTES: usize = 512;
-/// Expected size in bytes of a stream's first replies.
-const FIRST_EXPECTED_BYTES: usize = 1 << 20;
 /// How long an invited machine, whose certificate has no rights, keeps its connection after the
 /// invitation has ended. It may have joined at the last moment, and wait for the answer.
 const INVITED_GRACE: Duration = Duration::from_secs(60);
 
-/// A client's stream.
-pub(super) struct ClientStream {
-    pub(super) queue: Rc<SendQueue>,
+/// A stream of a client's QUIC connection.
+struct QuicStream {
+    queue: Rc<SendQueue>,
     /// Notified when everything is written, or the stream is lost.
-    pub(super) ended: Notify,
+    ended: Notify,
     client: Rc<Client>,
     rights: Rights,
     /// When the rights end.
     end: CertificateEnd,
-    /// Unanswered requests, by the number that the node gets as request id.
-    in_flight: RefCell<Slab<Asked>>,
-    /// How many of them wait for changes. Only their memory limits these.
-    polls: Cell<usize>,
-    /// The size of the largest recent reply, decaying.
-    reply_bytes: Cell<usize>,
-    /// Notified with every reply.
-    answered: Notify,
+    unanswered: Unanswered,
 }
 
-/// A request that is not answered yet.
-struct Asked {
-    /// The client's id of the request.
-    request_id: u64,
-    /// Memory for the request and its expected reply.
-    _held: Held,
-    is_poll: bool,
-    /// What the log has to say of it.
-    noted: Option<Box<Noted>>,
-}
-
-impl ClientStream {
-    /// Queues a reply. Returns `false` if the request is not known any more.
-    pub(super) fn reply(&self, number: u64, reply: &ClientReply, audit: &Audit) -> bool {
-        let asked = usize::try_from(number)
-            .ok()
-            .and_then(|number| self.in_flight.borrow_mut().try_remove(number));
-        let Some(mut asked) = asked else {
+impl ClientStream for QuicStream {
+    fn reply(&self, number: u64, reply: &ClientReply, audit: &Audit) -> bool {
+        let Some(request_id) = self.unanswered.remove(number, reply, audit) else {
             return false;
         };
-        if let Some(noted) = asked.noted.take() {
-            audit.answer(noted, &reply.body);
-        }
-        let request_id = asked.request_id;
-        self.polls.update(|it| it - usize::from(asked.is_poll));
-        drop(asked);
         let mut size = self.push(request_id, reply);
         if is_dispensable(reply) && !self.client.budget.fits(0) {
-            // The reply is larger than expected, and exceeds the client's memory. The client can
-            // ask again once it has read the other replies.
             drop(self.queue.split_last(size));
-            let body = ReplyBody::Outcome(Outcome::because(
-                Status::Overloaded,
-                "too many bytes of replies wait for this client",
-            ));
-            size = size.max(self.push(request_id, &ClientReply { body, ..*reply }));
+            size = size.max(self.push(request_id, &overloaded(reply)));
         }
-        let decayed = self.reply_bytes.get() - self.reply_bytes.get() / 8;
-        self.reply_bytes.set(decayed.max(size));
-        self.answered.notify_one();
+        self.unanswered.note_reply(size);
         true
     }
 
+    fn finish(&self) {
+        self.queue.finish();
+    }
+
+    fn close(&self) {
+        // The endpoint closes its connections.
+    }
+
+    fn ended(&self) -> &Notify {
+        &self.ended
+    }
+}
+
+impl QuicStream {
     /// Encodes a reply into the queue and returns its size.
     fn push(&self, request_id: u64, reply: &ClientReply) -> usize {
         let pushed = self.queue.push(|out| match reply.write(out, request_id) {
@@ -116,33 +87,7 @@ impl ClientStream {
     /// read its replies, or has too many requests under way.
     async fn reserve(&self, len: usize) -> Held {
         self.queue.below(WAITING_BYTES).await;
-        while self.in_flight.borrow().len() - self.polls.get() >= MAX_IN_FLIGHT {
-            self.answered.notified().await;
-        }
-        self.client.budget.take(len + self.reply_bytes.get()).await
-    }
-
-    /// Waits until every request is answered.
-    async fn quiet(&self) {
-        while !self.in_flight.borrow().is_empty() {
-            self.answered.notified().await;
-        }
-    }
-}
-
-/// Returns whether a reply only carries data. The client may then hear that nothing was done.
-fn is_dispensable(reply: &ClientReply) -> bool {
-    match &reply.body {
-        ReplyBody::Outcome(outcome) | ReplyBody::Receipted(outcome, _) => outcome.content.is_some(),
-        ReplyBody::Page(_)
-        | ReplyBody::Activity(_)
-        | ReplyBody::ReplicaPage(_)
-        | ReplyBody::Counted(_)
-        | ReplyBody::Feed(_)
-        | ReplyBody::Topology(_)
-        | ReplyBody::Hot(_)
-        | ReplyBody::Status { .. } => true,
-        ReplyBody::Admission(_) | ReplyBody::Versions(_) | ReplyBody::Repair(_) => false,
+        self.unanswered.reserve(len).await
     }
 }
 
@@ -190,16 +135,13 @@ async fn serve_stream(
 ) {
     let (connection, stall_timeout) = (client.connection.clone(), shared.settings.patience);
     let mut frames = FrameReader::new(recv, stall_timeout);
-    let stream = Rc::new(ClientStream {
+    let stream = Rc::new(QuicStream {
+        unanswered: Unanswered::within(&client.budget),
         queue: Rc::new(SendQueue::within(&client.budget)),
         ended: Notify::new(),
         client,
         rights,
         end,
-        in_flight: RefCell::default(),
-        polls: Cell::new(0),
-        reply_bytes: Cell::new(FIRST_EXPECTED_BYTES),
-        answered: Notify::new(),
     });
     let version = match timeout(
         HANDSHAKE_TIME,
@@ -223,7 +165,7 @@ async fn serve_stream(
     let reading = async {
         let read = read_requests(&shared, &stream, (number, version), &mut frames).await;
         if read.is_ok() {
-            stream.quiet().await;
+            stream.unanswered.quiet().await;
         }
         // Ends the writer.
         stream.queue.finish();
@@ -250,7 +192,7 @@ async fn serve_stream(
         tracing::error!(%error, "a client's writer failed");
     }
     shared.table.borrow_mut().streams.remove(&number);
-    shared.answered(stream.in_flight.take().len());
+    shared.answered(stream.unanswered.clear());
     stream.ended.notify_one();
 }
 
@@ -258,7 +200,7 @@ async fn serve_stream(
 async fn greet(
     shared: &Shared,
     connection: &quinn::Connection,
-    stream: &ClientStream,
+    stream: &QuicStream,
     frames: &mut FrameReader,
 ) -> Result<Option<Version>, ReadError> {
     let Some(frame) = frames.next_hello().await? else {
@@ -282,7 +224,7 @@ async fn greet(
 /// Gives a stream's requests to the node, as memory allows.
 async fn read_requests(
     shared: &Shared,
-    stream: &ClientStream,
+    stream: &QuicStream,
     (number, version): (u64, Version),
     frames: &mut FrameReader,
 ) -> Result<(), ReadError> {
@@ -294,7 +236,7 @@ async fn read_requests(
         };
         shared.limits.note_request(&stream.client);
         let waiting = stream.client.wait();
-        let mut held = stream.reserve(len).await;
+        let held = stream.reserve(len).await;
         drop(waiting);
         let frame = match frames.next(version).await? {
             Some(Ok(frame)) if frame.opcode == Opcode::Trace => {
@@ -315,27 +257,14 @@ async fn read_requests(
             return Ok(());
         }
         let request = ClientRequest::read(&frame)?;
-        let is_poll = matches!(&request, ClientRequest::Feed(asked) if asked.wait_millis > 0);
-        if is_poll {
-            // Room for its reply would keep other requests waiting for as long as it waits.
-            held.resize(len + POLL_BYTES);
-            stream.polls.update(|it| it + 1);
-        }
-        let client = (&stream.client.connection, &stream.rights);
-        let noted = shared.audit.note(&request, client, |id| {
-            let name = shared.receiver().and_then(|node| node.keyspace_name(id));
-            name.unwrap_or_else(|| format!("#{}", id.0))
+        let noted = shared.note(&request, &stream.rights, || {
+            let connection = &stream.client.connection;
+            (tls::name_of(connection), connection.remote_address().ip())
         });
         shared.asked();
-        let asked = stream.in_flight.borrow_mut().insert(Asked {
-            request_id: frame.request_id,
-            _held: held,
-            is_poll,
-            noted,
-        });
         let reply_to = ReplyTo {
             stream: number,
-            request_id: asked as u64,
+            request_id: (stream.unanswered).add(frame.request_id, &request, (len, held), noted),
         };
         shared.announce_trace(reply_to, parent);
         shared.deliver(Input::ClientRequest {

@@ -27,6 +27,8 @@ pub(super) struct ConnectionLimits {
     budget: Rc<Budget>,
     addresses: RefCell<BTreeMap<IpAddr, Rc<Address>>>,
     clients: RefCell<BTreeMap<u64, Rc<Client>>>,
+    /// Number of clients in the node's own process. They need no slot.
+    own_clients: Cell<usize>,
     handshakes: Cell<usize>,
     /// Number of clients that found no slot.
     refused: Cell<u64>,
@@ -101,6 +103,7 @@ impl ConnectionLimits {
             budget: Budget::new(settings.client_memory),
             addresses: RefCell::default(),
             clients: RefCell::default(),
+            own_clients: Cell::new(0),
             handshakes: Cell::new(0),
             refused: Cell::new(0),
             now: Cell::new(0),
@@ -111,7 +114,7 @@ impl ConnectionLimits {
     pub(super) fn metrics(&self) -> TransportMetrics {
         TransportMetrics {
             certificate_end: Millis::NONE,
-            clients: self.clients.borrow().len(),
+            clients: self.clients.borrow().len() + self.own_clients.get(),
             client_bytes: self.budget.used(),
             refused_clients: self.refused.get(),
             region_bytes: BTreeMap::new(),
@@ -181,6 +184,19 @@ impl ConnectionLimits {
         client.held.take();
         client.address.clients.set(client.address.clients.get() - 1);
         self.forget_unused(&client.address);
+    }
+
+    /// Counts a client in the node's own process. Returns the memory for its requests.
+    #[cfg(feature = "daemon")]
+    pub(super) fn enter_own(&self) -> Rc<Budget> {
+        self.own_clients.update(|count| count + 1);
+        self.budget.part(self.connection_bytes)
+    }
+
+    /// Counts such a client off.
+    #[cfg(feature = "daemon")]
+    pub(super) fn leave_own(&self) {
+        self.own_clients.update(|count| count - 1);
     }
 
     /// Returns the connections of all clients.

@@ -4,7 +4,8 @@
 //!   the first stream, larger ones the second. Both carry requests and replies in both directions.
 //!   Datagrams carry the messages of the failure detector.
 //! - **Clients.** A client opens any number of streams. It gets each reply on the stream of its
-//!   request, in any order.
+//!   request, in any order. A client in the node's own process has a direct link instead, with the
+//!   same limits.
 //! - **Refusals.** Each stream begins with a `Hello` and a `Welcome`. If the node refuses the other
 //!   side, or receives something that is no frame, it closes the connection with a
 //!   [`Status`](dunlin_protocol::Status) as the application error code ([`refusal`]).
@@ -18,6 +19,8 @@ mod carrier;
 mod client;
 mod congestion;
 mod connection_limits;
+#[cfg(feature = "daemon")]
+mod direct;
 mod emulation;
 mod ending;
 mod endpoint;
@@ -29,6 +32,7 @@ mod requests;
 mod socket;
 mod table;
 pub mod tls;
+mod unanswered;
 mod versions;
 
 pub use crate::config::{ETHERNET_MTU, LARGEST_MTU, TransportSettings};

@@ -5,11 +5,11 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use dunlin_protocol::message::Life;
+use dunlin_protocol::message::{ClientReply, Life};
 use dunlin_protocol::{NodeId, Status};
 use tokio::sync::Notify;
 
-use super::client::ClientStream;
+use super::audit::Audit;
 use super::peer::{Dialer, PeerLink};
 
 /// A peer to which this node keeps a connection, or which has connected to this node.
@@ -95,7 +95,19 @@ impl PeerSlot {
 #[derive(Clone)]
 pub(super) enum Stream {
     Peer(Rc<PeerLink>),
-    Client(Rc<ClientStream>),
+    Client(Rc<dyn ClientStream>),
+}
+
+/// A stream of a client, by QUIC or within the process.
+pub(super) trait ClientStream {
+    /// Queues a reply. Returns `false` if the request is not known any more.
+    fn reply(&self, number: u64, reply: &ClientReply, audit: &Audit) -> bool;
+    /// Ends the stream after the queued replies.
+    fn finish(&self);
+    /// Ends the stream, because the transport closes.
+    fn close(&self);
+    /// Returns what is notified when the stream has ended.
+    fn ended(&self) -> &Notify;
 }
 
 /// All peers, and everything that can be replied to.
@@ -107,6 +119,15 @@ pub(super) struct Table {
 }
 
 impl Table {
+    /// Returns the streams of all clients.
+    pub(super) fn clients(&self) -> Vec<Rc<dyn ClientStream>> {
+        let client = |stream: &Stream| match stream {
+            Stream::Client(client) => Some(client.clone()),
+            Stream::Peer(_) => None,
+        };
+        self.streams.values().filter_map(client).collect()
+    }
+
     /// Draws a number for a new stream. Numbers are never reused.
     pub(super) fn draw_number(&self) -> u64 {
         let number = self.next_stream.get();

@@ -107,6 +107,9 @@ pub struct NodeTls {
     /// A secret derived from the node's key. It identifies the node's packets across restarts.
     pub(super) secret: [u8; 32],
     expiry: Expiry,
+    /// The node's own certificate.
+    #[cfg_attr(not(feature = "daemon"), expect(dead_code))]
+    pub(super) own: Arc<[u8]>,
 }
 
 impl std::fmt::Debug for NodeTls {
@@ -138,6 +141,7 @@ impl NodeTls {
         verifier
             .verify_server_cert(own, intermediates, &name, &[], UnixTime::now())
             .map_err(not_ours)?;
+        let own = Arc::from(&own[..]);
 
         let clients = client_verifier(roots.clone())?;
         let mut server = rustls::ServerConfig::builder_with_provider(provider())
@@ -164,6 +168,7 @@ impl NodeTls {
             clients,
             secret,
             expiry,
+            own,
         })
     }
 
@@ -208,7 +213,12 @@ pub(super) fn rights_of(connection: &quinn::Connection) -> Rights {
 
 /// Returns the common name in the certificate on the other side of the connection.
 pub(super) fn name_of(connection: &quinn::Connection) -> String {
-    let fields = shown(connection).and_then(|own| fields::Fields::of_der(&own).ok());
+    shown(connection).map_or(String::new(), |own| name_in(&own))
+}
+
+/// Returns the common name in a certificate in DER.
+pub(super) fn name_in(der: &[u8]) -> String {
+    let fields = fields::Fields::of_der(der);
     fields.map(|fields| fields.name).unwrap_or_default()
 }
 
