@@ -1,5 +1,5 @@
 //! [`Congestion`]: Cubic, which on a far link does not take every lost packet for congestion
-//! (docs/decisions/far-links-tolerate-loss.md).
+//! (docs/decisions/far-links-tolerate-loss.md), and on a near link builds no long queue.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -8,12 +8,18 @@ use std::time::{Duration, Instant};
 use quinn::congestion::{Controller, ControllerFactory, ControllerMetrics, CubicConfig};
 use quinn_proto::RttEstimator;
 
+use super::endpoint::BYTES_PER_MICRO;
+
 /// A link is far if its shortest round trip is at least this long.
 pub(super) const FAR: Duration = Duration::from_millis(60);
 /// The share of lost bytes, in percent, above which a far link counts as congested.
 const TOLERATED_PERCENT: u64 = 3;
 /// The share is that of at least so many bytes. Among a few packets, any loss is a large share.
 const LEAST_SAMPLE_BYTES: u64 = 1 << 20;
+/// A link is near if its shortest round trip is below this.
+const NEAR: Duration = Duration::from_millis(5);
+/// The bytes that may be in flight on a link without any delay.
+const NEAR_BYTES: u64 = 256 << 10;
 
 /// Builds the [`Congestion`] of each connection.
 pub(super) struct CongestionFactory;
@@ -44,6 +50,16 @@ struct Signs {
 }
 
 impl Signs {
+    /// Returns how many bytes may be in flight. On a near link, more would only wait in the socket
+    /// at the other end, and small requests behind them.
+    fn most_in_flight(&self) -> u64 {
+        let micros = self.shortest_round_trip.as_micros() as u64;
+        match self.shortest_round_trip < NEAR {
+            true => NEAR_BYTES + micros * BYTES_PER_MICRO,
+            false => u64::MAX,
+        }
+    }
+
     fn note_sent(&mut self, bytes: u64, window: u64) {
         self.sent_bytes += bytes;
         if self.sent_bytes > 2 * window.max(LEAST_SAMPLE_BYTES) {
@@ -84,7 +100,9 @@ impl Controller for Congestion {
         // The estimator begins with a guess, and learns of this packet only afterwards.
         self.signs.shortest_round_trip = rtt.min().min(now.saturating_duration_since(sent));
         self.signs.round_trip = rtt.get();
-        self.cubic.on_ack(now, sent, bytes, app_limited, rtt);
+        // A window that grew beyond its use would not heed the next loss.
+        let is_limited = app_limited || self.cubic.window() >= self.signs.most_in_flight();
+        self.cubic.on_ack(now, sent, bytes, is_limited, rtt);
     }
 
     fn on_end_acks(&mut self, now: Instant, in_flight: u64, limited: bool, largest: Option<u64>) {
@@ -103,7 +121,7 @@ impl Controller for Congestion {
     }
 
     fn window(&self) -> u64 {
-        self.cubic.window()
+        self.cubic.window().min(self.signs.most_in_flight())
     }
 
     fn metrics(&self) -> ControllerMetrics {
@@ -140,6 +158,21 @@ mod tests {
             packet % nth == 0 && signs.note_lost(1_452)
         });
         sent.count()
+    }
+
+    #[test]
+    fn the_queue_of_a_near_link_lets_no_more_bytes_be_in_flight() {
+        let most = |shortest_micros, micros| {
+            let signs = Signs {
+                shortest_round_trip: Duration::from_micros(shortest_micros),
+                round_trip: Duration::from_micros(micros),
+                ..Signs::default()
+            };
+            signs.most_in_flight()
+        };
+        assert!(most(100, 100) < 300 << 10 && most(2_000, 2_000) > 700 << 10);
+        assert_eq!(most(100, 30_000), most(100, 100));
+        assert_eq!(most(20_000, 20_000), u64::MAX);
     }
 
     #[test]

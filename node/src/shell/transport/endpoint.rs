@@ -35,7 +35,7 @@ pub(super) const CLIENT_WINDOWS: [u32; 4] = [STREAM_WINDOW, NEAR_WINDOW, 1 << 20
 /// The windows of a connection without any delay.
 const SMALLEST_WINDOW: u64 = 512 << 10;
 /// The bytes that a connection may carry in a microsecond, whatever its delay.
-const BYTES_PER_MICRO: u64 = 256;
+pub(super) const BYTES_PER_MICRO: u64 = 256;
 /// Maximum number of open streams of a connection.
 pub(super) const MAX_STREAMS: u32 = 8;
 
