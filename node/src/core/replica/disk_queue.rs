@@ -40,15 +40,18 @@ impl DiskQueue {
         }
     }
 
-    /// Queues a read, unless its keyspace or key holds its share of the room that is `used`.
-    pub(super) fn push(&mut self, used: Amount, read: ColdRead) -> Result<(), Exceeded> {
+    /// Refuses a read whose keyspace or key holds its share of the room that is `used`.
+    pub(super) fn check(&self, used: Amount, read: &ColdRead) -> Result<(), Exceeded> {
+        let check = |claim| self.shares.check(used, claim, Amount::one(read.bytes()));
+        read.claim().map_or(Ok(()), check)
+    }
+
+    /// Queues a read, and charges its keyspace and key.
+    pub(super) fn push(&mut self, read: ColdRead) {
         let Some(claim) = read.claim() else {
-            self.ready.push_back(read);
-            return Ok(());
+            return self.ready.push_back(read);
         };
-        let amount = Amount::one(read.bytes());
-        self.shares.check(used, claim, amount)?;
-        self.shares.take(claim.charge(amount));
+        self.shares.take(claim.charge(Amount::one(read.bytes())));
         let lane = self.lanes.entry(claim.keyspace.owner()).or_default();
         if lane.handed_out < MOST_HANDED_OUT || Canary::RoomIsNotShared.is_planted() {
             lane.handed_out += 1;
@@ -56,7 +59,6 @@ impl DiskQueue {
         } else {
             lane.held_back.push_back(read);
         }
-        Ok(())
     }
 
     /// Takes the next read for the threads.

@@ -7,30 +7,79 @@ use dunlin_protocol::message::{
     Direction, Gather, GatherTask, Gathered, PageEntry, PeerReplyBody, Share, Tally,
 };
 use dunlin_protocol::register::{RecordView, View, Want};
-use dunlin_protocol::{Key, Millis, PartitionId, PartitionSet, Status};
+use dunlin_protocol::{Key, KeyspaceId, Millis, PartitionId, PartitionSet, Status};
 use dunlin_storage::{Entry, KeyRef, Position, ScanRange, SortedRange, Visited};
 
 use super::carry_out::{Stop, check_deadline, other_number};
-use super::cold_read::Work;
+use super::cold_read::{ColdRead, Work};
 use super::listing::valid_key;
 use super::reading::{PAGE_BYTES, PAGE_ENTRIES, Reading, Unread, frame_bytes};
 use super::{Answered, Asker, Replica, refuse};
+use crate::core::shares::{Amount, Claim, Shares};
 
 /// Maximum number of gathers that are read at the same time. Each takes a thread for a long time,
 /// and reads of single keys need the others.
 const MOST_RUNNING: usize = 4;
 /// Maximum number of gathers that wait for their turn.
 const MOST_WAITING: usize = 256;
-/// A request for tallies ends after about this many keys. A partition with more gets no number.
-const TALLIED_KEYS: usize = 1 << 19;
-/// Finding a range in a partition takes about as long as tallying this many keys.
-const SEEK_IN_KEYS: usize = 64;
+/// A partition with more keys in the range gets no number. A tally cannot end within a partition.
+const PARTITION_KEYS: usize = 1 << 19;
+/// Finding a range in a partition on the disk takes about as long as tallying this many keys.
+const SEEK_IN_KEYS: usize = 256;
 
 /// The gathers that a replica has taken on.
-#[derive(Default)]
 pub(super) struct Gathers {
     running: usize,
-    waiting: VecDeque<(Asker, Gather)>,
+    /// Those that wait, by keyspace. The first keyspace has the next turn. No queue is empty.
+    turns: VecDeque<(KeyspaceId, VecDeque<(Asker, Gather)>)>,
+    /// Their number, and what each keyspace holds of the room for them.
+    waiting: usize,
+    shares: Shares,
+}
+
+impl Default for Gathers {
+    fn default() -> Self {
+        Self {
+            running: 0,
+            turns: VecDeque::new(),
+            waiting: 0,
+            shares: Shares::new(MOST_WAITING, 0),
+        }
+    }
+}
+
+impl Gathers {
+    /// Lets a gather wait, unless the room or its keyspace's share of that is full.
+    fn push(&mut self, asker: Asker, gather: &Gather) -> Result<(), PeerReplyBody> {
+        let (claim, place) = (Claim::of_keyspace(gather.keyspace), Amount::one(0));
+        let (count, bytes) = (self.waiting, 0);
+        let share = self.shares.check(Amount { count, bytes }, claim, place);
+        if count >= MOST_WAITING || share.is_err() {
+            let message = "too many sorted scans and counts wait for the disk";
+            return Err(refuse(Status::Overloaded, message));
+        }
+        self.shares.take(claim.charge(place));
+        self.waiting += 1;
+        let (keyspace, waiter) = (gather.keyspace, (asker, gather.clone()));
+        match self.turns.iter_mut().find(|(it, _)| *it == keyspace) {
+            Some((_, queue)) => queue.push_back(waiter),
+            None => self.turns.push_back((keyspace, [waiter].into())),
+        }
+        Ok(())
+    }
+
+    /// Takes the oldest gather of the keyspace whose turn it is.
+    fn pop(&mut self) -> Option<(Asker, Gather)> {
+        let (keyspace, mut queue) = self.turns.pop_front()?;
+        let next = queue.pop_front()?;
+        if !queue.is_empty() {
+            self.turns.push_back((keyspace, queue));
+        }
+        let charge = Claim::of_keyspace(keyspace).charge(Amount::one(0));
+        self.shares.release(Some(charge));
+        self.waiting -= 1;
+        Some(next)
+    }
 }
 
 /// The partitions of a gather.
@@ -39,6 +88,8 @@ pub(crate) struct Checked {
     /// Those for which the replica answers.
     held: PartitionSet,
     suspect: PartitionSet,
+    /// [`ReplicaConfig::max_tallied_keys`](super::ReplicaConfig::max_tallied_keys).
+    max_tallied_keys: usize,
 }
 
 /// What was read for a gather, with the position up to which the log must be durable before
@@ -56,13 +107,9 @@ impl Replica {
     ) -> Option<Answered> {
         let taken = if self.gathers.running < MOST_RUNNING {
             let checked = self.check_gather(wall, placement, gather);
-            checked.and_then(|checked| self.begin_gather(asker, gather.clone(), Ok(checked)))
-        } else if self.gathers.waiting.len() < MOST_WAITING {
-            self.gathers.waiting.push_back((asker, gather.clone()));
-            Ok(())
+            checked.and_then(|checked| self.begin_gather(asker, gather.clone(), checked))
         } else {
-            let message = "too many sorted scans and counts wait for the disk";
-            Err(refuse(Status::Overloaded, message))
+            self.gathers.push(asker, gather)
         };
         taken.err().map(|refusal| (asker, refusal))
     }
@@ -75,12 +122,18 @@ impl Replica {
         gather: &Gather,
         read: GatherRead,
     ) -> Result<(PeerReplyBody, Position), Stop> {
-        self.gathers.running -= 1;
-        if let Some((asker, next)) = self.gathers.waiting.pop_front() {
+        if let Some((asker, gather)) = self.gathers.pop() {
             // A refusal takes the same way as a reply, because only one can leave from here.
-            let checked = self.check_gather(wall, placement, &next);
-            let begun = self.begin_gather(asker, next, checked);
-            debug_assert!(begun.is_ok(), "a read has just made room");
+            let checked = self.check_gather(wall, placement, &gather);
+            let work = Box::new(Work::Gather {
+                asker,
+                gather,
+                checked,
+            });
+            // It inherits the place of the read that is done, whatever its keyspace holds.
+            self.admit(ColdRead::new(work, self.store.clone(), self.tick));
+        } else {
+            self.gathers.running -= 1;
         }
         let (Checked { mut suspect, .. }, share, position) = read?;
         suspect.insert_all(&self.check_gather(wall, placement, gather)?.suspect);
@@ -93,12 +146,12 @@ impl Replica {
         &mut self,
         asker: Asker,
         gather: Gather,
-        checked: Result<Checked, PeerReplyBody>,
+        checked: Checked,
     ) -> Result<(), PeerReplyBody> {
         self.defer(Work::Gather {
             asker,
             gather,
-            checked,
+            checked: Ok(checked),
         })?;
         self.gathers.running += 1;
         Ok(())
@@ -134,7 +187,11 @@ impl Replica {
             }
         }
         held.take(&suspect);
-        Ok(Checked { held, suspect })
+        Ok(Checked {
+            held,
+            suspect,
+            max_tallied_keys: self.config.max_tallied_keys,
+        })
     }
 }
 
@@ -168,7 +225,7 @@ impl Reading<'_> {
                 };
                 self.first_keys(range, &decode(with_values)?, *limit, *limit_bytes)
             }
-            GatherTask::Tallies { wall } => self.tallies(gather, &checked.held, *wall),
+            GatherTask::Tallies { wall } => self.tallies(gather, &checked, *wall),
         };
         let (share, position) = read.map_err(Unread::into_refusal)?;
         Ok((checked, share, position))
@@ -228,9 +285,10 @@ impl Reading<'_> {
     fn tallies(
         &self,
         gather: &Gather,
-        partitions: &PartitionSet,
+        checked: &Checked,
         wall: Millis,
     ) -> Result<(Share, Position), Unread> {
+        let partitions = &checked.held;
         let (mut tallies, mut upto) = (Vec::new(), None);
         let (mut work, mut position) = (0, Position::default());
         for partition in partitions.iter() {
@@ -245,7 +303,7 @@ impl Reading<'_> {
                 position = position.max(entry.position);
                 sum.add(key, entry, wall)
             };
-            let is_whole = self.store.scan(range, TALLIED_KEYS, self.wait, visit);
+            let is_whole = self.store.scan(range, PARTITION_KEYS, self.wait, visit);
             let is_whole = is_whole.map_err(|error| self.unread(&error))?;
             work += sum.keys + SEEK_IN_KEYS;
             if sum.keys > 0 || !is_whole {
@@ -255,7 +313,7 @@ impl Reading<'_> {
                     hash: sum.hash(),
                 });
             }
-            if work >= TALLIED_KEYS {
+            if work >= checked.max_tallied_keys {
                 upto = Some(partition).filter(|_| partitions.last() != Some(partition));
                 break;
             }

@@ -130,6 +130,9 @@ pub struct ReplicaConfig {
     /// Maximum size in bytes of the values that wait with them. A single larger value is let
     /// through.
     pub max_reading_bytes: usize,
+    /// A request for tallies ends with the partition in which it reaches this many keys. The count
+    /// goes on with another one. A slow disk must read them well within the time of an attempt.
+    pub max_tallied_keys: usize,
     /// When it removes unused chunks.
     pub collector: CollectorConfig,
 }
@@ -141,6 +144,7 @@ impl Default for ReplicaConfig {
             max_waiting_bytes: 64 << 20,
             max_reading: 1_024,
             max_reading_bytes: 32 << 20,
+            max_tallied_keys: 1 << 16,
             collector: CollectorConfig::default(),
         }
     }
@@ -382,14 +386,20 @@ impl Replica {
                 "too many reads wait for the disk",
             ));
         }
-        let (count, bytes, added) = (self.reading, self.reading_bytes, read.bytes());
-        if let Err(exceeded) = self.deferred.push(Amount { count, bytes }, read) {
+        let (count, bytes) = (self.reading, self.reading_bytes);
+        if let Err(exceeded) = self.deferred.check(Amount { count, bytes }, &read) {
             Mark::TooManyReads.meet();
             return Err(refuse(Status::Overloaded, exceeded.to_string()));
         }
-        self.reading += 1;
-        self.reading_bytes += added;
+        self.admit(read);
         Ok(())
+    }
+
+    /// Defers a read that has its place.
+    fn admit(&mut self, read: ColdRead) {
+        self.reading += 1;
+        self.reading_bytes += read.bytes();
+        self.deferred.push(read);
     }
 
     /// Takes back a deferred read that is done.

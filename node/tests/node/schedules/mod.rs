@@ -14,6 +14,7 @@ mod edits;
 mod expiry;
 mod explore;
 mod floods;
+mod gathers;
 mod hand_over;
 mod hanging;
 mod healing;

@@ -20,7 +20,10 @@ const DIRECTIONS: [Direction; 2] = [Direction::Ascending, Direction::Descending]
 type Model = BTreeMap<String, String>;
 
 fn upgraded(nodes: usize) -> Net {
-    let mut net = Net::new(nodes);
+    upgrade(Net::new(nodes))
+}
+
+pub(super) fn upgrade(mut net: Net) -> Net {
     lock_all(&mut net);
     let epoch = net.nodes[0].placement().epoch();
     assert_eq!(finish(&mut net, 0, epoch).status, Status::Ok);
@@ -41,7 +44,7 @@ fn filled(nodes: usize) -> (Net, Model) {
     (net, model)
 }
 
-fn everything(limit: u32) -> ScanRequest {
+pub(super) fn everything(limit: u32) -> ScanRequest {
     ScanRequest {
         keyspace: KeyspaceId::DEFAULT,
         level: Some(Level::Quorum),
@@ -56,7 +59,7 @@ fn everything(limit: u32) -> ScanRequest {
     }
 }
 
-fn sorted(scan: ScanRequest) -> ClientRequest {
+pub(super) fn sorted(scan: ScanRequest) -> ClientRequest {
     ClientRequest::ScanSorted(scan, None, Direction::Ascending)
 }
 
@@ -97,7 +100,7 @@ fn refusal(body: ReplyBody) -> (Status, String) {
     }
 }
 
-fn count(net: &mut Net, node: usize, mut scan: ScanRequest) -> u64 {
+pub(super) fn count(net: &mut Net, node: usize, mut scan: ScanRequest) -> u64 {
     let mut keys = 0;
     loop {
         let body = ask(net, node, ClientRequest::Count(scan.clone(), None));
@@ -157,7 +160,7 @@ fn list(
 }
 
 /// Logs the node of every request for keys that is sent from now on.
-fn log_requests(net: &mut Net) -> Rc<RefCell<Vec<usize>>> {
+pub(super) fn log_requests(net: &mut Net) -> Rc<RefCell<Vec<usize>>> {
     let asked = Rc::new(RefCell::new(Vec::new()));
     let log = asked.clone();
     net.hold(move |message| {
@@ -170,7 +173,7 @@ fn log_requests(net: &mut Net) -> Rc<RefCell<Vec<usize>>> {
     asked
 }
 
-fn is_gather(message: &Message) -> bool {
+pub(super) fn is_gather(message: &Message) -> bool {
     matches!(message.body, Body::Request(_, PeerRequest::Gather(_)))
 }
 

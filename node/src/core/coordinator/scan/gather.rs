@@ -99,11 +99,13 @@ impl Coordinator {
         scan.sequence = scan.sequence.wrapping_add(1);
         let (id, to) = (RequestId::new(number, scan.sequence), round.nodes[source]);
         round.sent.insert(id, (to, (request, cx.now.tick)));
+        // A node need not read for a scan that is over. Its clock may be ahead of this one.
+        let lifetime = scan.deadline.since(cx.now.tick) + self.times.max_clock_skew;
         let gather = Gather {
             keyspace: scan.request.keyspace,
             epoch: cx.placement.epoch(),
             number: round.number,
-            deadline: cx.now.wall + self.times.op_lifetime,
+            deadline: cx.now.wall + lifetime.min(self.times.op_lifetime),
             partitions: partitions.encode(),
             prefix: scan.request.prefix.clone(),
             start: scan.request.start.clone(),
