@@ -77,6 +77,16 @@ impl Query {
         Ok(flag?.unwrap_or(false))
     }
 
+    /// Takes a boolean that allows harm. Without a value it is `false`, because a script may have
+    /// filled it in from a variable that is not set.
+    pub(crate) fn consent(&mut self, name: &str) -> Result<bool, Problem> {
+        let consent = self.with(name, |text| match text {
+            "" => Ok(false),
+            text => parse_bool(text).map_err(|error| error.to_string()),
+        });
+        Ok(consent?.unwrap_or(false))
+    }
+
     /// Takes a whole number.
     pub(crate) fn integer<T: Integer>(&mut self, name: &str) -> Result<Option<T>, Problem> {
         self.with(name, |text| {

@@ -36,7 +36,7 @@ const UNDER_WAY: usize = 32;
 pub(super) struct DeletedKeys {
     /// The number of keys that this request has deleted.
     deleted: u64,
-    /// `false` if `limit` or the time has ended the request, and more keys may follow.
+    /// `false` if `limit`, the time or an error has ended the request, and more keys may follow.
     complete: bool,
     /// Pass it as `cursor` to go on. Missing if the deletion is complete.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -46,9 +46,10 @@ pub(super) struct DeletedKeys {
 /// Deletes the keys with a prefix
 ///
 /// It deletes keys in ascending order, until it has reached `limit` or its time is nearly over.
-/// Repeat it with the `cursor` of the answer until that says `complete`. After an error, repeat it
-/// with the `cursor` of the error, if that has one. A key that is written meanwhile may be deleted
-/// or stay.
+/// Repeat it with the `cursor` of the answer until that says `complete`. A request that fails after
+/// it has deleted a key is answered in the same way, and the next one gets the error if that lasts.
+/// After an error, repeat it with the `cursor` of the error, if that has one. A key that is written
+/// meanwhile may be deleted or stay.
 #[utoipa::path(
     delete,
     path = "/v1/kv/{keyspace}",
@@ -82,7 +83,7 @@ pub(super) async fn delete_prefix(
     let target = Target::of(head.uri.path())?;
     let (level, limit) = (query.level()?, query.integer::<u32>("limit")?);
     let timeout = query.timeout(app.longest_timeout)?.unwrap_or(TIMEOUT);
-    let (bounds, is_confirmed) = (Bounds::of(&mut query)?, query.flag("confirm")?);
+    let (bounds, is_confirmed) = (Bounds::of(&mut query)?, query.consent("confirm")?);
     query.end()?;
     headers::refuse_conditions(&head.headers, "delete each key with its own condition")?;
     let limit = limit.unwrap_or(USUAL_DELETED);
@@ -101,19 +102,26 @@ pub(super) async fn delete_prefix(
         at: bounds.cursor.clone(),
     };
     let ended = deletion.run(bounds, limit).await;
-    let cursor = deletion.at.map(|at| Cursor::from(at).to_string());
-    match ended {
-        Ok(complete) => Ok(json_response(&DeletedKeys {
-            deleted: deletion.deleted,
-            complete,
-            cursor: cursor.filter(|_| !complete),
-        })),
-        Err(error) if deletion.deleted == 0 => Err(Problem::from(error).with_cursor(cursor)),
-        Err(error) => {
-            let place = format!("after deleting {} of the keys", deletion.deleted);
-            Err(Problem::from(error).at(&place).with_cursor(cursor))
-        }
-    }
+    let text = |at: ScanCursor| Cursor::from(at).to_string();
+    let complete = match ended {
+        Ok(complete) => complete,
+        // The status of a refusal would say that nothing was done.
+        Err(_) if deletion.deleted > 0 => false,
+        Err(error) => return Err(Problem::from(error).with_cursor(deletion.at.map(text))),
+    };
+    // The first key may have failed while others were deleted.
+    let at = (deletion.at).unwrap_or_else(|| Direction::Ascending.cursor(None));
+    Ok(json_response(&DeletedKeys {
+        deleted: deletion.deleted,
+        complete,
+        cursor: (!complete).then(|| text(at)),
+    }))
+}
+
+/// Returns the error that stands for two failed deletes. It is indefinite if either of them is.
+fn graver(earlier: Option<Error>, later: Error) -> Error {
+    let earlier = earlier.filter(|earlier| earlier.is_indefinite() || !later.is_indefinite());
+    earlier.unwrap_or(later)
 }
 
 /// Refuses a request that may be a mistake, or too large.
@@ -193,7 +201,7 @@ impl Deletion {
                         self.at = Some(Direction::Ascending.cursor(Some(key)));
                     }
                 }
-                Ok(Err(error)) => failure = failure.or(Some(error)),
+                Ok(Err(error)) => failure = Some(graver(failure, error)),
                 Err(join) => std::panic::resume_unwind(join.into_panic()),
             }
         }

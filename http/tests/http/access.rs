@@ -68,11 +68,11 @@ async fn each_request_needs_its_right() {
         (("GET", "/v1/count/default", &[], b""), read),
         (("GET", "/v1/count/system", &[], b""), never),
         (
-            ("DELETE", "/v1/kv/default?prefix=z&confirm", &[], b""),
+            ("DELETE", "/v1/kv/default?prefix=z&confirm=true", &[], b""),
             write,
         ),
         (
-            ("DELETE", "/v1/kv/system?prefix=z&confirm", &[], b""),
+            ("DELETE", "/v1/kv/system?prefix=z&confirm=true", &[], b""),
             never,
         ),
         (("GET", "/v1/watch/default/a?duration=1ms", &[], b""), read),

@@ -86,6 +86,8 @@ fn a_prefix_is_deleted_step_by_step_and_not_by_accident() {
         ("?prefix=&confirm=true", "not empty"),
         ("?start=a&confirm=true", "not empty"),
         ("?prefix=user:", "confirm=true"),
+        ("?prefix=user:&confirm=", "confirm=true"),
+        ("?prefix=user:&confirm", "confirm=true"),
         ("?prefix=user:&confirm=false", "confirm=true"),
         ("?prefix=user:&confirm=true&dry_run=true", "dry_run"),
         ("?prefix=user:&confirm=true&limit=0", "1 to 10000"),
@@ -122,4 +124,26 @@ fn a_prefix_is_deleted_step_by_step_and_not_by_accident() {
     assert_eq!(count(&mut http, ""), 2);
     let again = send(&mut http, "DELETE", &path, 200);
     assert_eq!(again, json!({"deleted": 0, "complete": true}));
+}
+
+#[test]
+fn a_deletion_that_is_refused_half_way_tells_what_it_has_done() {
+    let setup = Setup::new();
+    let (mut http, _) = filled(&setup);
+    let limit = |http: &mut Connection, requests: u32| {
+        let settings = json!({"max_requests": requests}).to_string();
+        let json = [("Content-Type", "application/json")];
+        http.send("PATCH", "/v1/keyspaces/default", &json, settings.as_bytes())
+            .expect(204);
+    };
+    limit(&mut http, 4);
+    let path = format!("{LIST}?prefix=user:&confirm=true");
+    let some = send(&mut http, "DELETE", &format!("{path}&timeout=2s"), 200);
+    let deleted = some["deleted"].as_u64().expect("a number");
+    assert!(deleted > 0 && some["complete"] == false, "{some}");
+    limit(&mut http, 0);
+    let cursor = some["cursor"].as_str().expect("a cursor");
+    let rest = send(&mut http, "DELETE", &format!("{path}&cursor={cursor}"), 200);
+    assert_eq!(rest["complete"], true);
+    assert_eq!(count(&mut http, ""), 2);
 }
