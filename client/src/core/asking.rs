@@ -8,7 +8,9 @@ use std::task::Poll;
 use std::time::Duration;
 
 use dunlin_protocol::message::{ClientReply, ClientRequest, ReplyBody, ScanRequest, Upgrade};
-use dunlin_protocol::{Consistency, Epoch, Level, Millis, NodeId, Outcome, PartitionId, Status};
+use dunlin_protocol::{
+    Consistency, Epoch, Level, Millis, NodeId, Outcome, PartitionId, Status, Version,
+};
 
 use super::{Core, PAUSE, Shape};
 use crate::error::{ConnectError, Error};
@@ -24,6 +26,11 @@ const LEAST_SORTED_HEDGE: Duration = Duration::from_millis(500);
 const ANSWER_TRIPS: u32 = 8;
 
 impl Core {
+    /// Returns whether the nodes let rivals for a key take turns. Programs of version 1 do not.
+    pub(crate) fn has_turns(&self) -> bool {
+        self.pool.all_speak(Version(2))
+    }
+
     /// Returns the nodes to ask for a sorted page. All pages of a scan have the same `turn`, and so
     /// meet the replicas that remember where the page before has ended.
     pub(crate) fn route_to_sorted(

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use dunlin_protocol::{ClusterId, NodeId};
+use dunlin_protocol::{ClusterId, NodeId, Version};
 use tokio::time::Instant;
 
 use super::connection::Connection;
@@ -72,6 +72,13 @@ impl Pool {
         live.map(|connection| connection.max_value_len)
             .min()
             .unwrap_or(u64::MAX)
+    }
+
+    /// Returns whether the programs of all connected nodes have this version.
+    pub(crate) fn all_speak(&self, version: Version) -> bool {
+        let slots = self.slots();
+        let mut live = slots.values().filter_map(|slot| slot.live.as_ref());
+        live.all(|connection| connection.version >= version || connection.is_closed())
     }
 
     /// Puts the nodes first to which there is a connection. Returns the first node that had to

@@ -160,7 +160,7 @@ impl<'a, T: FromBytes + IntoBytes + PartialEq + Send + 'a> Update<'a, T> {
                     found: None,
                 }) if !current.is_zero() => read().await?,
                 Settled::NotApplied(Error::Precondition { found, .. }) => {
-                    has_turn = found.is_some();
+                    has_turn = found.is_some() && self.client.core.has_turns();
                     found
                 }
                 Settled::NotApplied(reason) if reason.status() == Status::NotApplied => {

@@ -42,6 +42,7 @@ pub(crate) struct Cluster {
 }
 
 struct State {
+    version: Version,
     topology: Mutex<Topology>,
     log: Mutex<Vec<(NodeId, ClientRequest)>>,
     react: React,
@@ -51,6 +52,15 @@ struct State {
 impl Cluster {
     /// Starts the nodes. `react` gets the number of each request, the node and the request.
     pub(crate) fn start(
+        nodes: u64,
+        react: impl Fn(usize, NodeId, &ClientRequest) -> Reaction + Send + Sync + 'static,
+    ) -> Self {
+        Self::of_version(Version::NEWEST, nodes, react)
+    }
+
+    /// The same, with nodes of this version.
+    pub(crate) fn of_version(
+        version: Version,
         nodes: u64,
         react: impl Fn(usize, NodeId, &ClientRequest) -> Reaction + Send + Sync + 'static,
     ) -> Self {
@@ -79,6 +89,7 @@ impl Cluster {
             .collect();
         let topology = topology(&addresses);
         let state = State {
+            version,
             topology: Mutex::new(topology.clone()),
             log: Mutex::default(),
             react: Arc::new(react),
@@ -222,7 +233,7 @@ async fn serve_stream(
                 }
                 let (cluster, life) = (ClusterId(1), Life::default());
                 let welcome = Welcome {
-                    version: Version::NEWEST,
+                    version: state.version,
                     cluster,
                     node,
                     life,

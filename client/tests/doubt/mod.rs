@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use dunlin_client::{Client, IntoBytes, Json, Options, Settled, Status};
 use dunlin_protocol::message::ReplyBody;
-use dunlin_protocol::{Action, Content, Outcome};
+use dunlin_protocol::{Action, Content, Millis, Outcome, Stamp, Version};
 
 use super::cluster::{Cluster, Reaction};
 use super::{operation, outcome};
@@ -148,4 +148,26 @@ async fn an_equal_value_is_not_written_though_its_bytes_differ() {
     let kept = kept.expect("read");
     assert_eq!((kept.value, kept.written), (Some(Json(map)), None));
     assert_eq!(cluster.log().len(), 1, "nothing is written");
+}
+
+#[tokio::test]
+async fn an_update_pauses_at_nodes_without_turns() {
+    let cluster = Cluster::of_version(Version::OLDEST, 1, |_, _, request| {
+        let status = match operation(request).action {
+            Action::Write { .. } => Status::PreconditionFailed,
+            _ => Status::Ok,
+        };
+        Reaction::Answer(ReplyBody::Outcome(Outcome {
+            version: Stamp::new(Millis(1), 0, 0),
+            content: Some(Content::value("theirs")),
+            ..Outcome::of(status)
+        }))
+    });
+    let client = Client::connect(cluster.options()).await.expect("connected");
+    let update = client.update("k", |_: Option<String>| Some("mine".to_owned()));
+    let lost = update.timeout(Duration::from_millis(500)).await;
+    lost.expect_err("others are always faster");
+    // A slow machine only lowers the number.
+    let requests = cluster.log().len();
+    assert!(requests < 40, "{requests}");
 }
