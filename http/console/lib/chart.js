@@ -101,7 +101,8 @@ export class Chart {
     });
     return {
       ...this.#size(),
-      padding: [10, 14, 0, 0],
+      // Half of the last time on the axis may lie to the right of the plot.
+      padding: [10, 28, 0, 0],
       legend: { show: false },
       cursor: { y: false, drag: { x: false, y: false } },
       hooks: { setCursor: [() => this.#drawLegend()] },

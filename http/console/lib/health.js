@@ -26,7 +26,9 @@ const WORST_FIRST = ["bad", "warn", "info", "good"];
  * @param {Finding} b
  */
 export function worstFirst(a, b) {
-  return WORST_FIRST.indexOf(a.tone) - WORST_FIRST.indexOf(b.tone);
+  // Being avoided is only a symptom, and must not push its cause out of a short list.
+  const bySymptom = Number(a.word === "avoided") - Number(b.word === "avoided");
+  return WORST_FIRST.indexOf(a.tone) - WORST_FIRST.indexOf(b.tone) || bySymptom;
 }
 
 /**
@@ -77,7 +79,9 @@ export function findings(member, cluster, recent) {
     if (slow) add("warn", "slow disk", slow);
     const by = cluster.nodes.filter((it) => it.activity?.avoids.includes(node));
     if (by.length) {
-      const who = nodeList(by.map((it) => it.node));
+      const others = by.map((it) => it.node).filter((it) => it !== node);
+      const names = [others.length && nodeList(others), others.length < by.length && "itself"];
+      const who = names.filter(Boolean).join(" and by ");
       add("warn", "avoided", `Node ${node} is slow or refuses requests, and is avoided by ${who}.`);
     }
     if (activity?.catching_up) {

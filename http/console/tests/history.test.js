@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { repairLag, slowDisk } from "../lib/health.js";
+import { findings, repairLag, slowDisk, worstFirst } from "../lib/health.js";
 import { History } from "../lib/history.js";
 
 /** A node after some seconds, in each of which it did the same. */
@@ -71,4 +71,24 @@ test("the lag is that of the worst replica, and unknown if one is", () => {
     return repairLag({ nodes }, "a").millis;
   };
   assert.deepEqual([lagOf(5, 9), lagOf(5, undefined), lagOf()], [9, undefined, undefined]);
+});
+
+test("a node that avoids itself is not listed among the others", () => {
+  const said = (...avoiding) => {
+    const nodes = [1, 2, 3].map((node) => {
+      const activity = { avoids: avoiding.includes(node) ? [2] : [] };
+      return { node, alive: true, status: { health: "ready" }, activity };
+    });
+    return findings(nodes[1], { nodes }, { syncs: new Map() })[0].text;
+  };
+  assert.match(said(1, 3), /avoided by nodes 1 and 3\.$/);
+  assert.match(said(1, 2), /avoided by node 1 and by itself\.$/);
+  assert.match(said(2), /avoided by itself\.$/);
+});
+
+test("a slow disk is listed before the nodes that are avoided", () => {
+  const tones = { copying: "info", avoided: "warn", "slow disk": "warn", down: "bad" };
+  const all = Object.entries(tones).map(([word, tone]) => ({ word, tone }));
+  const words = all.sort(worstFirst).map((it) => it.word);
+  assert.deepEqual(words, ["down", "slow disk", "avoided", "copying"]);
 });

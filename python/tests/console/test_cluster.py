@@ -120,4 +120,5 @@ def test_token_gets_no_more_than_its_rights(page: Page) -> None:
 
         page.get_by_role("button", name="Sign out").click()
         expect(page.get_by_label("Token")).to_be_visible()
+        expect(page.get_by_role("button", name="Pause")).to_be_hidden()
         assert page.evaluate("sessionStorage.length + localStorage.length") == 0
