@@ -139,7 +139,10 @@ impl Query {
         match self.pairs.first() {
             None => Ok(()),
             Some((name, _)) => {
-                let message = format!("there is no parameter `{name}` for this request");
+                let mut message = format!("there is no parameter `{name}` for this request");
+                if name == "level" {
+                    message += ": over HTTP a level is called `consistency`";
+                }
                 Err(Problem::invalid(message))
             }
         }

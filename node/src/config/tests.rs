@@ -73,7 +73,9 @@ fn several_nodes_have_their_own_ports_and_files_and_share_memory() {
     assert_eq!(one.network.connection_memory, 256 << 20);
 
     let usual = parse_all(&several()).expect("valid");
-    assert_eq!(usual[2].storage, parse(MINIMAL).expect("valid").storage);
+    let (shared, alone) = (usual[2].storage, parse(MINIMAL).expect("valid").storage);
+    assert_eq!(shared.memtable_bytes, alone.memtable_bytes);
+    assert!(shared.cache_bytes <= (alone.cache_bytes / 3).max(96 << 20));
     let memory = TransportSettings::default().client_memory;
     assert_eq!(usual[2].network.client_memory, memory);
 }

@@ -82,6 +82,11 @@ impl HotKeys {
         served: Served<'_>,
         partition: impl FnOnce() -> PartitionId,
     ) {
+        // Clients read such keys, which are never stored, to probe a slow node.
+        let is_probe = served.key.starts_with(b"\0") && served.key.ends_with(b"\0probe");
+        if is_probe && served.status == Status::NotFound {
+            return;
+        }
         self.advance(now);
         let keyspace = served.keyspace.owner();
         if !self.present.contains_key(&keyspace) && !self.enter(keyspace) {
@@ -286,6 +291,21 @@ mod tests {
         assert!(samples < 7_000, "{samples}");
         let report = hot.report(at(1_000), 1, |keyspace| keyspace == QUIET);
         assert_eq!(keys(&report), [(&b"once"[..], 1)]);
+    }
+
+    #[test]
+    fn probes_are_not_counted() {
+        let mut hot = HotKeys::new(1);
+        let served = Served {
+            keyspace: KeyspaceId::DEFAULT,
+            key: b"\x007\0probe",
+            is_read: true,
+            status: Status::NotFound,
+            bytes: 8,
+            since: at(0),
+        };
+        hot.note(at(0), served, || PartitionId(0));
+        assert!(hot.present.is_empty());
     }
 
     #[test]

@@ -177,7 +177,9 @@ fn promised_success(run: &Run, fail: &mut impl FnMut(String)) {
         }
         // An earlier attempt found the condition false, and its answer was lost. The library can
         // ask again only under a new id, and may not replace one that the client chose.
-        let was_refused = finished.attempts > 1 && !finished.op_id.is_zero();
+        // A proposer makes such an attempt by itself if overloaded replicas fail its round.
+        let is_retried = finished.attempts > 1 || run.scenario.is_tight;
+        let was_refused = is_retried && !finished.op_id.is_zero();
         if !is_acknowledged(status) || status == Status::NotApplied && !was_refused {
             let action = &finished.intent.action;
             let (at, message) = (seconds(finished.invoked), &finished.outcome.message);
