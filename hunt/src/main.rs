@@ -51,6 +51,9 @@ struct Arguments {
     /// Fail unless the seeds together reach every coverage mark, and name the marks that they miss
     #[arg(long, conflicts_with = "canary")]
     cover: bool,
+    /// With --cover: leave out the other seeds once so many have run, and all marks are reached
+    #[arg(long, value_name = "N", requires = "cover")]
+    enough: Option<u64>,
     /// Let a small cluster live for about this many simulated days, with the times of production.
     /// Nodes are away for hours, from 2 days on for more than a day. Clocks jump, bits rot, and
     /// members change
@@ -294,6 +297,10 @@ fn run(arguments: &Arguments, canary: Option<Canary>, seeds: Range<u64>) -> Summ
             while let Some(verdict) = early.remove(&expected) {
                 expected += 1;
                 take(arguments, canary, &verdict, many, &mut summary);
+            }
+            let has_enough = arguments.enough.is_some_and(|it| summary.seeds >= it);
+            if has_enough && coverage::all().is_subset(&summary.met) {
+                *stop.lock().expect("nobody panics with it") = true;
             }
             progress(&summary, seeds.end - seeds.start, many);
         }
