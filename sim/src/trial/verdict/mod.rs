@@ -199,8 +199,9 @@ fn promised_success(run: &Run, fail: &mut impl FnMut(String)) {
         );
         // A crowd asks until it is told.
         let must_be_told = asked.must_succeed || run.scenario.is_crowded();
-        // The id came from a node whose clock was far ahead, and its time has not come yet.
-        let is_early = status == Status::ClockSkew
+        // The id came from a node whose clock was far ahead, and its time has not come yet. The
+        // deadline may cut the last of the refused attempts short.
+        let is_early = matches!(status, Status::ClockSkew | Status::ReadTimeout)
             && finished.op_id.wall() > EPOCH + asked.returned.since(Tick(0));
         if must_be_told && !is_told(status) && !is_excused(status) && !is_early {
             fail(format!(
