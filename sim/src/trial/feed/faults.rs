@@ -82,7 +82,10 @@ async fn watch(net: Net, shared: Rc<Shared>, is_restless: bool) -> Result<Mirror
         };
         let mut watch = insist(&net, begin).await;
         let mut vouched = None;
-        while !(shared.is_over.get() || is_restless && net.random().is_multiple_of(12)) {
+        // A token moves only behind a whole page. So a reader that always leaves before that would
+        // never get on, and the last one stays.
+        let may_leave = is_restless && shared.is_writing.get();
+        while !(shared.is_over.get() || may_leave && net.random().is_multiple_of(12)) {
             let Ok(event) = timeout(SECOND, watch.next()).await else {
                 continue;
             };
