@@ -108,7 +108,9 @@ def step(cluster: Cluster, stored: int, keys: int, seconds: int) -> Step:
 
 def bare_reads(cluster: Cluster, rate: int, seconds: int) -> float:
     """Returns the p99 in ms of random reads of 4 KiB of the tables, from when each was due."""
-    files = [(os.open(it, os.O_RDONLY), it.stat().st_size) for it in tables(cluster)]
+    # With few keys, all of them are still in the log.
+    paths = tables(cluster) or Path(cluster.data).rglob("*.seg")
+    files = [(os.open(it, os.O_RDONLY), it.stat().st_size) for it in paths]
     chosen = random.choices(files, [size for _, size in files], k=rate * seconds)
     began = time.monotonic()
 
