@@ -70,7 +70,7 @@ def empty_page_cache(cluster: Cluster) -> None:
             continue  # A compaction has removed it.
 
 
-def sorted_page(cluster: Cluster) -> float:
+def sorted_page(cluster: Cluster, keys: int) -> float:
     """Returns the seconds for a sorted page of 100 keys, without the start of the program."""
 
     def seconds(*words: object) -> float:
@@ -78,7 +78,9 @@ def sorted_page(cluster: Cluster) -> float:
         cluster.ask(*words)
         return time.monotonic() - began
 
-    page = median(seconds("scan", "--sorted", "--limit", 100) for _ in range(5))
+    # A node remembers where a page has found no keys, so each one begins elsewhere.
+    starts = [f"bench:v:{random.randrange(keys):016}" for _ in range(5)]
+    page = median(seconds("scan", "--sorted", "--limit", 100, "--start", it) for it in starts)
     return page - median(seconds("get", "bench:v:0000000000000001") for _ in range(5))
 
 
@@ -102,7 +104,7 @@ def step(cluster: Cluster, stored: int, keys: int, seconds: int) -> Step:
         cpu(puts),
         max(map(peak_memory, pids(cluster))),
         disk_bytes(Path(cluster.data) / "n1"),
-        sorted_page(cluster),
+        sorted_page(cluster, keys),
     )
 
 
