@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures how cost, memory and the time of a restart grow with the number of keys.
 
-One cluster with the usual settings is loaded up to each size in turn. Every run asks for other keys.
+One cluster with the usual settings is loaded up to each size in turn. Each run draws new keys.
 Three nodes take about 10 GB of disk for 20 million keys, and one node 17 GB for 100 million.
 """
 
