@@ -21,13 +21,15 @@ impl Terminal {
         let mut child = home
             .command("timeout")
             .env("TERM", "xterm")
+            // `script` runs the command by this shell. One that stayed would die of Ctrl-C.
+            .env("SHELL", "/bin/sh")
             .env_remove("XDG_STATE_HOME")
             // What never appears on the screen ends the test, too.
             .args([
                 "60",
                 "script",
                 "-qec",
-                &format!("{program} {command}"),
+                &format!("exec {program} {command}"),
                 "/dev/null",
             ])
             .stdin(Stdio::piped())
