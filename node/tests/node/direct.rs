@@ -8,15 +8,15 @@ use dunlin_client::{Client, Credentials, Door, Doors, Guest, Options};
 use dunlin_node::transport::tls::NodeTls;
 use dunlin_node::transport::{Local, Membership, Receiver, Socket, Transport, TransportSettings};
 use dunlin_node::{Input, Meter};
-use dunlin_protocol::message::{Life, Welcome};
+use dunlin_protocol::message::{ClientReply, Life, ReplyBody, Welcome};
 use dunlin_protocol::{
-    ClusterId, Epoch, Level, Millis, NodeId, Right, Rights, Status, Topology, Version,
+    ClusterId, Epoch, Level, Millis, NodeId, Outcome, Right, Rights, Status, Topology, Version,
 };
-use tokio::task::yield_now;
+use tokio::task::{JoinSet, yield_now};
 
 use crate::program::bytes;
 use crate::server::{Cluster, Running, ask, put};
-use crate::transport::{life, run};
+use crate::transport::{client_reply, life, run};
 
 const OWN: NodeId = NodeId(1);
 /// Only keeps a broken test from hanging.
@@ -212,13 +212,53 @@ fn a_stalled_node_is_passed_over_and_loses_its_link() {
     });
 }
 
-/// Counts the requests of clients, and answers none.
-#[derive(Default)]
-struct Busy(Cell<usize>);
+/// Counts the requests of clients. It refuses each after `delay`, and without one answers none.
+struct Busy {
+    transport: Transport,
+    delay: Option<Duration>,
+    requests: Cell<usize>,
+    /// Number of welcomes, each of which tells the time.
+    welcomes: Cell<usize>,
+}
+
+impl Busy {
+    /// Serves the door of the first node in its place.
+    fn start(
+        (process, door): (&Process, Door),
+        settings: TransportSettings,
+        delay: Option<Duration>,
+    ) -> Rc<Self> {
+        let ca = &process.cluster.ca;
+        let own = ca.issue_node(OWN, &[]).expect("issued");
+        let tls = NodeTls::new(OWN, ca.cert_pem(), &own).expect("usable");
+        let local = Local {
+            cluster: process.id,
+            node: OWN,
+            life: life(1),
+            max_value_len: 1 << 30,
+        };
+        let socket = Socket::bind(([127, 0, 0, 1], 0).into()).expect("bound");
+        let busy = Rc::new(Self {
+            transport: Transport::open(socket, &tls, local, settings).expect("open"),
+            delay,
+            requests: Cell::new(0),
+            welcomes: Cell::new(0),
+        });
+        busy.transport.start(&(busy.clone() as Rc<dyn Receiver>));
+        busy.transport.open_door(door, Rights::all());
+        busy
+    }
+}
 
 impl Receiver for Busy {
-    fn receive(&self, _: Input) {
-        self.0.update(|count| count + 1);
+    fn receive(&self, input: Input) {
+        self.requests.update(|count| count + 1);
+        if let (Some(delay), Input::ClientRequest { reply_to, .. }) = (self.delay, input) {
+            std::thread::sleep(delay);
+            let refusal = client_reply(ReplyBody::Outcome(Outcome::of(Status::Forbidden)));
+            let epoch = self.epoch();
+            (self.transport).reply_client(reply_to, &ClientReply { epoch, ..refusal });
+        }
     }
 
     fn epoch(&self) -> Epoch {
@@ -226,6 +266,7 @@ impl Receiver for Busy {
     }
 
     fn time(&self) -> Millis {
+        self.welcomes.update(|count| count + 1);
         Millis(1)
     }
 
@@ -243,24 +284,12 @@ fn an_overloaded_node_takes_no_more_than_its_memory_allows() {
     const MEMORY: usize = 16 << 20;
     run(async {
         let (process, door) = Process::start().await;
-        let ca = &process.cluster.ca;
-        let own = ca.issue_node(OWN, &[]).expect("issued");
-        let tls = NodeTls::new(OWN, ca.cert_pem(), &own).expect("usable");
-        let local = Local {
-            cluster: process.id,
-            node: OWN,
-            life: life(1),
-            max_value_len: 1 << 30,
-        };
         let settings = TransportSettings {
             connection_memory: MEMORY,
             ..Default::default()
         };
-        let socket = Socket::bind(([127, 0, 0, 1], 0).into()).expect("bound");
-        let transport = Transport::open(socket, &tls, local, settings).expect("open");
-        let busy = Rc::new(Busy::default());
-        transport.start(&(busy.clone() as Rc<dyn Receiver>));
-        transport.open_door(door, Rights::all());
+        let busy = Busy::start((&process, door), settings, None);
+        let transport = &busy.transport;
 
         let client = process.client(1).await;
         let writes = (0..60).map(|number| client.put(format!("k{number}"), number));
@@ -268,12 +297,32 @@ fn an_overloaded_node_takes_no_more_than_its_memory_allows() {
             written.expect("another node stores");
         }
         // Each request counts with 1 MiB for a reply, until the first one is known.
-        assert_eq!(busy.0.get(), 15);
+        assert_eq!(busy.requests.get(), 15);
         let metrics = transport.metrics();
         assert!(metrics.clients == 1 && metrics.client_bytes <= MEMORY);
 
         client.close().await;
         transport.idle().await;
         assert_eq!(transport.metrics().client_bytes, 0);
+    });
+}
+
+#[test]
+fn a_node_with_a_backlog_keeps_its_link() {
+    run(async {
+        let (process, door) = Process::start().await;
+        // The backlog lasts longer than a node may stall.
+        let (requests, delay) = (3_500, Some(Duration::from_millis(2)));
+        let busy = Busy::start((&process, door), TransportSettings::default(), delay);
+        let client = process.client(1).await;
+        let mut asked = JoinSet::new();
+        for _ in 0..requests {
+            let client = client.clone();
+            asked.spawn_local(async move { client.drain(OWN, true, LONG).await.map(drop) });
+        }
+        for answer in asked.join_all().await {
+            assert_eq!(answer.map_err(|it| it.status()), Err(Status::Forbidden));
+        }
+        assert_eq!(busy.welcomes.get(), 1);
     });
 }

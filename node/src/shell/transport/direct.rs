@@ -105,8 +105,9 @@ impl Link {
                 biased;
                 _ = &mut writer => {}
                 () = link.guest.closed() => writer.abort(),
-                () = link.read_requests(index, &lane, number) => {}
+                // A backlog of requests uses up the task's budget, and no timer fires after that.
                 () = link.beat(), if index == 0 => {}
+                () = link.read_requests(index, &lane, number) => {}
             }
             link.shared.table.borrow_mut().streams.remove(&number);
             link.shared.answered(lane.unanswered.clear());
