@@ -16,8 +16,10 @@ pub(super) const FAR: Duration = Duration::from_millis(60);
 const TOLERATED_PERCENT: u64 = 3;
 /// The share is that of at least so many bytes. Among a few packets, any loss is a large share.
 const LEAST_SAMPLE_BYTES: u64 = 1 << 20;
-/// A link is near if its shortest round trip is below this.
+/// A link is near if its shortest recent round trip is below this.
 const NEAR: Duration = Duration::from_millis(5);
+/// A round trip is recent for one or two of these periods. A link may get a longer route.
+const RECENT: Duration = Duration::from_secs(10);
 /// The bytes that may be in flight on a link without any delay.
 const NEAR_BYTES: u64 = 256 << 10;
 
@@ -44,6 +46,9 @@ struct Congestion {
 struct Signs {
     shortest_round_trip: Duration,
     round_trip: Duration,
+    /// The shortest round trips of the period before and of the present one, and its start.
+    recent: [Duration; 2],
+    period_start: Option<Instant>,
     /// The bytes that were sent lately, and those of them that were lost.
     sent_bytes: u64,
     lost_bytes: u64,
@@ -53,11 +58,23 @@ impl Signs {
     /// Returns how many bytes may be in flight. On a near link, more would only wait in the socket
     /// at the other end, and small requests behind them.
     fn most_in_flight(&self) -> u64 {
-        let micros = self.shortest_round_trip.as_micros() as u64;
-        match self.shortest_round_trip < NEAR {
-            true => NEAR_BYTES + micros * BYTES_PER_MICRO,
+        let shortest = self.recent[0].min(self.recent[1]);
+        match shortest < NEAR {
+            true => NEAR_BYTES + shortest.as_micros() as u64 * BYTES_PER_MICRO,
             false => u64::MAX,
         }
+    }
+
+    fn note_round_trip(&mut self, now: Instant, taken: Duration) {
+        self.recent = match self.period_start {
+            Some(start) if now < start + RECENT => {
+                self.recent[1] = self.recent[1].min(taken);
+                return;
+            }
+            Some(_) => [self.recent[1], taken],
+            None => [taken; 2],
+        };
+        self.period_start = Some(now);
     }
 
     fn note_sent(&mut self, bytes: u64, window: u64) {
@@ -98,7 +115,9 @@ impl Controller for Congestion {
         rtt: &RttEstimator,
     ) {
         // The estimator begins with a guess, and learns of this packet only afterwards.
-        self.signs.shortest_round_trip = rtt.min().min(now.saturating_duration_since(sent));
+        let taken = now.saturating_duration_since(sent);
+        self.signs.shortest_round_trip = rtt.min().min(taken);
+        self.signs.note_round_trip(now, taken);
         self.signs.round_trip = rtt.get();
         // A window that grew beyond its use would not heed the next loss.
         let is_limited = app_limited || self.cubic.window() >= self.signs.most_in_flight();
@@ -160,19 +179,31 @@ mod tests {
         sent.count()
     }
 
+    /// Returns what may be in flight after round trips of so many microseconds, one each second.
+    fn most_after(round_trips: impl IntoIterator<Item = u64>) -> u64 {
+        let (mut signs, start) = (Signs::default(), Instant::now());
+        for (second, micros) in (0..).zip(round_trips) {
+            let now = start + Duration::from_secs(second);
+            signs.note_round_trip(now, Duration::from_micros(micros));
+        }
+        signs.most_in_flight()
+    }
+
     #[test]
     fn the_queue_of_a_near_link_lets_no_more_bytes_be_in_flight() {
-        let most = |shortest_micros, micros| {
-            let signs = Signs {
-                shortest_round_trip: Duration::from_micros(shortest_micros),
-                round_trip: Duration::from_micros(micros),
-                ..Signs::default()
-            };
-            signs.most_in_flight()
-        };
+        let most = |first, second| most_after([first, second]);
         assert!(most(100, 100) < 300 << 10 && most(2_000, 2_000) > 700 << 10);
         assert_eq!(most(100, 30_000), most(100, 100));
         assert_eq!(most(20_000, 20_000), u64::MAX);
+        let rarely_empty = (0..59).map(|second| if second % 10 == 0 { 100 } else { 30_000 });
+        assert_eq!(most_after(rarely_empty), most(100, 100));
+    }
+
+    #[test]
+    fn a_link_that_gets_a_longer_route_is_no_longer_near() {
+        let rerouted = || [100].into_iter().chain([50_000; 20]);
+        assert_eq!(most_after(rerouted()), u64::MAX);
+        assert_eq!(most_after(rerouted().chain([100])), most_after([100]));
     }
 
     #[test]
