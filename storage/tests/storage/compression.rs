@@ -1,7 +1,8 @@
 //! Compressed tables.
 
-use dunlin_storage::{Disk, MemoryDisk, Options};
+use dunlin_storage::{Disk, MemoryDisk, Options, verify};
 
+use crate::fixture::{fixture, freeze};
 use crate::support::{Random, SMALL, key, record, store};
 use crate::tables::{Model, check, open_with, settle};
 
@@ -11,23 +12,39 @@ const OPTIONS: Options = Options {
     ..SMALL
 };
 
-/// Stores 2,000 values, and reads them after an opening. Returns the length of all tables, and the
-/// highest version of any.
-fn stored(is_allowed: bool, mut value: impl FnMut(u64) -> Vec<u8>) -> (u64, u8) {
-    let (disk, mut model) = (MemoryDisk::new(), Model::new());
+/// The fixture with tables of version 2.
+const FIXTURE: &str = "6-compressed";
+
+fn text(n: u64) -> Vec<u8> {
+    format!(r#"{{"id":{n},"state":"shipped","city":"Lisbon","currency":"EUR"}}"#).into_bytes()
+}
+
+fn model(count: u64, mut value: impl FnMut(u64) -> Vec<u8>) -> Model {
+    let entry = |n| ((n as u16 % 4, format!("key-{n:05}").into_bytes()), value(n));
+    (0..count).map(entry).collect()
+}
+
+fn stored(is_allowed: bool, model: &Model) -> MemoryDisk {
+    let disk = MemoryDisk::new();
     let engine = open_with(&disk, OPTIONS);
     if is_allowed {
         engine.allow_compression();
     }
-    for n in 0..2_000 {
-        let (at, value) = ((n as u16 % 4, format!("key-{n:05}").into_bytes()), value(n));
-        store(&engine, key(at.0, &at.1), &record(n + 1, &value)).expect("stores");
+    // In the order of the names, so that each flush has keys of all partitions.
+    let mut entries: Vec<_> = model.iter().collect();
+    entries.sort_by_key(|((_, name), _)| name);
+    for (n, ((partition, name), value)) in (1..).zip(entries) {
+        store(&engine, key(*partition, name), &record(n, value)).expect("stores");
         settle(&engine);
-        model.insert(at, value);
     }
-    drop(engine);
-    let engine = open_with(&disk, OPTIONS);
-    check(&engine, &model);
+    disk
+}
+
+/// Opens a disk and reads all values. Returns the length of all tables, and the highest version of
+/// any.
+fn read(disk: &MemoryDisk, model: &Model) -> (u64, u8) {
+    let engine = open_with(disk, OPTIONS);
+    check(&engine, model);
     let version = |name: &String| {
         let (file, mut end) = (
             disk.open(&format!("tables/{name}")).expect("a table"),
@@ -44,13 +61,25 @@ fn stored(is_allowed: bool, mut value: impl FnMut(u64) -> Vec<u8>) -> (u64, u8) 
 
 #[test]
 fn tables_are_compressed_only_if_it_is_allowed_and_pays() {
-    let text = |n: u64| {
-        format!(r#"{{"id":{n},"state":"shipped","city":"Lisbon","currency":"EUR"}}"#).into_bytes()
-    };
-    let ((plain, old), (compressed, new)) = (stored(false, text), stored(true, text));
+    let tables = |is_allowed, model: &Model| read(&stored(is_allowed, model), model);
+    let texts = model(2_000, text);
+    let ((plain, old), (compressed, new)) = (tables(false, &texts), tables(true, &texts));
     assert_eq!((old, new), (1, 2));
     assert!(compressed < plain * 2 / 3, "{compressed} of {plain}");
     let mut random = Random(1);
     let noise = |_| (0..100).map(|_| random.below(256) as u8).collect();
-    assert_eq!(stored(true, noise).1, 1);
+    assert_eq!(tables(true, &model(2_000, noise)).1, 1);
+}
+
+#[test]
+#[ignore = "writes the fixture of a new format version"]
+fn write_compressed_fixture() {
+    freeze(&stored(true, &model(600, text)), FIXTURE);
+}
+
+#[test]
+fn released_compressed_tables_open() {
+    let disk = fixture(FIXTURE);
+    assert_eq!(verify(&disk).expect("reads").damaged, []);
+    assert_eq!(read(&disk, &model(600, text)).1, 2);
 }

@@ -1,6 +1,7 @@
 //! Data directories of released format versions can always be opened. A fixture is named after the
 //! version of its manifest. Its segments and tables have the versions of that time.
 
+use std::fmt::Display;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -16,7 +17,7 @@ use crate::support::{
     SMALL, change, flush, key, look, maintain, open, record, stamp, store, tombstone, value,
 };
 
-fn directory(version: u32) -> PathBuf {
+fn directory(version: impl Display) -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join(format!("tests/fixtures/v{version}"))
 }
 
@@ -211,7 +212,12 @@ fn write_fixture() {
     drop(open());
     store_blob(&disk, "TOPOLOGY", b"a topology").expect("stores");
     let manifest = disk.contents("MANIFEST").expect("there");
-    let directory = directory(version_of(&manifest));
+    freeze(&disk, version_of(&manifest));
+}
+
+/// Writes the files of a disk as a fixture.
+pub(crate) fn freeze(disk: &MemoryDisk, version: impl Display) {
+    let directory = directory(version);
     assert!(
         !directory.exists(),
         "{} was written already",
@@ -233,10 +239,10 @@ fn version_of(manifest: &[u8]) -> u32 {
 }
 
 /// Returns the files of a fixture.
-fn fixture(version: u32) -> MemoryDisk {
-    let disk = MemoryDisk::new();
+pub(crate) fn fixture(version: impl Display) -> MemoryDisk {
+    let (disk, directory) = (MemoryDisk::new(), directory(version));
     for dir in ["", "segments/", "tables/"] {
-        let Ok(entries) = std::fs::read_dir(directory(version).join(dir)) else {
+        let Ok(entries) = std::fs::read_dir(directory.join(dir)) else {
             continue;
         };
         for entry in entries {
