@@ -4,6 +4,7 @@ use std::fs::{DirBuilder, File, OpenOptions, Permissions, TryLockError};
 use std::io;
 #[cfg(target_os = "linux")]
 use std::io::IoSliceMut;
+use std::num::NonZeroU64;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -239,6 +240,11 @@ impl DiskFile for OpenFile {
     #[cfg(not(target_os = "linux"))]
     fn try_read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<Option<usize>> {
         self.read_at(offset, buffer).map(Some)
+    }
+
+    fn prefetch(&self, offset: u64, len: u64) {
+        // This is a hint. The read itself reports an error.
+        let _ = rustix::fs::fadvise(&self.file, offset, NonZeroU64::new(len), Advice::WillNeed);
     }
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<usize> {

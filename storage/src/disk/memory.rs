@@ -4,7 +4,7 @@ mod change;
 mod faults;
 mod file;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
@@ -45,6 +45,9 @@ struct State {
     cold: Option<(Random, u8)>,
     is_watched: bool,
     waits: u64,
+    /// File, offset and length of what was prefetched while the disk was watched. To read it does
+    /// not count as a wait.
+    prefetched: BTreeSet<(u64, u64, u64)>,
 }
 
 #[derive(Default)]

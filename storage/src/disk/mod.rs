@@ -57,6 +57,9 @@ pub trait DiskFile: Send + Sync {
     /// Like [`read_at`](Self::read_at), but only from memory. Returns `None` if the read would have
     /// to wait for the disk. The buffer's contents mean nothing then.
     fn try_read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<Option<usize>>;
+    /// Says that these bytes will be read soon, and does not wait for them. The disk can then fetch
+    /// many at once.
+    fn prefetch(&self, _offset: u64, _len: u64) {}
     /// Writes bytes, and lets the file grow if necessary. Returns fewer than `bytes` has if the
     /// write was short.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<usize>;

@@ -331,6 +331,12 @@ impl DiskFile for Holder {
         open.try_read_at(offset, buffer)
     }
 
+    fn prefetch(&self, offset: u64, len: u64) {
+        if let Ok(file) = self.open() {
+            file.prefetch(offset, len);
+        }
+    }
+
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<usize> {
         self.file.unsynced_from.fetch_min(offset, Ordering::AcqRel);
         self.open()?.write_at(offset, bytes)

@@ -97,6 +97,14 @@ impl View {
             .fold(0, |read, table| read ^ table.touch(hash))
     }
 
+    /// Has the disk fetch the block that a search for the key will read first, if there is one.
+    pub(crate) fn prefetch(&self, key: &[u8], hash: u64) {
+        let _ = self.try_tables(key, hash, |table| {
+            table.prefetch(table.block_of(key));
+            ControlFlow::Break(())
+        });
+    }
+
     /// Searches the tables for a key, after [`glance`](Self::glance).
     pub(crate) fn find_in_tables(
         &self,

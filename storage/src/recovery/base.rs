@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use dunlin_protocol::PartitionId;
 use dunlin_protocol::register::{Change, Held};
 
 use crate::discards::Discards;
@@ -50,6 +51,14 @@ pub(super) enum Unfit {
 }
 
 impl Base<'_> {
+    /// Has the disk fetch what [`apply`](Self::apply) will read for a key.
+    pub(super) fn prefetch(&self, partition: PartitionId, full: &FullKey) {
+        let shard = self.memtable.lock(partition);
+        if shard.find(full.hash, full.bytes()).is_none() {
+            self.view.prefetch(full.bytes(), full.hash);
+        }
+    }
+
     /// Applies a frame's change to the memtable. `place` is where the frame is.
     pub(super) fn apply(
         &mut self,

@@ -13,8 +13,8 @@ use crate::recovery::contents::Contents;
 use crate::zeros;
 
 /// Frames are prepared in groups of this size before they are applied, so that the processor waits
-/// for their memory only once.
-const TOGETHER: usize = 64;
+/// for their memory only once, and the disk fetches their keys' blocks at the same time.
+const TOGETHER: usize = 256;
 
 /// What replaying a segment found.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -224,6 +224,9 @@ impl<'a> Replay<'a> {
                 read ^ self.base.view.touch(key.bytes(), key.hash)
             });
             std::hint::black_box(touched);
+            for (.., frame, key) in &next {
+                self.base.prefetch(frame.key.partition, key);
+            }
             for (at, item, frame, key) in &next {
                 kept += u64::from(self.replay(contents, *at, item, frame, key));
             }

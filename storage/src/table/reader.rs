@@ -276,6 +276,11 @@ impl Table {
         }))
     }
 
+    /// Has the disk fetch a block that will be read soon.
+    pub(crate) fn prefetch(&self, number: usize) {
+        (self.file).prefetch(self.index.offset(number), self.stored_len(number));
+    }
+
     /// Reads and checks a block.
     pub(crate) fn read_block(&self, number: usize, wait: Wait) -> Result<Block, ReadError> {
         let (offset, end) = (self.index.offset(number), self.index.offset(number + 1));

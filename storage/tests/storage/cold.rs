@@ -1,5 +1,7 @@
 //! Reads that must not wait for the disk, and what happens to those that would have to.
 
+use std::sync::Arc;
+
 use dunlin_protocol::register::{Change, Register};
 use dunlin_protocol::{Ballot, KeyspaceId, Millis, PartitionId, Record};
 use dunlin_storage::{
@@ -10,7 +12,7 @@ use dunlin_storage::{
 use crate::support::{
     Random, SMALL, TINY, flush, key, look, maintain, record, store, tombstone, value,
 };
-use crate::tables::{Model, churn, open_with};
+use crate::tables::{Model, churn, open_with, settle};
 
 const STORE: Change = Change::Store {
     ballot: Ballot::ZERO,
@@ -355,4 +357,31 @@ fn updates_with_found_entries_agree_with_the_model() {
         assert_eq!(left, model, "seed {seed}");
     }
     assert!(cold > 500, "{cold} updates would have waited");
+}
+
+#[test]
+fn a_replay_does_not_wait_for_one_block_after_the_other() {
+    let waits = |overwritten: usize| {
+        let disk = MemoryDisk::new();
+        let names: Vec<_> = (0..2_000_u32).map(u32::to_be_bytes).collect();
+        let engine = in_tables(&disk, SMALL, |engine| {
+            for name in &names {
+                store(engine, key(1, name), &record(1, [7; 90])).expect("stores");
+                settle(engine);
+            }
+        });
+        settle(&engine);
+        for name in names.iter().step_by(50).take(overwritten) {
+            store(&engine, key(1, name), &record(2, "new")).expect("stores");
+            flush(&engine);
+        }
+        disk.kill();
+        drop(engine);
+        disk.watch(true);
+        let (_, recovery) = Engine::open(Arc::new(disk.clone()), SMALL).expect("opens");
+        assert_eq!(recovery.frames, overwritten as u64);
+        disk.waits()
+    };
+    let (one, many) = (waits(1), waits(25));
+    assert!(many < one + 12, "{many} against {one}");
 }

@@ -74,8 +74,16 @@ impl Drop for MemoryFile {
 impl DiskFile for MemoryFile {
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
         let state = &mut *self.lock()?;
-        state.waits += u64::from(state.is_watched);
+        let place = (self.file, offset, buffer.len() as u64);
+        state.waits += u64::from(state.is_watched && !state.prefetched.contains(&place));
         self.read(state, offset, buffer)
+    }
+
+    fn prefetch(&self, offset: u64, len: u64) {
+        let state = &mut *self.disk.lock();
+        if state.is_watched {
+            state.prefetched.insert((self.file, offset, len));
+        }
     }
 
     fn try_read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<Option<usize>> {
