@@ -30,7 +30,7 @@ mod redb;
 mod rocksdb;
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, ExitCode};
 
 use row::{Measured, Row};
 use store::Kind;
@@ -54,22 +54,24 @@ const HELP: &str = "cargo bench -p dunlin-benches --bench engine [--features pee
   --scale F      multiplies the numbers of keys (1.0)
   --dir DIR      where the data directories are made; on the disk to be measured (target/bench-engine)";
 
-fn main() {
+fn main() -> ExitCode {
     let words: Vec<String> = std::env::args()
         .skip(1)
         .filter(|word| word != "--bench")
         .collect();
     if words.iter().any(|word| word == "--help" || word == "-h") {
-        return println!("{HELP}");
+        println!("{HELP}");
+        return ExitCode::SUCCESS;
     }
     if words.first().is_some_and(|word| word == "--child") {
-        return child(&words[1..]);
+        child(&words[1..]);
+        return ExitCode::SUCCESS;
     }
     match parse(&words) {
         Ok(arguments) => compare(&arguments),
         Err(message) => {
             eprintln!("{message}\n\n{HELP}");
-            std::process::exit(2);
+            ExitCode::from(2)
         }
     }
 }
@@ -122,7 +124,8 @@ fn parse(words: &[String]) -> Result<Arguments, String> {
 }
 
 /// Measures every row with every store, and prints each row when it is ready.
-fn compare(arguments: &Arguments) {
+fn compare(arguments: &Arguments) -> ExitCode {
+    let mut code = ExitCode::SUCCESS;
     let mut table = Table::new(&arguments.stores);
     table.head();
     // Rows that come from the same work are next to each other.
@@ -132,12 +135,16 @@ fn compare(arguments: &Arguments) {
             for (place, kind) in arguments.stores.iter().enumerate() {
                 match measure_in_child(rows[0], *kind, arguments, run) {
                     Ok(measured) => runs[place].extend(measured),
-                    Err(message) => eprintln!("{} with {}: {message}", rows[0].name(), kind.name()),
+                    Err(message) => {
+                        eprintln!("{} with {}: {message}", rows[0].name(), kind.name());
+                        code = ExitCode::FAILURE;
+                    }
                 }
             }
         }
         rows.iter().for_each(|row| table.row(*row, &runs));
     }
+    code
 }
 
 /// Does the work for a row. Returns everything that it has measured.
@@ -189,6 +196,11 @@ fn child(words: &[String]) {
     let [row, kind, scale, step, dir] = words else {
         panic!("--child ROW STORE SCALE STEP DIR")
     };
+    // A writer would wait for ever for a thread that has panicked.
+    std::panic::set_hook(Box::new(|panic| {
+        eprintln!("{panic}");
+        std::process::abort();
+    }));
     let work = Row::named(row).expect("a row").work();
     let kind = Kind::named(kind).expect("a store");
     let scale: f64 = scale.parse().expect("a number");

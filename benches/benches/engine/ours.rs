@@ -16,8 +16,8 @@ use dunlin_storage::{Engine, FileDisk, KeyRef, Options, Position, ScanRange, Wri
 use crate::keys::{Key, fill_value, key};
 use crate::store::{CACHE_BYTES, Store};
 
-/// About how many bytes one step of the upkeep moves.
-const SLICE: u64 = 4 << 20;
+/// About how many bytes one step of the upkeep moves, as in a node.
+const SLICE: u64 = 256 << 10;
 /// A caller that does not wait for its puts ends a turn after this many.
 const PUTS_IN_A_TURN: u64 = 64;
 
@@ -46,6 +46,7 @@ impl Ours {
             cache_bytes: CACHE_BYTES,
             fills_cache: true,
             compresses: true,
+            open_files: 4096,
             ..Options::default()
         };
         let (engine, _) = Engine::open(Arc::new(disk), options).expect("opened");

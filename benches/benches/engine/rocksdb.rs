@@ -19,6 +19,7 @@ unsafe extern "C" {
     fn rocksdb_block_based_options_create() -> *mut c_void;
     fn rocksdb_block_based_options_set_filter_policy(options: *mut c_void, policy: *mut c_void);
     fn rocksdb_block_based_options_set_block_cache(options: *mut c_void, cache: *mut c_void);
+    fn rocksdb_options_set_manual_wal_flush(options: *mut c_void, on: c_uchar);
     fn rocksdb_cache_create_lru(bytes: usize) -> *mut c_void;
     fn rocksdb_filterpolicy_create_bloom_full(bits: f64) -> *mut c_void;
     fn rocksdb_open(
@@ -100,6 +101,8 @@ impl Rocksdb {
             rocksdb_options_set_create_if_missing(options, 1);
             rocksdb_options_increase_parallelism(options, 2);
             rocksdb_options_set_compression(options, 0);
+            // Otherwise each put is a system call, while Dunlin writes its log in batches.
+            rocksdb_options_set_manual_wal_flush(options, 1);
             let table = rocksdb_block_based_options_create();
             rocksdb_block_based_options_set_filter_policy(
                 table,

@@ -132,7 +132,7 @@ impl Row {
                 about("get-10x", is_of, Unit::Rate, Work::ReadBeyondCache)
             }
             Self::LoadMost => {
-                let is_of = "100 M random puts, no sync, one thread";
+                let is_of = "100 M random puts by one thread that waits for no sync";
                 about("load-100m", is_of, Unit::Rate, Work::LoadMost)
             }
             Self::SlowestSecond => {
@@ -141,7 +141,7 @@ impl Row {
             }
             Self::SlowPuts => about(
                 "load-100m-p99.9",
-                "their p99.9",
+                "p99.9 of the time for 1,000 of them",
                 Unit::Millis,
                 Work::LoadMost,
             ),
@@ -177,11 +177,12 @@ impl Row {
     pub(crate) fn show(self, value: f64) -> String {
         match self.about().unit {
             Unit::Rate if value >= 1e6 => format!("{:.2} M/s", value / 1e6),
+            Unit::Rate if value < 1e3 => format!("{value:.0} /s"),
             Unit::Rate => format!("{:.1} k/s", value / 1e3),
             Unit::Bytes => format!("{:.0} MB/s", value / 1e6),
             Unit::Factor => format!("{value:.2}"),
             Unit::Seconds => format!("{value:.2} s"),
-            Unit::Millis => format!("{value:.3} ms"),
+            Unit::Millis => format!("{value:.1} ms"),
             Unit::Memory => format!("{:.0} MB", value / 1e6),
         }
     }

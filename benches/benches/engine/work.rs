@@ -133,17 +133,22 @@ impl Work {
     }
 }
 
-/// Loads keys, and measures the time from each put to the next.
+/// Loads keys, and measures the time of each thousand. A stall of the one writer delays a single
+/// put, so the times of single puts would hide it.
 fn load_evenly(store: &dyn Store, keys: u64) -> Vec<Measured> {
-    // Puts by their microseconds, up to a second, and by the second in which they began.
+    const GROUP: u64 = 1_000;
+    // Groups by their microseconds, up to a second, and puts by the second in which they ended.
     let (mut by_latency, mut by_second) = (vec![0u64; 1_000_000], Vec::<u64>::new());
     let (meter, mut before) = (Meter::start(), Duration::ZERO);
-    let note = |_: &u64| {
+    let note = |number: &u64| {
+        if number % GROUP != GROUP - 1 {
+            return;
+        }
         let now = meter.elapsed();
         let micros = (now - std::mem::replace(&mut before, now)).as_micros() as usize;
         by_latency[micros.min(999_999)] += 1;
         by_second.resize(now.as_secs() as usize + 1, 0);
-        by_second[now.as_secs() as usize] += 1;
+        by_second[now.as_secs() as usize] += GROUP;
     };
     store.load(&mut (0..keys).inspect(note), VALUE_LEN);
     store.sync();
@@ -151,9 +156,9 @@ fn load_evenly(store: &dyn Store, keys: u64) -> Vec<Measured> {
     // The last second is not whole.
     let slowest = by_second.iter().rev().skip(1).min().unwrap_or(&keys);
     let mut slower = 0;
-    let p999 = by_latency.iter().rposition(|puts| {
-        slower += puts;
-        slower > keys / 1_000
+    let p999 = by_latency.iter().rposition(|groups| {
+        slower += groups;
+        slower > keys / GROUP / 1_000
     });
     vec![
         rate,
