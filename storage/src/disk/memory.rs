@@ -45,6 +45,7 @@ struct State {
     cold: Option<(Random, u8)>,
     is_watched: bool,
     waits: u64,
+    reads: u64,
     /// File, offset and length of what was prefetched while the disk was watched. To read it does
     /// not count as a wait.
     prefetched: BTreeSet<(u64, u64, u64)>,
@@ -153,6 +154,11 @@ impl MemoryDisk {
     /// Returns how many calls might have waited while the disk was watched.
     pub fn waits(&self) -> u64 {
         self.lock().waits
+    }
+
+    /// Returns how many reads there were, whether they might have waited or not.
+    pub fn reads(&self) -> u64 {
+        self.lock().reads
     }
 
     /// The number of bytes of all files together.

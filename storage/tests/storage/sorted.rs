@@ -58,9 +58,11 @@ fn sorted_pages_are_those_of_a_model() {
     };
     let (mut pages, mut shown) = (0, 0);
     for seed in 0..3 {
-        let (engine, _) = Engine::open(Arc::new(MemoryDisk::new()), options).expect("opens");
+        let disk = MemoryDisk::new();
+        let (engine, _) = Engine::open(Arc::new(disk.clone()), options).expect("opens");
         let (mut random, mut model) = (Random(seed), BTreeMap::new());
         write(&engine, &mut model, &mut random, 1_500);
+        disk.set_cold(seed as u8 * 30, seed);
         for _ in 0..40 {
             let asked = (0..PARTITIONS).filter(|_| random.below(8) > 0);
             let asked = Vec::from_iter(asked.map(|it| (PartitionId(it), KeyspaceId::DEFAULT)));
@@ -127,7 +129,6 @@ fn later_sorted_pages_read_few_blocks() {
         maintain(&engine);
     }
     let partitions = Vec::from_iter((0..MANY).map(|it| (PartitionId(it), KeyspaceId::DEFAULT)));
-    disk.watch(true);
     for is_reverse in [false, true] {
         let (mut after, mut reads) = (Some(b"3000".to_vec()), Vec::new());
         for _ in 0..5 {
@@ -140,9 +141,9 @@ fn later_sorted_pages_read_few_blocks() {
                 start: b"",
                 end: b"",
             };
-            let before = disk.waits();
+            let before = disk.reads();
             after = engine.scan_sorted(range, 4, &mut |_| true).expect("reads");
-            reads.push(disk.waits() - before);
+            reads.push(disk.reads() - before);
         }
         let last = if is_reverse { b"2980" } else { b"3020" };
         assert_eq!(after.as_deref(), Some(&last[..]));
@@ -151,4 +152,38 @@ fn later_sorted_pages_read_few_blocks() {
             "{reads:?}"
         );
     }
+}
+
+#[test]
+fn a_page_does_not_wait_for_one_block_after_the_other() {
+    const MANY: u16 = 100;
+    let options = Options {
+        memtable_bytes: 64 << 10,
+        table_bytes: 1 << 20,
+        ..SMALL
+    };
+    let disk = MemoryDisk::new();
+    let (engine, _) = Engine::open(Arc::new(disk.clone()), options).expect("opens");
+    // Each partition takes more than a block.
+    for n in 0..MANY * 40 {
+        let stored = store(&engine, key(n / 40, &n.to_be_bytes()), &record(5, [7; 90]));
+        stored.expect("stores");
+        flush(&engine);
+        maintain(&engine);
+    }
+    let asked = Vec::from_iter((0..MANY).map(|it| (PartitionId(it), KeyspaceId::DEFAULT)));
+    let range = SortedRange {
+        partitions: &asked,
+        keyspace: KeyspaceId::DEFAULT,
+        is_reverse: false,
+        after: None,
+        prefix: &[],
+        start: &[],
+        end: &[],
+    };
+    disk.set_cold(100, 1);
+    disk.watch(true);
+    let upto = engine.scan_sorted(range, 1, &mut |_| true).expect("reads");
+    assert_eq!(upto, Some(vec![0, 0]));
+    assert!(disk.waits() < u64::from(MANY) / 4, "{}", disk.waits());
 }

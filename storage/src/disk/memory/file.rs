@@ -25,6 +25,7 @@ impl MemoryFile {
 
     fn read(&self, state: &mut State, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
         state.check()?;
+        state.reads += 1;
         if is_due(&mut state.faults.read)
             || state.is_broken(self.file, &(offset..offset + buffer.len() as u64))
         {

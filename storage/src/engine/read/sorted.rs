@@ -15,7 +15,7 @@ use crate::engine::read::visited::Visited;
 use crate::entry::Entry;
 use crate::error::{Malformed, ReadError};
 use crate::index::first_keys::FirstKeys;
-use crate::index::gaps::Gaps;
+use crate::index::gaps::{Gap, Gaps};
 use crate::index::indexed::Indexed;
 use crate::index::shard::Shard;
 use crate::index::view::View;
@@ -178,25 +178,37 @@ impl Engine {
             from: [&Prefix::default(), first.origin()].concat(),
             nearest: Vec::new(),
             block: None,
+            wait: Wait::Never,
         };
         let (mut skipped, mut walked) = (0, 0);
         for table in tables {
             let (id, meta) = (table.id(), table.meta());
             let (lowest, highest) = (meta.smallest.first_chunk(), meta.largest.first_chunk());
             let from = prefixes.partition_point(|(it, _)| Some(it) < lowest);
-            let held = prefixes[from..].iter();
+            let held = &prefixes[from..];
+            let held = &held[..held.partition_point(|(it, _)| Some(it) <= highest)];
             let mut of_table = known.as_ref().map_or(&[][..], |known| known.of(id));
-            walk.block = None;
-            for (prefix, partition) in held.take_while(|(it, _)| Some(it) <= highest) {
-                let noted = known.as_ref();
-                let noted = noted.and_then(|known| known.first_key(&mut of_table, prefix));
-                if let Some(key) = noted.filter(|key| key.is_empty() || first.is_beyond(key)) {
+            (walk.block, walk.wait) = (None, Wait::Never);
+            for (at, (prefix, partition)) in held.iter().enumerate() {
+                if let Some(key) = gap(known.as_deref(), &mut of_table, prefix, first) {
                     gaps.note(id, *prefix, key);
                     skipped += 1;
                     continue;
                 }
                 walked += 1;
-                match walk.offer(table, (prefix, *partition), first) {
+                let mut offered = walk.offer(table, (prefix, *partition), first);
+                if let Err(ReadError::WouldBlock) = offered {
+                    // The table is not in memory, so the disk is asked for all its blocks at once.
+                    let mut of_table = of_table;
+                    for (prefix, _) in &held[at..] {
+                        if gap(known.as_deref(), &mut of_table, prefix, first).is_none() {
+                            table.prefetch(walk.enter(table, prefix));
+                        }
+                    }
+                    walk.wait = Wait::Allowed;
+                    offered = walk.offer(table, (prefix, *partition), first);
+                }
+                match offered {
                     Ok(()) => gaps.note(id, *prefix, &walk.nearest),
                     // What a table had of a partition that was discarded since is void.
                     Err(ReadError::Damaged(_))
@@ -211,6 +223,17 @@ impl Engine {
         }
         Ok(())
     }
+}
+
+/// Returns the first key that a table is known to have of a partition, if that spares a read.
+fn gap<'a>(
+    known: Option<&'a Gaps>,
+    of_table: &mut &[Gap],
+    prefix: &Prefix,
+    first: &FirstKeys,
+) -> Option<&'a [u8]> {
+    let key = known?.first_key(of_table, prefix)?;
+    (key.is_empty() || first.is_beyond(key)).then_some(key)
 }
 
 /// Offers some entries of a memtable. `stored` has the keyspace of each partition that is wanted.
@@ -238,9 +261,16 @@ struct Walk {
     nearest: Vec<u8>,
     /// The table's block that was read last, and its number. Small partitions share blocks.
     block: Option<(usize, Block)>,
+    wait: Wait,
 }
 
 impl Walk {
+    /// Goes to a partition, and returns the number of the block that has the origin.
+    fn enter(&mut self, table: &Table, prefix: &Prefix) -> usize {
+        self.from[..PREFIX_LEN].copy_from_slice(prefix);
+        table.block_of(&self.from)
+    }
+
     /// Offers the wanted keys of a partition.
     fn offer(
         &mut self,
@@ -248,13 +278,12 @@ impl Walk {
         of: (&Prefix, PartitionId),
         first: &mut FirstKeys,
     ) -> Result<(), ReadError> {
-        self.from[..PREFIX_LEN].copy_from_slice(of.0);
         self.nearest.clear();
-        let mut number = table.block_of(&self.from);
+        let mut number = self.enter(table, of.0);
         loop {
             let block = match &self.block {
                 Some((read, block)) if *read == number => block.clone(),
-                _ => table.read_block(number, Wait::Allowed)?,
+                _ => table.read_block(number, self.wait)?,
             };
             self.block = Some((number, block.clone()));
             let goes_on = match first.is_reverse() {
