@@ -277,6 +277,10 @@ pub(crate) struct RawDev {
     /// Zones to assign to the nodes in turn, separated by commas [default: one zone per node]
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     pub(crate) zones: Vec<String>,
+    /// Number of partitions as a power of two, from 6 to 16. Other clusters usually have 12
+    /// [default: 8, or that of the cluster in DIR]
+    #[arg(long, value_name = "BITS")]
+    pub(crate) partition_bits: Option<u8>,
     /// Delay the packets between regions, for this run: `aws` or `gcp` for the distances of that
     /// provider, or one round trip between any two regions, such as 200ms
     #[arg(long, value_name = "DISTANCES")]

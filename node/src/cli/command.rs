@@ -9,7 +9,9 @@ use std::time::Duration;
 use dunlin_client::{Client, Consistency, ParseConsistencyError, named_file};
 use dunlin_node::config::{LogFormat, Wan, check_public_address, ip_of, listen_address};
 use dunlin_protocol::forms::{is_word, parse_integer, parse_size, trim, unquote};
-use dunlin_protocol::{Key, OpId, Stamp, Status, UploadId, parse_duration, parse_ttl};
+use dunlin_protocol::{
+    Key, OpId, Partitioning, Stamp, Status, UploadId, parse_duration, parse_ttl,
+};
 
 use super::args::{
     Args, Format, RawCas, RawCommon, RawDev, RawGet, RawOutcome, RawPut, RawServe, RawTask,
@@ -106,6 +108,7 @@ pub(crate) struct Dev {
     pub(crate) name: Option<String>,
     pub(crate) regions: Vec<String>,
     pub(crate) zones: Vec<String>,
+    pub(crate) partition_bits: Option<u8>,
     pub(crate) wan: Option<Wan>,
     pub(crate) log_format: LogFormat,
     /// Where the spans of all requests go.
@@ -347,6 +350,9 @@ impl TryFrom<RawDev> for Dev {
                 )));
             }
         }
+        if let Some(Err(error)) = raw.partition_bits.map(Partitioning::new) {
+            return Err(Failure::usage(format!("--partition-bits: {error}")));
+        }
         Ok(Self {
             nodes: raw.nodes,
             data: raw.data,
@@ -355,6 +361,7 @@ impl TryFrom<RawDev> for Dev {
             name,
             regions: raw.regions,
             zones: raw.zones,
+            partition_bits: raw.partition_bits,
             traces,
             wan: round_trips.map(|it| Wan::new(it, loss.unwrap_or_default())),
             log_format: raw.log_format.map(log_format).unwrap_or_default(),

@@ -139,6 +139,7 @@ fn wrong_arguments_have_exit_code_2_and_say_what_is_wrong() {
         ("dev --port 65400", "--port"),
         ("dev --port x", "--port"),
         ("dev --zones a,,b", "--zones"),
+        ("dev --partition-bits 17", "--partition-bits"),
         ("dev --wan azure", "`aws`, `gcp`"),
         ("dev --wan aws --wan-loss 0.1", "--wan-loss"),
         ("dev --wan-loss 1%", "--wan"),

@@ -75,7 +75,8 @@ impl Process {
         let client = Client::connect_beside(options, self.doors.clone()).await;
         let client = client.expect("connected");
         while client.certificate_of(OWN).is_none() {
-            client.get("ready").await.expect("another node answers");
+            // Any answer will do, also the refusal of a stand-in.
+            drop(client.get("ready").await);
         }
         client
     }

@@ -81,6 +81,9 @@ struct Begun {
     regions: Vec<String>,
     #[serde(default)]
     zones: Vec<String>,
+    /// Left out unless it was chosen, because earlier programs refuse a field that they lack.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    partition_bits: Option<u8>,
 }
 
 impl Layout {
@@ -106,7 +109,7 @@ impl Layout {
         });
         let cluster = ClusterSection {
             name: begun.name.clone(),
-            partition_bits: PARTITION_BITS,
+            partition_bits: begun.partition_bits.unwrap_or(PARTITION_BITS),
             replication: REPLICATION,
             founders: founders.collect(),
         };
@@ -185,6 +188,10 @@ impl Begun {
         if differ(&dev.regions, &begun.regions) {
             return other("--regions");
         }
+        let bits = begun.partition_bits.unwrap_or(PARTITION_BITS);
+        if dev.partition_bits.is_some_and(|typed| typed != bits) {
+            return other("--partition-bits");
+        }
         let ip = dev.address.unwrap_or(begun.address);
         let port = match dev.port {
             None => begun.port,
@@ -247,6 +254,7 @@ impl Begun {
             address,
             regions: dev.regions.clone(),
             zones: dev.zones.clone(),
+            partition_bits: dev.partition_bits,
         })
     }
 
@@ -464,6 +472,7 @@ mod tests {
             name: None,
             regions: Vec::new(),
             zones,
+            partition_bits: None,
             wan: None,
             log_format: Default::default(),
             traces: None,
@@ -537,6 +546,10 @@ mod tests {
             },
             Dev {
                 zones: vec!["c".to_owned()],
+                ..dev()
+            },
+            Dev {
+                partition_bits: Some(12),
                 ..dev()
             },
             Dev {

@@ -180,3 +180,14 @@ fn members_come_and_go_while_clients_write() {
     assert_eq!(home.dunlin("get k0").expect(0).text(), "0");
     dev.stop();
 }
+
+#[test]
+fn a_dev_cluster_keeps_the_partitions_with_which_it_was_made() {
+    let home = Home::new();
+    for options in [&["--partition-bits", "6"][..], &[]] {
+        let dev = home.dev_with("d", 1, options);
+        let ring = home.dunlin("ring --json").expect(0).json();
+        assert_eq!(ring["partitions"].as_array().map(Vec::len), Some(64));
+        dev.stop();
+    }
+}
