@@ -2,8 +2,8 @@
 """Measures Dunlin in turns with etcd, Valkey, Garage and RocksDB, and as its data grows.
 
 Each part replaces its figures in docs/BENCHMARKS.md, which says what the peers promise. All parts
-take about two hours and 25 GB below target/. They need curl, wrk, and Debian's librocksdb-dev. etcd
-comes from Debian, and Valkey and Garage from conda-forge through micromamba, unless they are there.
+take about two hours and 25 GB below target/. They need curl, fio, wrk and librocksdb-dev. etcd comes
+from Debian, and Valkey and Garage from conda-forge through micromamba, unless they are there.
 """
 
 import argparse
@@ -15,21 +15,35 @@ import sys
 import tempfile
 import textwrap
 import time
-import tomllib
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
+from operator import itemgetter
 from pathlib import Path
 from statistics import median
 
 import growth
 from dunlin_dev import Cluster, Processes, folder_on_disk
+from growth import bench, url
 from peers import Garage, Valkey, output
 
 ROOT = Path(__file__).resolve().parent.parent
 PAGE = ROOT / "docs/BENCHMARKS.md"
 KEYS = 100_000
+# The words of `dunlin bench`, and the number of clients.
+WORKLOADS = [
+    ("put", 1),
+    ("put", 64),
+    ("put", 256),
+    ("get", 64),
+    ("get --level one", 64),
+    ("serial", 64),
+    ("serial", 256),
+    ("cas", 64),
+    ("cas", 256),
+    ("incr --hot", 256),
+]
 # wrk asks for the keys of `dunlin bench`. Its arguments are the method and a seed.
 WRK_SCRIPT = f"""
 function init(words) method = words[1]; math.randomseed(tonumber(words[2])) end
@@ -66,7 +80,7 @@ class Plan:
 
     def rate(self, cluster: Cluster, work: str, *words: object) -> float:
         stored = ["--stored"] if work == "get" else []
-        told = cluster.ask("bench", work, "--seconds", self.seconds, *stored, *words)
+        told = bench(cluster, work, "--seconds", self.seconds, *stored, *words)
         return float(told["per_second"])
 
 
@@ -74,9 +88,21 @@ def head(work: str, first: str, second: str) -> list[str]:
     return [f"| {work} | {first} | {second} | Ratio |", "|---|---:|---:|---:|"]
 
 
-def url(cluster: Cluster) -> str:
-    config = tomllib.loads(Path(f"{cluster.data}/n1/config.toml").read_text())
-    return f"http://{config['http']['listen']}"
+def alone(plan: Plan) -> list[str]:
+    lines = [
+        "| `WORKLOAD` | Clients | Per second | p50 / p99 in ms | CPU of all nodes for each, in µs |"
+    ]
+    lines.append("|---|---:|---:|---:|---:|")
+    with plan.cluster() as (cluster, _):
+        for work, clients in WORKLOADS:
+            words = [*work.split(), "--clients", clients, "--seconds", min(plan.seconds, 3)]
+            runs = sorted((bench(cluster, *words) for _ in range(3)), key=itemgetter("per_second"))
+            rate, cpu = runs[1]["per_second"], runs[1]["cpu"]["nodes_micros_per_operation"]
+            p50, p99 = (runs[1]["latency_micros"][it] / 1e3 for it in ["p50", "p99"])
+            lines.append(
+                f"| `{work}` | {clients} | {rate:,.0f} | {p50:.1f} / {p99:.1f} | {cpu:.0f} |"
+            )
+    return lines
 
 
 def etcd(plan: Plan) -> list[str]:
@@ -120,8 +146,10 @@ def garage(plan: Plan) -> list[str]:
         for name, words in [("stored", ["-T", str(file)]), ("read", [])]:
             again = ["sh", "-c", 'while curl -fsS -o /dev/null "$@"; do :; done', "sh"]
             stream = cluster.processes.start([*again, *words, *ours])
-            small = ["bench", "get", "--stored", "--rate", 1000, "--seconds", plan.seconds]
-            p99 = cluster.ask(*small)["latency_micros"]["p99"] / 1e3
+            small = ["get", "--stored", "--rate", 1000, "--seconds", plan.seconds]
+            p99 = median(bench(cluster, *small)["latency_micros"]["p99"] for _ in range(3)) / 1e3
+            if stream.poll() is not None:
+                sys.exit(f"the large value cannot be {name}")
             os.killpg(stream.pid, 15)
             lines.append(
                 f"| p99 in ms of 1,000 small gets a second while it is {name} | {p99:.1f} | | |"
@@ -153,10 +181,13 @@ def own(plan: Plan) -> list[str]:
 
 
 def engine(plan: Plan) -> list[str]:
-    bench = ["cargo", "bench", "-q", "--manifest-path", ROOT / "benches/Cargo.toml"]
-    bench += ["--bench", "engine", "--features", "rocksdb", "--", "--runs", 1]
-    rows = "get-10x,load-100m,load-100m-slowest,load-100m-p99.9"
-    return output(*bench, "--rows", rows, "--scale", 0.01 if plan.is_quick else 1).splitlines()
+    cargo = ["cargo", "bench", "-q", "--manifest-path", ROOT / "benches/Cargo.toml"]
+    cargo += ["--bench", "engine", "--features", "rocksdb", "--"]
+    cargo += ["--scale", 0.01 if plan.is_quick else 1, "--rows"]
+    gets = output(*cargo, "get-10x").splitlines()
+    # One load takes RocksDB half an hour.
+    load = output(*cargo, "load-100m,load-100m-slowest,load-100m-p99.9", "--runs", 1)
+    return gets + [line for line in load.splitlines() if line.startswith("| `load")]
 
 
 def grow(plan: Plan, nodes: int, sizes: list[int]) -> list[str]:
@@ -168,6 +199,7 @@ def grow(plan: Plan, nodes: int, sizes: list[int]) -> list[str]:
 
 
 PARTS: dict[str, Callable[[Plan], list[str]]] = {
+    "cluster": alone,
     "etcd": etcd,
     "valkey": valkey,
     "garage": garage,

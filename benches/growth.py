@@ -3,6 +3,7 @@
 
 One cluster with the usual settings is loaded up to each size in turn. Each run draws new keys.
 Three nodes take about 10 GB of disk for 20 million keys, and one node 17 GB for 100 million.
+It needs fio.
 """
 
 import argparse
@@ -13,13 +14,15 @@ import random
 import re
 import signal
 import subprocess
+import sys
 import tempfile
 import time
-from concurrent.futures import ThreadPoolExecutor
+import tomllib
 from dataclasses import dataclass
 from pathlib import Path
 from statistics import median
 from typing import Any
+from urllib.request import urlopen
 
 from dunlin_dev import Cluster, Processes, folder_on_disk
 
@@ -70,18 +73,32 @@ def empty_page_cache(cluster: Cluster) -> None:
             continue  # A compaction has removed it.
 
 
-def sorted_page(cluster: Cluster, keys: int) -> float:
-    """Returns the seconds for a sorted page of 100 keys, without the start of the program."""
+def url(cluster: Cluster) -> str:
+    config = tomllib.loads(Path(f"{cluster.data}/n1/config.toml").read_text())
+    return f"http://{config['http']['listen']}"
 
-    def seconds(*words: object) -> float:
+
+def bench(cluster: Cluster, *words: object) -> Any:
+    """Runs `dunlin bench`. Its latencies are those of successes, so a failure is reported."""
+    told = cluster.ask("bench", *words)
+    if told["errors"] or told["not_started"]:
+        failed = f"{told['errors']}, and {told['not_started']} were not started"
+        print(f"warning: requests of {words} have failed: {failed}", file=sys.stderr)
+    return told
+
+
+def sorted_page(cluster: Cluster, keys: int) -> float:
+    """Returns the seconds for a first sorted page of 100 keys, over HTTP."""
+
+    def seconds() -> float:
+        # A node remembers where a page has found no keys, so each one begins elsewhere.
+        query = f"order=asc&limit=100&start=bench:v:{random.randrange(keys):016}"
         began = time.monotonic()
-        cluster.ask(*words)
+        with urlopen(f"{url(cluster)}/v1/kv/default?{query}") as answer:
+            answer.read()
         return time.monotonic() - began
 
-    # A node remembers where a page has found no keys, so each one begins elsewhere.
-    starts = [f"bench:v:{random.randrange(keys):016}" for _ in range(5)]
-    page = median(seconds("scan", "--sorted", "--limit", 100, "--start", it) for it in starts)
-    return page - median(seconds("get", "bench:v:0000000000000001") for _ in range(5))
+    return median(seconds() for _ in range(9))
 
 
 def step(cluster: Cluster, stored: int, keys: int, seconds: int) -> Step:
@@ -90,7 +107,7 @@ def step(cluster: Cluster, stored: int, keys: int, seconds: int) -> Step:
 
     def run(work: str) -> Any:
         known = ["--stored"] if work == "get" else []
-        return cluster.ask("bench", work, "--keys", keys, "--seconds", seconds, *known)
+        return bench(cluster, work, "--keys", keys, "--seconds", seconds, *known)
 
     def cpu(runs: tuple[Any, ...]) -> float:
         return float(median(it["cpu"]["nodes_micros_per_operation"] for it in runs))
@@ -109,57 +126,61 @@ def step(cluster: Cluster, stored: int, keys: int, seconds: int) -> Step:
 
 
 def bare_reads(cluster: Cluster, rate: int, seconds: int) -> float:
-    """Returns the p99 in ms of random reads of 4 KiB of the tables, from when each was due."""
+    """Returns the p99 in ms of random reads of 4 KiB of the largest tables."""
     # With few keys, all of them are still in the log.
     paths = tables(cluster) or Path(cluster.data).rglob("*.seg")
-    files = [(os.open(it, os.O_RDONLY), it.stat().st_size) for it in paths]
-    chosen = random.choices(files, [size for _, size in files], k=rate * seconds)
-    began = time.monotonic()
-
-    def read(descriptor: int, size: int, due: float) -> float:
-        os.pread(descriptor, 4096, random.randrange(size))
-        return time.monotonic() - due
-
-    with ThreadPoolExecutor(32) as threads:
-        reads = []
-        for number, (descriptor, size) in enumerate(chosen):
-            due = began + number / rate
-            time.sleep(max(0, due - time.monotonic()))
-            reads.append(threads.submit(read, descriptor, size, due))
-    for descriptor, _ in files:
-        os.close(descriptor)
-    return sorted(it.result() for it in reads)[len(reads) * 99 // 100] * 1e3
+    largest = sorted(paths, key=lambda it: it.stat().st_size)[-30:]
+    words = ["--name=bare", "--readonly", "--rw=randread", "--direct=1", "--ioengine=libaio"]
+    words += ["--iodepth=32", f"--rate_iops={rate}", "--time_based", f"--runtime={seconds}"]
+    words += [f"--filename={':'.join(map(str, largest))}", "--output-format=json"]
+    ran = subprocess.run(["fio", *words], capture_output=True, text=True, check=True)
+    reads = json.loads(ran.stdout)["jobs"][0]["read"]
+    return float(reads["clat_ns"]["percentile"]["99.000000"]) / 1e6
 
 
-def restart(cluster: Cluster, keys: int, seconds: int) -> str:
-    """Kills all nodes under load, starts them without any cache, and reads."""
-    load = cluster.start("bench", "put", "--keys", str(keys), "--seconds", "60")
+def restart(cluster: Cluster, keys: int, seconds: int, is_cold: bool) -> float:
+    """Kills all nodes under load. Returns the seconds from their next start until they serve."""
+    cluster.start("bench", "put", "--keys", str(keys), "--seconds", "60")
     time.sleep(seconds)
-    nodes = pids(cluster)
-    for pid in nodes:
+    for pid in pids(cluster):
         os.kill(pid, signal.SIGKILL)
-    for process in [load, *cluster.processes.started]:
+    for process in reversed(cluster.processes.started):
         process.terminate()
         process.wait()
-    # A quorum read of three replicas asks two.
-    asked = COLD_RATE * (len(nodes) // 2 + 1)
-    empty_page_cache(cluster)
-    bare = bare_reads(cluster, asked, seconds)
-    empty_page_cache(cluster)
+    if is_cold:
+        empty_page_cache(cluster)
     began = time.monotonic()
     told = cluster.start("dev", "--json", "--data", cluster.data).stdout.readline()
-    ready = time.monotonic() - began
     if json.loads(told or "{}").get("code") != "OK":
-        raise SystemExit(f"the cluster does not start again: {told}")
-    empty_page_cache(cluster)
-    words = ["--keys", keys, "--stored", "--rate", COLD_RATE, "--seconds", seconds]
-    latency = cluster.ask("bench", "get", *words)["latency_micros"]
+        sys.exit(f"the cluster does not start again: {told}")
+    return time.monotonic() - began
+
+
+def after_kills(cluster: Cluster, keys: int, seconds: int) -> str:
+    """Measures restarts, and then gets that find no cache. Returns a paragraph."""
+    # The time depends on how much of the log is not flushed, so each load lasts longer.
+    warm, cold = (
+        [restart(cluster, keys, seconds + more, is_cold) for more in (0, 2, 4)]
+        for is_cold in (False, True)
+    )
+    # A quorum read of three replicas asks two.
+    asked = COLD_RATE * (len(pids(cluster)) // 2 + 1)
+
+    def turn() -> tuple[float, float, float]:
+        words = ["--keys", keys, "--stored", "--rate", COLD_RATE, "--seconds", seconds]
+        words += ["--seed", random.getrandbits(30)]
+        empty_page_cache(cluster)
+        first, *_, last = (bench(cluster, "get", *words) for _ in range(3))
+        p99s = (it["latency_micros"]["p99"] / 1e3 for it in (first, last))
+        return next(p99s), next(p99s), bare_reads(cluster, asked, seconds)
+
+    uncached, cached, bare = map(median, zip(turn(), turn(), turn(), strict=True))
     return (
-        f"After `kill -9` of all nodes under load, with {keys:,} keys and an empty page cache, the "
-        f"cluster takes writes again {ready:.1f} s after its start. Then {COLD_RATE:,} gets a "
-        f"second, which find no cache, take {latency['p50'] / 1e3:.1f} ms at p50 and "
-        f"{latency['p99'] / 1e3:.1f} ms at p99. {asked:,} bare reads a second of the same files "
-        f"take {bare:.1f} ms at p99."
+        f"After `kill -9` of all nodes under load, with {keys:,} keys, the cluster takes writes "
+        f"again {median(warm):.1f} s after its start (at most {max(warm):.1f}), or "
+        f"{median(cold):.1f} s ({max(cold):.1f}) if the page cache is empty. Then {COLD_RATE:,} "
+        f"gets a second that find no cache take {uncached:.1f} ms at p99, and {cached:.1f} ms when "
+        f"they are repeated. {asked:,} bare reads a second by `fio` take {bare:.1f} ms."
     )
 
 
@@ -220,14 +241,16 @@ def plot(steps: list[Step]) -> str:
 
 
 def measure(program: str, nodes: int, sizes: list[int], seconds: int) -> tuple[list[Step], str]:
-    """Returns the figures of each size, and a paragraph on the restart at the last one."""
+    """Returns the figures of each size, and a paragraph on restarts at the last one."""
     with tempfile.TemporaryDirectory(dir=folder_on_disk()) as folder, Processes() as processes:
-        cluster = Cluster(program, folder, processes, ["--nodes", str(nodes)])
+        # A cluster in production has 4,096 partitions, and `dunlin dev` has fewer.
+        options = ["--nodes", str(nodes), "--partition-bits", "12"]
+        cluster = Cluster(program, folder, processes, options)
         steps: list[Step] = []
         for stored, keys in zip([0, *sizes], sizes, strict=False):
             steps.append(step(cluster, stored, keys, seconds))
             print(*table(steps).splitlines()[-1 if stored else 0 :], sep="\n", flush=True)
-        return steps, restart(cluster, sizes[-1], 2 * seconds)
+        return steps, after_kills(cluster, sizes[-1], seconds)
 
 
 def main() -> None:
