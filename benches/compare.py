@@ -2,8 +2,8 @@
 """Measures Dunlin in turns with etcd, Valkey, Garage and RocksDB, and as its data grows.
 
 Each part replaces its figures in docs/BENCHMARKS.md, which says what the peers promise. All parts
-take about two hours and 25 GB below target/. They need curl, fio, wrk and librocksdb-dev. etcd comes
-from Debian, and Valkey and Garage from conda-forge through micromamba, unless they are there.
+take about two hours and 25 GB below target/. They need curl, wrk, and Debian's librocksdb-dev. etcd
+comes from Debian, and Valkey and Garage from conda-forge through micromamba, unless they are there.
 """
 
 import argparse

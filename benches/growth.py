@@ -3,7 +3,6 @@
 
 One cluster with the usual settings is loaded up to each size in turn. Each run draws new keys.
 Three nodes take about 10 GB of disk for 20 million keys, and one node 17 GB for 100 million.
-It needs fio.
 """
 
 import argparse
@@ -18,7 +17,11 @@ import sys
 import tempfile
 import time
 import tomllib
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from statistics import median
 from typing import Any
@@ -125,17 +128,34 @@ def step(cluster: Cluster, stored: int, keys: int, seconds: int) -> Step:
     )
 
 
-def bare_reads(cluster: Cluster, rate: int, seconds: int) -> float:
-    """Returns the p99 in ms of random reads of 4 KiB of the largest tables."""
+def bare_reads(cluster: Cluster, rate: int, seconds: int, seed: int) -> float:
+    """Returns the p99 in ms of random reads of 4 KiB of the tables.
+
+    Like `dunlin bench --rate`, it counts from when a read was due, so a stall of the disk shows.
+    """
     # With few keys, all of them are still in the log.
     paths = tables(cluster) or Path(cluster.data).rglob("*.seg")
-    largest = sorted(paths, key=lambda it: it.stat().st_size)[-30:]
-    words = ["--name=bare", "--readonly", "--rw=randread", "--direct=1", "--ioengine=libaio"]
-    words += ["--iodepth=32", f"--rate_iops={rate}", "--time_based", f"--runtime={seconds}"]
-    words += [f"--filename={':'.join(map(str, largest))}", "--output-format=json"]
-    ran = subprocess.run(["fio", *words], capture_output=True, text=True, check=True)
-    reads = json.loads(ran.stdout)["jobs"][0]["read"]
-    return float(reads["clat_ns"]["percentile"]["99.000000"]) / 1e6
+    draw, files = random.Random(seed), []
+    for path in paths:
+        with suppress(FileNotFoundError):  # A compaction has removed it.
+            files.append(os.open(path, os.O_RDONLY))
+    sizes = [os.fstat(it).st_size for it in files]
+    chosen = draw.choices(list(zip(files, sizes, strict=True)), sizes, k=rate * seconds)
+    began = time.monotonic()
+
+    def read(file: int, offset: int, due: float) -> float:
+        os.pread(file, 4096, offset)
+        return time.monotonic() - due
+
+    with ThreadPoolExecutor(32) as threads:
+        reads = []
+        for number, (file, size) in enumerate(chosen):
+            due = began + number / rate
+            time.sleep(max(0, due - time.monotonic()))
+            reads.append(threads.submit(read, file, draw.randrange(size), due))
+    for file in files:
+        os.close(file)
+    return sorted(it.result() for it in reads)[len(reads) * 99 // 100] * 1e3
 
 
 def restart(cluster: Cluster, keys: int, seconds: int, is_cold: bool) -> float:
@@ -166,21 +186,26 @@ def after_kills(cluster: Cluster, keys: int, seconds: int) -> str:
     # A quorum read of three replicas asks two.
     asked = COLD_RATE * (len(pids(cluster)) // 2 + 1)
 
-    def turn() -> tuple[float, float, float]:
+    def gets(seed: int) -> float:
         words = ["--keys", keys, "--stored", "--rate", COLD_RATE, "--seconds", seconds]
-        words += ["--seed", random.getrandbits(30)]
-        empty_page_cache(cluster)
-        first, *_, last = (bench(cluster, "get", *words) for _ in range(3))
-        p99s = (it["latency_micros"]["p99"] / 1e3 for it in (first, last))
-        return next(p99s), next(p99s), bare_reads(cluster, asked, seconds)
+        return float(bench(cluster, "get", *words, "--seed", seed)["latency_micros"]["p99"]) / 1e3
 
-    uncached, cached, bare = map(median, zip(turn(), turn(), turn(), strict=True))
+    def first_and_third(p99: Callable[[int], float]) -> tuple[float, float]:
+        seed = random.getrandbits(30)
+        empty_page_cache(cluster)
+        first, _, third = (p99(seed) for _ in range(3))
+        return first, third
+
+    bare = partial(bare_reads, cluster, asked, seconds)
+    turns = [(*first_and_third(gets), *first_and_third(bare)) for _ in range(3)]
+    uncached, cached, bare_uncached, bare_cached = map(median, zip(*turns, strict=True))
     return (
         f"After `kill -9` of all nodes under load, with {keys:,} keys, the cluster takes writes "
         f"again {median(warm):.1f} s after its start (at most {max(warm):.1f}), or "
         f"{median(cold):.1f} s ({max(cold):.1f}) if the page cache is empty. Then {COLD_RATE:,} "
         f"gets a second that find no cache take {uncached:.1f} ms at p99, and {cached:.1f} ms when "
-        f"they are repeated. {asked:,} bare reads a second by `fio` take {bare:.1f} ms."
+        f"they are repeated. {asked:,} bare reads a second of the same files take "
+        f"{bare_uncached:.1f} and {bare_cached:.1f} ms."
     )
 
 
