@@ -255,6 +255,7 @@ impl Receiver for Busy {
     fn receive(&self, input: Input) {
         self.requests.update(|count| count + 1);
         if let (Some(delay), Input::ClientRequest { reply_to, .. }) = (self.delay, input) {
+            #[allow(clippy::disallowed_methods, reason = "a busy node blocks its thread")]
             std::thread::sleep(delay);
             let refusal = client_reply(ReplyBody::Outcome(Outcome::of(Status::Forbidden)));
             let epoch = self.epoch();

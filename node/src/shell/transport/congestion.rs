@@ -181,7 +181,7 @@ mod tests {
 
     /// Returns what may be in flight after round trips of so many microseconds, one each second.
     fn most_after(round_trips: impl IntoIterator<Item = u64>) -> u64 {
-        let (mut signs, start) = (Signs::default(), Instant::now());
+        let (mut signs, start) = (Signs::default(), tokio::time::Instant::now().into_std());
         for (second, micros) in (0..).zip(round_trips) {
             let now = start + Duration::from_secs(second);
             signs.note_round_trip(now, Duration::from_micros(micros));
