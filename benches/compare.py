@@ -107,7 +107,8 @@ def alone(plan: Plan) -> list[str]:
 
 def etcd(plan: Plan) -> list[str]:
     quick = ["--quick"] if plan.is_quick else []
-    return output(ROOT / "benches/beside_etcd.py", *quick, plan.program).splitlines()
+    table = output(ROOT / "benches/beside_etcd.py", *quick, plan.program)
+    return re.sub(r"[\d.]+e\+\d+", lambda number: f"{float(number[0]):,.0f}", table).splitlines()
 
 
 def valkey(plan: Plan) -> list[str]:

@@ -210,7 +210,7 @@ def after_kills(cluster: Cluster, keys: int, seconds: int) -> str:
 
 
 def table(steps: list[Step]) -> str:
-    head = "| Keys | Loaded a second | In the slowest | Gets a second | CPU for a get, µs "
+    head = "| Keys | Loaded a second | In the slowest second | Gets a second | CPU for a get, µs "
     head += "| For a put | Memory of a node, MB | Its disk, MB | Sorted page, ms |"
     lines = [head, "|---:" * 9 + "|"]
     for it in steps:
