@@ -266,7 +266,7 @@ fn pledge_of(draft: &Topology, version: Version) -> Pledge {
         .for_each(|member| member.address.clear());
     let encoded = encode_extended(&draft, &Extension::of(version));
     let mut pledge = blake3::derive_key("dunlin pledge 1", &encoded);
-    if version > Version::OLDEST {
+    if version >= Version::EXTENSION {
         pledge[..VERSION_TAG.len()].copy_from_slice(VERSION_TAG);
         pledge[VERSION_TAG.len()..][..2].copy_from_slice(&version.0.to_le_bytes());
     }
@@ -277,7 +277,7 @@ fn pledge_of(draft: &Topology, version: Version) -> Pledge {
 fn version_of(pledge: &Pledge) -> Version {
     match pledge.strip_prefix(VERSION_TAG) {
         Some([low, high, ..]) => Version(u16::from_le_bytes([*low, *high])),
-        _ => Version::OLDEST,
+        _ =>= Version::EXTENSION,
     }
 }
 

@@ -14,8 +14,12 @@ impl Version {
     /// The oldest version that this program supports.
     pub const OLDEST: Self = Self(1);
     /// The newest version that this program supports.
-    pub const NEWEST: Self = Self(2);
+    pub const NEWEST: Self = Self(3);
 
+    /// The version that brought the [`Extension`](crate::Extension) of a topology.
+    pub const EXTENSION: Self = Self(2);
+    /// The version that brought compressed tables.
+    pub const COMPRESSION: Self = Self(2);
     /// The version that brought catch-up and collection.
     pub const REPAIR: Self = Self(2);
     /// The version that brought replicas by region, and the levels that know of regions.

@@ -30,7 +30,7 @@ impl Encoded {
     /// Returns what a client of this version knows of the topology.
     pub(super) fn for_client(&self, version: Version) -> &Bytes {
         match &self.whole {
-            Some(whole) if version > Version::OLDEST => whole,
+            Some(whole) if version >= Version::EXTENSION => whole,
             _ => &self.first,
         }
     }

@@ -127,7 +127,7 @@ impl Work {
 
     /// Takes note that programs without this version are locked out of the directory.
     fn note_format(&self, format: Version) {
-        if format > Version::OLDEST {
+        if format >= Version::COMPRESSION {
             self.engine.allow_compression();
         }
     }

@@ -80,7 +80,7 @@ impl Server {
             id: life_id,
             mark: clock.reserved(),
         };
-        if format > Version::OLDEST {
+        if format >= Version::COMPRESSION {
             engine.allow_compression();
         }
         let engine = Arc::new(engine);
