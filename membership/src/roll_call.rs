@@ -277,7 +277,7 @@ fn pledge_of(draft: &Topology, version: Version) -> Pledge {
 fn version_of(pledge: &Pledge) -> Version {
     match pledge.strip_prefix(VERSION_TAG) {
         Some([low, high, ..]) => Version(u16::from_le_bytes([*low, *high])),
-        _ =>= Version::EXTENSION,
+        _ => Version::OLDEST,
     }
 }
 
