@@ -2,6 +2,8 @@
 """Makes the fixture of a release: a `dunlin dev` folder whose three nodes were killed.
 
 The archive has the folder as `d`, and in `expected.json` what the release itself listed last.
+If the release has backups, it also has one in `backup`, the token of a watch of the prefix `late`
+in `watch`, and the token of a session in `session`. That session then wrote the key `late`.
 """
 
 import argparse
@@ -12,6 +14,7 @@ import subprocess
 import tarfile
 import tempfile
 import time
+from collections.abc import Callable
 from pathlib import Path
 
 NODES = (1, 2, 3)
@@ -38,6 +41,18 @@ def create_folder(program: Path, home: Path, port: int) -> None:
             text = re.sub(rf"^{name} = .*\n", "", text, flags=re.MULTILINE)
             text = text.replace("[storage]\n", f"[storage]\n{name} = {value}\n")
         (folder / "config.toml").write_text(text)
+
+
+def watch_token(program: Path, home: Path, write: Callable[[], object]) -> str:
+    """Returns the token of a watch that has seen one write."""
+    command = [str(program), "--context", "d/context.toml", "--json"]
+    command += ["watch", "--prefix", "late", "--count", "1"]
+    pipe = subprocess.PIPE
+    with subprocess.Popen(command, cwd=home, stdout=pipe, stderr=pipe) as watch:
+        assert watch.stderr is not None
+        watch.stderr.readline()
+        write()
+        return str(json.loads(watch.communicate()[0])["token"])
 
 
 def fill(program: Path, home: Path) -> dict[str, object]:
@@ -69,6 +84,17 @@ def fill(program: Path, home: Path) -> dict[str, object]:
         run("keyspace", "create", "chat", "--partition-by", "/", "--ttl", "36500d")
         run("put", "room/1", "hello", "--keyspace", "chat")
         keyspaces.append("chat")
+    if b"\n  backup " in run("--help"):
+        run("keyspace", "create", "baskets", "--serial", "off", "--keep-deleted", "365d")
+        run("put", "cart", "tea", "--keyspace", "baskets", "--level", "local-quorum")
+        run("keyspace", "rename", "baskets", "carts")
+        keyspaces.append("carts")
+        run("backup", "create", "backup")
+        run("put", "between", "two runs")
+        run("delete", "key-0")
+        run("backup", "create", "backup")
+        (home / "watch").write_text(watch_token(program, home, lambda: run("put", "late", "!")))
+        run("put", "late", "missed", "--level", "session", "--session", "session")
     time.sleep(1)
     return {name: json.loads(run("scan", "--json", "--keyspace", name)) for name in keyspaces}
 
@@ -96,8 +122,9 @@ def main() -> None:
                 node.kill()
                 node.wait()
         with tarfile.open(args.archive, "w:gz") as archive:
-            for name in ("d", "expected.json"):
-                archive.add(home / name, name, filter=anonymous)
+            for name in ("d", "expected.json", "backup", "watch", "session"):
+                if (home / name).exists():
+                    archive.add(home / name, name, filter=anonymous)
 
 
 if __name__ == "__main__":

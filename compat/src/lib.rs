@@ -18,3 +18,11 @@ mod release_2bbb64f {
     mod sim;
     mod sim_types;
 }
+
+#[allow(dead_code, unused_imports, reason = "it is enough that these compile")]
+mod release_01ec013d {
+    mod client;
+    mod client_types;
+    mod sim;
+    mod sim_types;
+}

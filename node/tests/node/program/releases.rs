@@ -62,7 +62,7 @@ fn assert_whole(home: &Home) {
 }
 
 /// Finishes the upgrade of a cluster whose nodes all run this program.
-fn finish_upgrade(home: &Home) {
+fn finish_upgrade(home: &Home, version: u32) {
     let format = || {
         let disk = FileDisk::open_to_read(home.path("d/n2/data"));
         Identity::load(&disk).expect("valid").expect("there").format
@@ -90,7 +90,7 @@ fn finish_upgrade(home: &Home) {
     .expect("written");
     home.dunlin("upgrade finish --yes --context d/reader.toml")
         .expect(7);
-    assert_eq!(format(), Identity::FIRST_FORMAT);
+    assert_eq!(format(), version);
     for _ in 0..2 {
         let finished = home.dunlin("upgrade finish --yes --json").expect(0).json();
         assert_eq!(finished["version"], Identity::FORMAT);
@@ -111,11 +111,13 @@ fn a_new_cluster_has_the_newest_version() {
 
 /// A node that goes back has to read what this program stores before the finish.
 #[test]
-fn a_topology_of_version_1_is_stored_as_2bbb64f_did() {
-    let home = unpack("2bbb64f");
-    let disk = FileDisk::open_to_read(home.path("d/n1/data"));
-    let stored = load_blob(&disk, "TOPOLOGY").expect("valid").expect("there");
-    assert!(Standing::decode(&stored).expect("valid").encode() == stored);
+fn a_topology_is_stored_as_the_release_of_its_version_did() {
+    for release in ["2bbb64f", "01ec013d"] {
+        let home = unpack(release);
+        let disk = FileDisk::open_to_read(home.path("d/n1/data"));
+        let stored = load_blob(&disk, "TOPOLOGY").expect("valid").expect("there");
+        assert!(Standing::decode(&stored).expect("valid").encode() == stored);
+    }
 }
 
 fn dev_folder_opens(release: &str) {
@@ -126,7 +128,7 @@ fn dev_folder_opens(release: &str) {
     // The topology can change, and serial keys go on from where they were.
     home.dunlin("keyspace create later").expect(0);
     assert_eq!(home.dunlin("incr sum").expect(0).text().trim(), "4");
-    finish_upgrade(&home);
+    finish_upgrade(&home, Identity::FIRST_FORMAT);
     dev.stop();
     let dev = home.dev(3);
     assert_eq!(
@@ -147,6 +149,49 @@ fn a_dev_folder_of_70e4cc7_opens() {
 #[test]
 fn a_dev_folder_of_2bbb64f_opens() {
     dev_folder_opens("2bbb64f");
+}
+
+#[test]
+fn a_cluster_of_01ec013d_opens_and_its_backup_and_tokens_work() {
+    let home = unpack("01ec013d");
+    home.dunlin("verify --data d/n1/data").expect(0);
+    let dev = home.dev(3);
+    assert_whole(&home);
+    let read = |name| fs::read_to_string(home.path(name)).expect("there");
+    let (watch, session) = (read("watch"), read("session"));
+    let use_tokens = || {
+        fs::write(home.path("session"), &session).expect("written");
+        let found = home.dunlin("get late --level session --session session");
+        assert_eq!(found.expect(0).text(), "missed");
+        let line = format!("watch --prefix late --json --count 1 --resume {watch}");
+        let events = home.dunlin(&line).expect(0);
+        assert!(events.text().contains("missed"), "{}", events.text());
+    };
+    let count = |keyspace: &str| {
+        let counted = home.dunlin(&format!("scan --count --keyspace {keyspace}"));
+        counted
+            .expect(0)
+            .text()
+            .trim()
+            .parse::<u64>()
+            .expect("a number")
+    };
+    let restore = |into: &str| {
+        home.dunlin(&format!(
+            "restore backup --keyspace default --as {into} --yes"
+        ))
+        .expect(0);
+        count(into)
+    };
+    use_tokens();
+    assert_eq!(restore("before"), count("default") - 1);
+    finish_upgrade(&home, 2);
+    use_tokens();
+    home.dunlin("backup create backup").expect(0);
+    home.dunlin("backup verify backup").expect(0);
+    assert_eq!(restore("after"), count("default"));
+    assert_whole(&home);
+    dev.stop();
 }
 
 /// Takes the steps of the guide, with the configurations and certificates as they are.
