@@ -77,6 +77,10 @@ impl Tally {
         !self.rejected.is_empty()
     }
 
+    pub(crate) fn refused(&self) -> ReplicaSet {
+        self.refused
+    }
+
     pub(crate) fn not_sent(&self) -> ReplicaSet {
         self.not_sent
     }

@@ -15,9 +15,8 @@ use super::{ConfigProblem, in_range};
 #[serde(deny_unknown_fields, default)]
 pub struct StorageSection {
     /// Maximum size of a segment, 4,096 to 1 GiB. Larger segments mean fewer files. Smaller ones
-    /// are collected sooner. A record must fit into one, and so must the topology. Below 4 MiB,
-    /// give all nodes the same size: a serial key is stuck on a proposal that only a minority can
-    /// store. Default: 64 MiB.
+    /// are collected sooner. A record that does not fit gets a segment of its own. A size below
+    /// 8 KiB counts as 8 KiB, which the longest key needs. Default: 64 MiB.
     #[serde(deserialize_with = "field::size::<_, u64, _>")]
     pub segment_bytes: u64,
     /// Memory for changes since the last flush, 1 KiB to 1 TiB. A flush needs the same again. A
@@ -212,7 +211,9 @@ impl StorageSection {
             SyncSection::Never => Sync::Never,
         };
         let options = Options {
-            segment_bytes: self.segment_bytes,
+            segment_bytes: self
+                .segment_bytes
+                .max(2 * dunlin_protocol::Key::MAX_LEN as u64),
             memtable_bytes,
             cache_bytes,
             // The index of a shard's cache grows under its lock, so it must stay small.

@@ -38,6 +38,9 @@ impl Proposer {
         let views = crate::explore::bend_views(self.broken, views);
         let combination = combine(&views, &self.quorums);
         self.promised = views.len();
+        if !combination.stable {
+            self.undecided_at = combination.holders;
+        }
         for item in &mut self.batch {
             item.repaired |= !combination.stable;
         }
@@ -60,7 +63,7 @@ impl Proposer {
         Mark::OneRoundTrip.meet();
         self.ballot = next.ballot;
         (self.has_prepared, self.is_outbid) = (false, false);
-        self.promised = 0;
+        (self.promised, self.undecided_at) = (0, ReplicaSet::EMPTY);
         let stable = false;
         #[cfg(test)]
         let stable = stable || self.broken == Some(crate::explore::Rule::NextUnstable);

@@ -97,7 +97,10 @@ impl Proposer {
         // The remaining answers may show that no replica accepted the proposal. The failure is then
         // definite, which is worth the wait.
         let refused = self.tally.status().is_some() && self.tally.is_blocked(&self.quorums);
-        if is_proposed && refused && !self.tally.all_answered(&self.quorums) {
+        // They may also show a quorum that can bypass an undecided record.
+        let is_worth_it = is_proposed
+            || !self.undecided_at.is_empty() && self.tally.status().is_some_and(concerns_one);
+        if is_worth_it && refused && !self.tally.all_answered(&self.quorums) {
             return;
         }
         self.conclude(cx);
@@ -112,7 +115,19 @@ impl Proposer {
         self.is_outbid = (self.has_prepared || has_just_chosen) && self.tally.is_rejected();
         let (need, got) = self.quorums.count_quorum(self.tally.yes());
         let blocked = self.tally.is_blocked(&self.quorums);
+        // A record that only a minority can store would fail every round that sees it. If the
+        // replicas that refuse it are a quorum, they can decide without it (1.5).
+        let refusing = self.tally.refused().without(self.undecided_at);
+        let can_bypass =
+            !self.undecided_at.is_empty() && !self.is_bypassing && self.quorums.is_quorum(refusing);
+        // Replicas fetch the chunks that they lack, so that refusal gets a second chance.
+        let lacks_chunks = self.tally.status() == Some(Status::MissingChunks);
+        let is_repeated = std::mem::replace(&mut self.has_lacked_chunks, lacks_chunks);
+        let is_lasting = !lacks_chunks || is_repeated;
         match self.tally.status() {
+            Some(status) if can_bypass && is_lasting && concerns_one(status) => {
+                return self.prepare_without(cx, self.quorums.all().without(refusing));
+            }
             Some(status) if blocked && self.batch.len() > 1 && concerns_one(status) => {
                 self.single = self.batch.len();
                 return self.prepare(cx);

@@ -90,6 +90,12 @@ pub struct Proposer {
     /// How many of the next rounds take a single operation. Replicas have refused a round, and the
     /// reason may be only one of its operations.
     single: usize,
+    /// The replicas that showed the record on which this round builds, if it is not stable.
+    undecided_at: ReplicaSet,
+    /// Whether this round's Prepare has left replicas out.
+    is_bypassing: bool,
+    /// Whether the last round that failed did so for lack of chunks.
+    has_lacked_chunks: bool,
     /// How many replicas have promised in this round.
     promised: usize,
     /// Since when the clock has been without a reserve.
@@ -134,6 +140,9 @@ impl Proposer {
             winners: Vec::new(),
             turns: Turns::default(),
             single: 0,
+            undecided_at: ReplicaSet::EMPTY,
+            is_bypassing: false,
+            has_lacked_chunks: false,
             promised: 0,
             unreserved: None,
             memory: Memory::default(),
@@ -424,6 +433,12 @@ impl Proposer {
 
     /// P1: asks all replicas for a promise.
     fn prepare(&mut self, cx: &mut Context<'_>) {
+        self.prepare_without(cx, ReplicaSet::EMPTY);
+    }
+
+    /// P1, as if the requests to the replicas `bypassed` were lost.
+    fn prepare_without(&mut self, cx: &mut Context<'_>, bypassed: ReplicaSet) {
+        (self.undecided_at, self.is_bypassing) = (ReplicaSet::EMPTY, !bypassed.is_empty());
         self.answer_held();
         self.leave_accept();
         self.gather();
@@ -448,7 +463,10 @@ impl Proposer {
             lineage: true,
             value_upto: self.config.inline_value_bytes,
         };
-        for replica in self.quorums.all().iter() {
+        for replica in bypassed.iter() {
+            self.tally.count(replica, Vote::Lost);
+        }
+        for replica in self.quorums.all().without(bypassed).iter() {
             let want = if replica == self.nearest {
                 Want::ALL
             } else {

@@ -58,7 +58,7 @@ use dunlin_protocol::{
 use crate::checksum::mask;
 use crate::error::Malformed;
 
-pub(crate) use encoding::{Encoded, encode, encode_apart, encode_elsewhere};
+pub(crate) use encoding::{Encoded, encode, encode_apart, encode_elsewhere, max_len};
 
 use crate::key::KeyRef;
 use crate::place::{Place, SegmentId};

@@ -365,3 +365,50 @@ fn a_check_reads_large_records_that_only_the_log_names() {
         "{name} is damaged at {place}, and passes"
     );
 }
+
+#[test]
+fn a_record_of_any_size_fits_into_the_log_or_is_staged() {
+    let disk = MemoryDisk::new();
+    let engine = open(&disk);
+    let at = key(1, &[b'k'; 300]);
+    let accept = Change::Accept {
+        ballot: stamp(8),
+        promised: stamp(9),
+    };
+    let mut staged = 0;
+    for pairs in 480..520 {
+        let ancestor = dunlin_protocol::Ancestor {
+            op_id: stamp(1),
+            stamp: stamp(2),
+        };
+        let tombstone = Record {
+            stamp: stamp(7),
+            version: stamp(6),
+            op_id: stamp(5),
+            reach: stamp(4),
+            expires_at: Millis(3),
+            lineage: vec![ancestor; pairs],
+            ..Record::absent()
+        };
+        if engine.should_stage(at, &tombstone) {
+            staged += 1;
+            refer(
+                &engine,
+                at,
+                stage(&engine, at, &tombstone).expect("stages"),
+                accept,
+            );
+        } else {
+            let stored = engine.update(at, Some(&tombstone), Millis(1), |_| ((), Some(accept)));
+            stored.expect("it fits");
+        }
+        flush(&engine);
+        maintain(&engine);
+    }
+    assert!((1..40).contains(&staged));
+    engine.close().expect("closes");
+    let engine = open(&disk);
+    let (_, held) = look(&engine, at).register.pending.expect("accepted");
+    assert_eq!(engine.load(at, &held).expect("reads").lineage.len(), 519);
+    assert_eq!(verify(&disk).expect("verifies").damaged, []);
+}

@@ -63,7 +63,7 @@ impl Replica {
     pub(super) fn needs_preparing(&self, call: &RegisterCall) -> bool {
         record_of(&call.request).is_some_and(|record| {
             let is_part = call.keyspace.is_chunks() || record.content.manifest().is_some();
-            is_part || self.store.is_large(record)
+            is_part || self.store.should_stage(key_of(call), record)
         })
     }
 

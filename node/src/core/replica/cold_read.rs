@@ -312,9 +312,8 @@ impl ColdRead {
     /// [together](Self::carry_out_together).
     pub(crate) fn stages(&self) -> bool {
         match &*self.work {
-            Work::Prepare { call, .. } => {
-                record_of(&call.request).is_some_and(|record| self.store.is_large(record))
-            }
+            Work::Prepare { call, .. } => record_of(&call.request)
+                .is_some_and(|record| self.store.should_stage(key_of(call), record)),
             _ => false,
         }
     }

@@ -98,7 +98,7 @@ impl Reading<'_> {
     /// Looks up what a call needs, and whether its record has to be staged.
     fn look_up(&self, call: &RegisterCall) -> Result<LookedUp, PeerReplyBody> {
         let record = record_of(&call.request);
-        let is_large = record.is_some_and(|record| self.store.is_large(record));
+        let is_large = record.is_some_and(|record| self.store.should_stage(key_of(call), record));
         let is_here = call.keyspace.is_chunks() && self.has_chunk(call)?;
         Ok((
             self.find(key_of(call))?,

@@ -37,8 +37,8 @@ impl Store {
         }
     }
 
-    pub(crate) fn is_large(&self, record: &Record) -> bool {
-        self.engine.is_large(record)
+    pub(crate) fn should_stage(&self, key: KeyRef<'_>, record: &Record) -> bool {
+        self.engine.should_stage(key, record)
     }
 
     pub(crate) fn find(&self, key: KeyRef<'_>) -> Result<Found, ReadError> {

@@ -391,10 +391,8 @@ fn no_manifest_slips_in_while_its_chunks_are_removed() {
     }
 }
 
-/// One replica has accepted a manifest that nobody has decided. Long after the others have removed
-/// the chunks, a read decides it.
-#[test]
-fn a_pending_manifest_is_revived_with_its_chunks() {
+/// One replica has accepted a manifest that nobody has decided. The others have removed the chunks.
+pub(super) fn pending_manifest() -> (Net, Upload) {
     let mut net = tidy_net();
     let upload = Upload::new(&net, "k", 1, 2500);
     let (replicas, stranger) = (net.replicas("k"), net.stranger("k"));
@@ -412,6 +410,14 @@ fn a_pending_manifest_is_revived_with_its_chunks() {
     assert_eq!(held, [4, 0, 0]);
     net.collect(10_000);
     net.hold(|_| false);
+    (net, upload)
+}
+
+#[test]
+fn a_pending_manifest_is_revived_with_its_chunks() {
+    let (mut net, upload) = pending_manifest();
+    let replicas = net.replicas("k");
+    let first = replicas[0];
     // The first read finds that the others lack the chunks, which they then fetch.
     let mut found = net.operate(first, read("k", Level::Serial));
     if found.status != Status::Ok {

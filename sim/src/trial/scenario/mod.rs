@@ -262,14 +262,8 @@ impl Scenario {
     /// that a run goes through many of them. Some nodes keep every value in a segment, which makes
     /// garbage.
     pub(crate) fn engine(&self, random: &mut Random) -> Options {
-        // The topology has to fit, which is largest while the partitions of four assignments move.
-        let smallest = if self.has_tenant && !self.changes.is_empty() {
-            16 << 10
-        } else {
-            8 << 10
-        };
         let options = Options {
-            segment_bytes: random.weighted(&[(1, smallest), (1, 32 << 10)]),
+            segment_bytes: random.weighted(&[(1, 8 << 10), (1, 32 << 10)]),
             pending_limit_bytes: 32 << 10,
             disk_reserve_bytes: 8 << 10,
             shards: 4,

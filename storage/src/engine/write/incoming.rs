@@ -72,7 +72,12 @@ pub(super) fn demand(
         }
     };
     Demand {
-        is_exempt: ends || key.keyspace == KeyspaceId::SYSTEM,
+        is_exempt: ends || is_clusters_own(key),
         must_sync: matches!(change, Change::Promise { .. } | Change::Accept { .. }),
     }
+}
+
+/// Whether a key holds the topology or belongs to the keyspace `system`.
+pub(super) fn is_clusters_own(key: KeyRef<'_>) -> bool {
+    [KeyspaceId::SYSTEM, KeyspaceId::TOPOLOGY].contains(&key.keyspace.without_generation())
 }

@@ -19,6 +19,7 @@ use dunlin_protocol::{Ballot, Millis, Record};
 use crate::disk::write_all;
 use crate::engine::Engine;
 use crate::engine::counters::count;
+use crate::engine::write::incoming::is_clusters_own;
 use crate::engine::write::staged::{Stage, Staged};
 use crate::error::WriteError;
 use crate::key::{KeyRef, encode_key};
@@ -36,6 +37,15 @@ impl Engine {
             .content
             .carried()
             .is_some_and(|value| value.len() >= self.options.stage_bytes)
+    }
+
+    /// Whether to [stage](Self::stage) a record. One that may not fit into a segment of the log
+    /// has to be staged, so the options never limit which records an engine can store.
+    pub fn should_stage(&self, key: KeyRef<'_>, record: &Record) -> bool {
+        let needed = SEGMENT_HEADER_LEN + frame::BATCH_LEN + frame::max_len(key, record);
+        // Only the log has a reserve.
+        let needs_reserve = || is_clusters_own(key) && self.is_disk_full();
+        needed as u64 > self.options.segment_bytes || self.is_large(record) && !needs_reserve()
     }
 
     /// Writes records to the segment for large ones and syncs once.

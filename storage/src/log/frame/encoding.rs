@@ -41,6 +41,18 @@ pub(crate) fn encode(
     Ok(encoding.end(&[]))
 }
 
+/// An upper bound on the length of any frame that has this record.
+pub(crate) fn max_len(key: KeyRef<'_>, record: &Record) -> usize {
+    /// More than the head and all stamps, times and counts together.
+    const FIELDS_LEN: usize = 256;
+    let attributes = record.content.attributes();
+    FIELDS_LEN
+        + key.key.len()
+        + 32 * record.lineage.len()
+        + attributes.map_or(0, |it| it.byte_len() + 4 * it.0.len())
+        + record.content.carried().map_or(0, |value| value.len())
+}
+
 /// Encodes a frame up to its value, which follows in the file.
 pub(crate) fn encode_apart<'a>(
     key: KeyRef<'_>,
