@@ -17,6 +17,7 @@ use crate::keepers::choose_keepers;
 use crate::keyspaces::{self, KeyspaceError};
 use crate::proposal::ProposalError;
 use crate::replication;
+use crate::shortage::can_renew;
 use crate::topology_codec::{MAX_TOPOLOGY_BYTES, encode_topology};
 
 pub use self::chore::{Chore, give_up_damaged};
@@ -297,6 +298,7 @@ fn finish(next: &mut Topology, moving: Moving) {
 fn renew(next: &mut Topology, node: NodeId, partitions: &[Moving]) {
     let epoch = next.epoch;
     for moving in partitions {
+        let is_lossless = can_renew(next, *moving, node, |_| true);
         let Some(replicas) = replicas_of(next, *moving) else {
             continue;
         };
@@ -305,7 +307,7 @@ fn renew(next: &mut Topology, node: NodeId, partitions: &[Moving]) {
             _ if others == replicas.voters().count() => true,
             // Keepers are not copied. Those that decide this have to be a majority.
             Moving::KEEPERS => others > replicas.old.len() / 2,
-            _ => replicas.meets_every_quorum(|other| other != node),
+            _ => is_lossless,
         };
         if is_spare && replicas.since(node).is_some_and(|s| s <= moving.number) {
             replicas.renew(epoch, &[node]);

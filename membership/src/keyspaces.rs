@@ -256,10 +256,8 @@ pub(crate) fn begin_drop(next: &mut Topology, id: KeyspaceId) -> Result<(), Chan
     let partitions = &next.assignments[usize::from(keyspace.assignment)].partitions;
     // Every quorum has a majority of the old replicas, so neither the new ones nor followers
     // need be waited for.
-    let dropped = |it: &Replicas| {
-        let deciding = it.old.iter().filter(|holder| !holder.is_follower);
-        Replicas::dropped(next.epoch, deciding.map(|holder| holder.node))
-    };
+    let dropped =
+        |it: &Replicas| Replicas::dropped(next.epoch, it.deciding().map(|holder| holder.node));
     let partitions = partitions.iter().map(dropped).collect();
     // No keyspace can have 0 replicas. So a node that knows no drops neither gives this assignment
     // to a new keyspace, nor moves its partitions.

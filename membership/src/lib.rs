@@ -49,7 +49,7 @@ pub use push_pull::{Exchange, ExchangeError, exchange, exchange_extended};
 pub use rebuilders::rebuilders;
 pub use ring::HashRing;
 pub use roll_call::{Pledge, RollCall, RollConflict, RollStep};
-pub use shortage::{Shortage, abridge, can_do_without, name_keyspaces};
+pub use shortage::{Shortage, abridge, can_do_without, can_renew, name_keyspaces};
 pub use swim::{Swim, SwimConfig, SwimEffect, SwimError};
 pub use topology_codec::{
     MAX_TOPOLOGY_BYTES, TopologyError, decode_extended, decode_topology, encode_extended,

@@ -9,7 +9,7 @@ use dunlin_protocol::{NodeId, Topology};
 pub struct Losses {
     /// The number of partitions that have no quorum.
     pub partitions: usize,
-    /// How many of them have no replica at all.
+    /// How many of them have no old replica. A new one may not have copied anything yet.
     pub empty: usize,
     /// Whether the members that keep the topology have no quorum.
     pub keepers: bool,
@@ -38,7 +38,7 @@ impl Losses {
         };
         for replicas in lacking {
             losses.partitions += 1;
-            losses.empty += usize::from(!replicas.nodes().any(&is_there));
+            losses.empty += usize::from(!replicas.voters().any(|it| is_there(it.node)));
         }
         losses
     }

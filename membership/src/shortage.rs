@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use dunlin_protocol::{Holder, Moving, PreferenceList, Serial};
 use dunlin_protocol::{NodeId, NodeList, Replicas, Topology};
-use dunlin_protocol::{PreferenceList, Serial};
 
 /// Maximum number of keyspaces that a sentence names.
 const MOST_NAMED: usize = 8;
@@ -94,6 +94,32 @@ pub fn can_do_without(
     let mut rest = replicas.clone();
     rest.give_up(replicas.number, gone);
     replicas.meets_every_quorum(&is_there) && rest.has_quorum(is_there)
+}
+
+/// Whether the damaged replica that `node` has of a partition can begin anew without losing an
+/// acknowledged write. `is_healthy` says which of the other replicas have no damage.
+pub fn can_renew(
+    topology: &Topology,
+    moving: Moving,
+    node: NodeId,
+    is_healthy: impl Fn(NodeId) -> bool,
+) -> bool {
+    let Some(replicas) = topology.replicas_at(moving) else {
+        return true;
+    };
+    let is_left = |other| other != node && is_healthy(other);
+    let assignment = topology.assignments.get(usize::from(moving.assignment));
+    let is_off = assignment.is_some_and(|it| it.replication.serial == Serial::Off);
+    // A write at `local-quorum` may be on a majority of the node's region, and nowhere else.
+    let meets_local_quorums = || {
+        let region = |node| topology.member(node).map(|member| &member.region);
+        let is_near = |holder: &&Holder| region(holder.node) == region(node);
+        let left = replicas.voters().filter(is_near);
+        2 * left.filter(|it| is_left(it.node)).count()
+            >= replicas.old.iter().filter(is_near).count()
+    };
+    let has_local_writes = is_off && replicas.voters().any(|holder| holder.node == node);
+    replicas.meets_every_quorum(is_left) && (!has_local_writes || meets_local_quorums())
 }
 
 /// Names keyspaces for a sentence: "the keyspace `a`", or "the keyspaces `a`, `b`".

@@ -28,6 +28,9 @@ impl Version {
     pub const FEED: Self = Self(2);
     /// The version that brought sorted scans and counts.
     pub const GATHER: Self = Self(2);
+    /// The version that brought quorums that [rely on
+    /// followers](crate::Replicas::relies_on_followers).
+    pub const SURVIVORS: Self = Self(3);
 
     /// Returns the newest version that both sides support, or `None` if there is none. Each pair
     /// has the oldest and the newest version of one side.

@@ -11,4 +11,5 @@ mod protocol {
     mod joining;
     mod quorums;
     mod scans;
+    mod survivors;
 }

@@ -84,6 +84,10 @@ impl Target {
             Level::Count(n) => {
                 let count = usize::from(n.get());
                 let majority = self.replicas / 2 + 1;
+                // Silenced replicas count in `replicas`, and confirm nothing.
+                if set.and(self.quorums.all()).len() < count {
+                    return false;
+                }
                 if count < majority {
                     return self.quorums.has(set, count);
                 }
@@ -115,7 +119,7 @@ impl Target {
         }
         let all = self.quorums.all();
         let spare = match self.level {
-            Level::Count(n) if usize::from(n.get()) > self.replicas => {
+            Level::Count(n) if usize::from(n.get()) > self.replicas.min(all.len()) => {
                 return (n.get().into(), set.and(all).len());
             }
             Level::Count(n) if usize::from(n.get()) > self.replicas / 2 + 1 => {
@@ -214,6 +218,13 @@ mod tests {
         check(&need(5, "4"), &[&[0, 1, 2, 4]], &[&[0, 1, 2]]);
         check(&need(0, "all"), &[], &[&[]]);
         assert!(need(3, "quorum").is_possible(of(&[1])) && !need(3, "all").is_possible(of(&[1])));
+    }
+
+    #[test]
+    fn a_silenced_replica_is_no_copy() {
+        let two_left = Quorums::joint(of(&[0, 1]), 3, of(&[0, 1]));
+        check(&target(two_left, 3, "three"), &[], &[&[0, 1]]);
+        check(&target(two_left, 3, "all"), &[&[0, 1]], &[&[0]]);
     }
 
     #[test]

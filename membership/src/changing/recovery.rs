@@ -83,7 +83,7 @@ pub fn impose(topology: &Topology, gone: &[NodeId], random: u64) -> Result<Topol
 
 #[cfg(test)]
 mod tests {
-    use dunlin_protocol::Change;
+    use dunlin_protocol::{Change, Extension, Version};
 
     use super::*;
     use crate::changing::next_topology;
@@ -120,6 +120,23 @@ mod tests {
             assert!(left.any(|node| held(&node)), "its data are used");
             let mut voters = after.voters().map(|holder| holder.node);
             assert!(voters.all(|node| !gone.contains(&node)), "it may come back");
+        }
+    }
+
+    #[test]
+    fn a_cluster_of_version_2_gets_quorums_that_its_nodes_can_count() {
+        let mut topology = founded("losses", 6);
+        let mut replicas = Replicas::founded(topology.epoch, nodes(&[1, 2, 3, 4, 5, 6]));
+        (2..6).for_each(|at| replicas.old[at].is_follower = true);
+        topology.assignments[0].partitions.fill(replicas);
+        let next = impose(&topology, &nodes(&[1, 2]), 7).expect("possible");
+        for (version, relies) in [(Version(2), false), (Version::SURVIVORS, true)] {
+            let next = Extension::of(version).extend(next.clone()).topology;
+            next.validate().expect("valid");
+            let replicas = &next.assignments[0].partitions[0];
+            assert_eq!(replicas.relies_on_followers(), relies);
+            assert!(replicas.has_quorum(|node| node.0 > 2));
+            assert!(!replicas.has_quorum(|node| node.0 > 3));
         }
     }
 

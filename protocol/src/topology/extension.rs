@@ -104,7 +104,14 @@ impl Extension {
     }
 
     /// Extends the next topology. What concerns only keyspaces that it has dropped is left out.
-    pub fn extend(&self, topology: Topology) -> Extended {
+    /// Quorums that the cluster's version lacks become the strictest ones that it has.
+    pub fn extend(&self, mut topology: Topology) -> Extended {
+        if self.version < Version::SURVIVORS {
+            let all = topology.assignments.iter_mut();
+            let all = all.flat_map(|it| &mut it.partitions);
+            all.filter(|it| it.relies_on_followers())
+                .for_each(|it| it.promote_followers());
+        }
         let mut extension = self.clone();
         let exists = |id: &KeyspaceId| topology.keyspace(*id).is_some();
         extension.clients.retain(|id, _| exists(id));

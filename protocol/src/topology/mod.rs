@@ -12,6 +12,7 @@ mod quorums;
 mod replica_set;
 mod replicas;
 mod replication;
+mod survivors;
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -162,10 +162,14 @@ impl Quorums {
     /// The new and the old replicas that count for a majority, each with the size of that.
     fn majorities(&self) -> [Side; 2] {
         let [old, new] = self.followers;
-        let (old_len, new) = (self.old_len - old.len(), self.new.without(new));
+        let side = |all: ReplicaSet, len: usize, followers| match all.without(followers) {
+            // The deciding replicas were given up (docs/protocol.md 2.5).
+            ReplicaSet::EMPTY if !all.is_empty() => (all, all.len()),
+            deciding => (deciding, len / 2 + 1),
+        };
         [
-            (new, new.len() / 2 + 1),
-            (self.old.without(old), old_len / 2 + 1),
+            side(self.new, self.new.without(new).len(), new),
+            side(self.old, self.old_len - old.len(), old),
         ]
     }
 

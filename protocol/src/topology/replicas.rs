@@ -24,7 +24,7 @@ pub struct Holder {
 }
 
 /// Stands for the epoch of a replica that holds nothing any more.
-const NEVER: Epoch = Epoch(0);
+pub(super) const NEVER: Epoch = Epoch(0);
 
 impl From<(NodeId, Epoch)> for Holder {
     fn from((node, since): (NodeId, Epoch)) -> Self {
@@ -115,18 +115,6 @@ impl Replicas {
         followers.map(|holder| holder.node).collect()
     }
 
-    /// Returns how many of the old replicas that are no followers hold the partition and are there,
-    /// and how many such replicas count for the size of a majority.
-    fn count_deciding(&self, is_there: impl Fn(NodeId) -> bool) -> (usize, usize) {
-        let there = self
-            .voters()
-            .filter(|it| !it.is_follower && is_there(it.node));
-        (
-            there.count(),
-            self.old.iter().filter(|it| !it.is_follower).count(),
-        )
-    }
-
     /// Names the nodes that shall hold the partition. Nodes that hold it, or were about to, go on
     /// with what they have. Those in `forgetful` have lost it, and begin anew.
     pub fn retarget(&mut self, epoch: Epoch, nodes: &[NodeId], forgetful: &[NodeId]) {
@@ -168,7 +156,7 @@ impl Replicas {
     }
 
     /// Lets what these nodes held never count again. A majority stays as large as it is.
-    fn silence(&mut self, nodes: &[NodeId]) {
+    pub(super) fn silence(&mut self, nodes: &[NodeId]) {
         let old = self.old.iter_mut();
         for holder in old.filter(|holder| nodes.contains(&holder.node)) {
             holder.since = NEVER;
@@ -182,63 +170,12 @@ impl Replicas {
         list.quorums.is_quorum(there.map(|(at, _)| at).collect())
     }
 
-    /// Whether these nodes have a part in every quorum, and so have all that a quorum confirmed.
-    /// Half of the old replicas are enough for that.
-    pub fn meets_every_quorum(&self, is_there: impl Fn(NodeId) -> bool) -> bool {
-        let (there, all) = self.count_deciding(is_there);
-        2 * there >= all
-    }
-
-    /// Lets nodes begin anew that may have lost something. If the others are no majority of the
-    /// old replicas, they go on alone. If there are no others, the partition begins empty.
-    pub fn renew(&mut self, epoch: Epoch, nodes: &[NodeId]) {
-        let target: Vec<NodeId> = self.target().iter().map(|holder| holder.node).collect();
-        let followers = self.followers();
-        self.give_up(epoch, nodes);
-        self.retarget_with(epoch, &target, &followers, nodes);
-        if self.old.is_empty() {
-            self.finish(epoch);
-        }
-    }
-
     /// Creates the replicas of a keyspace that is being dropped: these nodes, which hold nothing.
     pub fn dropped(epoch: Epoch, nodes: impl IntoIterator<Item = NodeId>) -> Self {
         Self {
             number: epoch,
             ..Self::founded(NEVER, nodes)
         }
-    }
-
-    /// Goes on without replicas that are lost for good. They never count again, even if they come
-    /// back. If the others are no majority of the old ones, what only the lost ones had is lost.
-    /// The caller then names another target.
-    pub fn give_up(&mut self, epoch: Epoch, gone: &[NodeId]) {
-        if !self.nodes().any(|node| gone.contains(&node)) {
-            return;
-        }
-        let (left, all) = self.count_deciding(|node| !gone.contains(&node));
-        if left > all / 2 {
-            self.number = epoch;
-            return self.silence(gone);
-        }
-        // One that lost its data has nothing as an old replica.
-        let has_data = |h: &Holder| self.since(h.node) == Some(h.since) && !gone.contains(&h.node);
-        let left = |holders: &[Holder]| -> Vec<Holder> {
-            let mut left: Vec<Holder> = holders.iter().copied().filter(has_data).collect();
-            // Followers take the place of a home that is lost.
-            if left.iter().all(|holder| holder.is_follower) {
-                left.iter_mut()
-                    .for_each(|holder| holder.is_follower = false);
-            }
-            left
-        };
-        let mut old = left(&self.old);
-        let mut new = self.new.as_deref().map(left).filter(|new| !new.is_empty());
-        if old.is_empty() {
-            // The new ones may have copied a part.
-            old = new.take().unwrap_or_default();
-        }
-        (self.number, self.old, self.new) = (epoch, old, new);
     }
 
     /// Whether the replicas began in this epoch, all of them and without any data.

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use dunlin_membership::{Chore, can_do_without};
+use dunlin_membership::{Chore, can_do_without, can_renew};
 use dunlin_protocol::Serial;
 use dunlin_protocol::{Moving, NodeId, PartitionId, Replicas, Tick, Topology};
 
@@ -107,7 +107,7 @@ impl Soundness {
         let is_enough = match moving.assignment {
             // They have to decide the renewal themselves.
             Moving::KEEPERS => replicas.has_quorum(is_sound),
-            _ => replicas.meets_every_quorum(is_sound),
+            _ => can_renew(topology, moving, node, is_sound),
         };
         let holders = replicas.voters().chain(replicas.target());
         let down = holders.map(|holder| holder.node).filter(|n| !is_alive(*n));

@@ -34,6 +34,8 @@ mod scans;
 mod sharing;
 mod slow;
 mod sorted;
+mod survivors;
 mod traces;
+mod unstorable;
 mod unused_chunks;
 mod upgrades;

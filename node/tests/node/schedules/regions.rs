@@ -11,8 +11,8 @@ use dunlin_protocol::{
 use super::expiry::upgrade;
 use super::net::{Body, Message, Net, increment, put, read, value};
 
-/// A cluster of version 2 with a node for each letter, which is its region.
-fn cluster(regions: &'static str, replicas: u8) -> Net {
+/// An upgraded cluster with a node for each letter, which is its region.
+pub(super) fn cluster(regions: &'static str, replicas: u8) -> Net {
     let mut net = Net::on_disks(regions.len(), replicas, 1 << 20, |config| {
         let mut topology = config.standing.topology.clone();
         for (member, region) in topology.members.iter_mut().zip(regions.chars()) {

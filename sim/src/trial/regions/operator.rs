@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use dunlin_client::Client;
-use dunlin_protocol::{Epoch, NodeId, PreferenceList, Status, Topology};
+use dunlin_protocol::{Epoch, NodeId, Status, Topology};
 
 use super::journal::{Journal, Loss, keyspace_name};
 use super::plan::{Plan, Rule};
@@ -103,9 +103,10 @@ async fn lose(journal: &Journal, region: &'static str) {
     };
     for (number, key) in journal.keys.iter().enumerate() {
         let replicas = key.replicas(&topology).expect("the keyspace stays");
-        let list = PreferenceList::new(replicas);
-        let left = (0..list.nodes.len()).filter(|it| is_left(list.nodes[*it]));
-        if !list.quorums.is_quorum(left.collect()) {
+        // The lost region may have finished a move without the others hearing of it.
+        let mut moved = replicas.clone();
+        moved.finish(moved.number);
+        if !replicas.meets_every_quorum(is_left) || !moved.meets_every_quorum(is_left) {
             loss.harmed.insert(number);
             if !journal.plan.changes.is_empty() || !replicas.nodes().any(is_left) {
                 loss.erased.insert(number);

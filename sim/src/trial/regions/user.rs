@@ -277,7 +277,7 @@ impl User {
                 .member(node)
                 .is_some_and(|it| it.region == self.region)
         };
-        let deciding = replicas.old.iter().filter(|it| !it.is_follower);
+        let deciding = replicas.deciding();
         let decides_alone = deciding.clone().all(|it| is_local(it.node));
         let may_be_unsafe = deed.level == Consistency::LocalQuorum
             && deed.call.is_write()
