@@ -136,6 +136,14 @@ impl Client {
         }
     }
 
+    /// Asks one member which versions it has.
+    ///
+    /// # Errors
+    /// Fails if the node does not answer in time.
+    pub async fn member_version(&self, node: NodeId) -> Result<MemberVersion, Error> {
+        self.version_of(node, Upgrade::Show).await
+    }
+
     /// Tells all members to lock older programs out. A later look shows which of them have done it.
     async fn lock_out(&self, version: Version) -> Result<(), Error> {
         self.survey(Upgrade::Lock(version)).await.map(drop)

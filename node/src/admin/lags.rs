@@ -11,7 +11,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What the members that answer say of catch-up and collection.
 #[derive(Debug)]
-pub struct Lags(BTreeMap<NodeId, RepairStatus>);
+pub struct Lags(pub(super) BTreeMap<NodeId, RepairStatus>);
 
 /// How far the replicas of a keyspace are. Each lag is that of the worst replica that answers, and
 /// `None` if one of them does not know it.

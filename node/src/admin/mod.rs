@@ -11,6 +11,7 @@ pub mod invitations;
 pub mod issuer;
 mod join_token;
 mod lags;
+pub mod loss;
 pub mod members;
 mod obstacles;
 mod plan;

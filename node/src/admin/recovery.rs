@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use dunlin_client::{Client, NodeId};
-use dunlin_protocol::{Change, Epoch, Status, Topology};
+use dunlin_protocol::{Change, Epoch, Status, Topology, Version};
 use tokio::time::{Instant, sleep};
 
 use super::members::{CHANGE_TIMEOUT, POLL_INTERVAL};
@@ -16,8 +16,10 @@ use super::{AdminError, Statuses};
 pub struct Damage {
     /// The newest topology.
     pub topology: Arc<Topology>,
-    /// A node that has it.
-    by: NodeId,
+    /// A node that has it, and that decides what follows.
+    pub(super) by: NodeId,
+    /// Whether that node runs a release whose quorums may miss what only some survivors have.
+    pub(super) is_old_release: bool,
     /// The members that are down.
     pub gone: BTreeSet<NodeId>,
     /// The members with damaged replicas, and what they say of them.
@@ -51,10 +53,18 @@ pub async fn assess(client: &Client, statuses: &Statuses) -> Result<Damage, Admi
         .answering()
         .filter(|status| status.suspect_partitions > 0);
     let damaged = damaged.map(|status| (status.node, status.reason.clone()));
+    let mut current = None;
+    for status in statuses.answering().filter(|it| it.epoch == epoch) {
+        if client.member_version(status.node).await?.newest >= Version::SURVIVORS.0 {
+            current = Some(status.node);
+            break;
+        }
+    }
     Ok(Damage {
         damaged: damaged.collect(),
         topology,
-        by,
+        by: current.unwrap_or(by),
+        is_old_release: current.is_none(),
         gone,
     })
 }

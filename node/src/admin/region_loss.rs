@@ -10,10 +10,11 @@ use dunlin_protocol::{
 };
 use tokio::time::{Instant, sleep};
 
+pub use super::loss::{KeyspaceLoss, Loss};
 use super::members::{CHANGE_TIMEOUT, POLL_INTERVAL};
 use super::recovery::{self, Damage, give_up_nodes};
 use super::regions::members_of;
-use super::{AdminError, Lags, Statuses};
+use super::{AdminError, Statuses};
 
 /// What is lost with a region.
 #[derive(Debug)]
@@ -30,52 +31,6 @@ pub struct RegionLoss {
     pub has_keepers: bool,
 }
 
-/// What a keyspace loses with a region.
-#[derive(Debug)]
-#[non_exhaustive]
-pub struct KeyspaceLoss {
-    /// The name of the keyspace.
-    pub name: String,
-    /// Which acknowledged writes may be lost.
-    pub loss: Loss,
-    /// The number of partitions that have no replica elsewhere, and lose all their keys.
-    pub empty: usize,
-    /// The other replicas have the writes that were acknowledged more than this many milliseconds
-    /// ago. `None` if one of them does not know.
-    pub fresh_millis: Option<u64>,
-    /// Whether its home was there.
-    pub loses_home: bool,
-}
-
-/// Which acknowledged writes may be lost.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
-pub enum Loss {
-    /// None, because the region holds nothing.
-    Nothing,
-    /// Only those below a quorum.
-    BelowQuorum,
-    /// Also those that the region confirmed by itself, in a keyspace without serial operations.
-    Local,
-    /// Also those at a quorum, because the home was there.
-    Home,
-    /// Also those at a quorum, because the majority of the replicas was there.
-    Majority,
-}
-
-impl Loss {
-    /// Returns a stable word for it.
-    pub fn word(self) -> &'static str {
-        match self {
-            Self::Nothing => "nothing",
-            Self::BelowQuorum => "below-quorum",
-            Self::Local => "local",
-            Self::Home => "home",
-            Self::Majority => "majority",
-        }
-    }
-}
-
 impl RegionLoss {
     /// Finds out what is lost. Fails if a node of the region is alive.
     pub async fn assess(
@@ -84,7 +39,7 @@ impl RegionLoss {
         timeout: Duration,
     ) -> Result<Self, AdminError> {
         let until = Instant::now() + CHANGE_TIMEOUT;
-        let (damage, answering) = loop {
+        let damage = loop {
             match look(client, region, timeout).await {
                 Err(AdminError::TopologyChanging) if Instant::now() < until => {
                     sleep(POLL_INTERVAL).await
@@ -92,21 +47,41 @@ impl RegionLoss {
                 looked => break looked?,
             }
         };
-        let lags = Lags::ask(client, answering, timeout).await;
+        let mut loss = Self::of(&damage, region);
+        let (keyspaces, gone) = (&mut loss.keyspaces, &loss.gone);
+        KeyspaceLoss::ask_watermarks(keyspaces, client, &damage, gone, timeout).await;
+        Ok(loss)
+    }
+
+    fn of(damage: &Damage, region: &str) -> Self {
         let topology = &damage.topology;
         let gone = members_of(topology, region, |_| true);
-        let keyspaces = topology.live_keyspaces().filter_map(|keyspace| {
-            let mut loss = KeyspaceLoss::of(topology, keyspace, region, &gone)?;
-            loss.fresh_millis = lags.of_keyspace(topology, keyspace).fresh_millis;
+        let keyspaces = KeyspaceLoss::all(damage, &gone).filter_map(|(keyspace, mut loss)| {
+            let Some((plain, regional)) = without(topology, keyspace, region) else {
+                return (loss.loss != Loss::Nothing).then_some(loss);
+            };
+            loss.loses_home = regional.serial.is_some();
+            if loss.loses_home && loss.loss == Loss::Majority {
+                loss.loss = Loss::Home;
+            }
+            loss.new_options = options(&plain, &regional);
             Some(loss)
         });
-        Ok(Self {
+        Self {
             region: region.to_owned(),
             keyspaces: keyspaces.collect(),
             is_given_up: is_given_up(topology, &gone),
             has_keepers: !topology.keepers.has_quorum(|node| !gone.contains(&node)),
             gone,
-        })
+        }
+    }
+
+    /// Whether `later` loses nothing beyond what this assessment names.
+    fn covers(&self, later: &Self) -> bool {
+        let is_named = |it: &KeyspaceLoss| self.keyspaces.iter().any(|own| own.covers(it));
+        later.gone.is_subset(&self.gone)
+            && (self.has_keepers || !later.has_keepers)
+            && later.keyspaces.iter().all(is_named)
     }
 
     /// Gives up the members of the region, and takes it out of the rule of each keyspace. Steps
@@ -133,13 +108,17 @@ impl RegionLoss {
         Ok(())
     }
 
-    /// Looks again, because the region may have come back while the operator was thinking.
+    /// Looks again: while the operator was thinking, the region may have come back, or the cluster
+    /// may have changed.
     async fn give_up(&self, client: &Client, timeout: Duration) -> Result<(), AdminError> {
-        let (damage, _) = look(client, &self.region, timeout).await?;
-        let topology = &damage.topology;
-        let gone = members_of(topology, &self.region, |_| true);
-        if !is_given_up(topology, &gone) {
-            give_up_nodes(client, &damage, &gone).await?;
+        let damage = look(client, &self.region, timeout).await?;
+        let now = Self::of(&damage, &self.region);
+        if !self.covers(&now) {
+            let why = "the cluster has changed since the plan was made, and more would be lost or changed than it names";
+            return Err(AdminError::QuorumAtRisk(why.to_owned()));
+        }
+        if !now.is_given_up {
+            give_up_nodes(client, &damage, &now.gone).await?;
         }
         Ok(())
     }
@@ -156,13 +135,8 @@ fn is_given_up(topology: &Topology, gone: &BTreeSet<NodeId>) -> bool {
             && voters.all(|holder| !gone.contains(&holder.node))
 }
 
-/// Asks all members. Returns what is down, and the members that have answered. Fails unless the
-/// region can be given up.
-async fn look(
-    client: &Client,
-    region: &str,
-    timeout: Duration,
-) -> Result<(Damage, Vec<NodeId>), AdminError> {
+/// Asks all members. Returns what is down. Fails unless the region can be given up.
+async fn look(client: &Client, region: &str, timeout: Duration) -> Result<Damage, AdminError> {
     let statuses = Statuses::ask(client, client.status().await?, timeout).await?;
     let mut seen = statuses.answering().flat_map(|status| &status.members);
     if let Some(member) = seen.find(|it| it.alive && it.region == region) {
@@ -182,42 +156,7 @@ async fn look(
             NodeList(&others)
         )));
     }
-    Ok((damage, statuses.answering().map(|it| it.node).collect()))
-}
-
-impl KeyspaceLoss {
-    /// Returns `None` if the keyspace has nothing to do with the region.
-    fn of(
-        topology: &Topology,
-        keyspace: &Keyspace,
-        region: &str,
-        gone: &BTreeSet<NodeId>,
-    ) -> Option<Self> {
-        let assignment = &topology.assignments[usize::from(keyspace.assignment)];
-        let (rule, is_left) = (&assignment.replication, |node| !gone.contains(&node));
-        let is_hit = |it: &&Replicas| it.voters().any(|holder| !is_left(holder.node));
-        let hit: Vec<_> = assignment.partitions.iter().filter(is_hit).collect();
-        let loses_home = matches!(&rule.serial, Serial::Home(home) if home == region);
-        let loses_quorum = hit.iter().any(|it| !it.meets_every_quorum(is_left));
-        let loss = match () {
-            () if hit.is_empty() && !rule.regions.contains_key(region) => return None,
-            () if hit.is_empty() => Loss::Nothing,
-            () if loses_quorum && loses_home => Loss::Home,
-            () if loses_quorum => Loss::Majority,
-            () if rule.serial == Serial::Off => Loss::Local,
-            () => Loss::BelowQuorum,
-        };
-        let empty = hit
-            .iter()
-            .filter(|it| !it.voters().any(|holder| is_left(holder.node)));
-        Some(Self {
-            name: keyspace.name.clone(),
-            loss,
-            empty: empty.count(),
-            fresh_millis: None,
-            loses_home,
-        })
-    }
+    Ok(damage)
 }
 
 /// Returns the settings that take a region out of a keyspace, or `None` if it does not name it.
@@ -245,3 +184,23 @@ fn without(
     regional.regions = Some(regions);
     Some((plain, regional))
 }
+
+/// Names the settings from [`without`] as options of `dunlin keyspace alter`.
+fn options(plain: &[Setting], regional: &RegionSettings) -> Vec<String> {
+    let serial = regional.serial.iter().map(|_| "--serial global".to_owned());
+    let regions = regional.regions.iter().map(|regions| {
+        let each = regions.iter();
+        let each = each.map(|(name, count)| format!("{}={count}", name.escape_debug()));
+        format!("--replicas {}", each.collect::<Vec<_>>().join(","))
+    });
+    let plain = plain.iter().filter_map(|setting| match setting {
+        Setting::Replicas(count) => Some(format!("--replicas {count}")),
+        Setting::ReadLevel(level) => Some(format!("--read-level {level}")),
+        Setting::WriteLevel(level) => Some(format!("--write-level {level}")),
+        _ => None,
+    });
+    serial.chain(regions).chain(plain).collect()
+}
+
+#[cfg(test)]
+mod tests;

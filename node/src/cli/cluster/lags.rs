@@ -121,13 +121,22 @@ pub(crate) fn behind(millis: Option<u64>) -> String {
     millis.map_or("unknown".to_owned(), |it| time(it) + " ago")
 }
 
-/// Formats a time roughly.
+/// Formats a time, rounded up: "the replicas have all from before" must stay true.
 fn time(millis: u64) -> String {
-    match millis / 1_000 {
-        0..10 => format!("{:.1} s", millis as f64 / 1e3),
+    match millis.div_ceil(1_000) {
+        0..10 => format!("{:.1} s", millis.div_ceil(100) as f64 / 10.0),
         seconds @ 10..120 => format!("{seconds} s"),
-        seconds @ 120..7_200 => format!("{} min", seconds / 60),
-        seconds @ 7_200..172_800 => format!("{} h", seconds / 3_600),
-        seconds => format!("{} days", seconds / 86_400),
+        seconds @ 120..7_200 => format!("{} min", seconds.div_ceil(60)),
+        seconds @ 7_200..172_800 => format!("{} h", seconds.div_ceil(3_600)),
+        seconds => format!("{} days", seconds.div_ceil(86_400)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_lag_is_never_shown_shorter_than_it_is() {
+        let shown = [1_010, 19_900, 120_000, 179_000, 10_700_000, 250_000_000].map(super::time);
+        assert_eq!(shown, ["1.1 s", "20 s", "2 min", "3 min", "3 h", "3 days"]);
     }
 }

@@ -4,6 +4,7 @@ mod draining;
 mod folder;
 mod invite;
 mod join;
+pub(crate) mod loss;
 mod machine;
 mod recovery;
 mod setting;

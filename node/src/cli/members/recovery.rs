@@ -5,9 +5,11 @@ use std::collections::BTreeSet;
 use dunlin_client::NodeId;
 use dunlin_membership::{Losses, name_keyspaces};
 use dunlin_node::admin::Obstacles;
+use dunlin_node::admin::loss::KeyspaceLoss;
 use dunlin_node::admin::recovery::{Damage, accept_loss, assess};
 use dunlin_protocol::NodeList;
 
+use super::loss;
 use crate::cli::cluster::ask_all;
 use crate::cli::command::Common;
 use crate::cli::context::with_client;
@@ -58,8 +60,10 @@ pub(crate) async fn recover(
             }
             return output.result(&line, []);
         }
-        let report = report(&losses, &obstacles, &found);
+        let keyspaces = KeyspaceLoss::assess(client, &found, common.timeout).await;
+        let report = report(&losses, &obstacles, &keyspaces, &found);
         let facts = [
+            ("keyspaces", loss::to_json(&keyspaces)),
             ("gone", found.gone.iter().map(|node| node.0).collect()),
             ("damaged", found.damaged.keys().map(|node| node.0).collect()),
         ];
@@ -67,8 +71,10 @@ pub(crate) async fn recover(
             let line = format!("{report}\nTo go on without them, add --accept-loss");
             return output.result(&line, facts);
         }
-        if !recover.yes {
+        if !recover.yes || !output.is_json() {
             say(&report);
+        }
+        if !recover.yes {
             confirm_loss()?;
         }
         accept_loss(client, &found).await?;
@@ -91,10 +97,15 @@ pub(crate) fn confirm_loss() -> Result<(), Failure> {
 }
 
 /// Says what is lost with the nodes that are down and the damaged replicas.
-fn report(losses: &Losses, obstacles: &Obstacles, found: &Damage) -> String {
+fn report(
+    losses: &Losses,
+    obstacles: &Obstacles,
+    keyspaces: &[KeyspaceLoss],
+    found: &Damage,
+) -> String {
     let mut lines = Vec::new();
     if !found.gone.is_empty() {
-        lines = report_nodes(losses, obstacles, &found.gone);
+        lines = report_nodes(losses, obstacles, keyspaces, &found.gone);
     }
     for (node, reason) in &found.damaged {
         lines.push(format!("Node {node} has damaged replicas: {reason}"));
@@ -108,29 +119,20 @@ fn report(losses: &Losses, obstacles: &Obstacles, found: &Damage) -> String {
     lines.join("\n")
 }
 
-fn report_nodes(losses: &Losses, obstacles: &Obstacles, gone: &BTreeSet<NodeId>) -> Vec<String> {
+fn report_nodes(
+    losses: &Losses,
+    obstacles: &Obstacles,
+    keyspaces: &[KeyspaceLoss],
+    gone: &BTreeSet<NodeId>,
+) -> Vec<String> {
     let ids: Vec<String> = gone.iter().map(ToString::to_string).collect();
     let mut lines = vec![format!("These nodes are down: {}", ids.join(", "))];
     let of = |count: usize| counted(count as u64, "partition");
-    for shortage in &obstacles.shortages {
-        let (partitions, keyspaces) =
-            (of(shortage.partitions), name_keyspaces(&shortage.keyspaces));
-        if shortage.stranded > 0 {
-            lines.push(format!(
-                "Writes at local-quorum to {keyspaces} are lost if only these nodes have them"
-            ));
-        }
-        if shortage.partitions == 0 {
-            continue;
-        }
-        let risk = match shortage.at_risk {
-            0 => ". The replicas that are left have all that a quorum confirmed",
-            _ => "",
-        };
-        lines.push(format!(
-            "No quorum is left in {partitions} of {keyspaces}{risk}"
-        ));
+    for shortage in obstacles.shortages.iter().filter(|it| it.partitions > 0) {
+        let (partitions, names) = (of(shortage.partitions), name_keyspaces(&shortage.keyspaces));
+        lines.push(format!("No quorum is left in {partitions} of {names}"));
     }
+    lines.extend(loss::lines(keyspaces));
     for drop in &obstacles.drops {
         let name = &drop.keyspace;
         lines.push(format!("The drop of the keyspace `{name}` waits for them"));

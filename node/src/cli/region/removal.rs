@@ -1,16 +1,14 @@
 //! `dunlin region remove`.
 
 use dunlin_client::Client;
-use dunlin_node::admin::counted;
-use dunlin_node::admin::region_loss::{KeyspaceLoss, Loss, RegionLoss};
+use dunlin_node::admin::region_loss::RegionLoss;
 use dunlin_protocol::NodeList;
 use dunlin_protocol::forms::unquote;
-use serde_json::json;
 
-use crate::cli::cluster::{behind, ids};
+use crate::cli::cluster::ids;
 use crate::cli::command::Common;
 use crate::cli::failure::Failure;
-use crate::cli::members::confirm_loss;
+use crate::cli::members::{confirm_loss, loss};
 use crate::cli::output::{Output, say};
 
 #[derive(clap::Args, Debug)]
@@ -33,20 +31,11 @@ pub(super) async fn run(
 ) -> Result<(), Failure> {
     let name = unquote(&remove.name);
     let loss = RegionLoss::assess(client, name, common.timeout).await?;
-    let keyspaces = loss.keyspaces.iter().map(|it| {
-        json!({
-            "keyspace": it.name,
-            "loss": it.loss.word(),
-            "empty_partitions": it.empty,
-            "fresh_millis": it.fresh_millis,
-            "message": sentence(it),
-        })
-    });
     let facts = |is_removed: bool| {
         [
             ("region", name.into()),
             ("gone", ids(&loss.gone)),
-            ("keyspaces", keyspaces.clone().collect()),
+            ("keyspaces", loss::to_json(&loss.keyspaces)),
             ("removed", is_removed.into()),
         ]
     };
@@ -81,8 +70,7 @@ fn report(name: &str, loss: &RegionLoss) -> String {
         true => format!("The nodes of the region {name:?} are given up already"),
         false => format!("The region {name:?} is down, with {}", NodeList(&loss.gone)),
     }];
-    let keyspaces = loss.keyspaces.iter();
-    lines.extend(keyspaces.map(|it| format!("`{}`: {}", it.name, sentence(it))));
+    lines.extend(loss::lines(&loss.keyspaces));
     if loss.has_keepers {
         lines.push("The other regions have no majority of the nodes that keep the topology. The latest changes of members and keyspaces may be undone".to_owned());
     }
@@ -90,36 +78,4 @@ fn report(name: &str, loss: &RegionLoss) -> String {
         lines.push("If the region is only cut off, or its nodes can be started, wait for it instead: it may still be taking writes".to_owned());
     }
     lines.join("\n")
-}
-
-/// Says what a keyspace may lose, and what becomes of its settings.
-fn sentence(keyspace: &KeyspaceLoss) -> String {
-    let safe = match keyspace.fresh_millis {
-        Some(_) => format!(
-            "The others have all from before {}",
-            behind(keyspace.fresh_millis)
-        ),
-        None => "The others cannot tell how far they were".to_owned(),
-    };
-    let mut text = match keyspace.loss {
-        Loss::Nothing => "the region holds nothing of it".to_owned(),
-        Loss::BelowQuorum => "no write that a quorum acknowledged is lost".to_owned(),
-        Loss::Local => format!(
-            "the region's writes at local-quorum and session are lost if they had not crossed. {safe}"
-        ),
-        Loss::Home => {
-            format!("its home was there, so the latest writes at any level may be lost. {safe}")
-        }
-        _ => format!(
-            "the region had a majority of its replicas, so the latest writes at any level may be lost. {safe}"
-        ),
-    };
-    if keyspace.empty > 0 {
-        let partitions = counted(keyspace.empty as u64, "partition");
-        text = format!("all keys of {partitions} are lost, because no other region has them");
-    }
-    if keyspace.loses_home {
-        text += ". It gets `--serial global`";
-    }
-    text
 }

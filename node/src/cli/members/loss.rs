@@ -1,0 +1,90 @@
+//! What `dunlin recover` and `dunlin region remove` say of each keyspace.
+
+use dunlin_node::admin::loss::{Doubt, KeyspaceLoss, Loss};
+use dunlin_protocol::{KeyspaceId, NodeList};
+use serde_json::{Value, json};
+
+use crate::cli::cluster::{behind, ids};
+use crate::cli::output::counted;
+
+pub(crate) fn lines(keyspaces: &[KeyspaceLoss]) -> impl Iterator<Item = String> {
+    let line = |it: &KeyspaceLoss| format!("`{}`: {}", it.name, sentences(it));
+    keyspaces.iter().map(line)
+}
+
+pub(crate) fn to_json(keyspaces: &[KeyspaceLoss]) -> Value {
+    let each = keyspaces.iter().map(|it| {
+        json!({
+            "keyspace": it.name,
+            "loss": it.loss.word(),
+            "empty_partitions": it.empty,
+            "fresh_millis": it.fresh_millis,
+            "complete_millis": it.complete_millis,
+            "new_options": it.new_options,
+            "waits_for": ids(&it.waits_for),
+            "message": sentences(it),
+        })
+    });
+    each.collect()
+}
+
+/// Says what a keyspace may lose, and what becomes of its settings.
+fn sentences(keyspace: &KeyspaceLoss) -> String {
+    let mut all = vec![match keyspace.loss {
+        _ if keyspace.empty > 0 => format!(
+            "all keys of {} are lost, because no other node has them. Any other partition may lose its latest writes",
+            counted(keyspace.empty as u64, "partition")
+        ),
+        Loss::Nothing => "the region holds nothing of it".to_owned(),
+        Loss::BelowQuorum => {
+            "no write that a quorum acknowledged is lost. Writes below a quorum may be".to_owned()
+        }
+        Loss::Local => format!(
+            "writes at local-quorum, session and lower levels are lost if only these nodes have them. {}",
+            vouched(keyspace, "local-quorum")
+        ),
+        _ => format!(
+            "{}, so the latest writes at any level may be lost. {}",
+            cause(keyspace),
+            vouched(keyspace, "quorum")
+        ),
+    }];
+    if keyspace.doubt == Some(Doubt::OldRelease) {
+        all.push("To keep every quorum write, first restart a node with this release".to_owned());
+    }
+    if keyspace.id == KeyspaceId::SYSTEM && matches!(keyspace.loss, Loss::Home | Loss::Majority) {
+        all.push("Revoked tokens may be valid again: check `dunlin token list`".to_owned());
+    }
+    if !keyspace.new_options.is_empty() {
+        all.push(format!("It gets `{}`", keyspace.new_options.join("`, `")));
+    }
+    if !keyspace.waits_for.is_empty() {
+        let nodes = NodeList(&keyspace.waits_for);
+        all.push(format!("It may have no quorum until you start {nodes}"));
+    }
+    all.join(". ")
+}
+
+fn cause(keyspace: &KeyspaceLoss) -> &'static str {
+    match keyspace.doubt {
+        Some(Doubt::Damaged) => "nodes that are left have damaged replicas",
+        Some(Doubt::Moved) => "its partitions may have finished moving to these nodes",
+        Some(Doubt::OldRelease) => "half of its replicas are left, on an older release",
+        _ if keyspace.loss == Loss::Home => "its home was there",
+        _ => "these nodes had a quorum of its replicas",
+    }
+}
+
+/// Says which writes the survivors have. `fresh` vouches only for writes at `level` and above.
+fn vouched(keyspace: &KeyspaceLoss, level: &str) -> String {
+    let (fresh, complete) = (keyspace.fresh_millis, keyspace.complete_millis);
+    let (covered, all) = (behind(fresh), behind(complete));
+    match (fresh, complete) {
+        (None, _) => "The others cannot tell how far they were".to_owned(),
+        _ if covered == all => format!("The others have all from before {all}"),
+        (_, None) => format!("The others have the writes at {level} from before {covered}"),
+        _ => format!(
+            "The others have all from before {all}, and the writes at {level} from before {covered}"
+        ),
+    }
+}
