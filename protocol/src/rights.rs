@@ -128,6 +128,22 @@ impl Rights {
         })
     }
 
+    /// Returns whether these rights include reading a keyspace.
+    pub fn can_read(&self, keyspace: &str) -> bool {
+        self.check(keyspace, Right::Read).is_ok()
+    }
+
+    /// Hides in a report those of `keyspaces` that cannot be read. It has names in backticks.
+    pub fn redact<'a>(&self, report: String, keyspaces: impl Iterator<Item = &'a str>) -> String {
+        if !report.contains('`') {
+            return report;
+        }
+        let hidden = keyspaces.filter(|name| *name != SYSTEM && !self.can_read(name));
+        hidden.fold(report, |report, name| {
+            report.replace(&format!("`{name}`"), "(hidden)")
+        })
+    }
+
     /// Returns the names that carry these rights in a certificate, such as `dunlin:default:read`.
     /// They are URIs.
     pub fn names(&self) -> impl Iterator<Item = String> {
@@ -198,6 +214,13 @@ mod tests {
         assert_eq!(writer.check("any", Right::Write), Ok(()));
         assert_eq!(Rights::all().check("system", Right::Write), Ok(()));
         assert!(Rights::all().are_all());
+    }
+
+    #[test]
+    fn a_report_loses_the_names_of_unreadable_keyspaces() {
+        let rights = Rights::default().with("ab", Right::Read);
+        let shown = rights.redact("`a`, `ab` are damaged".into(), ["a", "ab"].into_iter());
+        assert_eq!(shown, "(hidden), `ab` are damaged");
     }
 
     #[test]

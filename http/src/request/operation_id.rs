@@ -29,6 +29,16 @@ pub(crate) fn of(headers: &HeaderMap) -> Result<Option<OpId>, Problem> {
         .map_err(|error| Problem::invalid(error.to_string()))
 }
 
+/// Fails if a request has the header, although it deletes again each time that it is sent.
+pub(crate) fn refuse(headers: &HeaderMap) -> Result<(), Problem> {
+    let message = "this request cannot have an Idempotency-Key, because a repetition would also \
+                   delete what was created in between: leave it out";
+    match headers.contains_key(HEADER) {
+        true => Err(Problem::invalid(message)),
+        false => Ok(()),
+    }
+}
+
 /// Takes the id of the write that `?outcome=` asks about.
 pub(crate) fn asked(query: &mut Query) -> Result<Option<OpId>, Problem> {
     let Some(text) = query.bytes("outcome") else {

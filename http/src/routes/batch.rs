@@ -17,6 +17,7 @@ use tokio::time::Instant;
 use utoipa::ToSchema;
 
 use super::TIMEOUT;
+use super::access::Pass;
 use super::item::{Bounds, Item, ItemResult, Op, Task, VALUE_BYTES};
 use super::session::TokenInBody;
 use crate::budget::Reserved;
@@ -126,6 +127,7 @@ pub(super) fn answer(
     client: Client,
     batch: Batch,
     terms: Terms,
+    pass: Pass,
     reserved: Reserved,
 ) -> Result<Response, Problem> {
     if batch.items.len() > MAX_ITEMS {
@@ -146,24 +148,32 @@ pub(super) fn answer(
     let trace = dunlin_client::current_trace();
     tokio::spawn(async move {
         let _reserved = reserved;
-        let mut under_way: VecDeque<JoinHandle<Ended>> = VecDeque::new();
+        let mut under_way: VecDeque<(bool, JoinHandle<Ended>)> = VecDeque::new();
         let mut is_late = false;
         let mut lead = &b"{\"results\":["[..];
         loop {
             while under_way.len() < UNDER_WAY
                 && let Some((task, op_id)) = tasks.pop_front()
             {
-                let ending = carry_out(client.clone(), task, op_id, terms, is_late);
-                under_way.push_back(tokio::spawn(dunlin_client::in_trace(trace, ending)));
+                let is_read = matches!(task, Task::Get(_));
+                let ending = carry_out(client.clone(), pass.clone(), task, op_id, terms, is_late);
+                under_way.push_back((
+                    is_read,
+                    tokio::spawn(dunlin_client::in_trace(trace, ending)),
+                ));
             }
-            let Some(first) = under_way.pop_front() else {
+            let Some((is_read, first)) = under_way.pop_front() else {
                 break;
             };
-            let (result, has_timed_out) = match first.await {
+            let (mut result, has_timed_out) = match first.await {
                 Ok(ended) => ended,
                 Err(join) => std::panic::resume_unwind(join.into_panic()),
             };
             is_late |= has_timed_out;
+            // A write that was sent has to report its outcome.
+            if is_read && let Err(problem) = pass.check() {
+                result = json_line(&problem);
+            }
             if out
                 .send_data([lead, &result].concat().into())
                 .await
@@ -215,11 +225,15 @@ fn check(
 /// of time.
 async fn carry_out(
     client: Client,
+    pass: Pass,
     task: Task,
     op_id: Option<OpId>,
     terms: Terms,
     is_late: bool,
 ) -> Ended {
+    if let Err(problem) = pass.check() {
+        return (json_line(&problem), false);
+    }
     let timeout = terms.deadline.map_or(TIMEOUT, Deadline::left);
     if is_late || timeout.is_zero() {
         let message = "the time of the batch was over before this item began";

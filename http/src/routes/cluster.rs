@@ -1,8 +1,10 @@
 //! `/v1/cluster`: the cluster as this node sees it.
 
+use axum::Extension;
 use axum::extract::{RawQuery, State};
 use axum::response::Response;
 use dunlin_client::{KeyspaceRepair, Topology};
+use dunlin_protocol::Rights;
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -30,7 +32,7 @@ pub(super) struct Cluster {
     keys: u64,
     /// Size of the node's data on the disk.
     disk_bytes: u64,
-    /// Names of the keyspaces.
+    /// Names of the keyspaces that the client may read.
     keyspaces: Vec<String>,
     /// All nodes.
     members: Vec<Member>,
@@ -38,7 +40,7 @@ pub(super) struct Cluster {
     /// cluster's version has no catch-up, or if the node did not tell in time.
     #[serde(skip_serializing_if = "Option::is_none")]
     catching_up: Option<bool>,
-    /// How far this node is in each keyspace of which it holds a part. Missing with `catching_up`.
+    /// How far this node is in those of which it holds a part. Missing with `catching_up`.
     #[serde(skip_serializing_if = "Option::is_none")]
     lags: Option<Vec<Lag>>,
     /// The background jobs of this node.
@@ -122,6 +124,7 @@ struct Member {
 )]
 pub(super) async fn status(
     State(app): State<App>,
+    Extension(rights): Extension<Rights>,
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
     let limit = Query::of_cluster(query.as_deref(), app.longest_timeout)?;
@@ -131,7 +134,8 @@ pub(super) async fn status(
         let found = repair.as_ref()?.down.iter().find(|(down, _)| *down == node);
         found.map(|(_, millis)| *millis)
     };
-    let lag = |it| Lag::of(it, &topology);
+    let names = || topology.live_keyspaces().map(|it| it.name.as_str());
+    let lag = |it| Lag::of(it, &topology).filter(|it| rights.can_read(&it.keyspace));
     let job = |(job, running, waiting): (String, u64, u64)| Job {
         job,
         running,
@@ -152,12 +156,12 @@ pub(super) async fn status(
         epoch: status.epoch.0,
         node: status.node.0,
         health: status.health.word().to_owned(),
-        reason: status.reason,
+        reason: rights.redact(status.reason, names()),
         keys: status.keys,
         disk_bytes: status.disk_bytes,
-        keyspaces: topology
-            .live_keyspaces()
-            .map(|keyspace| keyspace.name.clone())
+        keyspaces: names()
+            .filter(|name| rights.can_read(name))
+            .map(str::to_owned)
             .collect(),
         members: members.collect(),
         catching_up: on.map(|it| it.is_catching_up),

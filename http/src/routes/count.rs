@@ -8,6 +8,7 @@ use dunlin_protocol::{Right, Rights};
 use serde::Serialize;
 use utoipa::ToSchema;
 
+use super::access::Pass;
 use super::bounds::{Bounds, Range};
 use super::openapi::{Choices, KeyspacePath, NoKeyspace, Refused};
 use super::{App, TIMEOUT, json_response};
@@ -61,6 +62,7 @@ pub(super) async fn count(
     let deadline = Deadline::after(timeout.unwrap_or(TIMEOUT));
     let client = app.link.keyspace(&target.keyspace, &rights, Right::Read);
     let client = deadline.bound(client).await??;
+    Pass::bind(request.extensions(), &client, Right::Read);
     let scan = bounds.scan(&client).consistency(level);
     let mut count = scan.timeout(deadline.left()).count_keys();
     let text = |at: Option<&ScanCursor>| at.map(|at| Cursor::from(at.clone()).to_string());

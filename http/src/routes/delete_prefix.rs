@@ -13,6 +13,7 @@ use serde::Serialize;
 use tokio::task::JoinHandle;
 use utoipa::ToSchema;
 
+use super::access::Pass;
 use super::bounds::{Bounds, Range};
 use super::openapi::{Choices, KeyspacePath, NotWritten, Refused, WithSession};
 use super::{App, TIMEOUT, json_response};
@@ -20,7 +21,7 @@ use crate::budget::Budget;
 use crate::cursor::Cursor;
 use crate::deadline::Deadline;
 use crate::problem::Problem;
-use crate::request::{Query, Target, headers, session};
+use crate::request::{Query, Target, headers, operation_id, session};
 
 const USUAL_DELETED: u32 = 1_000;
 const MAX_DELETED: u32 = 10_000;
@@ -86,6 +87,7 @@ pub(super) async fn delete_prefix(
     let (bounds, is_confirmed) = (Bounds::of(&mut query)?, query.consent("confirm")?);
     query.end()?;
     headers::refuse_conditions(&head.headers, "delete each key with its own condition")?;
+    operation_id::refuse(&head.headers)?;
     let limit = limit.unwrap_or(USUAL_DELETED);
     check(&bounds, is_confirmed, limit)?;
 
@@ -94,6 +96,7 @@ pub(super) async fn delete_prefix(
     let client = session::enter(&head.extensions, deadline.bound(client).await??);
     let _reserved = budget.until(deadline).reserve(PAGE_BYTES).await?;
     let mut deletion = Deletion {
+        pass: Pass::bind(&head.extensions, &client, Right::Write),
         client,
         level,
         deadline,
@@ -102,6 +105,9 @@ pub(super) async fn delete_prefix(
         at: bounds.cursor.clone(),
     };
     let ended = deletion.run(bounds, limit).await;
+    if deletion.deleted == 0 && ended.is_ok() {
+        deletion.pass.check()?;
+    }
     let text = |at: ScanCursor| Cursor::from(at).to_string();
     let complete = match ended {
         Ok(complete) => complete,
@@ -144,6 +150,7 @@ fn check(bounds: &Bounds, is_confirmed: bool, limit: u32) -> Result<(), Problem>
 /// The work of one request.
 struct Deletion {
     client: Client,
+    pass: Pass,
     level: Option<Consistency>,
     deadline: Deadline,
     /// Nothing new begins when only this much time is left.
@@ -175,7 +182,7 @@ impl Deletion {
         }
     }
 
-    /// Deletes the keys of a page. Returns `false` if the time was over before the last one.
+    /// Deletes the keys of a page. Returns `false` if the time or the right has run out first.
     async fn delete(&mut self, entries: Vec<Entry>) -> Result<bool, Error> {
         let mut keys = entries.into_iter().map(|entry| entry.key);
         let mut under_way: VecDeque<(Key, JoinHandle<Result<Written, Error>>)> = VecDeque::new();
@@ -185,6 +192,7 @@ impl Deletion {
             let goes_on = failure.is_none() && (self.deleted == 0 || !self.is_late());
             while goes_on
                 && under_way.len() < UNDER_WAY
+                && self.pass.check().is_ok()
                 && let Some(key) = keys.next()
             {
                 let write = self.client.delete(key.to_bytes()).consistency(self.level);

@@ -9,7 +9,7 @@ use std::time::Duration;
 use axum::body::Body;
 use bytes::Bytes;
 use dunlin_client::{ChangeToken, Status, Watch, WatchEvent};
-use dunlin_protocol::{Right, WHOLE_LEN};
+use dunlin_protocol::WHOLE_LEN;
 use serde::Serialize;
 use tokio::sync::mpsc::{self, Permit, Sender};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -39,13 +39,12 @@ type Out = Sender<io::Result<Bytes>>;
 
 /// What a request says about its stream.
 pub(super) struct Terms {
-    pub(super) keyspace: String,
     pub(super) keys_only: bool,
     /// Number of changes after which the stream ends.
     pub(super) limit: Option<u64>,
     /// Time after which the stream ends.
     pub(super) duration: Option<Duration>,
-    pub(super) pass: Option<Pass>,
+    pub(super) pass: Pass,
     /// The [generation](crate::link::Link::generation) of the watch's client.
     pub(super) generation: u64,
 }
@@ -115,7 +114,6 @@ impl Events {
     async fn send(&self, mut watch: Watch, out: &Out) -> Result<(), Problem> {
         // Heartbeats also tell the connection that it has not stalled.
         let heartbeat = HEARTBEAT.min(self.app.stall_timeout / 2);
-        let period = self.terms.pass.as_ref().map_or(heartbeat, |_| CHECK_PERIOD);
         let (mut changes, mut beat) = (0, Instant::now() + heartbeat);
         while Some(changes) != self.terms.limit {
             let Some(room) = self.room(out).await? else {
@@ -124,11 +122,9 @@ impl Events {
             let next = tokio::select! {
                 biased;
                 next = watch.next() => Some(next),
-                () = sleep_until(beat.min(Instant::now() + period)) => None,
+                () = sleep_until(beat.min(Instant::now() + CHECK_PERIOD)) => None,
             };
-            if let Some(pass) = &self.terms.pass {
-                pass.check(&self.terms.keyspace, Right::Read)?;
-            }
+            self.terms.pass.check()?;
             // The certificate of the old client ends sooner or later.
             if self.app.link.generation() != self.terms.generation {
                 break;

@@ -7,6 +7,7 @@ use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 
+use super::access::Pass;
 use super::{App, access, session, unheeded};
 
 /// Checks a request, gives it its rights and its session, and counts its answer.
@@ -14,13 +15,24 @@ pub(super) async fn pass(State(app): State<App>, mut request: Request, next: Nex
     let method = request.method().clone();
     let admitted = async {
         access::check(&app.access, &mut request).await?;
+        let body = std::mem::take(request.body_mut());
+        *request.body_mut() = Pass::of(request.extensions()).guard(body);
         unheeded::refuse(&app, &mut request).await?;
         session::begin(&app, &mut request)
     };
-    let response = match admitted.await {
+    let admitted = admitted.await;
+    let pass = Pass::of(request.extensions());
+    let response = match admitted {
         Ok(session) => session::end(session, next.run(request).await),
         Err(problem) => problem.into_response(),
     };
+    let refusal = match method.is_safe() && response.status().is_success() {
+        // A read can take a minute. A write that was sent has to report its outcome.
+        true => pass.check().err(),
+        // The handler only knows that the body of the request has failed.
+        false => pass.abort(),
+    };
+    let response = refusal.map_or(response, IntoResponse::into_response);
     app.metrics.answered(&method, response.status());
     response
 }

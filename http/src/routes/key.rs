@@ -15,6 +15,7 @@ use serde::Serialize;
 use tokio::io::AsyncReadExt;
 use utoipa::ToSchema;
 
+use super::access::Pass;
 use super::openapi::{
     Choices, Conditional, KeyPath, NotWritten, Refused, Retries, WithReceipt, WithSession,
 };
@@ -122,6 +123,7 @@ pub(super) async fn get(
     let needed = asked.map_or(Right::Read, |_| Right::Write);
     let client = app.link.keyspace(&target.keyspace, &rights, needed);
     let client = session::enter(&head.extensions, deadline.bound(client).await??);
+    Pass::bind(&head.extensions, &client, needed);
     if let Some(op_id) = asked {
         if wants_receipt || wants_attributes {
             let message = "an outcome has no receipt and no attributes: ask for `outcome` alone";
@@ -200,6 +202,7 @@ pub(super) async fn put(
     let attributes = attributes::of(&head.headers)?;
     let client = app.link.keyspace(&target.keyspace, &rights, Right::Write);
     let client = session::enter(&head.extensions, plan.deadline.bound(client).await??);
+    let pass = Pass::bind(&head.extensions, &client, Right::Write);
     let len = announced_len(&head.headers);
     if head.headers.contains_key(EXPECT) || len.is_none_or(|len| len > SMALL as u64) {
         plan.look_first(&client).await?;
@@ -207,6 +210,7 @@ pub(super) async fn put(
     let mut deadline = plan.deadline;
     let taking = take_value(&app, &budget, &client, &plan, &head.headers, body);
     let mut write = deadline.suspend(Box::pin(taking)).await?;
+    pass.check()?;
     plan.deadline = deadline;
     for (name, value) in attributes {
         write = write.attribute(name, value);

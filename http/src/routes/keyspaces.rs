@@ -22,7 +22,7 @@ use super::{App, json_response};
 use crate::budget::Budget;
 use crate::deadline::{change_within, read_within};
 use crate::problem::Problem;
-use crate::request::{Query, headers};
+use crate::request::{Query, headers, operation_id};
 
 /// Maximum length of the JSON of settings.
 const SETTINGS_LEN: usize = 4 << 10;
@@ -356,6 +356,7 @@ pub(super) async fn drop(
     let change = async {
         rights.check(&name, Right::Admin)?;
         let limit = check_change(&app, &head)?;
+        operation_id::refuse(&head.headers)?;
         change_within(limit, app.link.client()?.drop_keyspace(&name)).await??;
         Ok(())
     };

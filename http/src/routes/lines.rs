@@ -19,6 +19,7 @@ use serde::Serialize;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
+use super::access::Pass;
 use super::scan::{Entry, cursor_of};
 use crate::budget::Budget;
 use crate::problem::{Problem, json_line};
@@ -34,6 +35,7 @@ pub(super) struct Lines {
     pub(super) keys_only: bool,
     /// Whether a last line says that the stream is complete.
     pub(super) has_summary: bool,
+    pub(super) pass: Pass,
     /// The stream fails if a page without keys ends this long after the last key.
     pub(super) idle_timeout: Duration,
 }
@@ -92,7 +94,9 @@ impl Lines {
         &mut self,
         since: Instant,
     ) -> Result<Option<Vec<dunlin_client::Entry>>, Problem> {
-        let problem = match self.pages.advance().await {
+        let page = self.pages.advance().await;
+        self.pass.check()?;
+        let problem = match page {
             Ok(Some(entries)) if entries.is_empty() && since.elapsed() >= self.idle_timeout => {
                 let message = "the list has passed over deleted and expired keys, and found no \
                                other one yet: go on at `cursor`";
@@ -115,7 +119,12 @@ impl Lines {
         while let Some(entries) = page {
             for entry in entries {
                 let line = json_line(&Entry::of(&entry, self.keys_only));
-                out.send(Ok(line.into())).await.ok()?;
+                let room = out.reserve().await.ok()?;
+                if let Err(problem) = self.pass.check() {
+                    drop(room);
+                    return fail(&problem, out).await;
+                }
+                room.send(Ok(line.into()));
                 (count, since) = (count + 1, Instant::now());
             }
             page = match self.advance(since).await {

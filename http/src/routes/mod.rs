@@ -47,7 +47,7 @@ use crate::metrics::Metrics;
 use crate::problem::{Problem, json_line};
 use crate::settings::Settings;
 
-pub(crate) use access::{Access, Certified, TokenCache};
+pub(crate) use access::{Access, Certified, TokenCache, Verifier};
 pub(crate) use audit::Remote;
 pub use batch::BatchItem;
 pub(crate) use trace::traced;

@@ -14,6 +14,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use utoipa::ToSchema;
 
+use super::access::Pass;
 use super::batch::{self, Batch, Results, Terms};
 use super::item::{Item, Op};
 use super::openapi::{
@@ -114,11 +115,13 @@ pub(super) async fn batch(
     let mut deadline = Deadline::after(timeout.unwrap_or(TIMEOUT));
     let client = app.link.keyspace(keyspace, rights, Right::Read);
     let client = session::enter(&head.extensions, deadline.bound(client).await??);
+    let pass = Pass::bind(&head.extensions, &client, Right::Read);
     let bounded = budget.until(deadline);
     let receiving = receive_json(&app, &bounded, &head.headers, body, BATCH_LEN);
     let batch: Batch = parse(&deadline.suspend(receiving).await?)?;
     if batch.has_writes() {
         rights.check(keyspace, Right::Write)?;
+        pass.require(Right::Write);
         if let Some((op_id, now)) = op_id.zip(client.cluster_time()) {
             operation_id::check(op_id, now)?;
         }
@@ -130,7 +133,7 @@ pub(super) async fn batch(
         has_session: session::Session::of(&head.extensions).is_some(),
         deadline: timeout.map(|_| deadline),
     };
-    batch::answer(client, batch, terms, reserved)
+    batch::answer(client, batch, terms, pass, reserved)
 }
 
 /// Writes a key under conditions and limits
@@ -180,6 +183,7 @@ pub(super) async fn write(
     let mut deadline = Deadline::after(timeout);
     let client = app.link.keyspace(keyspace, rights, Right::Write);
     let client = session::enter(&head.extensions, deadline.bound(client).await??);
+    Pass::bind(&head.extensions, &client, Right::Write);
     let bounded = budget.until(deadline);
     let receiving = receive_json(&app, &bounded, &head.headers, body, WRITE_LEN);
     let item: Item = parse(&deadline.suspend(receiving).await?)?;

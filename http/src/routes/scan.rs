@@ -13,6 +13,7 @@ use dunlin_protocol::{Right, Rights};
 use serde::Serialize;
 use utoipa::ToSchema;
 
+use super::access::Pass;
 use super::bounds::{Bounds, Range};
 use super::lines::{self, LINES, Lines};
 use super::openapi::{Choices, KeyspacePath, NoKeyspace, Refused};
@@ -157,6 +158,7 @@ pub(super) async fn list(
     let deadline = Deadline::after(timeout.unwrap_or(TIMEOUT));
     let client = app.link.keyspace(&target.keyspace, &rights, Right::Read);
     let client = deadline.bound(client).await??;
+    let pass = Pass::bind(request.extensions(), &client, Right::Read);
     let scan = bounds.scan(&client).consistency(level);
     let mut scan = match order {
         Some(Order::Ascending) => scan.sorted(),
@@ -173,6 +175,7 @@ pub(super) async fn list(
             pages: scan.timeout(timeout.unwrap_or(TIMEOUT)).pages(),
             keys_only,
             has_summary,
+            pass,
             idle_timeout: timeout.map_or(app.longest_timeout / 2, |timeout| timeout / 2),
         };
         return lines::answer(lines, &budget).await;

@@ -15,6 +15,7 @@ use dunlin_client::Download;
 use dunlin_protocol::CHUNK_LEN;
 use serde::Serialize;
 
+use super::access::Pass;
 use super::json_response;
 use crate::body::send;
 use crate::budget::{Budget, Reserved};
@@ -131,7 +132,7 @@ pub(super) async fn show(
         true => body_of(found, part, reserved, budget).await?,
         false => Body::empty(),
     };
-    let mut response = Response::new(body);
+    let mut response = Response::new(Pass::of(&request.extensions).guard(body));
     (*response.status_mut(), *response.headers_mut()) = (status, headers);
     Ok(response)
 }

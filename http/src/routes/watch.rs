@@ -13,6 +13,7 @@ use dunlin_client::{ChangeToken, Error, Key};
 use dunlin_protocol::{Right, Rights};
 use utoipa::IntoParams;
 
+use super::access::Pass;
 use super::events::{Events, Terms};
 use super::openapi::{KeyPath, KeyspacePath, NoKeyspace, Refused};
 use super::{App, TIMEOUT};
@@ -147,12 +148,13 @@ async fn answer(
     if limit == Some(0) {
         return Err(Problem::invalid("`limit` is at least 1"));
     }
-    let (pass, is_head) = (app.access.pass(&request), request.method() == Method::HEAD);
+    let is_head = request.method() == Method::HEAD;
 
     let deadline = Deadline::after(timeout.unwrap_or(TIMEOUT));
     let generation = app.link.generation();
     let client = app.link.keyspace(&keyspace, &rights, Right::Read);
     let client = deadline.bound(client).await??;
+    let pass = Pass::bind(request.extensions(), &client, Right::Read);
     let place = budget.reserve_watch()?;
     let mut watch = match is_of_key {
         true => client.watch(wanted),
@@ -172,7 +174,6 @@ async fn answer(
         return Ok((HEADERS, Body::empty()).into_response());
     }
     let terms = Terms {
-        keyspace,
         keys_only,
         limit,
         duration,

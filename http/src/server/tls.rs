@@ -16,7 +16,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
 use crate::problem::{Problem, json_line};
-use crate::routes::Certified;
+use crate::routes::{Certified, Verifier};
 use crate::wire::{Tap, Wire};
 
 /// How much of a plain request is read, so that the client gets to read the answer.
@@ -24,21 +24,29 @@ const MAX_LEFTOVER: u64 = 64 << 10;
 
 /// The certificates for new connections. They may be replaced at any time.
 #[derive(Clone, Debug)]
-pub(super) struct Tls(Arc<watch::Sender<Arc<ServerConfig>>>);
+pub(super) struct Tls {
+    config: watch::Sender<Arc<ServerConfig>>,
+    /// The verifier of `config`, for the connections that are already open.
+    verifier: watch::Sender<Verifier>,
+}
 
 impl Tls {
     /// # Errors
     /// Fails if the certificates cannot be used.
     pub(super) fn new(credentials: &Credentials) -> io::Result<Self> {
-        let config = config(credentials)?;
-        Ok(Self(Arc::new(watch::Sender::new(Arc::new(config)))))
+        let (config, verifier) = config(credentials)?;
+        Ok(Self {
+            config: watch::Sender::new(Arc::new(config)),
+            verifier: watch::Sender::new(verifier),
+        })
     }
 
     /// Uses other certificates from now on. Keeps the present ones if those cannot be used.
     pub(super) fn renew(&self, credentials: &Credentials) {
         match config(credentials) {
-            Ok(config) => {
-                self.0.send_replace(Arc::new(config));
+            Ok((config, verifier)) => {
+                self.config.send_replace(Arc::new(config));
+                self.verifier.send_replace(verifier);
             }
             // The node itself warns about certificates that it cannot use.
             Err(error) => tracing::debug!(%error, "HTTP goes on with the old certificates"),
@@ -47,7 +55,7 @@ impl Tls {
 
     /// Returns a receiver that learns when other certificates are used.
     pub(super) fn renewed(&self) -> watch::Receiver<Arc<ServerConfig>> {
-        self.0.subscribe()
+        self.config.subscribe()
     }
 
     /// Agrees with a client on TLS. Returns the rights of the client's certificate, if it has one.
@@ -66,12 +74,14 @@ impl Tls {
             tokio::io::copy(&mut rest, &mut tokio::io::sink()).await?;
             return Err(io::Error::other("the client does not speak TLS"));
         }
-        let config = self.0.borrow().clone();
+        // In this order, no renewal after the configuration was read goes unnoticed.
+        let verifier = self.verifier.subscribe();
+        let config = self.config.borrow().clone();
         let stream = TlsAcceptor::from(config)
             .accept(Wire::new(stream, tap))
             .await?;
         let shown = stream.get_ref().1.peer_certificates();
-        let certified = shown.and_then(Certified::of);
+        let certified = shown.and_then(|chain| Certified::of(chain, verifier));
         Ok((stream, certified))
     }
 }
@@ -88,7 +98,7 @@ fn answer_to_plain() -> Vec<u8> {
     [head.into_bytes(), body].concat()
 }
 
-fn config(credentials: &Credentials) -> io::Result<ServerConfig> {
+fn config(credentials: &Credentials) -> io::Result<(ServerConfig, Verifier)> {
     let certificates = |pem: &str| -> io::Result<Vec<CertificateDer<'static>>> {
         let read: Result<_, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
         read.map_err(io::Error::other)
@@ -106,7 +116,7 @@ fn config(credentials: &Credentials) -> io::Result<ServerConfig> {
     let mut config = ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&version::TLS13])
         .map_err(io::Error::other)?
-        .with_client_cert_verifier(verifier)
+        .with_client_cert_verifier(verifier.clone())
         .with_single_cert(
             certificates(&credentials.cert_pem)?,
             key.map_err(io::Error::other)?,
@@ -116,7 +126,7 @@ fn config(credentials: &Credentials) -> io::Result<ServerConfig> {
     // A resumed connection would not check the client's certificate again.
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
-    Ok(config)
+    Ok((config, verifier))
 }
 
 #[allow(

@@ -15,6 +15,7 @@ mod metrics;
 mod nginx;
 mod ranges;
 mod retries;
+mod revocation;
 mod sessions;
 mod streams;
 mod time_limits;

@@ -111,3 +111,16 @@ fn a_transfer_coding_is_never_stored_as_the_value() {
         ("x", Some("gzip"))
     );
 }
+
+#[test]
+fn a_bulk_delete_refuses_the_idempotency_key_that_it_would_ignore() {
+    let setup = Setup::new();
+    let mut http = setup.connect();
+    http.send("PUT", "/v1/keyspaces/logs", &[], b"").expect(204);
+    http.send("PUT", "/v1/kv/logs/a", &[], b"1").expect(204);
+    let once = [("Idempotency-Key", "01JD7Z0M8T00000Q3WPNC2X5RV")];
+    for path in ["/v1/kv/logs?prefix=a&confirm=true", "/v1/keyspaces/logs"] {
+        http.send("DELETE", path, &once, b"").expect(400);
+    }
+    http.send("GET", "/v1/kv/logs/a", &[], b"").expect(200);
+}

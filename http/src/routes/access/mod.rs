@@ -1,9 +1,11 @@
 //! Who may send requests, and with which [`Rights`].
 //!
 //! This finds out who a client is. Each request then checks its right where it gets the client of
-//! its keyspace: [`Link::keyspace`](crate::link::Link::keyspace).
+//! its keyspace: [`Link::keyspace`](crate::link::Link::keyspace). Its [`Pass`] repeats
+//! the check while it is in flight.
 
 mod certified;
+mod pass;
 mod token_cache;
 
 use std::sync::LazyLock;
@@ -13,13 +15,15 @@ use axum::http::header::{AUTHORIZATION, HOST, WWW_AUTHENTICATE};
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, StatusCode};
 use dunlin_client::Status;
-use dunlin_protocol::{Right, Rights};
+use dunlin_protocol::Rights;
 
+use self::pass::Credential;
 use crate::deadline::Deadline;
 use crate::problem::Problem;
 use crate::request::Query;
 
-pub(crate) use certified::Certified;
+pub(crate) use certified::{Certified, Verifier};
+pub(super) use pass::Pass;
 pub(crate) use token_cache::TokenCache;
 
 /// What programs need before they know any token.
@@ -33,14 +37,6 @@ pub(crate) enum Access {
     Open,
     /// A client needs a token or a certificate.
     Checked(TokenCache),
-}
-
-/// The token of a request that lasts long, and may outlive it. A certificate needs none, because
-/// its connection closes when it ends.
-#[derive(Debug)]
-pub(super) struct Pass {
-    tokens: TokenCache,
-    token: String,
 }
 
 impl Access {
@@ -57,26 +53,6 @@ impl Access {
                 None => "anonymous".to_owned(),
             },
         }
-    }
-
-    /// Returns the pass of a request that was let in for its token.
-    pub(super) fn pass(&self, request: &Request) -> Option<Pass> {
-        let Self::Checked(tokens) = self else {
-            return None;
-        };
-        Some(Pass {
-            tokens: tokens.clone(),
-            token: bearer(request.headers().get(AUTHORIZATION)?)?.to_owned(),
-        })
-    }
-}
-
-impl Pass {
-    /// Fails unless the token still has this right.
-    pub(super) fn check(&self, keyspace: &str, needed: Right) -> Result<(), Problem> {
-        let ended = || stranger("the token was revoked, has ended, or cannot be checked any more");
-        let rights = self.tokens.known(&self.token).ok_or_else(ended)?;
-        Ok(rights.check(keyspace, needed)?)
     }
 }
 
@@ -98,13 +74,21 @@ pub(super) async fn check(access: &Access, request: &mut Request) -> Result<(), 
                     Some(deadline) => deadline.bound(tokens.rights_of(token)).await??,
                     None => tokens.rights_of(token).await?,
                 };
+                let pass = Pass::new(Credential::Token(tokens.clone(), token.to_owned()));
+                request.extensions_mut().insert(pass);
                 rights.ok_or_else(|| stranger("there is no such token, or it has ended"))?
             }
-            None => match request.extensions().get().map(Certified::rights) {
-                Some(Some(rights)) => rights.clone(),
-                Some(None) => return Err(stranger("the client's certificate has expired")),
-                None => return Err(stranger("the request has neither")),
-            },
+            None => {
+                let shown = request
+                    .extensions()
+                    .get()
+                    .cloned()
+                    .map(Credential::Certificate);
+                let shown = shown.ok_or_else(|| stranger("the request has neither"))?;
+                let rights = shown.rights()?;
+                request.extensions_mut().insert(Pass::new(shown));
+                rights
+            }
         },
     };
     request.extensions_mut().insert(rights);

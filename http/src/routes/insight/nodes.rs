@@ -183,7 +183,7 @@ pub(crate) async fn nodes(
             joining: moves.newcomers.contains(&member.id),
             leaving: member.is_leaving,
             to_copy: moves.to_copy(member.id),
-            status: status.map(NodeStatus::from),
+            status: status.map(|it| NodeStatus::new(it, &topology, &rights)),
             activity: activity.map(|it| NodeActivity::new(it, &topology, &rights)),
             error: error.map(Problem::from),
         }
@@ -205,14 +205,15 @@ async fn ask(client: Client, node: NodeId, timeout: Duration) -> (NodeId, Answer
     (node, status.map(|status| (status, activity)))
 }
 
-impl From<ClusterStatus> for NodeStatus {
-    fn from(status: ClusterStatus) -> Self {
+impl NodeStatus {
+    fn new(status: ClusterStatus, topology: &Topology, rights: &Rights) -> Self {
+        let names = topology.live_keyspaces().map(|it| it.name.as_str());
         let is_known = |it: &&NodeSummary| it.alive && it.round_trip_micros > 0;
         let known = status.members.iter().filter(is_known);
         let known = known.map(|it| (it.node.to_string(), it.round_trip_micros));
         Self {
             health: status.health.word(),
-            reason: status.reason,
+            reason: rights.redact(status.reason, names),
             keys: status.keys,
             disk_bytes: status.disk_bytes,
             round_trip_micros: known.collect(),

@@ -1,0 +1,180 @@
+//! `Pass`: checks the rights of a request again while it is in flight.
+
+use std::io;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::task::{Context, Poll, ready};
+
+use axum::body::Body;
+use axum::http::Extensions;
+use bytes::Bytes;
+use dunlin_client::{Client, KeyspaceId, Status};
+use dunlin_protocol::{Right, Rights};
+use hyper::body::{Body as HttpBody, Frame, SizeHint};
+
+use super::{Certified, TokenCache, stranger};
+use crate::problem::Problem;
+
+/// The credential of a request, and the keyspace that it uses. Clones share both.
+///
+/// A client decides how long its bodies take. Meanwhile its credential can expire or be revoked,
+/// and its keyspace can be renamed. The default pass is for requests that need no credential.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Pass(Option<Arc<Held>>);
+
+#[derive(Debug)]
+pub(super) enum Credential {
+    Token(TokenCache, String),
+    Certificate(Certified),
+}
+
+#[derive(Debug)]
+struct Held {
+    credential: Credential,
+    scope: Mutex<Option<Scope>>,
+    /// Why a guarded body was aborted.
+    abort: OnceLock<Problem>,
+}
+
+/// The right that a request relies on.
+#[derive(Debug)]
+struct Scope {
+    client: Client,
+    /// `None` if the keyspace had already lost its name.
+    keyspace: Option<KeyspaceId>,
+    needed: Right,
+}
+
+/// A body that fails once its pass does.
+struct Guarded {
+    body: Body,
+    held: Arc<Held>,
+}
+
+impl Pass {
+    pub(super) fn new(credential: Credential) -> Self {
+        Self(Some(Arc::new(Held {
+            credential,
+            scope: Mutex::default(),
+            abort: OnceLock::new(),
+        })))
+    }
+
+    /// Returns the pass of an admitted request.
+    pub(crate) fn of(extensions: &Extensions) -> Self {
+        extensions.get().cloned().unwrap_or_default()
+    }
+
+    /// Returns the pass of a request, which from now on also needs a right for the keyspace of
+    /// `client`, whatever that is renamed to.
+    pub(crate) fn bind(extensions: &Extensions, client: &Client, needed: Right) -> Self {
+        let pass = Self::of(extensions);
+        if let Some(held) = &pass.0 {
+            let topology = client.topology();
+            *held.scope() = Some(Scope {
+                client: client.clone(),
+                keyspace: topology.keyspace_named(client.keyspace()).map(|it| it.id),
+                needed,
+            });
+        }
+        pass
+    }
+
+    /// Replaces the right that a bound pass needs.
+    pub(crate) fn require(&self, needed: Right) {
+        if let Some(held) = &self.0
+            && let Some(scope) = &mut *held.scope()
+        {
+            scope.needed = needed;
+        }
+    }
+
+    /// Fails unless the request may continue.
+    pub(crate) fn check(&self) -> Result<(), Problem> {
+        self.0.as_deref().map_or(Ok(()), Held::check)
+    }
+
+    /// Returns a body of a request or a response that is checked at each frame and at its end.
+    pub(crate) fn guard(&self, body: Body) -> Body {
+        match self.0.clone().filter(|_| !body.is_end_stream()) {
+            Some(held) => Body::new(Guarded { body, held }),
+            None => body,
+        }
+    }
+
+    /// Returns why a guarded body was aborted, if one was.
+    pub(crate) fn abort(&self) -> Option<Problem> {
+        self.0.as_ref()?.abort.get().cloned()
+    }
+}
+
+impl Credential {
+    /// Returns the rights that it gives now.
+    pub(super) fn rights(&self) -> Result<Rights, Problem> {
+        match self {
+            Self::Token(tokens, token) => tokens.known(token).ok_or_else(|| {
+                stranger("the token was revoked, has expired, or cannot be checked any more")
+            }),
+            Self::Certificate(certified) => certified.rights().cloned().ok_or_else(|| {
+                stranger("the client's certificate has expired, or its CA was removed")
+            }),
+        }
+    }
+}
+
+impl Held {
+    fn scope(&self) -> MutexGuard<'_, Option<Scope>> {
+        self.scope.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn check(&self) -> Result<(), Problem> {
+        let rights = self.credential.rights()?;
+        self.scope().as_ref().map_or(Ok(()), |it| it.check(&rights))
+    }
+}
+
+impl Scope {
+    fn check(&self, rights: &Rights) -> Result<(), Problem> {
+        let topology = self.client.topology();
+        let name = match self.keyspace.map(|id| topology.keyspace(id)) {
+            Some(Some(keyspace)) => &keyspace.name,
+            // The cluster refuses requests for a dropped keyspace.
+            Some(None) => return Ok(()),
+            None => "*",
+        };
+        rights.check(name, self.needed).map_err(|_| {
+            // The new name is not for this client to know.
+            let message = format!(
+                "the keyspace `{}` was renamed, and the right `{}` for its new name is missing",
+                self.client.keyspace(),
+                self.needed
+            );
+            Problem::of(Status::Forbidden, message)
+        })
+    }
+}
+
+impl HttpBody for Guarded {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
+        let Err(problem) = self.held.check() else {
+            return Poll::Ready(frame);
+        };
+        let detail = self.held.abort.get_or_init(|| problem).detail();
+        Poll::Ready(Some(Err(axum::Error::new(io::Error::other(detail)))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
