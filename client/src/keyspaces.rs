@@ -216,14 +216,18 @@ impl Client {
         .await
     }
 
-    /// Returns all keyspaces, in the order in which they were created.
+    /// Returns the keyspaces that the client may read, in the order in which they were created.
     ///
     /// # Errors
     /// Fails if no node answers.
     pub async fn keyspaces(&self) -> Result<Vec<KeyspaceStatus>, Error> {
         let topology = self.refresh_topology().await?;
         let (_, kept) = self.kept().await?;
-        let keyspaces = topology.live_keyspaces().map(|keyspace| KeyspaceStatus {
+        let rights = self.rights();
+        let readable = topology
+            .live_keyspaces()
+            .filter(|it| rights.can_read(&it.name));
+        let keyspaces = readable.map(|keyspace| KeyspaceStatus {
             keep_deleted: kept.get(&keyspace.id).copied().map(Duration::from_millis),
             keyspace: keyspace.clone(),
             replicas: topology.assignments[usize::from(keyspace.assignment)].factor,
@@ -251,6 +255,12 @@ impl Client {
             }
         }
         Ok(keyspaces)
+    }
+
+    /// Returns the rights of the client's certificate.
+    #[doc(hidden)]
+    pub fn rights(&self) -> dunlin_protocol::Rights {
+        self.core.options().credentials.rights()
     }
 
     /// Asks all nodes that are alive for their state, at the same time.

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
+use dunlin_protocol::Rights;
 use dunlin_protocol::forms::clean_pem;
 use quinn::crypto::rustls::QuicClientConfig;
 use rustls::client::Resumption;
@@ -30,6 +31,17 @@ pub struct Credentials {
     pub cert_pem: String,
     /// Private key of the client's certificate. Keep it secret.
     pub key_pem: String,
+}
+
+impl Credentials {
+    /// Returns the rights that the client's certificate names.
+    pub(crate) fn rights(&self) -> Rights {
+        let chain = certificates(&self.cert_pem, "client").unwrap_or_default();
+        chain
+            .first()
+            .map(|own| Rights::of_certificate(own))
+            .unwrap_or_default()
+    }
 }
 
 impl fmt::Debug for Credentials {

@@ -158,6 +158,13 @@ fn each_request_needs_its_right() {
             ] {
                 let answer = asker.ask(99, &request).await;
                 assert!(!matches!(answer, ReplyBody::Outcome(_)), "{answer:?}");
+                if let ReplyBody::Status { keyspaces, .. } = answer {
+                    let sized = keyspaces.iter().map(|(id, _)| *id);
+                    assert!(
+                        sized.eq(highest.map(|_| KeyspaceId::DEFAULT)),
+                        "{keyspaces:?}"
+                    );
+                }
             }
         }
         let mut asker = limited(&cluster, &Rights::all()).await;

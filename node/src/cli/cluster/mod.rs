@@ -47,9 +47,9 @@ pub(crate) async fn status(common: &Common, output: &mut Output) -> Result<(), F
             Some((member.node, Expiry::of_der(&certificate).ok()?))
         });
         let ends: BTreeMap<_, _> = ends.collect();
-        Ok((seen, answers, topology, ends, lags, ages))
+        Ok((seen, answers, topology, ends, lags, ages, client.rights()))
     });
-    let (seen, answers, topology, ends, lags, ages) = asked.await?;
+    let (seen, answers, topology, ends, lags, ages, rights) = asked.await?;
     let all = States::new(
         answers
             .iter()
@@ -68,6 +68,11 @@ pub(crate) async fn status(common: &Common, output: &mut Output) -> Result<(), F
     let moves = Moves::of(&topology);
     let is_alive = |node| seen.members.iter().any(|m| m.node == node && m.alive);
     let obstacles = Obstacles::of(&topology, is_alive).sentences();
+    let names = || topology.keyspaces.iter().map(|it| it.name.as_str());
+    let obstacles = Vec::from_iter(obstacles.into_iter().map(|it| rights.redact(it, names())));
+    // The nodes tell nothing about the contents of the other keyspaces.
+    let mut topology = Topology::clone(&topology);
+    topology.keyspaces.retain(|it| rights.can_read(&it.name));
     let trouble = states.iter().filter(|state| !state.is_ready()).count();
     let failure = (trouble > 0).then(|| {
         let message = format!(

@@ -10,6 +10,7 @@ mod replica_scan;
 mod requests;
 mod status;
 mod upgrade;
+mod visibility;
 
 use std::io;
 use std::sync::Arc;

@@ -272,12 +272,12 @@ impl Node {
                 self.reply_client(now, to, ReplyBody::Outcome(outcome), out);
             }
             ClientRequest::Status => {
-                let status = self.status(now);
+                let status = self.visible_to(rights, self.status(now));
                 self.reply_client(now, to, status, out);
             }
             ClientRequest::Activity => {
                 let activity = ReplyBody::Activity(Box::new(self.activity(now)));
-                self.reply_client(now, to, activity, out);
+                self.reply_client(now, to, self.visible_to(rights, activity), out);
             }
             ClientRequest::Hot(asked) => {
                 let body = self.hot_keys(now, rights, asked);
@@ -290,7 +290,7 @@ impl Node {
                         jobs.catch_up.raise_watermarks(cx);
                     });
                 }
-                let status = ReplyBody::Repair(self.repair_status(now));
+                let status = self.visible_to(rights, ReplyBody::Repair(self.repair_status(now)));
                 self.reply_client(now, to, status, out);
             }
             ClientRequest::ReplicaScan(scan) => self.show_replica(now, to, scan, out),

@@ -192,3 +192,26 @@ fn clients_that_do_not_speak_tls_learn_it_or_lose_their_connection() {
         let _ = stalled.read_to_end(&mut Vec::new());
     }
 }
+
+#[test]
+fn a_limited_certificate_lists_only_its_keyspaces() {
+    let home = Home::new();
+    let dev = home.dev(1);
+    home.dunlin("keyspace create secret").expect(0);
+    home.dunlin("certificate client reader --read default --authority d --out d")
+        .expect(0);
+    let context = fs::read_to_string(home.path("d/context.toml")).expect("it is there");
+    fs::write(
+        home.path("d/reader.toml"),
+        context.replace("client", "reader"),
+    )
+    .expect("written");
+    for report in ["status", "keyspace list"] {
+        let ran = home
+            .dunlin(&format!("{report} --json --context d/reader.toml"))
+            .expect(0);
+        assert_eq!(ran.json()["keyspaces"][0]["keyspace"], "default");
+        assert!(!ran.text().contains("secret"), "{}", ran.text());
+    }
+    dev.stop();
+}
