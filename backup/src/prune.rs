@@ -3,13 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
 
-use dunlin_protocol::Stamp;
+use dunlin_protocol::{KeyspaceId, Stamp};
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use crate::catalog::{Catalog, manifests};
 use crate::error::Error;
 use crate::format::{ChunkName, Claim, Extent, Layer, LeaseName, Name, RunName, SegmentName};
 use crate::layer::indexes;
+use crate::moment::utc;
 use crate::progress::Progress;
 use crate::store::{Listed, READS, Store, missing};
 
@@ -72,6 +73,8 @@ struct Needed<'a> {
     layers: BTreeSet<Extent>,
     segments: BTreeSet<SegmentName>,
     chunks: BTreeSet<ChunkName>,
+    /// The keyspaces of those runs that stay.
+    keyspaces: BTreeSet<KeyspaceId>,
     /// Those whose files are all needed.
     owners: BTreeSet<Stamp>,
 }
@@ -80,13 +83,14 @@ struct Needed<'a> {
 /// backups and restores, and may be interrupted.
 ///
 /// # Errors
-/// Fails if the store does. Removes nothing if a run that stays lacks a file, or has a damaged
-/// manifest or index.
+/// Fails if the store does, or if no rule keeps anything. Removes nothing if a run that stays lacks
+/// a file, or has a damaged manifest or index.
 pub async fn prune(
     store: &Store,
     retention: &Retention,
     progress: &Progress,
 ) -> Result<Pruned, Error> {
+    retention.check()?;
     let catalog = Catalog::of_one_cluster(store).await?;
     let runs = &catalog.0;
     // Only these may be removed. Each was written under a lease that was there before this list.
@@ -94,7 +98,8 @@ pub async fn prune(
     let chunks = store.list::<ChunkName>().await?;
     let abandoned = abandoned(store, runs[0], retention.abandoned_after).await?;
     let mut kept = retention.kept(runs);
-    for run in fullest(store, &catalog).await? {
+    let (fullest, keyspaces) = survey(store, &catalog).await?;
+    for run in fullest {
         if kept.insert(run) {
             progress.note(format!(
                 "run {} stays until later runs build on what `--full` has read",
@@ -110,6 +115,8 @@ pub async fn prune(
             ));
         }
     }
+    let spans = runs.split(|run| kept.contains(run));
+    let spans = Vec::from_iter(spans.filter_map(describe));
     let (kept, doomed): (Vec<_>, Vec<_>) = runs.iter().partition(|it| kept.contains(it));
     let mut needed = Needed {
         store,
@@ -117,6 +124,7 @@ pub async fn prune(
         layers: BTreeSet::new(),
         segments: BTreeSet::new(),
         chunks: BTreeSet::new(),
+        keyspaces: BTreeSet::new(),
         owners: BTreeSet::new(),
     };
     let mut pruned = Pruned {
@@ -128,7 +136,29 @@ pub async fn prune(
     needed.add_runs(kept.clone(), progress).await?;
     let found = require(&needed.segments, &segments).and(require(&needed.chunks, &chunks));
     explain(store, &kept, found).await?;
-    if !retention.is_dry_run {
+    let verb = if retention.is_dry_run {
+        "would remove"
+    } else {
+        "removes"
+    };
+    for (_, name) in keyspaces
+        .iter()
+        .filter(|(id, _)| !needed.keyspaces.contains(id))
+    {
+        progress.note(format!(
+            "{verb} the last backup of a keyspace that was named `{name}`"
+        ));
+    }
+    for LeaseName(owner) in &abandoned {
+        progress.note(format!(
+            "{verb} what the interrupted backup or restore {owner} needs to resume"
+        ));
+    }
+    if retention.is_dry_run {
+        for span in spans {
+            progress.note(format!("{verb} {span}"));
+        }
+    } else {
         store.delete(&doomed).await?;
         store.delete(&abandoned).await?;
     }
@@ -170,7 +200,29 @@ pub async fn prune(
     Ok(pruned)
 }
 
+/// Names consecutive runs, of which the newest is first.
+fn describe(runs: &[RunName]) -> Option<String> {
+    let name = |run: &RunName| format!("{} ({})", run.id, utc(run.ended));
+    match runs {
+        [] => None,
+        [run] => Some(format!("run {}", name(run))),
+        [last, .., first] => Some(format!("runs {} to {}", name(first), name(last))),
+    }
+}
+
 impl Retention {
+    /// Checks that a rule keeps something.
+    ///
+    /// # Errors
+    /// Fails with [`Error::Invalid`] if all of them are zero.
+    pub fn check(&self) -> Result<(), Error> {
+        if self.within.is_zero() && [self.last, self.hourly, self.daily] == [0; 3] {
+            let message = "a rule of 0 keeps nothing, and there is no other: add one, such as `--keep 7d`, or `--keep-last 1` for the newest run alone";
+            return Err(Error::Invalid(message.to_owned()));
+        }
+        Ok(())
+    }
+
     /// Returns the runs that stay, of these with the newest first.
     fn kept(&self, runs: &[RunName]) -> BTreeSet<RunName> {
         let mut scopes = BTreeMap::<_, Vec<_>>::new();
@@ -217,6 +269,8 @@ impl Needed<'_> {
         while let Some((name, manifest)) = read.next().await {
             // A lease that was not listed yet may have taken over its files.
             let manifest = manifest?.ok_or_else(|| overtaken(name))?;
+            self.keyspaces
+                .extend(manifest.keyspaces.iter().map(|it| it.id));
             let named = manifest
                 .keyspaces
                 .into_iter()
@@ -249,7 +303,13 @@ impl Needed<'_> {
 
 /// Returns the newest run with the highest origin, for each keyspace that is still saved. A full
 /// run has a lower id than the runs that began while it went on, and these may need damaged files.
-async fn fullest(store: &Store, catalog: &Catalog) -> Result<Vec<RunName>, Error> {
+///
+/// Also returns the latest name of each keyspace that any run has.
+async fn survey(
+    store: &Store,
+    catalog: &Catalog,
+) -> Result<(Vec<RunName>, BTreeMap<KeyspaceId, String>), Error> {
+    let mut names = BTreeMap::new();
     let (heads, mut saved_now) = (catalog.heads(), BTreeSet::new());
     let (mut read, mut best) = (manifests(store, catalog.0.clone()), BTreeMap::new());
     while let Some((run, manifest)) = read.next().await {
@@ -261,9 +321,10 @@ async fn fullest(store: &Store, catalog: &Catalog) -> Result<Vec<RunName>, Error
             saved_now.extend(heads.contains(&run).then_some(saved.id));
             let best = best.entry(saved.id).or_insert((saved.origin, run));
             *best = (*best).max((saved.origin, run));
+            names.entry(saved.id).or_insert(saved.name);
         }
     }
-    Ok(saved_now.iter().map(|id| best[id].1).collect())
+    Ok((saved_now.iter().map(|id| best[id].1).collect(), names))
 }
 
 /// Tells damage of these runs from what another prune has done to them.

@@ -24,6 +24,13 @@ pub struct Attributes(pub Vec<(String, String)>);
 impl Attributes {
     /// Maximum number of bytes that all names and values have together.
     pub const MAX_LEN: usize = 4096;
+    /// The attribute that names the acquisition which holds a lock.
+    pub const LOCK_HOLDER: &str = "lock-holder";
+
+    /// Whether the value is a lock. Its key does not tell: applications may use `lock:`, too.
+    pub fn is_lock(&self) -> bool {
+        self.0.iter().any(|(name, _)| name == Self::LOCK_HOLDER)
+    }
 
     /// The number of bytes that all names and values have together.
     pub fn byte_len(&self) -> usize {

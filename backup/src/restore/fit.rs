@@ -16,6 +16,8 @@ pub(super) struct Fitted {
     /// Those that it gets when it is whole, because they could stop or change the restore's writes.
     pub(super) last: Vec<Setting>,
     pub(super) keep_deleted: Option<Duration>,
+    /// What it has in the end.
+    result: Settings,
 }
 
 /// Fits settings to a cluster that has so many nodes with data in each region. Also returns a
@@ -68,9 +70,18 @@ pub(super) fn fit(
         ));
         Level::All
     };
+    let result = Settings {
+        replicas,
+        regions: regions.clone(),
+        serial: serial.clone(),
+        partition_by: saved.partition_by.filter(|_| !is_in_place),
+        read_level: level("--read-level", saved.read_level),
+        write_level: level("--write-level", saved.write_level),
+        ..saved.clone()
+    };
     let mut first = vec![
-        Setting::ReadLevel(level("--read-level", saved.read_level)),
-        Setting::WriteLevel(level("--write-level", saved.write_level)),
+        Setting::ReadLevel(result.read_level),
+        Setting::WriteLevel(result.write_level),
         Setting::MaxValueLen(0),
         Setting::MaxRequests(0),
         Setting::MaxKeys(0),
@@ -99,8 +110,53 @@ pub(super) fn fit(
             Setting::MaxBytes(saved.max_bytes),
         ],
         keep_deleted: Some(keep_deleted).filter(|time| !time.is_zero()),
+        result,
     };
     (fitted, changed)
+}
+
+impl Fitted {
+    /// Returns the settings that differ from the `present` ones, or those of a new keyspace that
+    /// are turned on.
+    pub(super) fn describe(&self, present: Option<&Settings>) -> Vec<String> {
+        let present = present.map(options);
+        let named = |(at, (option, value)): (usize, (_, String))| match &present {
+            Some(now) => {
+                (now[at].1 != value).then(|| format!("{option} {value} (now {})", now[at].1))
+            }
+            None => (!["", "0", "never"].contains(&&*value)).then(|| format!("{option} {value}")),
+        };
+        options(&self.result)
+            .into_iter()
+            .enumerate()
+            .filter_map(named)
+            .collect()
+    }
+}
+
+/// Writes settings as the options of `dunlin keyspace create` take them.
+fn options(settings: &Settings) -> [(&'static str, String); 11] {
+    let time = |millis: u64, zero: &str| match millis {
+        0 => zero.to_owned(),
+        _ if millis.is_multiple_of(1_000) => format!("{}s", millis / 1_000),
+        _ => format!("{millis}ms"),
+    };
+    let prefix = settings
+        .partition_by
+        .map(|it| format!("{:?} --partition-depth {}", it.delimiter(), it.depth()));
+    [
+        ("--replicas", rule(settings.replicas, &settings.regions)),
+        ("--serial", settings.serial.to_string()),
+        ("--partition-by", prefix.unwrap_or_default()),
+        ("--read-level", settings.read_level.to_string()),
+        ("--write-level", settings.write_level.to_string()),
+        ("--ttl", time(settings.ttl_millis, "never")),
+        ("--max-value", settings.max_value_len.to_string()),
+        ("--max-requests", settings.max_requests.to_string()),
+        ("--max-keys", settings.max_keys.to_string()),
+        ("--max-bytes", settings.max_bytes.to_string()),
+        ("--keep-deleted", time(settings.keep_deleted_millis, "0")),
+    ]
 }
 
 /// Writes replicas as the option `--replicas` takes them.

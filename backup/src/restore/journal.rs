@@ -34,6 +34,9 @@ pub(super) struct Entry {
     /// All partitions of the backup below this one are restored.
     pub(super) next: u32,
     pub(super) is_done: bool,
+    /// Whether keys or settings are still missing, even if an operator has renamed the keyspace.
+    #[serde(default)]
+    pub(super) is_partial: bool,
 }
 
 /// The restore to which an entry belongs. All its entries have the same one.

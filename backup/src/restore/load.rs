@@ -143,6 +143,12 @@ impl Load {
     }
 
     async fn write(&self, key: Key, value: Value) -> Result<(), Error> {
+        // Its holder has released it since, or holds it in another keyspace.
+        if value.attributes.is_lock() {
+            self.progress
+                .note("locks in the backup are left out".to_owned());
+            return Ok(());
+        }
         let (client, key) = (&self.client, key.to_bytes());
         // A conditional write would leave no gap, but would make every key serial.
         let is_kept = || async {

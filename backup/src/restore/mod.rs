@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dunlin_client::Client;
-use dunlin_protocol::{Millis, Stamp, Tokens};
+use dunlin_protocol::{Keyspace, Millis, Rights, Stamp, Tokens};
 
 use self::fit::Fitted;
 use self::journal::{Attempt, Entry};
@@ -97,6 +97,9 @@ pub struct Planned {
     pub start: Start,
     /// A sentence for each setting that this cluster cannot give it.
     pub changed_settings: Vec<String>,
+    /// The settings that it gets, such as `--ttl 60s`. For `default`, those that change, each with
+    /// its present value.
+    pub settings: Vec<String>,
     run_name: RunName,
     layers: Vec<Layer>,
     fitted: Fitted,
@@ -104,8 +107,9 @@ pub struct Planned {
     entry: Entry,
     /// The attempt that had its entry at the time of the plan.
     earlier: Option<Stamp>,
-    /// The keyspace that an interrupted restore of something else has left under this name.
-    leftover: Option<String>,
+    /// The keyspace that an interrupted restore of something else has left under this name. It
+    /// is dropped.
+    pub leftover: Option<Keyspace>,
 }
 
 /// What an interrupted restore has left of a keyspace.
@@ -129,6 +133,14 @@ impl Restore {
     /// Returns the names of the tokens that the cluster gets.
     pub fn tokens(&self) -> impl Iterator<Item = &str> {
         self.tokens.0.keys().map(String::as_str)
+    }
+
+    /// Returns the same names with the rights that they give.
+    pub fn token_rights(&self) -> impl Iterator<Item = (&str, &Rights)> {
+        self.tokens
+            .0
+            .iter()
+            .map(|(name, it)| (name.as_str(), &it.rights))
     }
 
     /// Returns what shows how far the restore is. It has the notes of the plan.

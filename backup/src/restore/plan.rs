@@ -11,7 +11,7 @@ use super::journal::{self, Attempt, Entry, Journal};
 use super::{Planned, Restore, RestoreOptions, Start};
 use crate::catalog::{Catalog, manifests};
 use crate::error::Error;
-use crate::format::{Manifest, Name, RunName, Saved};
+use crate::format::{Manifest, Name, RunName, Saved, Settings};
 use crate::moment::{Moment, utc};
 use crate::pace::patiently;
 use crate::progress::Progress;
@@ -77,8 +77,17 @@ impl Restore {
         }
         // A cluster that still runs has lost no token, and must not get back a revoked one.
         let is_foreign = catalog.0[0].cluster != RunName::tag_of(topology.cluster);
+        let present = restore.present_tokens().await?;
         if restore.options.keyspaces.is_empty() && is_foreign {
-            restore.plan_tokens(catalog, now).await?;
+            restore.plan_tokens(catalog, &present, now).await?;
+        }
+        restore.note_access(&present, now);
+        let ended = restore.keyspaces.iter().map(|it| it.ended).max();
+        if let Some(ended) = ended.filter(|ended| is_foreign && *ended > now) {
+            restore.progress.note(format!(
+"the cluster's clock is behind the backup: until {}, versions and fencing tokens are lower than those of the old cluster. Correct the clocks before anybody takes a lock",
+utc(ended)
+));
         }
         Ok(restore)
     }
@@ -140,6 +149,7 @@ impl Restore {
         let start = match usable {
             None if !is_free => return Ok(Err(name)),
             None => Start::Anew,
+            Some(entry) if entry.is_partial && !is_free && !is_in_place => return Ok(Err(name)),
             Some(entry) if entry.is_done || !is_free && !is_in_place => Start::Done,
             // Applications may use it by now, and would get back the keys that they have deleted.
             Some(entry) if is_in_place && is_stale(entry) && !self.names(entry) => {
@@ -158,10 +168,21 @@ impl Restore {
             // Anyone may have deleted what was restored in place.
             next: usable.filter(|_| !is_in_place).map_or(0, |it| it.next),
             is_done: start == Start::Done,
+            is_partial: start != Start::Done,
         };
-        let leftover = left.map(|it| it.name.clone());
-        let leftover = leftover.filter(|it| *it != entry.temporary(&name));
-        if let Some(leftover) = &leftover {
+        let mut leftover = None;
+        if let Some((left, earlier)) = left.zip(earlier)
+            && left.name != entry.temporary(&name)
+            && self.is_own(left, earlier).await?
+        {
+            leftover = Some(left.clone());
+        }
+        if let Some(holder) = topology.keyspace_named(&entry.temporary(&name))
+            && !self.is_own(holder, earlier.unwrap_or(&entry)).await?
+        {
+            return Ok(Err(holder.name.clone()));
+        }
+        if let Some(Keyspace { name: leftover, .. }) = &leftover {
             self.progress.note(format!(
                 "`{leftover}` will be dropped, which another restore of `{name}` has left unfinished"
             ));
@@ -171,6 +192,12 @@ impl Restore {
             *nodes.entry(member.region.as_str()).or_default() += 1;
         }
         let (fitted, changed_settings) = fit(&source.saved.settings, &nodes, is_in_place);
+        let mut present = None;
+        if let Some(keyspace) = topology.keyspace_named(&name).filter(|_| is_in_place) {
+            let (_, kept) = patiently(|| self.client.kept()).await?;
+            let kept = kept.get(&keyspace.id).copied().unwrap_or(0);
+            present = Some(Settings::of(topology, keyspace, kept));
+        }
         Ok(Ok(Planned {
             name,
             run: source.run.id,
@@ -180,6 +207,7 @@ impl Restore {
             is_in_place,
             start,
             changed_settings,
+            settings: fitted.describe(present.as_ref()),
             run_name: source.run,
             source: source.saved.name,
             layers: source.saved.layers,
@@ -188,6 +216,15 @@ impl Restore {
             earlier: earlier.map(|it| it.attempt.id),
             leftover,
         }))
+    }
+
+    /// Whether the keyspace with the temporary name of an entry was created for it.
+    pub(super) async fn is_own(&self, holder: &Keyspace, entry: &Entry) -> Result<bool, Error> {
+        match entry.keyspace {
+            Some(id) => Ok(id == holder.id),
+            // No key is written before the journal has the id.
+            None => self.is_empty(&holder.name).await,
+        }
     }
 
     /// Whether a restore may give a keyspace this name.
@@ -235,12 +272,33 @@ impl Restore {
         Ok(Tokens::default())
     }
 
-    async fn plan_tokens(&mut self, catalog: Catalog, now: Millis) -> Result<(), Error> {
-        let saved = self.saved_tokens(catalog).await?;
+    async fn present_tokens(&self) -> Result<Tokens, Error> {
         let system = self.client.in_keyspace("system");
         let present = patiently(|| system.get(Tokens::KEY)).await?;
         let present = present.and_then(|found| Tokens::from_bytes(&found.value).ok());
-        let present = present.unwrap_or_default();
+        Ok(present.unwrap_or_default())
+    }
+
+    /// Names the tokens that get access to restored keys, because rights go by name.
+    fn note_access(&self, present: &Tokens, now: Millis) {
+        for (name, token) in present.0.iter().filter(|(_, it)| !it.has_ended(now)) {
+            for (keyspace, right) in token.rights.iter() {
+                if self.keyspaces.iter().any(|it| it.name == keyspace) {
+                    self.progress.note(format!(
+                        "the token `{name}` has the right `{right}` for the restored `{keyspace}`"
+                    ));
+                }
+            }
+        }
+    }
+
+    async fn plan_tokens(
+        &mut self,
+        catalog: Catalog,
+        present: &Tokens,
+        now: Millis,
+    ) -> Result<(), Error> {
+        let saved = self.saved_tokens(catalog).await?;
         for (name, token) in saved.0.into_iter().filter(|(_, it)| !it.has_ended(now)) {
             match present.0.get(&name) {
                 None => drop(self.tokens.0.insert(name, token)),

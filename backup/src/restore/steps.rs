@@ -67,7 +67,7 @@ impl Restore {
         let client = &self.client;
         // These go first, because only the entries that the claim replaces know of them.
         for leftover in self.keyspaces.iter().flat_map(|it| &it.leftover) {
-            match patiently(|| client.drop_keyspace(leftover)).await {
+            match patiently(|| client.drop_keyspace(&leftover.name)).await {
                 Err(error) if error.status() == Status::UnknownKeyspace => {}
                 dropped => dropped?,
             }
@@ -121,6 +121,8 @@ impl Restore {
         }
         patiently(|| client.alter_keyspace(&holder, &fitted.last)).await?;
         patiently(|| client.keep_deleted(&holder, fitted.keep_deleted)).await?;
+        entry.is_partial = false;
+        journal::write(client, name, &entry).await?;
         if !planned.is_in_place
             && let Err(error) = patiently(|| client.rename_keyspace(&holder, name)).await
         {

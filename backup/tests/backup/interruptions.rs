@@ -6,7 +6,12 @@ use dunlin_sim::Net;
 use crate::{SECOND, Shelf, cluster, connect, contents, default_as, fill, noise};
 
 /// Drops `work` once it has handled this many keys.
-async fn interrupt<T>(net: &Net, progress: Progress, keys: u64, work: impl Future<Output = T>) {
+pub(crate) async fn interrupt<T>(
+    net: &Net,
+    progress: Progress,
+    keys: u64,
+    work: impl Future<Output = T>,
+) {
     let watching = async {
         while progress.counts().keys < keys {
             net.sleep(SECOND / 100).await;

@@ -6,6 +6,7 @@ mod following;
 mod interruptions;
 mod promise;
 mod restoring;
+mod restraint;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -11,9 +11,9 @@ use crate::found::{Entry, Found};
 use crate::request::Write;
 
 /// What stands before the name of a lock in its key.
-const PREFIX: &[u8] = b"lock:";
+pub(super) const PREFIX: &[u8] = b"lock:";
 /// Attribute that names the acquisition which wrote the key.
-const HOLDER: &str = "lock-holder";
+const HOLDER: &str = Attributes::LOCK_HOLDER;
 /// Attribute with the length of the lease.
 const LEASE: &str = "lock-lease-millis";
 /// Attribute with the fencing token. Only renewals have it: the first version is the token itself.

@@ -4,10 +4,10 @@ use std::future::IntoFuture;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dunlin_protocol::{Status, Times};
+use dunlin_protocol::{Level, Status, Times};
 
 use super::acquiring::Acquisition;
-use super::claim::{Terms, key_of};
+use super::claim::{PREFIX, Terms, key_of};
 use super::held::Lock;
 use crate::client::Client;
 use crate::error::Error;
@@ -28,6 +28,21 @@ impl Client {
     /// operations.
     pub fn lock(&self, name: impl IntoBytes) -> LockRequest {
         LockRequest::new(self, key_named(name))
+    }
+
+    /// Returns whether a key holds a lock. Keys that cannot be one cost no request.
+    #[doc(hidden)]
+    pub async fn is_lock(&self, key: &[u8]) -> Result<bool, Error> {
+        let is_serial_off = || {
+            let topology = self.topology();
+            let keyspace = topology.keyspace_named(self.keyspace());
+            keyspace.is_some_and(|it| topology.is_serial_off(it.id))
+        };
+        if !key.starts_with(PREFIX) || is_serial_off() {
+            return Ok(false);
+        }
+        let read = self.get_stream(key.to_vec()).level(Level::Quorum);
+        Ok(read.await?.is_some_and(|it| it.attributes.is_lock()))
     }
 }
 

@@ -12,7 +12,7 @@ use crate::writer::Writer;
 const TOLD_ROWS: u64 = 256;
 
 /// Writes the rows that [`import`](super::import) would store, and tells the same events. It knows
-/// neither the limits nor the time of a cluster. It blocks.
+/// neither the limits, the time nor the locks of a cluster. It blocks.
 ///
 /// # Errors
 /// The outer error is that of the output, and the inner one that of the input.
@@ -24,12 +24,19 @@ pub fn dry_run<W: Write>(
     let (mut imported, mut failure) = (Imported::default(), None);
     // The length of the latest value, and how much of it has come.
     let (mut len, mut written) = (0, 0);
+    let mut is_lock = false;
     for item in reader {
         match item {
             Ok(Item::Row(_, row)) => {
+                is_lock = row.attributes.is_lock();
+                if is_lock {
+                    imported.locks += 1;
+                    continue;
+                }
                 writer.row(&row)?;
                 (len, written) = (row.value_len, row.value.len() as u64);
             }
+            Ok(Item::Part(_)) if is_lock => continue,
             Ok(Item::Part(part)) => {
                 writer.part(&part)?;
                 written += part.len() as u64;

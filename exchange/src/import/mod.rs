@@ -48,6 +48,8 @@ pub struct Imported {
     pub bytes: u64,
     /// Number of rows that were left out because their time of expiry has passed.
     pub expired: u64,
+    /// Number of rows that were left out because they are locks, or would replace one.
+    pub locks: u64,
     /// Number of rows that made no sense, or that the cluster refused.
     pub bad: u64,
 }
@@ -183,9 +185,9 @@ impl<F: FnMut(Event)> Import<F> {
         if !pending.row.is_whole() {
             return Box::pin(self.stream(pending, items)).await;
         }
-        if self.store.has_expired(&pending.row) {
+        if let Some(reason) = self.store.leaves_out(&pending.row) {
             // A row that is left out must not supersede another one.
-            return self.count(&pending, Ok(Stored::Expired));
+            return self.count(&pending, Ok(reason));
         }
         match self.busy.get_mut(&pending.row.key) {
             Some(waiting) => waiting.push(pending),
@@ -255,6 +257,7 @@ impl<F: FnMut(Event)> Import<F> {
                 self.imported.bytes += pending.row.value_len;
             }
             Ok(Stored::Expired) => self.imported.expired += 1,
+            Ok(Stored::Lock) => self.imported.locks += 1,
             Err(error) if is_about_row(&error) => {
                 self.bad(error.status(), Remark::new(line, error.to_string()));
             }

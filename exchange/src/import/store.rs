@@ -27,6 +27,8 @@ pub(super) struct Store {
 pub(super) enum Stored {
     Yes,
     Expired,
+    /// The row is a lock, or would replace one.
+    Lock,
 }
 
 /// A value whose parts arrive one by one.
@@ -61,8 +63,8 @@ impl Store {
         row: &Row,
         later: mpsc::Receiver<Bytes>,
     ) -> Result<Stored, Error> {
-        if self.has_expired(row) {
-            return Ok(Stored::Expired);
+        if let Some(reason) = self.leaves_out(row) {
+            return Ok(reason);
         }
         let present = row.value.clone();
         let write = self.upload(row, Parts { present, later }).await?;
@@ -81,7 +83,15 @@ impl Store {
             .await?)
     }
 
-    pub(super) fn has_expired(&self, row: &Row) -> bool {
+    /// Returns why a row is not stored, as far as the row itself tells.
+    pub(super) fn leaves_out(&self, row: &Row) -> Option<Stored> {
+        match row.attributes.is_lock() {
+            true => Some(Stored::Lock),
+            false => self.has_expired(row).then_some(Stored::Expired),
+        }
+    }
+
+    fn has_expired(&self, row: &Row) -> bool {
         let Expiry::At(time) = row.expiry else {
             return false;
         };
@@ -101,10 +111,20 @@ impl Store {
             if self.has_expired(row) {
                 return Ok(Stored::Expired);
             }
-            let attempt = async { self.complete(put().await?, row).await };
-            let Err(error) = attempt.await else {
-                self.successes.fetch_add(1, Ordering::Relaxed);
-                return Ok(Stored::Yes);
+            let attempt = async {
+                let write = self.complete(put().await?, row);
+                // A condition would leave no gap, but would make an application's key serial.
+                match self.client.is_lock(row.key.as_bytes()).await? {
+                    true => Ok(Stored::Lock),
+                    false => write.await.map(|_| Stored::Yes),
+                }
+            };
+            let error = match attempt.await {
+                Ok(stored) => {
+                    self.successes.fetch_add(1, Ordering::Relaxed);
+                    return Ok(stored);
+                }
+                Err(error) => error,
             };
             if error.is_indefinite() && !may_repeat {
                 return Err(error);

@@ -1,6 +1,7 @@
 //! `dunlin delete`.
 
 use std::ffi::OsString;
+use std::hash::{DefaultHasher, Hasher};
 use std::io::{self, IsTerminal};
 use std::os::unix::ffi::OsStringExt;
 
@@ -30,7 +31,8 @@ const PAGE: u32 = 1_024;
 /// Prints the version of the deletion, or the number of keys if several are named. It is no error
 /// if a key has no value.
 ///
-/// With --prefix, the command counts the keys and asks before it deletes them.
+/// With --prefix, the command counts the keys and asks before it deletes them. Keys that are
+/// created after the count stay.
 ///
 /// With several keys, requests that fail are repeated, so values that are stored meanwhile may be
 /// deleted, too. A key that cannot be deleted is named on stderr. The others are still deleted,
@@ -132,8 +134,10 @@ pub(crate) async fn run(
                 deletion.delete(keys).await?;
             }
             What::Prefix { prefix, yes } => {
-                if yes || confirm(&deletion, &prefix).await? {
-                    deletion.delete_prefix(prefix, yes).await?;
+                if yes {
+                    deletion.delete_prefix(prefix, None).await?;
+                } else if let Some(confirmed) = confirm(&deletion, &prefix).await? {
+                    deletion.delete_prefix(prefix, Some(&confirmed)).await?;
                 }
             }
         }
@@ -142,26 +146,43 @@ pub(crate) async fn run(
     deleting.await
 }
 
-/// Counts the keys of a prefix, and asks whether to delete them.
-async fn confirm(deletion: &Deletion, prefix: &[u8]) -> Result<bool, Failure> {
+/// Counts the keys of a prefix, and asks whether to delete them. If so, returns their sorted
+/// fingerprints.
+async fn confirm(deletion: &Deletion, prefix: &[u8]) -> Result<Option<Vec<u64>>, Failure> {
     let (client, progress) = (&deletion.client, &deletion.progress);
     let mut pages = keys(client, prefix, deletion.level);
-    let mut count = 0;
+    let (mut found, mut locks) = (Vec::new(), 0);
     while let Some(entries) = next_page(&mut pages).await? {
-        count += entries.len() as u64;
+        for key in entries.iter().map(|entry| &entry.key) {
+            found.push(fingerprint(key));
+            locks += u64::from(persevere(|| client.is_lock(key.as_bytes())).await?);
+        }
         progress.found(entries.len() as u64);
     }
+    found.sort_unstable();
+    let count = found.len() as u64;
     if count == 0 {
-        return Ok(false);
+        return Ok(None);
     }
     let (keyspace, prefix) = (client.keyspace(), prefix.escape_ascii());
     let begin = if count == 1 { "begins" } else { "begin" };
+    let breaks = match locks {
+        0 => String::new(),
+        _ => format!(" Deleting breaks {}.", counted(locks, "lock")),
+    };
     let question = format!(
-        "{} in `{keyspace}` {begin} with `{prefix}`. Delete {}? [y/N] ",
+        "{} in `{keyspace}` {begin} with `{prefix}`.{breaks} Delete {}? [y/N] ",
         counted(count, "key"),
         if count == 1 { "it" } else { "them" },
     );
-    progress.pause(|| ask(&question))
+    Ok(progress.pause(|| ask(&question))?.then_some(found))
+}
+
+/// Returns a hash of a key, so that millions of them fit into memory.
+fn fingerprint(key: &Key) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    hasher.write(key.as_bytes());
+    hasher.finish()
 }
 
 /// Lists the keys that a deletion at `level` is for.
@@ -197,21 +218,35 @@ impl Deletion {
         }
     }
 
-    /// `is_new` says that the keys have not been counted yet.
-    async fn delete_prefix(&mut self, prefix: Vec<u8>, is_new: bool) -> Result<(), Failure> {
+    /// Deletes the keys with a prefix, or only those that were counted and `confirmed`.
+    async fn delete_prefix(
+        &mut self,
+        prefix: Vec<u8>,
+        confirmed: Option<&[u64]>,
+    ) -> Result<(), Failure> {
         let mut pages = keys(&self.client, &prefix, self.level);
+        let is_meant =
+            |key: &Key| confirmed.is_none_or(|all| all.binary_search(&fingerprint(key)).is_ok());
+        let mut newer = 0;
         while self.stopped.is_none() {
             match next_page(&mut pages).await {
                 Ok(Some(entries)) => {
-                    if is_new {
+                    if confirmed.is_none() {
                         self.progress.found(entries.len() as u64);
                     }
                     let keys = entries.into_iter().map(|entry| entry.key);
-                    self.delete(keys.collect()).await?;
+                    let (meant, others): (Vec<_>, Vec<_>) = keys.partition(is_meant);
+                    newer += others.len() as u64;
+                    self.delete(meant).await?;
                 }
                 Ok(None) => break,
                 Err(error) => self.stopped = Some(error.into()),
             }
+        }
+        if newer > 0 {
+            let keys = counted(newer, "key");
+            self.progress
+                .note(&format!("note: kept {keys} created after the count"));
         }
         Ok(())
     }

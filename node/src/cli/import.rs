@@ -31,7 +31,8 @@ const LISTED: usize = 100;
 ///
 /// Without --key, the file has Dunlin's own fields, as `dunlin export`, `dunlin scan --json` and
 /// the lists of HTTP have them. With --key, each row is stored as a JSON object, or only its column
-/// of --value. Stored values are replaced. If a key is in several rows, the last one wins.
+/// of --value. Stored values are replaced. If a key is in several rows, the last one wins. Locks
+/// are neither imported nor replaced.
 ///
 /// Gzip, UTF-8 or UTF-16, the format, the delimiter and the header are found by themselves. A row
 /// has at most 8 MiB.
@@ -332,6 +333,7 @@ impl Report {
             rows,
             bytes,
             expired,
+            locks,
             bad,
             ..
         } = self.imported;
@@ -341,7 +343,7 @@ impl Report {
             "imported"
         };
         let mut summary = format!("{verb} {}, {}", counted(rows, "row"), human_bytes(bytes));
-        for (count, noun) in [(expired, "expired row"), (bad, "bad row")] {
+        for (count, noun) in [(expired, "expired row"), (locks, "lock"), (bad, "bad row")] {
             if count > 0 {
                 summary += &format!("; {} left out", counted(count, noun));
             }
@@ -350,6 +352,7 @@ impl Report {
             ("count", rows.into()),
             ("bytes", bytes.into()),
             ("expired", expired.into()),
+            ("locks", locks.into()),
             ("bad", bad.into()),
             ("errors", Value::Array(self.errors)),
             ("notes", Value::Array(self.notes)),

@@ -90,7 +90,7 @@ fn parse(typed: &[OsString], defaults: &RawCommon) -> Result<Option<Command>, Fa
             let own = args.common.clone();
             let common = args.common.or(defaults);
             let command = Command::try_from(Args { common, ..args })?;
-            for note in ignored::notes(&own, &command.task) {
+            for note in ignored::check(&own, &command.task)? {
                 output::say(&note);
             }
             Ok(Some(command))

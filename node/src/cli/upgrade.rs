@@ -40,6 +40,12 @@ enum Task {
     },
 }
 
+impl Upgrade {
+    pub(crate) fn is_finish(&self) -> bool {
+        matches!(self.task, Task::Finish { .. })
+    }
+}
+
 pub(crate) async fn run(
     common: &Common,
     upgrade: Upgrade,

@@ -81,10 +81,20 @@ impl Backup {
             RawTask::Create(raw) => raw.check(names(keyspaces)?)?,
             RawTask::List(raw) => raw.check(),
             RawTask::Verify(raw) => raw.check()?,
+            // That of `dunlin shell` counts, too, because it narrows `backup create`.
+            RawTask::Prune(_) if keyspaces.is_some() => {
+                return Err(Failure::usage(
+                    "--keyspace would be ignored: a prune removes whole runs, with all their keyspaces. To keep fewer runs of one keyspace, back it up to a target of its own",
+                ));
+            }
             RawTask::Prune(raw) => raw.check()?,
         };
         let target = target.try_into()?;
         Ok(Self { target, task })
+    }
+
+    pub(crate) fn is_prune(&self) -> bool {
+        matches!(self.task, Task::Prune(_))
     }
 
     /// Whether the command reads a cluster, and not only the target.

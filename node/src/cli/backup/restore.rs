@@ -5,7 +5,6 @@ use std::io::IsTerminal;
 use std::os::unix::ffi::OsStringExt;
 
 use dunlin_backup::{Planned, RestoreOptions, Start, Target, utc};
-use dunlin_membership::abridge;
 use dunlin_protocol::forms::trim;
 use serde_json::{Value, json};
 
@@ -20,7 +19,7 @@ use crate::cli::question::ask;
 ///
 /// It restores all keyspaces, or those of --keyspace, separated by commas. It says first what it
 /// will do, and overwrites nothing: a keyspace must not exist, except for an empty `default`. Any
-/// other one gets its name only when it is whole. Values get new versions.
+/// other one gets its name only when it is whole. Values get new versions, and locks are left out.
 ///
 /// If it is interrupted, run it again to go on. It needs a certificate that may do everything.
 #[derive(clap::Args, Debug)]
@@ -157,16 +156,24 @@ fn describe(restore: &dunlin_backup::Restore, prefix: &[u8]) {
         ));
         if planned.is_in_place {
             say(
-                "  `default` cannot be replaced, so its keys show one by one: keep applications away until the end",
+                "  `default` cannot be replaced, so its keys show one by one: keep applications away until the end. Its quotas and --max-value are off until then",
             );
+        }
+        if !planned.settings.is_empty() {
+            say(&format!("  sets {}", planned.settings.join(", ")));
         }
         for change in &planned.changed_settings {
             say(&format!("  {change}"));
         }
     }
-    if restore.tokens().next().is_some() {
-        let names = abridge(restore.tokens().map(str::to_owned));
-        say(&format!("Restores the tokens {names}"));
+    for (name, rights) in restore.token_rights() {
+        let rights = rights
+            .iter()
+            .map(|(place, right)| format!(" --{right} '{place}'"));
+        say(&format!(
+            "Restores the token `{name}`{}",
+            String::from_iter(rights)
+        ));
     }
     for note in restore.progress().take_notes() {
         say(&format!("note: {note}"));
@@ -182,5 +189,7 @@ fn object(planned: &Planned) -> Value {
         "ended_at_millis": planned.ended.0,
         "resumed": planned.start != Start::Anew,
         "changed_settings": planned.changed_settings,
+        "settings": planned.settings,
+        "drops": planned.leftover.as_ref().map(|it| &it.name),
     })
 }

@@ -3,11 +3,12 @@
 use dunlin_backup::{Damage, Progress, Retention, Run, Target, utc};
 use dunlin_membership::abridge;
 use dunlin_protocol::Status;
+use dunlin_protocol::forms::parse_duration_or_zero;
 use serde_json::{Value, json};
 
 use super::create::facts;
 use super::{RawTarget, Task, shown};
-use crate::cli::command::{Common, duration};
+use crate::cli::command::Common;
 use crate::cli::failure::Failure;
 use crate::cli::output::{Output, counted, done, human_bytes, say};
 
@@ -43,6 +44,9 @@ pub(super) struct RawVerify {
 ///
 /// A run stays if any option keeps it, and the newest one always does. Times count back from the
 /// newest run. Backups and restores may go on meanwhile.
+///
+/// 0 turns an option off, and at least one must be on. Runs are removed with all their keyspaces,
+/// so --keyspace is refused.
 #[derive(clap::Args, Debug)]
 #[command(group = clap::ArgGroup::new("rule").required(true).multiple(true))]
 pub(super) struct RawPrune {
@@ -60,7 +64,7 @@ pub(super) struct RawPrune {
     /// Keep the last run of each of so many days, in UTC
     #[arg(long, value_name = "COUNT", group = "rule")]
     keep_daily: Option<usize>,
-    /// Only say how much would be removed
+    /// Only say what would be removed
     #[arg(long)]
     dry_run: bool,
 }
@@ -85,12 +89,14 @@ impl RawPrune {
     pub(super) fn check(self) -> Result<(RawTarget, Task), Failure> {
         let mut retention = Retention::default();
         if let Some(time) = &self.keep {
-            retention.within = duration("--keep", time)?;
+            let wrong = |error| Failure::usage(format!("--keep {error}"));
+            retention.within = parse_duration_or_zero(time).map_err(wrong)?;
         }
         retention.last = self.keep_last.unwrap_or_default();
         retention.hourly = self.keep_hourly.unwrap_or_default();
         retention.daily = self.keep_daily.unwrap_or_default();
         retention.is_dry_run = self.dry_run;
+        retention.check()?;
         Ok((self.target, Task::Prune(retention)))
     }
 }

@@ -149,6 +149,10 @@ async fn copy(remote: Remote, key: Key, file: PathBuf, is_quiet: bool, was_liste
         Ok(None) => return failed(Status::NotFound, "the key has no value".to_owned()),
         Err(error) => return failed(error.status(), error.to_string()),
     };
+    if was_listed && found.attributes.is_lock() {
+        // Copied back, it would be a value that blocks the lock for ever.
+        return Done::Skipped(format!("{key}, which is a lock"));
+    }
     if !is_whole(&remote.client, &found) {
         let why = "the value does not match the checksum that was stored with it";
         return failed(Status::Corruption, why.to_owned());

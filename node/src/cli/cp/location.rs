@@ -22,7 +22,8 @@ use crate::cli::failure::Failure;
 /// exit code 7.
 ///
 /// A file that exists at the destination keeps its mode, its owner and its links, and changes only
-/// when the whole value has arrived. With -r, nothing is written outside of the destination.
+/// when the whole value has arrived. With -r, nothing is written outside of the destination, and
+/// locks are neither copied nor replaced.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:

@@ -90,6 +90,11 @@ pub(super) async fn run(
                 continue;
             }
         };
+        if recursive && persevere(|| remote.client.is_lock(key.as_bytes())).await? {
+            let what = format!("{}, which would replace a lock", file.display());
+            Done::Skipped(what).count(&mut tally, progress);
+            continue;
+        }
         if tasks.len() >= IN_FLIGHT {
             join(&mut tasks, &mut tally, progress).await?;
         }

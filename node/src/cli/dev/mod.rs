@@ -4,6 +4,7 @@ mod joined;
 mod layout;
 mod ports;
 mod processes;
+mod strangers;
 mod traces;
 mod wan;
 
@@ -39,6 +40,7 @@ const PROBE: &str = "\0dunlin dev";
 pub(crate) async fn run(dev: &Dev, output: &mut Output) -> Result<(), Failure> {
     let mut signals = Signals::listen()?;
     let folder = Folder::open(dev.data.as_deref())?;
+    strangers::check(folder.path())?;
     let _lock = Lock::take(folder.path())?;
     let layout = Layout::prepare(dev, folder.path(), ports::probe)?;
     let mut processes = Processes::start(&layout, dev.log_format)?;

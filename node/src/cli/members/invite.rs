@@ -23,7 +23,7 @@ use crate::cli::output::{Output, counted, done, say};
 pub(crate) struct Invite {
     pub(super) site: Site,
     /// The member that the new one replaces, and whether to do so although it is alive.
-    pub(super) gone: Option<(NodeId, bool)>,
+    pub(crate) gone: Option<(NodeId, bool)>,
     pub(super) lifetime: Duration,
     pub(super) yes: bool,
 }

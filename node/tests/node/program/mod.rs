@@ -9,6 +9,7 @@ mod compatibility;
 mod contention;
 mod copying;
 mod crashes;
+mod destructive;
 mod downloads;
 mod exchange;
 mod far;
