@@ -18,6 +18,7 @@ use crate::error::{ConnectError, Error};
 use crate::history::History;
 use crate::net::door::Doors;
 use crate::options::Options;
+use crate::pinning::KeyspacePin;
 use crate::request::{Get, GetMany, GetStream, OutcomeQuery, PutStream, Update, Write, WriteMany};
 use crate::scan::Scan;
 use crate::ticks::end_of;
@@ -53,6 +54,7 @@ const PAUSE: Duration = Duration::from_millis(20);
 pub struct Client {
     pub(crate) core: Arc<Core>,
     keyspace: Arc<str>,
+    pub(crate) pin: Option<Arc<KeyspacePin>>,
     pub(crate) history: Arc<Mutex<History>>,
 }
 
@@ -159,17 +161,20 @@ impl Client {
         Ok(Self {
             core: Arc::new(connect(options, endpoint, doors).await?),
             keyspace,
+            pin: None,
             history: Arc::default(),
         })
     }
 
     /// Returns a client with another default keyspace, which shares the connections of this one.
     ///
-    /// The first request fails if there is no keyspace of this name.
+    /// The first request fails if there is no keyspace of this name. Each request goes to the
+    /// keyspace that has the name then, also if this client is [pinned](Self::pinned).
     #[must_use]
     pub fn in_keyspace(&self, name: &str) -> Self {
         Self {
             keyspace: name.into(),
+            pin: None,
             ..self.clone()
         }
     }
@@ -196,7 +201,7 @@ impl Client {
         &self,
         keys: impl IntoIterator<Item = K, IntoIter: Send + 'a>,
     ) -> GetMany<'a> {
-        GetMany::new(self, keys)
+        GetMany::new(&self.pinned(), keys)
     }
 
     /// Stores a value. Await the returned [`Write`] to send it.
@@ -261,7 +266,7 @@ impl Client {
     where
         T: FromBytes + IntoBytes + PartialEq + Send + 'a,
     {
-        Update::new(self, key, change)
+        Update::new(&self.pinned(), key, change)
     }
 
     /// Finds out whether a write was applied.
@@ -405,6 +410,7 @@ impl Client {
         loop {
             let topology = self.core.topology();
             let nodes = topology.members.iter().map(|m| m.id).collect();
+            self.check_unrenamed(&topology)?;
             let request = request(topology.epoch);
             let left = deadline.saturating_duration_since(Instant::now());
             match self.administer(request, nodes, left).await {

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use dunlin_protocol::Epoch;
 use dunlin_protocol::message::{ClientReply, ClientRequest, ReplyBody};
-use dunlin_protocol::{Epoch, Topology};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::core::{Core, decode_topology};
+use crate::core::{Core, Names, decode_topology};
 use crate::error::{ConnectError, ProtocolError};
 use crate::net::connection::Connection;
 use crate::net::dial::Dialer;
@@ -83,7 +83,7 @@ async fn greet_any(
     deadline: Instant,
     ticks: Ticks,
     session: &mut Session,
-) -> Result<(Arc<Connection>, Topology), ConnectError> {
+) -> Result<(Arc<Connection>, Names), ConnectError> {
     let mut dials = JoinSet::new();
     let left = deadline.saturating_duration_since(Instant::now());
     for (i, address) in options.contact_points.iter().cloned().enumerate() {
@@ -145,7 +145,7 @@ async fn first_reply(
     reply.map_err(|_| unreachable("the connection was lost"))
 }
 
-fn first_topology(reply: &ClientReply, address: &str) -> Result<Topology, ConnectError> {
+fn first_topology(reply: &ClientReply, address: &str) -> Result<Names, ConnectError> {
     let protocol = |source| ConnectError::Protocol {
         address: address.to_owned(),
         source,

@@ -79,6 +79,9 @@ pub struct InDoubt {
     pub op_id: OpId,
 }
 
+/// The end of the message that marks such an error. [`Error`] can get no variant or field for it.
+const KEYSPACE_CHANGED: &str = "was renamed or dropped after this work began: start again";
+
 impl Error {
     /// Returns the stable code of the error.
     pub fn status(&self) -> Status {
@@ -94,6 +97,27 @@ impl Error {
     /// Returns whether the write may still take effect.
     pub fn is_indefinite(&self) -> bool {
         matches!(self, Self::Indefinite(_))
+    }
+
+    /// Returns whether a request was refused because its name no longer means the keyspace to which
+    /// the work is [pinned](crate::Client::pinned). The status is `UNKNOWN_KEYSPACE` then.
+    pub fn is_keyspace_changed(&self) -> bool {
+        matches!(self, Self::Refused { status: Status::UnknownKeyspace, message, .. }
+            if message.ends_with(KEYSPACE_CHANGED))
+    }
+
+    pub(crate) fn keyspace_changed(name: &str) -> Self {
+        Self::refused(
+            Status::UnknownKeyspace,
+            format!("`{name}` {KEYSPACE_CHANGED}"),
+        )
+    }
+
+    pub(crate) fn no_keyspace(name: &str) -> Self {
+        Self::refused(
+            Status::UnknownKeyspace,
+            format!("no keyspace is named `{name}`"),
+        )
     }
 
     pub(crate) fn refused(status: Status, message: impl Into<String>) -> Self {

@@ -79,6 +79,7 @@ impl Client {
     ) -> Result<KeyReplicas, Error> {
         let key = Key::new(key.into_bytes()?)?;
         let topology = self.refresh_topology().await?;
+        self.check_unrenamed(&topology)?;
         let unknown = || {
             let why = format!("no keyspace is named `{}`", self.keyspace());
             Error::refused(Status::UnknownKeyspace, why)

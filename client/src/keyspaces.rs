@@ -87,7 +87,15 @@ impl Client {
             let keyspace = topology.keyspace_named(name);
             keyspace.is_some_and(|keyspace| has(topology, keyspace.id, settings, regions))
         };
-        self.decide(change, regions, is_made).await
+        self.decide(change, regions, is_made).await?;
+        // What a pinned client does next concerns the keyspace that it has created.
+        if self.pin.is_some()
+            && name == self.keyspace()
+            && let Ok(binding) = self.bind(self.core.timeout()).await
+        {
+            binding.fix();
+        }
+        Ok(())
     }
 
     /// Changes settings of a keyspace. The others stay as they are. Then waits until all living
@@ -121,24 +129,44 @@ impl Client {
             keyspace,
             settings: settings.to_vec(),
         };
-        self.decide(change, regions, |topology| {
-            has(topology, keyspace, settings, regions)
-        })
-        .await
+        let client = self.in_keyspace(name).pinned_to(keyspace);
+        client
+            .decide(change, regions, |topology| {
+                has(topology, keyspace, settings, regions)
+            })
+            .await
     }
 
-    /// Gives a keyspace another name, and returns it. Then waits until all living nodes know of
-    /// that. Rights go by the name, so those for the new one hold from then on.
+    /// Gives a keyspace another name, and returns it. Succeeds once no quorum can answer under the
+    /// old name any more, which is free then. Rights go by the name, so those for the new one hold.
     ///
     /// # Errors
     /// Fails with `UNKNOWN_KEYSPACE` if there is no keyspace `from`, with `PRECONDITION_FAILED` if
-    /// there is one named `to`, and with `INVALID_ARGUMENT` for `default` and `system`.
+    /// `to` is not free, and with `INVALID_ARGUMENT` for `default` and `system`. Fails with
+    /// [`Error::Indefinite`] if the rename waits for nodes that are down or cut off, and names
+    /// them. It then ends automatically. Renaming `to` to `to` waits for that.
     pub async fn rename_keyspace(&self, from: &str, to: &str) -> Result<Keyspace, Error> {
-        let mut keyspace = self.find_keyspace(from).await?;
+        let is_reserved = |id| {
+            let names = self.core.names();
+            names
+                .former(from, id)
+                .is_some_and(|it| it.reserved_since.is_some())
+        };
+        let mut keyspace = self.find_keyspace(from).await.or_else(|error| {
+            let begun = self.topology().keyspace_named(to).cloned();
+            begun.filter(|it| is_reserved(it.id)).ok_or(error)
+        })?;
         let (id, edit) = (keyspace.id, KeyspaceEdit::Rename(to.to_owned()));
         let request = |epoch| ClientRequest::EditKeyspace(id, edit.clone(), epoch);
-        let asked = self.request_change(request, self.core.timeout()).await;
-        let is_made = |topology: &Topology| topology.keyspace(id).is_some_and(|it| it.name == to);
+        let client = self.in_keyspace(&keyspace.name).pinned_to(id);
+        let asked = client.request_change(request, self.core.timeout()).await;
+        // Without an answer, only the record of the former name shows that the fence stands.
+        let is_told = asked.is_ok();
+        let is_made = |topology: &Topology| {
+            topology.keyspace(id).is_some_and(|it| it.name == to)
+                && (is_told || self.core.names().former(from, id).is_some())
+                && !is_reserved(id)
+        };
         self.await_change(asked, is_made).await?;
         to.clone_into(&mut keyspace.name);
         Ok(keyspace)
@@ -155,7 +183,8 @@ impl Client {
         let millis = u64::try_from(time.unwrap_or_default().as_millis()).unwrap_or(u64::MAX);
         let edit = KeyspaceEdit::KeepDeleted(millis);
         let request = |epoch| ClientRequest::EditKeyspace(id, edit.clone(), epoch);
-        self.request_change(request, self.core.timeout()).await?;
+        let client = self.in_keyspace(name).pinned_to(id);
+        client.request_change(request, self.core.timeout()).await?;
         let deadline = end_of(self.core.timeout());
         while Instant::now() < deadline {
             if let Ok((epoch, kept)) = self.kept().await
@@ -204,16 +233,18 @@ impl Client {
     pub async fn drop_keyspace(&self, name: &str) -> Result<(), Error> {
         let topology = self.refresh_topology().await?;
         let named = topology.keyspaces.iter().find(|k| k.name == name);
-        let id = named.ok_or_else(|| unknown(name))?.id;
+        let id = self.check_named(name, named).await?.id;
         let is_gone = |topology: &Topology| {
             !topology.may_get(id) && topology.keyspaces.iter().all(|k| k.id != id)
         };
-        self.decide(
-            Change::DropKeyspace(id),
-            &RegionSettings::default(),
-            is_gone,
-        )
-        .await
+        let client = self.in_keyspace(name).pinned_to(id);
+        client
+            .decide(
+                Change::DropKeyspace(id),
+                &RegionSettings::default(),
+                is_gone,
+            )
+            .await
     }
 
     /// Returns the keyspaces that the client may read, in the order in which they were created.
@@ -310,8 +341,23 @@ impl Client {
     /// Returns the keyspace that has this name now.
     async fn find_keyspace(&self, name: &str) -> Result<Keyspace, Error> {
         let topology = self.refresh_topology().await?;
-        let keyspace = topology.keyspace_named(name);
-        keyspace.cloned().ok_or_else(|| unknown(name))
+        self.check_named(name, topology.keyspace_named(name)).await
+    }
+
+    /// Checks that a name has a keyspace, and that it is the pinned one if it is the client's name.
+    async fn check_named(&self, name: &str, named: Option<&Keyspace>) -> Result<Keyspace, Error> {
+        if name == self.keyspace() {
+            if self.core.names().holder(name).is_some() {
+                self.bind(self.core.timeout()).await?.fix();
+            }
+            if self
+                .fixed()
+                .is_some_and(|id| named.is_none_or(|it| it.id != id))
+            {
+                return Err(Error::keyspace_changed(name));
+            }
+        }
+        named.cloned().ok_or_else(|| Error::no_keyspace(name))
     }
 
     /// Lets the cluster decide a change. Returns once all nodes that are alive know of it.
@@ -365,11 +411,6 @@ impl Client {
             }
         }
     }
-}
-
-fn unknown(name: &str) -> Error {
-    let message = format!("no keyspace is named `{name}`");
-    Error::refused(Status::UnknownKeyspace, message)
 }
 
 /// Whether a keyspace has these settings.

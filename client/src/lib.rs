@@ -164,6 +164,7 @@ mod moves;
 mod net;
 mod observer;
 mod options;
+mod pinning;
 mod regions;
 mod repair;
 mod request;

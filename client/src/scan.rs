@@ -10,7 +10,7 @@ use dunlin_protocol::Consistency;
 use dunlin_protocol::message::{
     ClientRequest, Direction, ReplyBody, ScanCursor, ScanPage, ScanRequest,
 };
-use dunlin_protocol::{KeyspaceId, Level, Stamp, Status, Topology};
+use dunlin_protocol::{Epoch, KeyspaceId, Level, Stamp, Status};
 use futures_core::Stream;
 use tokio::time::Instant;
 
@@ -82,7 +82,7 @@ pub struct Pages {
     timeout: Duration,
     /// Whether the time in which the scan passes over keys without a value counts.
     has_own_timeout: bool,
-    /// Whether the request has the id of the keyspace.
+    /// Whether a page has come from the keyspace that the request names.
     known: bool,
     ended: bool,
     mistake: Option<Error>,
@@ -255,6 +255,9 @@ impl Scan {
 
     /// Continues where another scan with the same bounds and order stopped, see
     /// [`Pages::cursor`]. `None` begins with the first key.
+    ///
+    /// A cursor does not name its keyspace. If names may be swapped meanwhile, keep
+    /// [`Pages::keyspace_id`] with it, and resume through [`Client::pinned_to`].
     pub fn resume(mut self, cursor: impl Into<Option<ScanCursor>>) -> Self {
         self.pages.request.cursor = cursor.into();
         self
@@ -390,6 +393,19 @@ impl Pages {
         self.request.cursor.as_ref()
     }
 
+    /// Returns the keyspace that the scan reads, once a page has arrived.
+    pub fn keyspace_id(&self) -> Option<KeyspaceId> {
+        self.known
+            .then_some(self.request.keyspace)
+            .or(self.client.fixed())
+    }
+
+    /// Returns the client of the scan.
+    #[doc(hidden)]
+    pub fn client(&self) -> &Client {
+        &self.client
+    }
+
     /// The number of keys that a count has found so far.
     pub(crate) fn counted(&self) -> u64 {
         match self.kind {
@@ -399,33 +415,51 @@ impl Pages {
     }
 
     async fn fetch(&mut self, deadline: Instant) -> Result<ScanPage, Error> {
-        let page = self.fetch_once(deadline).await;
-        if let Err(error) = &page
-            && error.status() == Status::UnknownKeyspace
-            && self.request.cursor.is_none()
-        {
-            // There may be a new keyspace of the same name.
-            let epoch = self.client.topology().epoch;
-            self.client
-                .core
-                .refresh(epoch, time_until(deadline))
-                .await?;
-            let before = std::mem::take(&mut self.known);
-            if before {
-                return self.fetch_once(deadline).await;
-            }
+        // A scan stays with its keyspace under any name, unless its client is pinned.
+        if self.known && self.client.pin.is_none() {
+            return self.fetch_once(deadline, false).await;
         }
-        page
+        let client = self.client.clone();
+        loop {
+            let binding = client.bind(time_until(deadline)).await?;
+            self.request.keyspace = binding.keyspace;
+            let page = self.fetch_once(deadline, true).await;
+            if page.is_ok() {
+                self.known = true;
+                binding.fix();
+            } else if self.has_lost_name() {
+                continue;
+            }
+            return page;
+        }
     }
 
-    async fn fetch_once(&mut self, deadline: Instant) -> Result<ScanPage, Error> {
+    fn has_lost_name(&self) -> bool {
+        self.client.core.names().holder(self.client.keyspace()) != Some(self.request.keyspace)
+    }
+
+    /// Fails unless the keyspace had the client's name at a node that answered in this epoch. The
+    /// request for a page names no epoch, so the node cannot check that.
+    async fn check_name(&self, epoch: Epoch, deadline: Instant) -> Result<(), Error> {
         let core = &self.client.core;
-        let epoch = core.topology().epoch;
-        if !self.known {
-            let name = self.client.keyspace();
-            self.request.keyspace = core.keyspace(name, time_until(deadline)).await?;
-            self.known = true;
+        if epoch > core.topology().epoch {
+            core.saw_epoch(epoch);
+            Box::pin(core.catch_up(time_until(deadline))).await;
         }
+        if self.has_lost_name() {
+            return Err(Error::keyspace_changed(self.client.keyspace()));
+        }
+        match epoch <= core.topology().epoch {
+            true => Ok(()),
+            false => Err(Error::refused(
+                Status::ReadTimeout,
+                "the newer topology did not arrive",
+            )),
+        }
+    }
+
+    async fn fetch_once(&mut self, deadline: Instant, needs_name: bool) -> Result<ScanPage, Error> {
+        let core = &self.client.core;
         core.check_region(self.regional)?;
         let nodes = match self.kind {
             Kind::Sorted(_) => core.route_to_sorted(&self.request, self.regional, &mut self.turn),
@@ -455,18 +489,11 @@ impl Pages {
             Kind::Count(_) => core.ask(&request, nodes, timeout).await,
             Kind::Unsorted | Kind::Sorted(_) => core.ask_page(&request, nodes, timeout).await,
         };
-        let is_renamed = match &reply {
-            Ok(reply) if self.request.cursor.is_none() && reply.epoch > epoch => {
-                let newer = core.refresh(epoch, time_until(deadline)).await;
-                let named = |it: &Topology| Some(it.keyspace_named(self.client.keyspace())?.id);
-                newer.is_ok_and(|it| named(&it) != Some(self.request.keyspace))
-            }
-            _ => false,
+        let reply = match reply {
+            Ok(reply) if needs_name => self.check_name(reply.epoch, deadline).await.map(|()| reply),
+            reply => reply,
         };
         let page = match reply.map(|reply| reply.body) {
-            Ok(ReplyBody::Page(_) | ReplyBody::Counted(_)) if is_renamed => {
-                Err(Error::refused(Status::UnknownKeyspace, "it was renamed"))
-            }
             Ok(ReplyBody::Page(page)) => Ok(page),
             Ok(ReplyBody::Counted(counted)) if matches!(self.kind, Kind::Count(_)) => {
                 let keys = counted.keys.min(self.left);

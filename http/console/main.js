@@ -1,6 +1,6 @@
 // Starts the console: asks for a token if one is needed, shows a page, and keeps it up to date.
 
-import { Failure, json, Source, token } from "./lib/api.js";
+import { Failure, json, pins, Source, token } from "./lib/api.js";
 import { h, message, patch, put } from "./lib/dom.js";
 import { clock } from "./lib/format.js";
 import { History } from "./lib/history.js";
@@ -92,6 +92,7 @@ class Console {
   }
 
   #open() {
+    pins.clear();
     const { page: wanted, query } = here();
     const { name, title, open } = PAGES.find((it) => it.name === wanted) ?? PAGES[0];
     if (this.#shown?.name !== name) {

@@ -10,6 +10,7 @@ mod budget;
 mod cursor;
 mod deadline;
 mod json;
+mod keyspace_id;
 mod link;
 mod metrics;
 mod problem;

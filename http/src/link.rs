@@ -14,6 +14,7 @@ use dunlin_protocol::{Right, Rights};
 use prometheus_client::collector::Collector;
 use tokio::task::JoinSet;
 
+use crate::keyspace_id;
 use crate::metrics::{Metrics, ReadNode};
 use crate::problem::Problem;
 
@@ -154,24 +155,53 @@ impl Link {
     /// Returns a client for a keyspace, with a session of its own. Fails if somebody with these
     /// rights lacks the one that is needed, or if there is no such keyspace. Nobody reaches the
     /// keyspace `system`, which has the key with which the cluster issues certificates.
+    ///
+    /// The client is pinned to the keyspace that has the name now.
     pub(crate) async fn keyspace(
         &self,
         name: &str,
         rights: &Rights,
         needed: Right,
     ) -> Result<Client, Problem> {
+        let client = self.checked(name, rights, needed)?;
+        Box::pin(client.resolve_keyspace()).await?;
+        Ok(client)
+    }
+
+    /// Like [`keyspace`](Self::keyspace), for operations on keys. The first one pins the client,
+    /// which saves a request. A name that was just given up passes, because a retry may need it.
+    pub(crate) async fn keyspace_for_keys(
+        &self,
+        name: &str,
+        rights: &Rights,
+        needed: Right,
+    ) -> Result<Client, Problem> {
+        let client = self.checked(name, rights, needed)?;
+        let holder = client.topology().keyspace_named(name).map(|it| it.id);
+        let is_known = match keyspace_id::wanted() {
+            Some(wanted) => holder == Some(wanted),
+            None => holder.is_some() || client.has_former_keyspace(),
+        };
+        if !is_known {
+            Box::pin(client.resolve_keyspace()).await?;
+        }
+        Ok(client)
+    }
+
+    /// Returns a pinned client for a name that need not exist. The caller checks the rights.
+    pub(crate) fn pinned(&self, name: &str) -> Result<Client, Problem> {
+        Ok(keyspace_id::pin(
+            &self.client()?.new_session().in_keyspace(name),
+        ))
+    }
+
+    fn checked(&self, name: &str, rights: &Rights, needed: Right) -> Result<Client, Problem> {
         rights.check(name, needed)?;
         if name == "system" {
             let message = "the keyspace `system` cannot be used over HTTP";
             return Err(Problem::of(Status::Forbidden, message));
         }
-        let client = self.client()?;
-        let is_known = |topology: &dunlin_client::Topology| topology.keyspace_named(name).is_some();
-        if !is_known(&client.topology()) && !is_known(&*client.refresh_topology().await?) {
-            let message = format!("no keyspace is named `{name}`");
-            return Err(Problem::of(Status::UnknownKeyspace, message));
-        }
-        Ok(client.new_session().in_keyspace(name))
+        self.pinned(name)
     }
 
     /// Returns the cluster as a node of this interface sees it. A node that can do its work is

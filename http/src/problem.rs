@@ -40,6 +40,10 @@ pub(crate) struct Problem {
     /// Where a list that has failed goes on. Pass it as `cursor`.
     #[serde(skip_serializing_if = "Option::is_none")]
     cursor: Option<String>,
+    /// `true` if the name no longer means the keyspace of `Dunlin-Keyspace-Id`, of the cursor, or
+    /// with which the request began.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    keyspace_changed: Option<bool>,
     #[serde(skip)]
     #[schema(ignore)]
     headers: HeaderMap,
@@ -122,6 +126,16 @@ impl Problem {
         Self {
             detail: detail.to_owned(),
             ..Self::of(Status::Timeout, "")
+        }
+    }
+
+    /// Creates the problem of a cursor from another keyspace than the one that has the name.
+    pub(crate) fn foreign_cursor() -> Self {
+        let message =
+            "the cursor belongs to another keyspace, which may have had this name: start again";
+        Self {
+            keyspace_changed: Some(true),
+            ..Self::of(Status::UnknownKeyspace, message)
         }
     }
 
@@ -215,6 +229,7 @@ impl From<Error> for Problem {
             operation_id,
             current: shown,
             cursor: None,
+            keyspace_changed: error.is_keyspace_changed().then_some(true),
             headers,
         }
     }

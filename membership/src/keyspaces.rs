@@ -187,7 +187,8 @@ pub(crate) fn alter(
     check_room(next)
 }
 
-/// Gives a keyspace another name.
+/// Gives a keyspace another name. Its partitions get a new number, so that a replica that knows of
+/// the rename refuses every coordinator that does not.
 pub(crate) fn rename(next: &mut Topology, id: KeyspaceId, name: &str) -> Result<(), KeyspaceError> {
     Keyspace::check_name(name)?;
     let known = next.keyspace(id).filter(|it| it.id == id);
@@ -197,6 +198,12 @@ pub(crate) fn rename(next: &mut Topology, id: KeyspaceId, name: &str) -> Result<
     }
     if next.keyspaces.iter().any(|k| k.name == name && k.id != id) {
         return Err(KeyspaceError::Taken(name.to_owned()));
+    }
+    if known.name != name {
+        let place = usize::from(known.assignment);
+        for replicas in &mut next.assignments[place].partitions {
+            replicas.number = next.epoch;
+        }
     }
     let renamed = next.keyspaces.iter_mut().filter(|k| k.id == id);
     renamed.for_each(|keyspace| name.clone_into(&mut keyspace.name));
@@ -261,8 +268,12 @@ pub(crate) fn begin_drop(next: &mut Topology, id: KeyspaceId) -> Result<(), Chan
     let partitions = partitions.iter().map(dropped).collect();
     // No keyspace can have 0 replicas. So a node that knows no drops neither gives this assignment
     // to a new keyspace, nor moves its partitions.
-    next.keyspaces[place].assignment =
-        assign_alone(next, &keyspace, Assignment::new(0, partitions));
+    let mut assignment = Assignment::new(0, partitions);
+    if next.is_serial_off(id) {
+        // The drop also waits for regions that confirm writes alone.
+        assignment.replication.serial = Serial::Off;
+    }
+    next.keyspaces[place].assignment = assign_alone(next, &keyspace, assignment);
     Ok(())
 }
 

@@ -77,6 +77,7 @@ pub use time::{
     RESERVE_STEP, Stamp, Tick, Times, parse_idempotency_key,
 };
 pub use tokens::{Token, TokenError, Tokens};
+pub use topology::FormerName;
 pub use topology::{
     Assignment, Change, DropWait, Holder, InvalidTopology, Keyspace, KeyspaceEdit,
     KeyspaceNameError, MAX_REPLICAS, Member, MemberChange, Moving, PreferenceList, Quorums,

@@ -31,6 +31,9 @@ impl Version {
     /// The version that brought quorums that [rely on
     /// followers](crate::Replicas::relies_on_followers).
     pub const SURVIVORS: Self = Self(3);
+    /// The version that brought [`FormerName`](crate::FormerName), and cursors that name their
+    /// keyspace.
+    pub const FORMER_NAMES: Self = Self(3);
 
     /// Returns the newest version that both sides support, or `None` if there is none. Each pair
     /// has the oldest and the newest version of one side.

@@ -68,6 +68,7 @@ impl Attempts {
                 self.timed_out = Some(outcome);
                 self.count(now);
             }
+            Status::UnknownKeyspace => self.displace(outcome),
             Status::Redraw => self.redraw(now, outcome),
             // The id came from another node's clock, which is far off. This reply brought this
             // node's time.
@@ -113,11 +114,8 @@ impl Attempts {
                 self.advance(now);
             }
             // Every node will give the same answer from now on, and it says nothing about earlier
-            // attempts: the keyspace may have been dropped or altered since.
-            Status::OpExpired
-            | Status::Forbidden
-            | Status::UnknownKeyspace
-            | Status::InvalidLevel
+            // attempts: the keyspace may have been altered since.
+            Status::OpExpired | Status::Forbidden | Status::InvalidLevel
                 if self.kind == Kind::Write(Drawn::ByCaller) =>
             {
                 self.refusal = Some(outcome);
@@ -128,7 +126,6 @@ impl Attempts {
             | Status::InvalidArgument
             | Status::InvalidLevel
             | Status::ValueTooLarge
-            | Status::UnknownKeyspace
                 if self.counted == 0 =>
             {
                 self.done = Some(outcome);

@@ -123,6 +123,7 @@ pub struct Attempts {
     failures: usize,
     rounds: u32,
     unavailable: bool,
+    is_displaced: bool,
     pause_until: Tick,
     refresh: Refresh,
     refusal: Option<Outcome>,
@@ -222,6 +223,7 @@ impl Attempts {
             failures: 0,
             rounds: 0,
             unavailable: false,
+            is_displaced: false,
             pause_until: Tick(0),
             refresh: Refresh::No,
             refusal: None,
@@ -389,6 +391,23 @@ impl Attempts {
         } else {
             self.advance(now);
         }
+    }
+
+    /// Ends the operation, because its keyspace was renamed or dropped. Every node will refuse it
+    /// from now on, which says nothing about earlier attempts.
+    pub(crate) fn displace(&mut self, refusal: Outcome) {
+        self.is_displaced = true;
+        if self.is_tried() {
+            self.refusal = Some(refusal);
+            self.end();
+        } else {
+            self.done = Some(refusal);
+        }
+    }
+
+    /// Returns whether the operation has ended like that.
+    pub(crate) fn is_displaced(&self) -> bool {
+        self.is_displaced
     }
 
     /// Returns whether the operation may have been carried out already. If the caller chose its id,

@@ -85,7 +85,7 @@ impl Core {
     }
 
     /// Returns the nodes with those last that did not answer recently or have no connection.
-    fn in_order(&self, nodes: &[NodeId]) -> Vec<NodeId> {
+    pub(super) fn in_order(&self, nodes: &[NodeId]) -> Vec<NodeId> {
         let mut order = nodes.to_vec();
         self.prefer_connected(&mut order);
         let (now, session) = (self.ticks.now(), self.session());

@@ -3,11 +3,14 @@
 mod asking;
 mod avoiding;
 mod distance;
+mod fetching;
+mod names;
 mod nearness;
 mod own;
 mod polling;
 mod transfer;
 
+pub(crate) use names::{Names, decode_topology};
 pub(crate) use polling::Miss;
 
 use std::future::{Future, poll_fn};
@@ -18,18 +21,17 @@ use std::task::Poll;
 use std::time::Duration;
 
 use dunlin_protocol::message::ClientReply;
-use dunlin_protocol::message::{ClientRequest, ReplyBody, ScanRequest};
+use dunlin_protocol::message::{ReplyBody, ScanRequest};
 use dunlin_protocol::{Consistency, RegionalReceipt, Terms, Version};
 use dunlin_protocol::{
-    Epoch, KeyspaceId, Millis, NodeId, OpId, Operation, Outcome, SplitMix, Stamp, Status, Tick,
-    Topology, UploadId,
+    Epoch, KeyspaceId, Millis, NodeId, OpId, Operation, Outcome, SplitMix, Stamp, Status, Topology,
+    UploadId,
 };
 use tokio::sync::Semaphore;
 
 use self::asking::too_old;
 use self::avoiding::{Avoidance, Shape, Timing};
 use crate::attempts::{Attempts, Event, Step};
-use crate::error::{Error, ProtocolError};
 use crate::jitter::Jitter;
 use crate::net::connection::{Closed, Connection, PendingReply};
 use crate::net::dial::Dialer;
@@ -62,7 +64,9 @@ pub(crate) struct Core {
     avoidance: Avoidance,
     nearness: Mutex<nearness::Nearness>,
     ticks: Ticks,
-    topology: Mutex<Arc<Topology>>,
+    names: Mutex<Arc<Names>>,
+    /// The highest epoch that a reply has named.
+    heard: AtomicU64,
     /// Held while the topology is being fetched.
     fetching: tokio::sync::Mutex<()>,
     /// Whether a task is fetching a newer topology.
@@ -79,8 +83,22 @@ pub(crate) struct Core {
 pub(crate) struct Ended {
     pub(crate) outcome: Outcome,
     pub(crate) op_id: OpId,
+    /// Whether it ended because its keyspace was renamed or dropped.
+    pub(crate) is_displaced: bool,
     /// The regions that answered, if a node has told them.
     pub(crate) receipt: Option<Box<RegionalReceipt>>,
+}
+
+impl Ended {
+    /// Returns the end of an operation that no node has answered.
+    pub(crate) fn unsent(outcome: Outcome, op_id: OpId) -> Self {
+        Self {
+            outcome,
+            op_id,
+            is_displaced: false,
+            receipt: None,
+        }
+    }
 }
 
 impl Core {
@@ -91,7 +109,7 @@ impl Core {
         ticks: Ticks,
         seed: u64,
         connection: Arc<Connection>,
-        topology: Topology,
+        names: Names,
     ) -> Self {
         let pool = Arc::new(Pool::new(dialer.clone(), options.connect_timeout));
         let contacted = connection.node;
@@ -108,9 +126,10 @@ impl Core {
             prefers_contacted: AtomicBool::new(false),
             session: Mutex::new(session),
             avoidance: Avoidance::new(ticks),
-            nearness: Mutex::new(nearness::Nearness::new(&topology, contacted)),
+            nearness: Mutex::new(nearness::Nearness::new(&names.topology, contacted)),
             ticks,
-            topology: Mutex::new(Arc::new(topology)),
+            names: Mutex::new(Arc::new(names)),
+            heard: AtomicU64::new(0),
             fetching: tokio::sync::Mutex::default(),
             following: AtomicBool::new(false),
             bytes,
@@ -130,7 +149,12 @@ impl Core {
     }
 
     pub(crate) fn topology(&self) -> Arc<Topology> {
-        self.topology
+        let names = self.names.lock().unwrap_or_else(PoisonError::into_inner);
+        names.topology.clone()
+    }
+
+    pub(crate) fn names(&self) -> Arc<Names> {
+        self.names
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .clone()
@@ -173,26 +197,6 @@ impl Core {
     pub(crate) async fn close(&self) {
         self.bulk.close().await;
         self.pool.close().await;
-    }
-
-    /// Looks up a keyspace by its name. Fetches a newer topology if the name is unknown.
-    pub(crate) async fn keyspace(
-        &self,
-        name: &str,
-        timeout: Duration,
-    ) -> Result<KeyspaceId, Error> {
-        let topology = self.topology();
-        if let Some(keyspace) = topology.keyspace_named(name) {
-            return Ok(keyspace.id);
-        }
-        let newer = self.refresh(topology.epoch, timeout).await?;
-        match newer.keyspace_named(name) {
-            Some(keyspace) => Ok(keyspace.id),
-            None => Err(Error::refused(
-                Status::UnknownKeyspace,
-                format!("no keyspace is named `{name}`"),
-            )),
-        }
     }
 
     /// Returns the nodes to ask for a page of a scan, in order of preference.
@@ -305,6 +309,7 @@ impl Core {
                 "this client has too many requests under way: wait for some of them, or raise `max_bytes_in_flight`",
             );
             return Ended {
+                is_displaced: false,
                 outcome,
                 op_id: operation.op_id,
                 receipt: None,
@@ -314,7 +319,10 @@ impl Core {
         let turn = self.next_turn();
         let topology = self.topology();
         let (nodes, near) = self.route((&operation, terms), &topology, turn);
-        operation.epoch = topology.epoch;
+        // Otherwise it is the epoch in which the name of the keyspace was resolved.
+        if operation.epoch == Epoch(0) {
+            operation.epoch = topology.epoch;
+        }
         let seed = self.seed.fetch_add(1, Ordering::Relaxed);
         let crossing = self.crossing(&operation, terms.and_then(|it| it.consistency), &topology);
         let attempts =
@@ -330,6 +338,7 @@ impl Core {
                         .receipt
                         .filter(|it| Some(it.receipt) == outcome.receipt);
                     return Ended {
+                        is_displaced: attempts.is_displaced(),
                         outcome,
                         op_id: attempts.op_id(),
                         receipt,
@@ -352,6 +361,12 @@ impl Core {
                         .refresh(attempts.operation().epoch, left.min(ANSWER_TIMEOUT * 2))
                         .await;
                     let topology = fetched.unwrap_or_else(|_| self.topology());
+                    if self.names().is_renamed_since(attempts.operation()) {
+                        // Under the newer epoch, no node would notice the old name.
+                        attempts
+                            .displace(Outcome::because(Status::UnknownKeyspace, "it was renamed"));
+                        continue;
+                    }
                     let (nodes, _) = self.route((attempts.operation(), terms), &topology, turn);
                     attempts.refreshed(self.ticks.now(), topology.epoch, nodes);
                 }
@@ -430,118 +445,9 @@ impl Core {
         }
     }
 
-    /// Fetches a topology newer than `epoch`. Asks the members, and the contact points if no member
-    /// answers. Returns the present topology if there is no newer one.
-    pub(crate) async fn refresh(
-        &self,
-        epoch: Epoch,
-        timeout: Duration,
-    ) -> Result<Arc<Topology>, Error> {
-        let deadline = self.ticks.now() + timeout;
-        let Ok(_fetching) = tokio::time::timeout(timeout, self.fetching.lock()).await else {
-            return Ok(self.topology());
-        };
-        let present = self.topology();
-        if present.epoch > epoch {
-            return Ok(present);
-        }
-        let request = ClientRequest::Topology {
-            epoch: present.epoch,
-        };
-        let mut members: Vec<_> = present.members.iter().map(|m| m.id).collect();
-        self.avoidance.arrange(&mut members);
-        let asked = self
-            .ask(&request, members, deadline.since(self.ticks.now()) / 2)
-            .await;
-        let body = match asked {
-            Ok(reply) => reply.body,
-            Err(error) => self
-                .ask_contact_points(&request, present.cluster, deadline)
-                .await
-                .ok_or(error)?,
-        };
-        match body {
-            ReplyBody::Topology(bytes) if bytes.is_empty() => Ok(present),
-            ReplyBody::Topology(bytes) => {
-                let bad =
-                    |error: ProtocolError| Error::refused(Status::BadFrame, error.to_string());
-                Ok(self.adopt(decode_topology(&bytes).map_err(bad)?))
-            }
-            ReplyBody::Outcome(outcome) => Err(Error::of(outcome)),
-            _ => Err(Error::refused(
-                Status::BadFrame,
-                ProtocolError::Unexpected.to_string(),
-            )),
-        }
-    }
-
-    /// Asks the contact points, because all members may have moved since this client last heard of
-    /// them.
-    async fn ask_contact_points(
-        &self,
-        request: &ClientRequest,
-        cluster: dunlin_protocol::ClusterId,
-        deadline: Tick,
-    ) -> Option<ReplyBody> {
-        for address in &self.options.contact_points {
-            let left = deadline.since(self.ticks.now());
-            let within = left.min(self.options.connect_timeout);
-            let asked = async {
-                let connection = self
-                    .dialer
-                    .dial(address, None, Some(cluster), within)
-                    .await
-                    .ok()?;
-                let reply = connection.ask(request).ok()?.await.ok()?;
-                self.pool.add(Arc::new(connection));
-                Some(reply.body)
-            };
-            if let Ok(Some(body)) = tokio::time::timeout(left, asked).await {
-                return Some(body);
-            }
-        }
-        None
-    }
-
-    fn adopt(&self, newer: Topology) -> Arc<Topology> {
-        let mut topology = self.topology.lock().unwrap_or_else(PoisonError::into_inner);
-        if newer.cluster == topology.cluster && newer.epoch > topology.epoch {
-            *topology = Arc::new(newer);
-            self.pool.retain(|node| topology.member(node).is_some());
-            self.bulk.retain(|node| topology.member(node).is_some());
-            self.avoidance
-                .retain(|node| topology.member(node).is_some());
-            self.session()
-                .retain(|node| topology.member(node).is_some());
-        }
-        topology.clone()
-    }
-
-    /// Starts to fetch the topology in the background if `epoch` is newer than the known one.
-    fn saw_epoch(self: &Arc<Self>, epoch: Epoch) {
-        let present = self.topology().epoch;
-        if epoch > present && !self.following.swap(true, Ordering::AcqRel) {
-            let core = self.clone();
-            tokio::spawn(async move {
-                if let Err(error) = core.refresh(present, core.timeout()).await {
-                    tracing::debug!(%error, "cannot fetch the newer topology");
-                }
-                core.following.store(false, Ordering::Release);
-            });
-        }
-    }
-
     fn session(&self) -> MutexGuard<'_, Session> {
         self.session.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
-
-/// Decodes a topology from MessagePack with named fields. Its size is bounded by the frame it came
-/// in.
-pub(crate) fn decode_topology(bytes: &[u8]) -> Result<Topology, ProtocolError> {
-    let topology: Topology = rmp_serde::from_slice(bytes)?;
-    topology.validate()?;
-    Ok(topology)
 }
 
 /// The attempts of one operation that wait for a reply or for a connection.

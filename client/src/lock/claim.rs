@@ -8,16 +8,12 @@ use dunlin_protocol::{Attributes, Condition, Millis, Stamp, UploadId};
 use crate::client::Client;
 use crate::error::Error;
 use crate::found::{Entry, Found};
-use crate::request::Write;
+use crate::request::{HOLDER, TOKEN, Write};
 
 /// What stands before the name of a lock in its key.
 pub(super) const PREFIX: &[u8] = b"lock:";
-/// Attribute that names the acquisition which wrote the key.
-const HOLDER: &str = Attributes::LOCK_HOLDER;
 /// Attribute with the length of the lease.
 const LEASE: &str = "lock-lease-millis";
-/// Attribute with the fencing token. Only renewals have it: the first version is the token itself.
-const TOKEN: &str = "lock-token";
 
 /// Returns the key of a lock.
 pub(super) fn key_of(name: &[u8]) -> Bytes {

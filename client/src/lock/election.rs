@@ -93,7 +93,10 @@ impl Election {
         Leaders {
             follower: Follower::new(&self.client, self.key.clone().unwrap_or_default()),
             backoff: Backoff::new(&self.client),
-            election: self.clone(),
+            election: Self {
+                client: self.client.pinned(),
+                key: self.key.clone(),
+            },
             claim: None,
             told: None,
             must_read: true,
@@ -116,6 +119,9 @@ impl Election {
     }
 }
 
+/// How often an election without a leader is read. A watch does not tell of a rename.
+const READ_AGAIN: Duration = Duration::from_secs(15);
+
 /// The leaders of an [`Election`], one after the other.
 #[derive(Debug)]
 pub struct Leaders {
@@ -137,7 +143,7 @@ impl Leaders {
     ///
     /// # Errors
     /// Fails if the keyspace is unknown or without serial operations, or if the right to read it is
-    /// missing.
+    /// missing. Fails once the keyspace is renamed.
     pub async fn next(&mut self) -> Result<Option<Leader>, Error> {
         loop {
             while !self.must_read {
@@ -166,7 +172,7 @@ impl Leaders {
         let (leading, claim) = (self.told.flatten(), self.claim.as_ref());
         let until = match claim.filter(|_| leading.is_some()) {
             Some(claim) => self.follower.instant_of(claim.nominal_end()),
-            None => end_of(Duration::MAX),
+            None => end_of(READ_AGAIN),
         };
         let known = claim.map_or(Stamp::ZERO, |claim| claim.version);
         match self.follower.next(known, until).await {

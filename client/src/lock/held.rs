@@ -59,8 +59,10 @@ pub enum LockLost {
         /// The error of the latest renewal. `None` if none has ended, as after a long pause.
         cause: Option<Error>,
     },
-    /// Somebody has deleted or overwritten the lock's key, or dropped its keyspace.
-    #[error("the lock is lost: somebody has deleted or overwritten its key")]
+    /// Somebody has deleted or overwritten the lock's key, or dropped or renamed its keyspace.
+    #[error(
+        "the lock is lost: somebody has deleted or overwritten its key, or its keyspace was dropped or renamed"
+    )]
     Removed,
 }
 

@@ -79,7 +79,8 @@ fn invalid(message: &str) -> Error {
 ///
 /// # Errors
 /// Fails if the keyspace is unknown, full or without serial operations, or if the right to write
-/// it is missing. After any error the caller does not hold the lock.
+/// it is missing. Fails if the keyspace is renamed meanwhile. After any error the caller does not
+/// hold the lock.
 #[derive(Clone, Debug)]
 #[must_use = "a lock is taken when its request is awaited"]
 pub struct LockRequest {
@@ -156,7 +157,7 @@ impl LockRequest {
         }
         Ok(Terms {
             holder: self.client.core.draw_upload_id(),
-            client: self.client,
+            client: self.client.pinned(),
             key,
             value,
             lease: self.lease,

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::future::{Future, IntoFuture, poll_fn};
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -119,8 +120,26 @@ impl<'a> GetMany<'a> {
 
 impl<'a> WriteMany<'a> {
     pub(crate) fn new(writes: impl IntoIterator<Item = Write, IntoIter: Send + 'a>) -> Self {
+        // The writes under one name share a pin.
+        let mut pinned: Vec<Client> = Vec::new();
+        let writes = writes.into_iter().map(move |mut write| {
+            let client = &mut write.draft.client;
+            if client.pin.is_none() {
+                let is_alike = |it: &&Client| {
+                    Arc::ptr_eq(&it.core, &client.core) && it.keyspace() == client.keyspace()
+                };
+                match pinned.iter().find(is_alike) {
+                    Some(alike) => client.pin = alike.pin.clone(),
+                    None => {
+                        *client = client.pinned();
+                        pinned.push(client.clone());
+                    }
+                }
+            }
+            write
+        });
         Self {
-            writes: InOrder::new(writes.into_iter()),
+            writes: InOrder::new(writes),
         }
     }
 

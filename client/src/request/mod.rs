@@ -1,5 +1,6 @@
 //! Requests on one key. Configure them with methods, and await them to send them.
 
+mod call;
 mod chunk;
 mod get;
 mod get_stream;
@@ -9,6 +10,7 @@ mod put_stream;
 mod receipt;
 mod settled;
 mod storing;
+mod succession;
 mod update;
 mod write;
 
@@ -20,15 +22,18 @@ use bytes::Bytes;
 use dunlin_protocol::{Action, Content, Key, KeyspaceId, Level, OpId, Outcome, Status};
 use dunlin_protocol::{Consistency, Millis, Operation, Terms, Times};
 
-use crate::attempts::{Attempts, expire_at};
 use crate::chunks::{Download, Origin};
 use crate::client::Client;
 use crate::core::Ended;
 use crate::error::{Error, InDoubt};
 use crate::found::Found;
+use crate::ticks::end_of;
 use crate::value::IntoBytes;
 
+use self::call::Call;
 use self::receipt::Slot;
+
+pub(crate) use succession::{HOLDER, TOKEN};
 
 pub use get::Get;
 pub use get_stream::GetStream;
@@ -46,8 +51,6 @@ pub type ResponseFuture<T> = Pin<Box<dyn Future<Output = Result<T, Error>> + Sen
 #[derive(Clone, Debug)]
 struct Draft {
     client: Client,
-    /// The keyspace, if it is not that of the client.
-    keyspace: Option<KeyspaceId>,
     key: Bytes,
     level: Option<Consistency>,
     /// Whether what the request stores expires as its keyspace says.
@@ -73,7 +76,6 @@ impl Draft {
     fn new(client: &Client, key: impl IntoBytes) -> Self {
         let mut draft = Self {
             client: client.clone(),
-            keyspace: None,
             key: Bytes::new(),
             level: None,
             has_default_ttl: false,
@@ -105,22 +107,14 @@ impl Draft {
             .get_or_insert_with(|| Error::refused(status, message));
     }
 
-    /// Returns the keyspace and the key, unless the request has a mistake.
-    async fn locate(&mut self) -> Result<(KeyspaceId, Key), Error> {
+    /// Returns the key, unless the request has a mistake.
+    fn check(&mut self) -> Result<Key, Error> {
         if let Some(mistake) = self.mistake.take() {
             return Err(mistake);
         }
         let key = Key::new(self.key.clone())?;
         self.client.core.check_region(self.level)?;
-        let keyspace = match self.keyspace {
-            Some(keyspace) => keyspace,
-            None => {
-                let name = self.client.keyspace();
-                self.client.core.keyspace(name, self.timeout).await?
-            }
-        };
-        self.keyspace = Some(keyspace);
-        Ok((keyspace, key))
+        Ok(key)
     }
 
     /// Returns the terms of version 2, if the request needs them.
@@ -159,58 +153,36 @@ impl Draft {
         op_id: OpId,
         wants_current: bool,
     ) -> Result<Answer, Error> {
-        let is_named = self.keyspace.is_none();
-        let (mut keyspace, key) = self.locate().await?;
-        let core = &self.client.core;
+        let key = self.check()?;
+        let call = Call {
+            draft: &self,
+            key: &key,
+            action: &action,
+            op_id,
+            wants_current,
+            deadline: end_of(self.timeout),
+        };
+        let (keyspace, ended) = call.run().await?;
         let Ended {
             outcome,
             op_id,
             receipt,
-        } = loop {
-            let mut action = action.clone();
-            if let Action::Write { mutation, .. } = &mut action
-                && self.has_default_ttl
-            {
-                // All attempts must make the same record, even if the setting changes meanwhile. So
-                // this is not left to the nodes.
-                let topology = core.topology();
-                match topology.keyspace(keyspace).map_or(0, |k| k.ttl_millis) {
-                    0 => {}
-                    ttl => mutation.expire_new(ttl),
-                }
-            }
-            if let Some(time) = self.expires_at {
-                let id = Some(op_id).filter(|it| !it.is_zero());
-                expire_at(&mut action, time, id.unwrap_or_else(|| core.draw_op_id()));
-            }
-            let mut operation = Attempts::operation_on(keyspace, key.clone(), action);
-            operation.level = self.level.map(|it| level_below(it, &operation.action));
-            operation.op_id = op_id;
-            operation.wants_current = wants_current;
-            operation.wants_receipt = self.receipt.is_some();
-            let terms = self.terms(&operation);
-            let epoch = core.topology().epoch;
-            let ended = core
-                .operate(operation, terms, (self.timeout, self.expires_at))
-                .await;
-            if ended.outcome.status != Status::UnknownKeyspace || !is_named {
-                break ended;
-            }
-            // Another keyspace may have the name now, or the same one again.
-            let Ok(topology) = self.client.refresh_topology().await else {
-                break ended;
-            };
-            match topology.keyspace_named(self.client.keyspace()) {
-                Some(named) if named.id != keyspace || topology.epoch > epoch => {
-                    keyspace = named.id
-                }
-                _ => break ended,
-            }
-        };
+            ..
+        } = ended;
         if let Some(slot) = &self.receipt {
             slot.set(receipt.map(|it| *it).or(outcome.receipt.map(Into::into)));
         }
         self.remember((keyspace, &key), action.is_write(), &outcome);
+        // A replica that has missed the rename must not answer this session from the keyspace that
+        // had the name before.
+        for former in self
+            .client
+            .core
+            .names()
+            .former_holders(self.client.keyspace())
+        {
+            self.remember((former.keyspace, &key), action.is_write(), &outcome);
+        }
         Ok(Answer {
             outcome,
             op_id,

@@ -3,11 +3,13 @@
 use std::future::IntoFuture;
 use std::time::Duration;
 
-use dunlin_protocol::{Action, KeyspaceId, OpId, Stamp, Status};
+use dunlin_protocol::{Action, KeyspaceId, OpId, Outcome, Stamp, Status};
 
-use super::{Draft, ResponseFuture};
+use super::succession::MISPLACED;
+use super::{Answer, Call, Draft, ResponseFuture};
 use crate::client::Client;
 use crate::error::Error;
+use crate::ticks::end_of;
 use crate::value::IntoBytes;
 
 /// Asks whether a write was applied. Await it to get the version that the write made, or `None` if
@@ -38,9 +40,47 @@ impl OutcomeQuery {
         Self { draft, op_id }
     }
 
-    pub(super) fn in_keyspace(mut self, keyspace: KeyspaceId) -> Self {
-        self.draft.keyspace = Some(keyspace);
-        self
+    /// Asks the keyspace to which the write was sent, whatever name that has now.
+    pub(super) async fn in_keyspace(
+        mut self,
+        keyspace: KeyspaceId,
+    ) -> Result<Option<Stamp>, Error> {
+        let (key, op_id) = (self.draft.check()?, self.op_id);
+        let call = Call {
+            draft: &self.draft,
+            key: &key,
+            action: &Action::Outcome,
+            op_id,
+            wants_current: false,
+            deadline: end_of(self.draft.timeout),
+        };
+        let mut outcome = call.send_by_id(keyspace).await.outcome;
+        let (names, name) = (self.draft.client.core.names(), self.draft.client.keyspace());
+        let former = names.former(name, keyspace);
+        let is_shared = (former.is_some() || names.holder(name) == Some(keyspace))
+            && names
+                .former_holders(name)
+                .any(|it| it.may_cover(op_id.wall()));
+        match outcome.status {
+            Status::Ok if former.is_some_and(|it| op_id.wall() > it.until) => {
+                outcome = Outcome::because(Status::OutcomeUnknown, MISPLACED);
+            }
+            // An id of the application may also have been sent to another keyspace of this name.
+            Status::NotApplied if is_shared => {
+                self.draft.client.pin = None;
+                return match self.await {
+                    Err(error) if error.status() == Status::UnknownKeyspace => Ok(None),
+                    found => found,
+                };
+            }
+            _ => {}
+        }
+        version_in(Answer {
+            outcome,
+            op_id,
+            keyspace,
+            key,
+        })
     }
 
     /// Sets the time limit of the query.
@@ -55,13 +95,16 @@ impl IntoFuture for OutcomeQuery {
     type IntoFuture = ResponseFuture<Option<Stamp>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(async move {
-            let answer = self.draft.send(Action::Outcome, self.op_id, false).await?;
-            match answer.outcome.status {
-                Status::Ok => Ok(Some(answer.outcome.version)),
-                Status::NotApplied => Ok(None),
-                _ => Err(answer.into()),
-            }
-        })
+        Box::pin(
+            async move { version_in(self.draft.send(Action::Outcome, self.op_id, false).await?) },
+        )
+    }
+}
+
+fn version_in(answer: Answer) -> Result<Option<Stamp>, Error> {
+    match answer.outcome.status {
+        Status::Ok => Ok(Some(answer.outcome.version)),
+        Status::NotApplied => Ok(None),
+        _ => Err(answer.into()),
     }
 }

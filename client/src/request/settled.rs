@@ -76,9 +76,8 @@ impl Client {
         loop {
             let query = self
                 .outcome(&doubt.key, doubt.op_id)
-                .in_keyspace(doubt.keyspace)
                 .timeout(deadline.saturating_duration_since(Instant::now()));
-            let error = match query.await {
+            let error = match Box::pin(query.in_keyspace(doubt.keyspace)).await {
                 Ok(Some(version)) => {
                     return Settled::Applied(Written {
                         version,

@@ -93,9 +93,16 @@ impl Write {
         is_resumed: bool,
     ) -> Result<(u64, [u8; 32]), Error> {
         self.check()?;
-        let (keyspace, key) = self.draft.locate().await?;
+        let key = self.draft.check()?;
         let core = self.draft.client.core.clone();
         let is_large = |len| len > WHOLE_LEN as u64;
+        // The chunks and their manifest must be in one keyspace, and a stream cannot be sent again.
+        let (unpinned, timeout) = (self.draft.client.clone(), self.draft.timeout);
+        self.draft.client = unpinned.pinned();
+        if self.draft.client.fixed().is_none() {
+            Box::pin(core.refresh_nearby(timeout / 4)).await;
+        }
+        let keyspace = self.draft.client.bind(timeout).await?.fix();
         if len.expected.is_none_or(is_large) {
             self.look_first().await?;
         }
@@ -180,6 +187,7 @@ impl Write {
                 if error.status() == Status::UnknownKeyspace {
                     // There may be a new keyspace of the same name.
                     self.draft.client.refresh_topology().await?;
+                    self.draft.client.bind(timeout).await?;
                 }
                 return Err(error);
             }
@@ -196,6 +204,7 @@ impl Write {
             Cut::Whole(whole) => {
                 let facts = (whole.len() as u64, *blake3::hash(&whole).as_bytes());
                 *value = whole;
+                self.draft.client = unpinned;
                 facts
             }
             Cut::Chunks(manifest) => {
@@ -262,13 +271,13 @@ impl IntoFuture for Write {
                 && !Upload::is_whole(value.len(), core.options().chunk_len)
             {
                 let (id, value) = (core.draw_upload_id(), std::mem::take(value));
-                let (len, is_named) = (value.len() as u64, self.draft.keyspace.is_none());
+                let (len, is_named) = (value.len() as u64, self.draft.client.pin.is_none());
                 let mut source = Source::Memory(value.clone());
                 let taken =
                     Box::pin(self.take_from(&mut source, Length::exactly(len), id, false)).await;
                 match taken {
                     Err(error) if is_named && error.status() == Status::UnknownKeyspace => {
-                        self.draft.keyspace = None;
+                        self.draft.client.pin = None;
                         let mut source = Source::Memory(value);
                         Box::pin(self.take_from(&mut source, Length::exactly(len), id, false))
                             .await?;

@@ -170,6 +170,15 @@ export const token = {
   forget: () => sessionStorage.removeItem(TOKEN),
 };
 
+const KEYSPACE_ID = "Dunlin-Keyspace-Id";
+
+/**
+ * The keyspace that each name has meant since the user last navigated. So no edit and no further
+ * page reaches another keyspace that has got the name.
+ * @type {Map<string, string>}
+ */
+export const pins = new Map();
+
 /** Returns the time by the clock of the node. */
 export function now() {
   return Date.now() + offsetMillis;
@@ -183,10 +192,15 @@ export function now() {
 export async function send(path, options = {}) {
   const headers = new Headers(options.headers);
   if (token.get()) headers.set("Authorization", `Bearer ${token.get()}`);
+  const keyspace = /^v1\/(?:kv|replicas)\/([^/:?]+)/.exec(path)?.[1] ?? "";
+  const pin = pins.get(keyspace);
+  if (pin) headers.set(KEYSPACE_ID, pin);
   const signal = AbortSignal.timeout(PATIENCE_MILLIS);
   const response = await fetch(path, { signal, ...options, headers, cache: "no-store" });
   const date = Date.parse(response.headers.get("Date") ?? "");
   if (date) offsetMillis = date + 500 - Date.now();
+  const id = response.headers.get(KEYSPACE_ID);
+  if (keyspace && id && !pin && !pins.has(keyspace)) pins.set(keyspace, id);
   if (response.ok) return response;
   if (response.headers.get("Content-Type") === "application/problem+json") {
     throw new Failure(await response.json());

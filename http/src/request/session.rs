@@ -51,7 +51,7 @@ impl Session {
 /// Returns a client of the same keyspace, in the session of the request.
 pub(crate) fn enter(request: &Extensions, client: Client) -> Client {
     match Session::of(request) {
-        Some(session) => session.0.in_keyspace(client.keyspace()),
+        Some(session) => client.in_session_of(&session.0),
         None => client,
     }
 }

@@ -1,7 +1,7 @@
 //! `Bounds`: the keys that a list, a count or a deletion is about.
 
 use bytes::Bytes;
-use dunlin_client::{Client, Scan, ScanCursor};
+use dunlin_client::{Client, KeyspaceId, Scan, ScanCursor};
 use utoipa::IntoParams;
 
 use crate::cursor::Cursor;
@@ -27,6 +27,8 @@ pub(super) struct Bounds {
     start: Bytes,
     end: Bytes,
     pub(super) cursor: Option<ScanCursor>,
+    /// The keyspace that the cursor names.
+    keyspace: Option<KeyspaceId>,
 }
 
 impl Bounds {
@@ -46,12 +48,22 @@ impl Bounds {
     pub(super) fn even_backwards(query: &mut Query) -> Result<Self, Problem> {
         let [prefix, start, end] =
             ["prefix", "start", "end"].map(|name| query.bytes(name).unwrap_or_default());
+        let cursor = query.parsed::<Cursor>("cursor")?;
         Ok(Self {
             prefix,
             start,
             end,
-            cursor: query.parsed::<Cursor>("cursor")?.map(Into::into),
+            keyspace: cursor.as_ref().and_then(Cursor::keyspace),
+            cursor: cursor.map(Into::into),
         })
+    }
+
+    /// Fails if the cursor belongs to another keyspace than the pinned client.
+    pub(super) fn check_keyspace(&self, client: &Client) -> Result<(), Problem> {
+        match self.keyspace.is_none() || self.keyspace == client.keyspace_id() {
+            true => Ok(()),
+            false => Err(Problem::foreign_cursor()),
+        }
     }
 
     /// Returns a scan of these keys.

@@ -63,9 +63,10 @@ pub(super) async fn count(
     let client = app.link.keyspace(&target.keyspace, &rights, Right::Read);
     let client = deadline.bound(client).await??;
     Pass::bind(request.extensions(), &client, Right::Read);
+    bounds.check_keyspace(&client)?;
     let scan = bounds.scan(&client).consistency(level);
     let mut count = scan.timeout(deadline.left()).count_keys();
-    let text = |at: Option<&ScanCursor>| at.map(|at| Cursor::from(at.clone()).to_string());
+    let text = |at: Option<&ScanCursor>| at.map(|at| Cursor::at(at.clone(), &client).to_string());
     let began_at = text(count.cursor());
     let complete = match count.advance().await {
         Ok(complete) => complete,

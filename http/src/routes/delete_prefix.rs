@@ -94,6 +94,7 @@ pub(super) async fn delete_prefix(
     let deadline = Deadline::after(timeout);
     let client = app.link.keyspace(&target.keyspace, &rights, Right::Write);
     let client = session::enter(&head.extensions, deadline.bound(client).await??);
+    bounds.check_keyspace(&client)?;
     let _reserved = budget.until(deadline).reserve(PAGE_BYTES).await?;
     let mut deletion = Deletion {
         pass: Pass::bind(&head.extensions, &client, Right::Write),
@@ -108,7 +109,7 @@ pub(super) async fn delete_prefix(
     if deletion.deleted == 0 && ended.is_ok() {
         deletion.pass.check()?;
     }
-    let text = |at: ScanCursor| Cursor::from(at).to_string();
+    let text = |at: ScanCursor| Cursor::at(at, &deletion.client).to_string();
     let complete = match ended {
         Ok(complete) => complete,
         // The status of a refusal would say that nothing was done.

@@ -9,6 +9,7 @@ use axum::response::{IntoResponse, Response};
 
 use super::access::Pass;
 use super::{App, access, session, unheeded};
+use crate::keyspace_id::Naming;
 
 /// Checks a request, gives it its rights and its session, and counts its answer.
 pub(super) async fn pass(State(app): State<App>, mut request: Request, next: Next) -> Response {
@@ -18,12 +19,13 @@ pub(super) async fn pass(State(app): State<App>, mut request: Request, next: Nex
         let body = std::mem::take(request.body_mut());
         *request.body_mut() = Pass::of(request.extensions()).guard(body);
         unheeded::refuse(&app, &mut request).await?;
-        session::begin(&app, &mut request)
+        let naming = Naming::of(request.headers())?;
+        session::begin(&app, &mut request).map(|session| (session, naming))
     };
     let admitted = admitted.await;
     let pass = Pass::of(request.extensions());
     let response = match admitted {
-        Ok(session) => session::end(session, next.run(request).await),
+        Ok((session, naming)) => session::end(session, naming.around(next.run(request)).await),
         Err(problem) => problem.into_response(),
     };
     let refusal = match method.is_safe() && response.status().is_success() {

@@ -21,6 +21,7 @@ use super::post::{parse, receive_json};
 use super::{App, json_response};
 use crate::budget::Budget;
 use crate::deadline::{change_within, read_within};
+use crate::keyspace_id;
 use crate::problem::Problem;
 use crate::request::{Query, headers, operation_id};
 
@@ -268,7 +269,10 @@ pub(super) async fn create(
                 parse(&body).inspect(|_| entry.describe(&body))?
             }
         };
-        let client = app.link.client()?;
+        let client = app.link.pinned(&name)?;
+        if keyspace_id::wanted().is_some() {
+            read_within(limit, client.resolve_keyspace()).await??;
+        }
         let (kept, (settings, regional)) = (settings.keep_deleted()?, settings.check()?);
         let create = client.create_keyspace_in(&name, &settings, &regional);
         change_within(limit, create).await??;
@@ -324,7 +328,7 @@ pub(super) async fn alter(
         if !settings.iter().all(Setting::is_own) || !regional.is_empty() || kept.is_some() {
             rights.check("*", Right::Admin)?;
         }
-        let client = app.link.client()?;
+        let client = app.link.pinned(&name)?;
         change_within(limit, client.alter_keyspace_in(&name, &settings, &regional)).await??;
         entry.is_begun = true;
         if kept.is_some() {
@@ -357,7 +361,7 @@ pub(super) async fn drop(
         rights.check(&name, Right::Admin)?;
         let limit = check_change(&app, &head)?;
         operation_id::refuse(&head.headers)?;
-        change_within(limit, app.link.client()?.drop_keyspace(&name)).await??;
+        change_within(limit, app.link.pinned(&name)?.drop_keyspace(&name)).await??;
         Ok(())
     };
     let ended = change.await;

@@ -12,7 +12,9 @@ use crate::problem::Problem;
 #[openapi(
     info(
         title = "Dunlin",
-        description = "A key-value store in which each request picks its own consistency."
+        description = "A key-value store in which each request picks its own consistency.\n\n\
+            Responses name their keyspace in the header `Dunlin-Keyspace-Id`. A request that sends \
+            it back is refused with `keyspace_changed` once the name means another keyspace."
     ),
     paths(
         super::key::get,

@@ -113,7 +113,7 @@ pub(super) async fn batch(
     headers::refuse_conditions(&head.headers, IN_THE_BODY)?;
     let op_id = operation_id::of(&head.headers)?;
     let mut deadline = Deadline::after(timeout.unwrap_or(TIMEOUT));
-    let client = app.link.keyspace(keyspace, rights, Right::Read);
+    let client = app.link.keyspace_for_keys(keyspace, rights, Right::Read);
     let client = session::enter(&head.extensions, deadline.bound(client).await??);
     let pass = Pass::bind(&head.extensions, &client, Right::Read);
     let bounded = budget.until(deadline);
@@ -125,6 +125,11 @@ pub(super) async fn batch(
         if let Some((op_id, now)) = op_id.zip(client.cluster_time()) {
             operation_id::check(op_id, now)?;
         }
+    }
+    // The headers, which name the keyspace, leave before the first item has ended.
+    let resolved = deadline.bound(Box::pin(client.resolve_keyspace())).await?;
+    if op_id.is_none() || resolved.as_ref().is_err_and(|it| it.is_keyspace_changed()) {
+        resolved?;
     }
     let reserved = budget.until(deadline).reserve(batch.memory()).await?;
     let terms = Terms {
@@ -181,7 +186,7 @@ pub(super) async fn write(
     query.end()?;
     headers::refuse_conditions(&head.headers, IN_THE_BODY)?;
     let mut deadline = Deadline::after(timeout);
-    let client = app.link.keyspace(keyspace, rights, Right::Write);
+    let client = app.link.keyspace_for_keys(keyspace, rights, Right::Write);
     let client = session::enter(&head.extensions, deadline.bound(client).await??);
     Pass::bind(&head.extensions, &client, Right::Write);
     let bounded = budget.until(deadline);

@@ -159,6 +159,7 @@ pub(super) async fn list(
     let client = app.link.keyspace(&target.keyspace, &rights, Right::Read);
     let client = deadline.bound(client).await??;
     let pass = Pass::bind(request.extensions(), &client, Right::Read);
+    bounds.check_keyspace(&client)?;
     let scan = bounds.scan(&client).consistency(level);
     let mut scan = match order {
         Some(Order::Ascending) => scan.sorted(),
@@ -198,8 +199,7 @@ pub(super) async fn list(
 
 /// Returns where the next page begins, or `None` at the beginning and after the end.
 pub(super) fn cursor_of(pages: &Pages) -> Option<String> {
-    let cursor = pages.cursor().cloned();
-    cursor.map(|cursor| Cursor::from(cursor).to_string())
+    Cursor::of_pages(pages).map(|cursor| cursor.to_string())
 }
 
 impl Entry {

@@ -14,6 +14,7 @@ mod limits;
 mod metrics;
 mod nginx;
 mod ranges;
+mod renames;
 mod retries;
 mod revocation;
 mod sessions;

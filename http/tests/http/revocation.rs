@@ -168,3 +168,18 @@ async fn reports_name_only_readable_keyspaces() {
     let cluster = http.send("GET", "/v1/cluster", &headers, b"");
     assert_eq!(cluster.json()["keyspaces"], json!(["shop"]));
 }
+
+#[tokio::test]
+async fn the_first_request_after_a_swap_needs_no_right_for_the_old_keyspace() {
+    let tenant = Tenant::new().await;
+    let client = &tenant.client;
+    tenant.refresh();
+    client
+        .rename_keyspace("shop", "secret")
+        .await
+        .expect("renamed");
+    client.create_keyspace("shop", &[]).await.expect("created");
+    client.put("a", "1").await.expect("stored");
+    let (mut http, headers) = (tenant.setup.connect(), [("Authorization", &*tenant.bearer)]);
+    http.send("GET", "/v1/kv/shop/a", &headers, b"").expect(200);
+}

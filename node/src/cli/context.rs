@@ -49,6 +49,8 @@ fn place(common: &Common, client: &Client) -> Result<(), Failure> {
 
 /// Runs `work` with the client of `common`. If there is none, connects, and closes the connections
 /// even if `work` fails. Without that, the nodes would keep them until the idle timeout.
+///
+/// The client is pinned, so no command crosses from one keyspace into another.
 pub(crate) async fn with_client<T>(
     common: &Common,
     work: impl AsyncFnOnce(&Client) -> Result<T, Failure>,
@@ -58,10 +60,10 @@ pub(crate) async fn with_client<T>(
         None => work(client).await,
     };
     if let Some(client) = &common.client {
-        return work(&client.in_keyspace(&common.keyspace)).await;
+        return work(&client.in_keyspace(&common.keyspace).pinned()).await;
     }
     let client = connect(common).await?;
-    let done = work(&client).await;
+    let done = work(&client.pinned()).await;
     client.close().await;
     done
 }

@@ -254,6 +254,7 @@ pub(crate) async fn run(
     with_client(common, async |client| match task {
         Keyspace::Create { name, settings } => create(client, &name, &settings, output).await,
         Keyspace::Alter { name, settings } => {
+            let client = &client.in_keyspace(&name).pinned();
             let (plain, regional) = (&settings.plain, &settings.regional);
             rule::check_home(&*client.refresh_topology().await?, regional)?;
             if settings.has_usual() {
@@ -271,6 +272,11 @@ pub(crate) async fn run(
             let tokens = tokens_for(client, &new_name).await?;
             client.rename_keyspace(&name, &new_name).await?;
             note_tokens(&tokens);
+            if !client.records_former_names() {
+                say(&format!(
+                    "note: until `dunlin upgrade finish`, retries and locks do not follow a rename. Before another keyspace gets the name `{name}`, wait two minutes, and until the leases of its locks have ended"
+                ));
+            }
             name_the_unaware(client).await;
             let line = format!("renamed the keyspace `{name}` to `{new_name}`");
             output.result(&line, [("keyspace", new_name.into())])
@@ -296,6 +302,7 @@ async fn create(
     let (plain, regional) = (&settings.plain, &settings.regional);
     rule::check_home(&topology, regional)?;
     let tokens = tokens_for(client, name).await?;
+    let client = &client.in_keyspace(name).pinned();
     client.create_keyspace_in(name, plain, regional).await?;
     settings.edit(client, name).await?;
     rule::note_shortfalls(&client.topology(), name);
@@ -465,6 +472,7 @@ async fn drop(
     yes: bool,
     output: &mut Output,
 ) -> Result<(), Failure> {
+    let mut client = client.in_keyspace(name);
     if !yes {
         if common.json || !io::stdin().is_terminal() {
             let message =
@@ -473,6 +481,8 @@ async fn drop(
         }
         let keyspaces = client.keyspaces().await?;
         if let Some(status) = keyspaces.iter().find(|status| status.keyspace.name == name) {
+            // The answer holds for this keyspace, even if names are swapped before it comes.
+            client = client.pinned_to(status.keyspace.id);
             let keys = status.size.map(|size| counted(size.keys, "key"));
             let keys = keys.unwrap_or_else(|| "all its keys".to_owned());
             if !ask(&format!("Drop the keyspace `{name}` with {keys}? [y/N] "))? {

@@ -151,6 +151,11 @@ async fn list(
 ) -> Result<(), Failure> {
     let has_bounds = !scan.start.is_empty() || !scan.end.is_empty();
     let prefix = scan.prefix;
+    // Without a pin, a scan stays with its keyspace through a rename.
+    let client = &match scan.cursor.as_ref().and_then(Cursor::keyspace) {
+        Some(keyspace) => client.pinned_to(keyspace),
+        None => client.in_keyspace(client.keyspace()),
+    };
     let mut asked = client
         .scan()
         .prefix(prefix.clone())
@@ -205,8 +210,7 @@ async fn list(
         }
         output.flush()?;
     };
-    let cursor = pages.cursor().filter(|_| ended.is_err());
-    let cursor = cursor.cloned().map(Cursor::from);
+    let cursor = Cursor::of_pages(&pages).filter(|_| ended.is_err());
     if output.is_json() {
         let cursor = cursor
             .as_ref()

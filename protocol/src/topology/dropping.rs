@@ -67,14 +67,7 @@ impl Topology {
         keyspace: &Keyspace,
         knows: impl Fn(NodeId, Epoch) -> bool,
     ) -> Option<DropWait> {
-        let mut nodes = BTreeSet::new();
-        for replicas in &self.assignments[usize::from(keyspace.assignment)].partitions {
-            let old = replicas.old.iter().map(|holder| holder.node);
-            let unaware = old.filter(|node| !knows(*node, replicas.number));
-            if unaware.clone().count() > replicas.old.len() / 2 {
-                nodes.extend(unaware);
-            }
-        }
+        let nodes = self.unaware_quorums(keyspace, |node, replicas| knows(node, replicas.number));
         let keyspace = keyspace.name.clone();
         (!nodes.is_empty()).then_some(DropWait { keyspace, nodes })
     }

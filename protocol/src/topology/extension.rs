@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::Topology;
+use super::{FormerName, Topology};
 use crate::id::{Epoch, KeyspaceId};
 use crate::version::Version;
 
@@ -29,6 +29,9 @@ pub struct Extension {
     /// topology means another keyspace, or none.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub renamed: BTreeMap<KeyspaceId, Epoch>,
+    /// The names that keyspaces have lost recently, the oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub former_names: Vec<FormerName>,
 }
 
 /// A whole topology.
@@ -73,6 +76,7 @@ impl Extension {
             clients: BTreeMap::new(),
             keep_deleted: BTreeMap::new(),
             renamed: BTreeMap::new(),
+            former_names: Vec::new(),
         }
     }
 
@@ -92,6 +96,9 @@ impl Extension {
     pub fn validate(&self) -> Result<(), NeedsFinish> {
         if !self.keep_deleted.is_empty() || !self.renamed.is_empty() {
             self.require(Version::FEED, "an edit of a keyspace")?;
+        }
+        if !self.former_names.is_empty() {
+            self.require(Version::FORMER_NAMES, "a former name of a keyspace")?;
         }
         let mut needed = self.clients.values();
         needed.try_for_each(|needed| self.require(*needed, "a rule of a keyspace"))
@@ -115,7 +122,9 @@ impl Extension {
         let mut extension = self.clone();
         let exists = |id: &KeyspaceId| topology.keyspace(*id).is_some();
         extension.clients.retain(|id, _| exists(id));
-        extension.renamed.retain(|id, _| exists(id));
+        // Until its drop ends, a quorum may still answer for a keyspace under a former name.
+        let is_listed = |id: &KeyspaceId| topology.keyspaces.iter().any(|it| it.id == *id);
+        extension.renamed.retain(|id, _| is_listed(id));
         extension.keep_deleted.retain(|id, _| exists(id));
         Extended {
             topology,

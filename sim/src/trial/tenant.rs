@@ -1,5 +1,5 @@
-//! A tenant that creates and drops a keyspace again and again under one name, while its clients use
-//! it. The history is judged by that name, as the tenant sees it.
+//! A tenant that creates a keyspace again and again under one name, and drops or renames it while
+//! its clients use it. The history is judged by that name, as the tenant sees it.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -18,6 +18,8 @@ use crate::trace::seconds;
 use crate::world::trouble::Origin;
 
 const NAME: &str = "tenant";
+/// The name that the keyspace gets if it is renamed. For its clients, that is like a drop.
+const RETIRED: &str = "retired";
 const CLIENTS: usize = 3;
 /// So many that some have their quorum on each side of a cut.
 const KEYS: u64 = 12;
@@ -162,6 +164,13 @@ impl Tenant {
                     doomed: self.now(),
                     dropped: Tick::NEVER,
                 });
+                if random.chance(0.4)
+                    && let Ok(renamed) = client.rename_keyspace(NAME, RETIRED).await
+                    && renamed.max_value_len == 1_000 + attempt
+                {
+                    self.note_dropped();
+                    continue;
+                }
             }
             match client.drop_keyspace(NAME).await {
                 Ok(()) => self.note_dropped(),
@@ -171,8 +180,11 @@ impl Tenant {
                     self.net.sleep(Duration::from_millis(300)).await;
                 }
             }
+            // There may be none. If this fails otherwise, the next round tries again.
+            let _ = client.drop_keyspace(RETIRED).await;
+            let is_own = |name: &str| [NAME, RETIRED].contains(&name);
             let topology = self.net.world().topology();
-            if is_over && topology.is_some_and(|it| it.keyspaces.iter().all(|k| k.name != NAME)) {
+            if is_over && topology.is_some_and(|it| it.keyspaces.iter().all(|k| !is_own(&k.name))) {
                 return client.close().await;
             }
         }

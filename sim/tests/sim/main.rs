@@ -9,6 +9,7 @@ mod local;
 mod locks;
 mod overlap;
 mod regions;
+mod renames;
 mod repeat;
 mod slow_nodes;
 mod sorted;

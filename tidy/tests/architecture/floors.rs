@@ -84,7 +84,7 @@ const FLOORS: &[(&str, &[&str])] = &[
         "client/src",
         &[
             "deprecated inspection load lock",
-            "changes client comparison count hot keyspaces regions repair request scan upgrade",
+            "changes client comparison count hot keyspaces pinning regions repair request scan upgrade",
             "chunks",
             "connecting",
             "core",
@@ -110,7 +110,7 @@ const FLOORS: &[(&str, &[&str])] = &[
             "server",
             "routes",
             "body link request",
-            "budget json receipt",
+            "budget json keyspace_id receipt",
             "deadline",
             "problem",
         ],

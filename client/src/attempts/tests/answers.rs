@@ -13,7 +13,6 @@ fn every_status_ends_the_first_attempt_as_it_should() {
         (Status::NotANumber, true, true),
         (Status::OpIdReused, true, true),
         (Status::OutcomeUnknown, true, true),
-        (Status::UnknownKeyspace, true, false),
         (Status::InvalidLevel, true, false),
         (Status::ValueTooLarge, true, false),
         (Status::DiskFull, true, false),
@@ -58,6 +57,21 @@ fn every_status_ends_the_first_attempt_as_it_should() {
             if second { status } else { Status::Timeout },
             "a refusal hides no earlier attempt"
         );
+    }
+}
+
+#[test]
+fn an_unknown_keyspace_ends_a_write_and_hides_no_earlier_attempt() {
+    for (is_lost, status) in [(false, Status::UnknownKeyspace), (true, Status::Timeout)] {
+        let mut run = Run::new(cas());
+        if is_lost {
+            let (_, attempt, _) = run.sent();
+            run.report(attempt, Event::Lost);
+        }
+        let (_, attempt, _) = run.sent();
+        run.answer(attempt, Status::UnknownKeyspace);
+        assert!(run.attempts.is_displaced());
+        assert_eq!(run.ending().status, status);
     }
 }
 

@@ -40,7 +40,8 @@ struct Held {
 #[derive(Debug)]
 struct Scope {
     client: Client,
-    /// `None` if the keyspace had already lost its name.
+    /// The keyspace that had the name at first. The cached topology may have been outdated, so the
+    /// pin of the client comes first.
     keyspace: Option<KeyspaceId>,
     needed: Right,
 }
@@ -70,10 +71,9 @@ impl Pass {
     pub(crate) fn bind(extensions: &Extensions, client: &Client, needed: Right) -> Self {
         let pass = Self::of(extensions);
         if let Some(held) = &pass.0 {
-            let topology = client.topology();
             *held.scope() = Some(Scope {
                 client: client.clone(),
-                keyspace: topology.keyspace_named(client.keyspace()).map(|it| it.id),
+                keyspace: client.keyspace_id(),
                 needed,
             });
         }
@@ -136,11 +136,12 @@ impl Held {
 impl Scope {
     fn check(&self, rights: &Rights) -> Result<(), Problem> {
         let topology = self.client.topology();
-        let name = match self.keyspace.map(|id| topology.keyspace(id)) {
+        let keyspace = self.client.keyspace_id().or(self.keyspace);
+        let name = match keyspace.map(|id| topology.keyspace(id)) {
             Some(Some(keyspace)) => &keyspace.name,
             // The cluster refuses requests for a dropped keyspace.
             Some(None) => return Ok(()),
-            None => "*",
+            None => self.client.keyspace(),
         };
         rights.check(name, self.needed).map_err(|_| {
             // The new name is not for this client to know.

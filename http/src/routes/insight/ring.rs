@@ -73,8 +73,11 @@ pub(crate) async fn ring(
 ) -> Result<Response, Problem> {
     let limit = Query::of_cluster(query.as_deref(), app.longest_timeout)?;
     rights.check(&name, Right::Read)?;
-    let topology = read_within(limit, app.link.client()?.refresh_topology()).await??;
-    let Some(keyspace) = topology.keyspace_named(&name) else {
+    let client = app.link.pinned(&name)?;
+    read_within(limit, client.refresh_topology()).await??;
+    let id = read_within(limit, client.resolve_keyspace()).await??;
+    let topology = client.topology();
+    let Some(keyspace) = topology.keyspace(id) else {
         let message = format!("no keyspace is named `{name}`");
         return Err(Problem::of(Status::UnknownKeyspace, message));
     };

@@ -34,7 +34,7 @@ struct Remote {
 
 impl Remote {
     fn new(client: &Client, keyspace: &str, level: Option<Consistency>) -> Self {
-        let client = client.in_keyspace(keyspace);
+        let client = client.in_keyspace(keyspace).pinned();
         Self { client, level }
     }
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use dunlin_membership::Placement;
 use dunlin_protocol::{
     Action, Attributes, ChunkKey, Condition, Edit, Keyspace, KeyspaceId, Level, Manifest, Mark,
     Millis, Mutation, OpId, Operation, Outcome, Partitioning, Stamp, Status, Topology, system,
@@ -98,6 +99,7 @@ impl Coordinator {
         operation: &Operation,
         cx: &mut Context<'_>,
     ) -> Result<Duration, Outcome> {
+        check_name(operation, cx.placement)?;
         self.check_room(operation)?;
         self.observe(operation.seen, cx)?;
         self.observe(operation.op_id, cx)?;
@@ -272,6 +274,18 @@ impl Coordinator {
             ));
         }
         Ok(())
+    }
+}
+
+/// Refuses an operation whose client has yet to hear that its keyspace was renamed. A retry is no
+/// exception: its first attempt may have begun after the rename. Only a download continues.
+pub(crate) fn check_name(operation: &Operation, placement: &Placement) -> Result<(), Outcome> {
+    let extension = placement.extension();
+    let renamed = extension.and_then(|it| it.renamed.get(&operation.keyspace.owner()));
+    let is_download = operation.keyspace.is_chunks() && !operation.action.is_write();
+    match renamed.is_some_and(|epoch| (1..epoch.0).contains(&operation.epoch.0)) && !is_download {
+        true => Err(Outcome::because(Status::UnknownKeyspace, "it was renamed")),
+        false => Ok(()),
     }
 }
 

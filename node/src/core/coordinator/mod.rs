@@ -23,6 +23,7 @@ mod scan;
 mod serial;
 mod watched;
 
+pub(crate) use admission::check_name;
 pub(crate) use aim::Demand;
 pub(crate) use flight::Requester;
 pub(crate) use own::{OwnOperation, Route};

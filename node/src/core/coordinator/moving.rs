@@ -2,7 +2,7 @@
 
 use dunlin_protocol::{Mark, Outcome, ReplicaSet, Status};
 
-use super::admission::no_keyspace;
+use super::admission::{check_name, no_keyspace};
 use super::aim::{Aim, Demand};
 use super::flight::Requester;
 use super::launch::list_for;
@@ -93,7 +93,13 @@ impl Coordinator {
         };
         // The watermark was that of a replica that this node may no longer be.
         flight.demand = flight.demand.map(|it| Demand { fresh: None, ..it });
-        flight.aim = match Aim::first(flight.asked(), &list, cx) {
+        let named = match flight.requester {
+            Requester::Client(_) | Requester::Peer(_) => {
+                check_name(&flight.operation, cx.placement)
+            }
+            Requester::Scan { .. } | Requester::Job(..) => Ok(()),
+        };
+        flight.aim = match named.and_then(|()| Aim::first(flight.asked(), &list, cx)) {
             Ok(aim) => aim,
             Err(refused) => {
                 let outcome = reply::undecided(refused.status, refused.message, tried);

@@ -7,13 +7,13 @@ use dunlin_protocol::message::{
     ClientReply, ClientRequest, PeerReply, PeerReplyBody, PeerRequest, RepairRequest, ReplyBody,
 };
 use dunlin_protocol::register::RegisterRequest;
-use dunlin_protocol::{Action, Terms};
+use dunlin_protocol::{Action, Right, Terms};
 use dunlin_protocol::{
     Change, Epoch, KeyspaceId, NodeId, Now, Operation, Outcome, Rights, Status, Version,
 };
 
 use crate::core::coordinator::Demand;
-use crate::core::coordinator::{Caller, Requester};
+use crate::core::coordinator::{Caller, Requester, check_name};
 use crate::core::counters::RequestKind;
 use crate::core::dispatch::{Reply, RequestId};
 use crate::core::outbox::Outbox;
@@ -305,21 +305,30 @@ impl Node {
     }
 
     /// Returns the refusal of an operation whose client has yet to hear that its keyspace was
-    /// renamed. One that may have been applied there has to be finished there.
+    /// renamed. It comes before the rights, which go by the new name.
     fn old_name(&self, request: &ClientRequest) -> Option<(Status, String)> {
         let (ClientRequest::Operate(operation) | ClientRequest::OperateAt(operation, _)) = request
         else {
             return None;
         };
-        let extension = self.gossip.placement().extension()?;
-        let renamed = extension.renamed.get(&operation.keyspace.owner())?;
-        let is_new = match operation.action {
-            Action::Read { .. } => !operation.keyspace.is_chunks(),
-            Action::Write { .. } => !operation.tried,
-            Action::Outcome => false,
+        let refusal = check_name(operation, self.gossip.placement()).err()?;
+        Some((refusal.status, refusal.message))
+    }
+
+    /// Whether a request asks for the outcome of a write that its client had the right to make,
+    /// under a former name of the keyspace.
+    fn settles_under_former_name(&self, rights: &Rights, request: &ClientRequest) -> bool {
+        let ClientRequest::Operate(operation) = request else {
+            return false;
         };
-        (is_new && (Epoch(1)..*renamed).contains(&operation.epoch))
-            .then(|| (Status::UnknownKeyspace, "it was renamed".to_owned()))
+        let extension = self.gossip.placement().extension();
+        let mut names = extension.into_iter().flat_map(|it| &it.former_names);
+        operation.action == Action::Outcome
+            && names.any(|former| {
+                former.keyspace == operation.keyspace
+                    && former.may_cover(operation.op_id.wall())
+                    && rights.check(&former.name, Right::Write).is_ok()
+            })
     }
 
     /// Returns the refusal of a request for which the client lacks the right.
@@ -348,7 +357,8 @@ impl Node {
             (None, _) => return None,
         };
         let missing = rights.check(name, right).err()?;
-        Some((Status::Forbidden, missing.to_string()))
+        (!self.settles_under_former_name(rights, request))
+            .then(|| (Status::Forbidden, missing.to_string()))
     }
 
     fn reply_peer(&mut self, now: Now, to: ReplyTo, body: PeerReplyBody, out: &mut dyn Outbox) {

@@ -9,6 +9,7 @@ mod drops;
 mod extending;
 mod newcomers;
 mod recovery;
+mod renames;
 mod rounds;
 mod soundness;
 
@@ -49,6 +50,8 @@ enum Task {
     Change(Change, RegionSettings),
     Edit(KeyspaceId, KeyspaceEdit),
     Chore(Chore),
+    /// Frees the former names that no quorum goes by any more.
+    FreeNames,
 }
 
 impl From<Change> for Wanted {
@@ -78,7 +81,7 @@ pub(crate) struct Reconfigurer {
     /// The members that have copied each partition.
     copied: BTreeMap<Moving, BTreeSet<NodeId>>,
     soundness: Soundness,
-    /// The clients that wait for the end of a drop.
+    /// The clients that wait for the end of a drop or a rename.
     drops: Vec<DropWaiter>,
     /// When the next round of reports is due.
     round_at: Tick,
@@ -391,6 +394,9 @@ impl Reconfigurer {
             let outcome = Outcome::because(Status::PreconditionFailed, wait.unwrap_or_else(soon));
             return self.end_change(outcome, cx);
         }
+        if let Some(refusal) = renames::refuse_name(&wanted.task, whole, cx) {
+            return self.end_change(refusal, cx);
+        }
         let is_alter = matches!(wanted.task, Task::Change(Change::AlterKeyspace { .. }, _));
         let epoch = wanted.to.and_then(|waiter| waiter.epoch);
         let peers = &*cx.peers;
@@ -405,7 +411,9 @@ impl Reconfigurer {
             }
             Task::Edit(keyspace, edit) => extending::edit(whole, *keyspace, edit),
             Task::Chore(chore) => chore.next_topology(present).map(extend),
+            Task::FreeNames => Ok(renames::free_names(whole, cx)),
         };
+        let next = next.map(|next| next.map(|next| renames::record(present, next, cx.now.wall)));
         match next {
             Ok(None) => self.end_change(Outcome::because(Status::Ok, "nothing changes"), cx),
             Err(error) => {
@@ -448,8 +456,8 @@ impl Reconfigurer {
     /// Answers whoever wanted the first change, and goes on with the next one.
     fn end_change(&mut self, outcome: Outcome, cx: &mut JobContext<'_, '_>) {
         if let Some(wanted) = self.wanted.pop_front() {
-            match wanted.task.drops().zip(wanted.to) {
-                Some((id, to)) if outcome.status == Status::Ok => self.await_drop(id, to, cx),
+            match wanted.task.takes_name().zip(wanted.to) {
+                Some((loss, to)) if outcome.status == Status::Ok => self.await_drop(loss, to, cx),
                 _ => answer(wanted.to, outcome, cx),
             }
         }

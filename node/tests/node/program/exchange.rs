@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::io::{Read, Write};
+use std::process::Stdio;
 
 use serde_json::{Value, json};
 
@@ -125,5 +127,68 @@ fn the_last_row_of_a_key_wins_and_bad_rows_are_counted() {
         1
     );
     home.dunlin("get old").expect(3);
+    dev.stop();
+}
+
+#[test]
+fn an_export_and_an_import_fail_if_their_keyspace_is_swapped() {
+    let home = Home::new();
+    let dev = home.dev(1);
+    fs::write(home.path("chunked"), bytes(300_000, 1)).expect("written");
+    for name in ["live", "restored"] {
+        home.dunlin(&format!("keyspace create {name}")).expect(0);
+    }
+    for key in 0..12 {
+        home.dunlin(&format!("put {key} --file chunked --keyspace live"))
+            .expect(0);
+    }
+    let start = |line: &str| {
+        let mut command = home.program();
+        command.args(line.split(' ')).stdin(Stdio::piped());
+        command
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()
+            .expect("it starts")
+    };
+    // Both wait for their pipes during the swap.
+    let mut export = start("export --keyspace live");
+    export
+        .stdout
+        .as_mut()
+        .expect("piped")
+        .read_exact(&mut [0])
+        .expect("it has begun");
+    let mut import = start("import - --keyspace live");
+    let mut rows = import.stdin.take().expect("piped");
+    let row = |key: u32| {
+        format!(
+            "{}\n",
+            json!({"key": format!("row{key}"), "value": "v".repeat(500)})
+        )
+    };
+    let mut keys = 0..;
+    while home
+        .dunlin("scan row --limit 1 --keyspace live")
+        .text()
+        .is_empty()
+    {
+        let some: String = keys.by_ref().take(100).map(row).collect();
+        rows.write_all(some.as_bytes()).expect("it reads");
+    }
+    home.dunlin("keyspace rename live old").expect(0);
+    home.dunlin("keyspace rename restored live").expect(0);
+    // The import may have failed already.
+    let _ = rows.write_all(row(keys.start).as_bytes());
+    drop(rows);
+    for command in [export, import] {
+        let ended = command.wait_with_output().expect("it ends");
+        let said = String::from_utf8_lossy(&ended.stderr);
+        assert!(
+            !ended.status.success() && said.contains("was renamed"),
+            "{said}"
+        );
+    }
+    assert!(exported(&home, "live").is_empty());
     dev.stop();
 }

@@ -14,7 +14,7 @@ fn create() -> Change {
 }
 
 /// Returns a key whose partition has a quorum among these nodes.
-fn key_at(net: &Net, keyspace: KeyspaceId, nodes: &[u64]) -> String {
+pub(super) fn key_at(net: &Net, keyspace: KeyspaceId, nodes: &[u64]) -> String {
     let topology = net.nodes[0].placement().topology();
     let is_there = |key: &String| {
         let partition = topology.partition_of(keyspace, key.as_bytes());

@@ -29,6 +29,7 @@ mod plain;
 mod promises;
 mod recovery;
 mod regions;
+mod renaming;
 mod rumours;
 mod scans;
 mod sharing;

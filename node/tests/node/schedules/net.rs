@@ -28,7 +28,7 @@ use dunlin_storage::{Engine, MemoryDisk, Options};
 use crate::transport::life;
 
 /// Streams with this number or a higher one belong to clients. Lower ones belong to nodes.
-const CLIENTS: u64 = 1 << 40;
+pub(crate) const CLIENTS: u64 = 1 << 40;
 
 /// A message between two nodes, which are named by their indexes in [`Net::nodes`].
 #[derive(Clone, Debug)]

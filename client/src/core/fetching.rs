@@ -1,0 +1,183 @@
+//! The steps of [`Core`] that fetch a newer topology.
+
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, PoisonError};
+use std::time::Duration;
+
+use dunlin_protocol::message::{ClientRequest, ReplyBody};
+use dunlin_protocol::{Epoch, KeyspaceId, NodeId, Status, Tick, Topology};
+
+use super::{ANSWER_TIMEOUT, Core, Names, decode_topology};
+use crate::error::{Error, ProtocolError};
+use crate::route::Route;
+
+impl Core {
+    /// Looks up a keyspace by its name. Fetches a newer topology if the name is unknown.
+    pub(crate) async fn keyspace(
+        &self,
+        name: &str,
+        timeout: Duration,
+    ) -> Result<KeyspaceId, Error> {
+        let topology = self.topology();
+        if let Some(keyspace) = topology.keyspace_named(name) {
+            return Ok(keyspace.id);
+        }
+        let newer = self.refresh(topology.epoch, timeout).await?;
+        match newer.keyspace_named(name) {
+            Some(keyspace) => Ok(keyspace.id),
+            None => Err(Error::no_keyspace(name)),
+        }
+    }
+
+    /// Adopts the topology of the nearest node that answers soon. Nodes refuse an outdated name
+    /// anyway, so a failure is harmless.
+    pub(crate) async fn refresh_nearby(&self, timeout: Duration) {
+        self.fetch_from(self.nearest_first(), timeout).await;
+    }
+
+    /// Fetches the newest topology that a reply has named. Not all members have it yet, so this
+    /// asks one after the other.
+    pub(crate) async fn catch_up(&self, timeout: Duration) {
+        let deadline = self.ticks.now() + timeout;
+        let heard = Epoch(self.heard.load(Ordering::Relaxed));
+        for node in self.in_order(&self.nearest_first()) {
+            if self.topology().epoch >= heard {
+                return;
+            }
+            self.fetch_from(vec![node], deadline.since(self.ticks.now()))
+                .await;
+        }
+    }
+
+    fn nearest_first(&self) -> Vec<NodeId> {
+        let topology = self.topology();
+        let route = Route {
+            epoch: topology.epoch,
+            nodes: topology.members.iter().map(|it| it.id).collect(),
+            replicas: topology.members.len(),
+        };
+        let (mut nodes, _) = self.near_first(route, &topology, None);
+        nodes.sort_by_key(|node| !self.dialer.doors.has(*node));
+        self.avoidance.arrange(&mut nodes);
+        nodes
+    }
+
+    async fn fetch_from(&self, nodes: Vec<NodeId>, timeout: Duration) {
+        let epoch = self.topology().epoch;
+        let timeout = timeout.min(ANSWER_TIMEOUT + self.distance());
+        if let Ok(reply) = self
+            .ask(&ClientRequest::Topology { epoch }, nodes, timeout)
+            .await
+            && let ReplyBody::Topology(bytes) = reply.body
+            && let Ok(newer) = decode_topology(&bytes)
+        {
+            self.adopt(newer);
+        }
+    }
+
+    /// Fetches a topology newer than `epoch`. Asks the members, and the contact points if no member
+    /// answers. Returns the present topology if there is no newer one.
+    pub(crate) async fn refresh(
+        &self,
+        epoch: Epoch,
+        timeout: Duration,
+    ) -> Result<Arc<Topology>, Error> {
+        let deadline = self.ticks.now() + timeout;
+        let Ok(_fetching) = tokio::time::timeout(timeout, self.fetching.lock()).await else {
+            return Ok(self.topology());
+        };
+        let present = self.topology();
+        if present.epoch > epoch {
+            return Ok(present);
+        }
+        let request = ClientRequest::Topology {
+            epoch: present.epoch,
+        };
+        let mut members: Vec<_> = present.members.iter().map(|m| m.id).collect();
+        self.avoidance.arrange(&mut members);
+        let asked = self
+            .ask(&request, members, deadline.since(self.ticks.now()) / 2)
+            .await;
+        let body = match asked {
+            Ok(reply) => reply.body,
+            Err(error) => self
+                .ask_contact_points(&request, present.cluster, deadline)
+                .await
+                .ok_or(error)?,
+        };
+        match body {
+            ReplyBody::Topology(bytes) if bytes.is_empty() => Ok(present),
+            ReplyBody::Topology(bytes) => {
+                let bad =
+                    |error: ProtocolError| Error::refused(Status::BadFrame, error.to_string());
+                Ok(self.adopt(decode_topology(&bytes).map_err(bad)?))
+            }
+            ReplyBody::Outcome(outcome) => Err(Error::of(outcome)),
+            _ => Err(Error::refused(
+                Status::BadFrame,
+                ProtocolError::Unexpected.to_string(),
+            )),
+        }
+    }
+
+    /// Asks the contact points, because all members may have moved since this client last heard of
+    /// them.
+    async fn ask_contact_points(
+        &self,
+        request: &ClientRequest,
+        cluster: dunlin_protocol::ClusterId,
+        deadline: Tick,
+    ) -> Option<ReplyBody> {
+        for address in &self.options.contact_points {
+            let left = deadline.since(self.ticks.now());
+            let within = left.min(self.options.connect_timeout);
+            let asked = async {
+                let connection = self
+                    .dialer
+                    .dial(address, None, Some(cluster), within)
+                    .await
+                    .ok()?;
+                let reply = connection.ask(request).ok()?.await.ok()?;
+                self.pool.add(Arc::new(connection));
+                Some(reply.body)
+            };
+            if let Ok(Some(body)) = tokio::time::timeout(left, asked).await {
+                return Some(body);
+            }
+        }
+        None
+    }
+
+    pub(super) fn adopt(&self, newer: Names) -> Arc<Topology> {
+        let mut names = self.names.lock().unwrap_or_else(PoisonError::into_inner);
+        let topology = newer.topology.clone();
+        if topology.cluster == names.topology.cluster && topology.epoch > names.topology.epoch {
+            *names = Arc::new(newer);
+            self.pool.retain(|node| topology.member(node).is_some());
+            self.bulk.retain(|node| topology.member(node).is_some());
+            self.avoidance
+                .retain(|node| topology.member(node).is_some());
+            self.session()
+                .retain(|node| topology.member(node).is_some());
+        }
+        names.topology.clone()
+    }
+
+    /// Starts to fetch the topology in the background if `epoch` is newer than the known one.
+    pub(crate) fn saw_epoch(self: &Arc<Self>, epoch: Epoch) {
+        let present = self.topology().epoch;
+        if epoch <= present {
+            return;
+        }
+        self.heard.fetch_max(epoch.0, Ordering::Relaxed);
+        if !self.following.swap(true, Ordering::AcqRel) {
+            let core = self.clone();
+            tokio::spawn(async move {
+                if let Err(error) = core.refresh(present, core.timeout()).await {
+                    tracing::debug!(%error, "cannot fetch the newer topology");
+                }
+                core.following.store(false, Ordering::Release);
+            });
+        }
+    }
+}

@@ -1,0 +1,74 @@
+//! `Names`: a topology, with the history of its keyspaces' names.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use dunlin_protocol::{Epoch, FormerName, KeyspaceId, Operation, Topology, Version};
+use serde::Deserialize;
+
+use crate::error::ProtocolError;
+
+/// What the names of keyspaces mean in one epoch, and what they meant before.
+#[derive(Debug)]
+pub(crate) struct Names {
+    pub(crate) topology: Arc<Topology>,
+    extension: Extension,
+}
+
+/// The part of the topology's extension that concerns names. Unknown fields are skipped.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct Extension {
+    version: Option<Version>,
+    renamed: BTreeMap<KeyspaceId, Epoch>,
+    former_names: Vec<FormerName>,
+}
+
+impl Names {
+    /// Returns the keyspace that has a name.
+    pub(crate) fn holder(&self, name: &str) -> Option<KeyspaceId> {
+        Some(self.topology.keyspace_named(name)?.id)
+    }
+
+    /// Returns the other keyspaces that had a name recently, the earliest first.
+    pub(crate) fn former_holders(&self, name: &str) -> impl Iterator<Item = &FormerName> {
+        let all = self.extension.former_names.iter();
+        all.filter(move |it| it.name == name)
+    }
+
+    /// Returns the record that a keyspace had a name.
+    pub(crate) fn former(&self, name: &str, keyspace: KeyspaceId) -> Option<&FormerName> {
+        self.former_holders(name).find(|it| it.keyspace == keyspace)
+    }
+
+    /// Whether the cluster's version records former names.
+    pub(crate) fn has_history(&self) -> bool {
+        self.extension.version >= Some(Version::FORMER_NAMES)
+    }
+
+    /// Whether a keyspace has got its name by a rename.
+    pub(crate) fn was_renamed(&self, keyspace: KeyspaceId) -> bool {
+        self.extension.renamed.contains_key(&keyspace)
+    }
+
+    /// Whether the keyspace of an operation was renamed after the operation's epoch.
+    pub(super) fn is_renamed_since(&self, operation: &Operation) -> bool {
+        self.extension.renamed.get(&operation.keyspace.owner()) > Some(&operation.epoch)
+    }
+}
+
+/// Decodes a topology from MessagePack with named fields. Its size is bounded by the frame it came
+/// in.
+pub(crate) fn decode_topology(bytes: &[u8]) -> Result<Names, ProtocolError> {
+    #[derive(Deserialize)]
+    struct Tail {
+        #[serde(default)]
+        extension: Extension,
+    }
+    let topology: Topology = rmp_serde::from_slice(bytes)?;
+    topology.validate()?;
+    Ok(Names {
+        topology: Arc::new(topology),
+        extension: rmp_serde::from_slice::<Tail>(bytes)?.extension,
+    })
+}

@@ -1,0 +1,191 @@
+//! `KeyspacePin`: keeps work of several requests in one keyspace, whatever becomes of its name.
+//!
+//! The cached topology may be outdated when the work begins, and checking it would cost a round
+//! trip. So a pin is tentative until the first answer. It moves to another keyspace only if all
+//! requests so far were refused.
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use dunlin_protocol::{KeyspaceId, Status, Topology};
+use tokio::sync::{RwLock, RwLockReadGuard};
+
+use crate::client::Client;
+use crate::core::Names;
+use crate::error::Error;
+
+/// The keyspace of a pinned client and its clones.
+#[derive(Debug)]
+pub(crate) struct KeyspacePin {
+    fixed: OnceLock<KeyspaceId>,
+    /// Where requests go until then. Each holds a read lock while it is in flight.
+    tentative: RwLock<Option<KeyspaceId>>,
+}
+
+/// The keyspace of one request.
+pub(crate) struct Binding<'a> {
+    pub(crate) keyspace: KeyspaceId,
+    /// The topology in which the client's name means that keyspace.
+    pub(crate) names: Arc<Names>,
+    tentative: Option<(&'a KeyspacePin, RwLockReadGuard<'a, Option<KeyspaceId>>)>,
+}
+
+impl Binding<'_> {
+    /// Fixes the pin, because the request may have used the keyspace.
+    pub(crate) fn fix(self) -> KeyspaceId {
+        if let Some((pin, _)) = &self.tentative {
+            pin.fixed.get_or_init(|| self.keyspace);
+        }
+        self.keyspace
+    }
+}
+
+/// Work that must not cross from one keyspace into another when names are swapped.
+impl Client {
+    /// Returns a client whose requests all go to the keyspace of its first request. Once that
+    /// keyspace is renamed or dropped, they fail with [`Error::is_keyspace_changed`].
+    ///
+    /// Clones share the pin, and a client that is pinned already keeps it. Batches, updates,
+    /// uploads and locks pin themselves.
+    ///
+    /// ```no_run
+    /// # async fn example(client: dunlin_client::Client) -> Result<(), dunlin_client::Error> {
+    /// let carts = client.in_keyspace("carts").pinned();
+    /// let mut guests = carts.scan().prefix("guest:").keys_only();
+    /// while let Some(entry) = guests.next().await {
+    ///     carts.delete(&entry?.key).await?;
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn pinned(&self) -> Self {
+        match self.pin {
+            Some(_) => self.clone(),
+            None => self.with_pin(OnceLock::new()),
+        }
+    }
+
+    /// Like [`pinned`](Self::pinned), for work that began in this keyspace earlier, such as a scan
+    /// that is [resumed](crate::Scan::resume).
+    #[must_use]
+    pub fn pinned_to(&self, keyspace: KeyspaceId) -> Self {
+        self.with_pin(OnceLock::from(keyspace))
+    }
+
+    /// Returns the keyspace to which the client is pinned, or else the one that has its name in the
+    /// cached topology.
+    pub fn keyspace_id(&self) -> Option<KeyspaceId> {
+        self.fixed()
+            .or_else(|| self.core.names().holder(self.keyspace()))
+    }
+
+    /// Asks the nearest node which keyspace has the client's name. For a [pinned](Self::pinned)
+    /// client, this counts as a request.
+    ///
+    /// # Errors
+    /// Fails with `UNKNOWN_KEYSPACE` if none has it, or another one than the pinned one.
+    pub async fn resolve_keyspace(&self) -> Result<KeyspaceId, Error> {
+        self.core.refresh_nearby(self.core.timeout()).await;
+        Ok(self.bind(self.core.timeout()).await?.fix())
+    }
+
+    /// Returns whether a keyspace that still exists had the client's name recently.
+    #[doc(hidden)]
+    pub fn has_former_keyspace(&self) -> bool {
+        let names = self.core.names();
+        let mut former = names.former_holders(self.keyspace());
+        former.any(|it| names.topology.keyspace(it.keyspace).is_some())
+    }
+
+    /// Returns whether the cluster's version records the former names of keyspaces.
+    #[doc(hidden)]
+    pub fn records_former_names(&self) -> bool {
+        self.core.names().has_history()
+    }
+
+    /// Returns this client, with its pin, in the session of another one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn in_session_of(mut self, other: &Self) -> Self {
+        self.history = other.history.clone();
+        self
+    }
+
+    fn with_pin(&self, fixed: OnceLock<KeyspaceId>) -> Self {
+        let (mut client, tentative) = (self.clone(), RwLock::new(self.keyspace_id()));
+        client.pin = Some(Arc::new(KeyspacePin { fixed, tentative }));
+        client
+    }
+
+    /// Returns the keyspace of the pin, unless that is still tentative.
+    pub(crate) fn fixed(&self) -> Option<KeyspaceId> {
+        self.pin.as_ref()?.fixed.get().copied()
+    }
+
+    /// Fails if the pinned keyspace has another name in a topology.
+    pub(crate) fn check_unrenamed(&self, topology: &Topology) -> Result<(), Error> {
+        match self.fixed().and_then(|id| topology.keyspace(id)) {
+            Some(it) if it.name != self.keyspace() => Err(Error::keyspace_changed(self.keyspace())),
+            _ => Ok(()),
+        }
+    }
+
+    /// Resolves the client's name for one request. Fetches a newer topology before it fails.
+    pub(crate) async fn bind(&self, timeout: Duration) -> Result<Binding<'_>, Error> {
+        let (name, mut is_refreshed) = (self.keyspace(), false);
+        loop {
+            let (fixed, names) = (self.fixed(), self.core.names());
+            let holder = names.holder(name);
+            let Some(keyspace) = holder.filter(|_| fixed.is_none() || fixed == holder) else {
+                if std::mem::replace(&mut is_refreshed, true) {
+                    return Err(match fixed {
+                        Some(_) => Error::keyspace_changed(name),
+                        None => Error::no_keyspace(name),
+                    });
+                }
+                Box::pin(self.core.refresh(names.topology.epoch, timeout)).await?;
+                continue;
+            };
+            let mut tentative = None;
+            if let Some(pin) = self.pin.as_deref().filter(|_| fixed.is_none()) {
+                let guard = match pin.tentative.try_read().ok().filter(|it| **it == holder) {
+                    Some(guard) => guard,
+                    None => Box::pin(pin.move_to(keyspace, timeout)).await?,
+                };
+                if *guard != holder {
+                    continue;
+                }
+                tentative = Some((pin, guard));
+            }
+            return Ok(Binding {
+                keyspace,
+                names,
+                tentative,
+            });
+        }
+    }
+}
+
+impl KeyspacePin {
+    /// Waits for the requests in flight, and moves the pin unless one of them has fixed it.
+    async fn move_to(
+        &self,
+        keyspace: KeyspaceId,
+        timeout: Duration,
+    ) -> Result<RwLockReadGuard<'_, Option<KeyspaceId>>, Error> {
+        let moving = async {
+            if *self.tentative.read().await != Some(keyspace) {
+                let mut tentative = self.tentative.write().await;
+                if self.fixed.get().is_none() {
+                    *tentative = Some(keyspace);
+                }
+            }
+            self.tentative.read().await
+        };
+        tokio::time::timeout(timeout, moving).await.map_err(|_| {
+            let message = "the keyspace was renamed, and earlier requests are still in flight";
+            Error::refused(Status::NotReady, message)
+        })
+    }
+}

@@ -1,0 +1,113 @@
+//! `Call`: takes one request to the keyspace that has its name.
+
+use std::time::Duration;
+
+use dunlin_protocol::{Action, Key, KeyspaceId, OpId, Status, Topology};
+use tokio::time::Instant;
+
+use super::{Draft, level_below};
+use crate::attempts::{Attempts, expire_at};
+use crate::core::Ended;
+use crate::error::Error;
+
+/// A request that is being sent.
+#[derive(Clone, Copy)]
+pub(super) struct Call<'a> {
+    pub(super) draft: &'a Draft,
+    pub(super) key: &'a Key,
+    pub(super) action: &'a Action,
+    /// The id that the application chose, or zero.
+    pub(super) op_id: OpId,
+    pub(super) wants_current: bool,
+    pub(super) deadline: Instant,
+}
+
+impl Call<'_> {
+    /// Returns how the request ended, and in which keyspace.
+    pub(super) async fn run(self) -> Result<(KeyspaceId, Ended), Error> {
+        let (client, mut timeout) = (&self.draft.client, self.draft.timeout);
+        loop {
+            let binding = client.bind(timeout).await;
+            let names = match &binding {
+                Ok(binding) => binding.names.clone(),
+                Err(_) => client.core.names(),
+            };
+            let mut instead = None;
+            if names.former_holders(client.keyspace()).count() > 0 {
+                let mut found = Box::pin(self.recall(&names, binding.is_ok())).await;
+                if found.is_none() && binding.is_ok() {
+                    found = Box::pin(self.former_lock(&names, &mut instead)).await;
+                }
+                if let Some(found) = found {
+                    return Ok(found);
+                }
+                timeout = self.left();
+            }
+            let (binding, action) = (binding?, instead.as_ref().unwrap_or(self.action));
+            let (keyspace, call) = (binding.keyspace, Call { action, ..self });
+            let ended = call.send(keyspace, &names.topology, timeout).await;
+            if !ended.is_displaced {
+                return Ok((binding.fix(), ended));
+            }
+            // Another keyspace may have the name now, or the same one again.
+            if !Box::pin(self.learns_newer(&names.topology)).await {
+                return Ok((keyspace, ended));
+            }
+            if ended.outcome.status != Status::UnknownKeyspace
+                && let Some(ended) = Box::pin(call.settle_displaced(keyspace, ended)).await
+            {
+                return Ok((binding.fix(), ended));
+            }
+            timeout = self.left();
+        }
+    }
+
+    /// Sends the request to a keyspace, whatever name that has.
+    pub(super) async fn send_by_id(self, keyspace: KeyspaceId) -> Ended {
+        loop {
+            let topology = self.draft.client.topology();
+            let ended = Box::pin(self.send(keyspace, &topology, self.left())).await;
+            if !ended.is_displaced || !Box::pin(self.learns_newer(&topology)).await {
+                return ended;
+            }
+        }
+    }
+
+    async fn learns_newer(self, than: &Topology) -> bool {
+        let core = &self.draft.client.core;
+        core.catch_up(self.left()).await;
+        core.topology().epoch > than.epoch
+    }
+
+    fn left(self) -> Duration {
+        self.deadline.saturating_duration_since(Instant::now())
+    }
+
+    async fn send(self, keyspace: KeyspaceId, topology: &Topology, timeout: Duration) -> Ended {
+        let (draft, core) = (self.draft, &self.draft.client.core);
+        let mut action = self.action.clone();
+        if let Action::Write { mutation, .. } = &mut action
+            && draft.has_default_ttl
+        {
+            // All attempts must make the same record, even if the setting changes meanwhile. So
+            // this is not left to the nodes.
+            match topology.keyspace(keyspace).map_or(0, |k| k.ttl_millis) {
+                0 => {}
+                ttl => mutation.expire_new(ttl),
+            }
+        }
+        if let Some(time) = draft.expires_at {
+            let id = Some(self.op_id).filter(|it| !it.is_zero());
+            expire_at(&mut action, time, id.unwrap_or_else(|| core.draw_op_id()));
+        }
+        let mut operation = Attempts::operation_on(keyspace, self.key.clone(), action);
+        operation.level = draft.level.map(|it| level_below(it, &operation.action));
+        operation.op_id = self.op_id;
+        operation.epoch = topology.epoch;
+        operation.wants_current = self.wants_current;
+        operation.wants_receipt = draft.receipt.is_some();
+        let terms = draft.terms(&operation);
+        core.operate(operation, terms, (timeout, draft.expires_at))
+            .await
+    }
+}
