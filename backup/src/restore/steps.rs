@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use dunlin_client::{KeyspaceId, Stamp, Status};
+use dunlin_client::{Client, KeyspaceId, Stamp, Status};
 use dunlin_protocol::Tokens;
 
 use super::load::Load;
@@ -67,6 +67,7 @@ impl Restore {
         let client = &self.client;
         // These go first, because only the entries that the claim replaces know of them.
         for leftover in self.keyspaces.iter().flat_map(|it| &it.leftover) {
+            let client = client.in_keyspace(&leftover.name).pinned_to(leftover.id);
             match patiently(|| client.drop_keyspace(&leftover.name)).await {
                 Err(error) if error.status() == Status::UnknownKeyspace => {}
                 dropped => dropped?,
@@ -78,7 +79,12 @@ impl Restore {
         self.progress.begin(open().count() as u64 * Load::STEPS);
         let throttle = Arc::new(Throttle::new(self.options.bytes_per_second));
         for planned in open() {
-            Box::pin(self.restore(planned, &throttle)).await?;
+            match Box::pin(self.restore(planned, &throttle)).await {
+                Err(Error::Cluster(error)) if error.is_keyspace_changed() => {
+                    return Err(displaced(planned));
+                }
+                restored => restored?,
+            }
         }
         self.restore_tokens().await?;
         journal::remove(client, self.attempt.id).await?;
@@ -97,28 +103,20 @@ impl Restore {
         if planned.is_in_place && planned.start == Start::Anew && !self.is_empty(name).await? {
             return Err(Error::Exists(vec![name.clone()]));
         }
-        let (first, regions) = (&fitted.first, &fitted.regions);
-        match self.id_of(&holder).await? {
-            Some(_) => patiently(|| client.alter_keyspace_in(&holder, first, regions)).await?,
-            None => patiently(|| client.create_keyspace_in(&holder, first, regions)).await?,
-        }
-        let id = self.id_of(&holder).await?;
+        let client = &Box::pin(self.prepare(planned, &holder)).await?;
+        let id = client.keyspace_id();
         if id != entry.keyspace {
             (entry.keyspace, entry.next) = (id, 0);
             journal::write(client, name, &entry).await?;
         }
         let load = Load {
-            client: client.in_keyspace(&holder),
+            client: client.clone(),
             store: self.store.clone(),
             progress: self.progress.clone(),
             throttle: throttle.clone(),
             keeps_present: planned.is_in_place,
         };
         Box::pin(load.run(planned, &mut entry, self.options.checkpoint_period)).await?;
-        if id.is_none() || self.id_of(&holder).await? != id {
-            let message = format!("the keyspace `{holder}` was dropped or renamed meanwhile");
-            return Err(Error::Overtaken(message));
-        }
         patiently(|| client.alter_keyspace(&holder, &fitted.last)).await?;
         patiently(|| client.keep_deleted(&holder, fitted.keep_deleted)).await?;
         entry.is_partial = false;
@@ -135,6 +133,30 @@ impl Restore {
         }
         entry.is_done = true;
         journal::write(client, name, &entry).await
+    }
+
+    /// Creates or alters the keyspace that gets the keys. Returns a client that is pinned to it, so
+    /// that no later step reaches another keyspace that takes its name.
+    async fn prepare(&self, planned: &Planned, holder: &str) -> Result<Client, Error> {
+        let (first, regions) = (&planned.fitted.first, &planned.fitted.regions);
+        let mut topology = patiently(|| self.client.refresh_topology()).await?;
+        let (client, mut entry) = (self.client.in_keyspace(holder), planned.entry.clone());
+        let is_new = topology.keyspace_named(holder).is_none();
+        if is_new {
+            patiently(|| client.create_keyspace_in(holder, first, regions)).await?;
+            topology = patiently(|| client.refresh_topology()).await?;
+            entry.keyspace = None;
+        }
+        let client = match topology.keyspace_named(holder) {
+            Some(it) if planned.is_in_place || self.is_own(it, &entry).await? => {
+                client.pinned_to(it.id)
+            }
+            _ => return Err(displaced(planned)),
+        };
+        if !is_new {
+            patiently(|| client.alter_keyspace_in(holder, first, regions)).await?;
+        }
+        Ok(client)
     }
 
     async fn id_of(&self, keyspace: &str) -> Result<Option<KeyspaceId>, Error> {
@@ -163,4 +185,11 @@ impl Restore {
         patiently(|| system.update(Tokens::KEY, add)).await?;
         Ok(())
     }
+}
+
+fn displaced(planned: &Planned) -> Error {
+    let holder = planned.entry.temporary(&planned.name);
+    Error::Overtaken(format!(
+        "the keyspace `{holder}` was dropped or renamed meanwhile"
+    ))
 }

@@ -71,6 +71,32 @@ fn the_plan_names_each_setting_of_default_that_changes() {
 }
 
 #[test]
+fn a_restore_writes_nothing_into_a_keyspace_that_takes_the_name_of_its_own() {
+    cluster(1).run(async |net| {
+        let (client, shelf) = (connect(&net).await?, Shelf::new());
+        // At this rate, both renames fit between two writes.
+        fill(&client, 0..4, &"x".repeat(900)).await?;
+        shelf.save(&client).await?;
+        client.create_keyspace("other", &[]).await?;
+        let plan = shelf.plan(&client, slowly).await?;
+        let progress = plan.progress();
+        let swap = async || -> Result<String> {
+            while progress.counts().keys == 0 {
+                net.sleep(SECOND / 10).await;
+            }
+            let name = temporary(&client).await?;
+            client.rename_keyspace(&name, "part").await?;
+            client.rename_keyspace("other", &name).await?;
+            Ok(name)
+        };
+        let (ended, name) = tokio::join!(biased; Box::pin(plan.run()), swap());
+        assert!(matches!(ended, Err(Error::Overtaken(_))), "{ended:?}");
+        assert_eq!(contents(&client, &name?).await?.len(), 0);
+        Ok(())
+    });
+}
+
+#[test]
 fn a_resumed_restore_takes_no_other_keyspace_for_its_own() {
     cluster(1).run(async |net| {
         let (client, shelf) = (connect(&net).await?, Shelf::new());
