@@ -216,8 +216,8 @@ pub use observer::Observer;
 pub use options::Options;
 pub use repair::RepairProgress;
 pub use request::{
-    Get, GetMany, GetStream, OutcomeQuery, PutStream, ResponseFuture, Settled, Update, Updated,
-    UploadError, Uploaded, Write, WriteMany, Written,
+    Get, GetMany, GetStream, OutcomeQuery, PutStream, Refusal, ResponseFuture, Settled, Update,
+    Updated, UploadError, Uploaded, Write, WriteMany, Written,
 };
 pub use scan::{Pages, Scan};
 pub use trace::{current_trace, in_trace};

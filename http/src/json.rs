@@ -1,11 +1,13 @@
 //! How keys, values and attributes are written in JSON.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use dunlin_client::{Attributes, Millis};
+use serde::Serialize;
+use utoipa::ToSchema;
 
 pub(crate) use crate::binary::write;
 use crate::problem::Problem;
@@ -45,6 +47,26 @@ pub(crate) fn attributes(attributes: &Attributes) -> BTreeMap<String, String> {
             .or_insert_with(|| value.clone());
     }
     object
+}
+
+/// An attribute of a value.
+#[derive(Serialize, ToSchema)]
+pub(crate) struct Attribute {
+    name: String,
+    value: String,
+}
+
+/// Returns attributes as they are stored.
+pub(crate) fn attribute_list(attributes: &Attributes) -> Vec<Attribute> {
+    let all = attributes.0.iter().cloned();
+    all.map(|(name, value)| Attribute { name, value }).collect()
+}
+
+/// Returns attributes as they are stored, if [`attributes`] would join some.
+pub(crate) fn exact_attributes(attributes: &Attributes) -> Option<Vec<Attribute>> {
+    let mut names = BTreeSet::new();
+    let repeats = attributes.0.iter().any(|(name, _)| !names.insert(name));
+    repeats.then(|| attribute_list(attributes))
 }
 
 /// Returns when a value expires, in milliseconds since 1970, or `None` if it never does.

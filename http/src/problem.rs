@@ -3,7 +3,7 @@
 use axum::http::header::{CONTENT_TYPE, ETAG, RETRY_AFTER};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
-use dunlin_client::{Counts, Error, OpId, Stamp, Status};
+use dunlin_client::{Counts, Error, OpId, Refusal, Stamp, Status};
 use dunlin_protocol::Forbidden;
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -34,6 +34,10 @@ pub(crate) struct Problem {
     /// Id of a write that may still take effect. Ask for its outcome with `?outcome=`.
     #[serde(skip_serializing_if = "Option::is_none")]
     operation_id: Option<String>,
+    /// The code with which this request was refused, if it has had no effect and the write is in
+    /// doubt only because an earlier request may have had the same `Idempotency-Key`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    refused_with: Option<&'static str>,
     /// The present value, if a condition failed and the request asked for it.
     #[serde(skip_serializing_if = "Option::is_none")]
     current: Option<Current>,
@@ -108,12 +112,24 @@ impl Problem {
         self
     }
 
-    /// Creates the problem of a write that was not sent, although an earlier request with its id
-    /// may have been.
-    pub(crate) fn in_doubt(op_id: OpId, message: &str) -> Self {
+    /// Creates the problem of a write that has reported to `refusal`.
+    pub(crate) fn of_write(error: Error, refusal: &Refusal) -> Self {
+        Self {
+            refused_with: refusal.status().map(Status::code),
+            ..Self::from(error)
+        }
+    }
+
+    /// Creates the problem of a request that was not sent. A write with an id stays in doubt,
+    /// because an earlier request may have had that id.
+    pub(crate) fn not_sent(status: Status, op_id: Option<OpId>, message: &str) -> Self {
+        let Some(op_id) = op_id else {
+            return Self::of(status, message);
+        };
         let message = format!("{message}, but an earlier attempt may have been applied");
         Self {
             operation_id: Some(op_id.to_string()),
+            refused_with: Some(status.code()),
             ..Self::of(Status::Timeout, message)
         }
     }
@@ -227,6 +243,7 @@ impl From<Error> for Problem {
             got: is_counted.then_some(counts.got),
             alive: is_counted.then_some(counts.alive),
             operation_id,
+            refused_with: None,
             current: shown,
             cursor: None,
             keyspace_changed: error.is_keyspace_changed().then_some(true),

@@ -168,6 +168,12 @@ impl Attempts {
     /// Ends the operation, because there is no time or no node left.
     pub(super) fn end(&mut self) {
         let outcome = if self.counted == 0 && self.is_tried() {
+            self.refused_with = Some(
+                self.refusal
+                    .as_ref()
+                    .map_or(Status::Connect, |it| it.status),
+            );
+            // Release 0.1.0 of the Python package matches these words, so they never change.
             let ended = match &self.refusal {
                 Some(refusal) => format!("this attempt ended with {}", refusal.status),
                 None => "no node could be reached".to_owned(),

@@ -127,6 +127,7 @@ pub struct Attempts {
     pause_until: Tick,
     refresh: Refresh,
     refusal: Option<Outcome>,
+    refused_with: Option<Status>,
     timed_out: Option<Outcome>,
     jitter: Jitter,
     done: Option<Outcome>,
@@ -227,6 +228,7 @@ impl Attempts {
             pause_until: Tick(0),
             refresh: Refresh::No,
             refusal: None,
+            refused_with: None,
             timed_out: None,
             jitter: Jitter(SplitMix::new(seed)),
             done: None,
@@ -262,6 +264,12 @@ impl Attempts {
     /// and if the coordinator drew it.
     pub fn op_id(&self) -> OpId {
         self.operation.op_id
+    }
+
+    /// Returns the refusal of these attempts, if the write has ended in doubt only because its id
+    /// may have been used before.
+    pub(crate) fn refused_with(&self) -> Option<Status> {
+        self.refused_with
     }
 
     /// Returns whether the operation has ended.

@@ -87,6 +87,8 @@ pub(crate) struct Ended {
     pub(crate) is_displaced: bool,
     /// The regions that answered, if a node has told them.
     pub(crate) receipt: Option<Box<RegionalReceipt>>,
+    /// The refusal of this call, if only earlier calls leave its write in doubt.
+    pub(crate) refused_with: Option<Status>,
 }
 
 impl Ended {
@@ -97,7 +99,16 @@ impl Ended {
             op_id,
             is_displaced: false,
             receipt: None,
+            refused_with: None,
         }
+    }
+
+    /// Withdraws the refusal, because the same call has sent the write before.
+    pub(crate) fn after_doubt(mut self) -> Self {
+        if let Some(status) = self.refused_with.take() {
+            self.outcome.message = format!("a retry after a rename ended with {status}");
+        }
+        self
     }
 }
 
@@ -313,6 +324,7 @@ impl Core {
                 outcome,
                 op_id: operation.op_id,
                 receipt: None,
+                refused_with: is_tried.then_some(Status::Overloaded),
             };
         };
 
@@ -342,6 +354,7 @@ impl Core {
                         outcome,
                         op_id: attempts.op_id(),
                         receipt,
+                        refused_with: attempts.refused_with(),
                     };
                 }
                 Step::Send { node, attempt } => {

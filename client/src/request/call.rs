@@ -26,6 +26,7 @@ impl Call<'_> {
     /// Returns how the request ended, and in which keyspace.
     pub(super) async fn run(self) -> Result<(KeyspaceId, Ended), Error> {
         let (client, mut timeout) = (&self.draft.client, self.draft.timeout);
+        let mut is_in_doubt = false;
         loop {
             let binding = client.bind(timeout).await;
             let names = match &binding {
@@ -45,7 +46,11 @@ impl Call<'_> {
             }
             let (binding, action) = (binding?, instead.as_ref().unwrap_or(self.action));
             let (keyspace, call) = (binding.keyspace, Call { action, ..self });
-            let ended = call.send(keyspace, &names.topology, timeout).await;
+            let mut ended = call.send(keyspace, &names.topology, timeout).await;
+            if is_in_doubt {
+                ended = ended.after_doubt();
+            }
+            is_in_doubt |= ended.outcome.status.is_indefinite() && ended.refused_with.is_none();
             if !ended.is_displaced {
                 return Ok((binding.fix(), ended));
             }
@@ -68,7 +73,8 @@ impl Call<'_> {
             let topology = self.draft.client.topology();
             let ended = Box::pin(self.send(keyspace, &topology, self.left())).await;
             if !ended.is_displaced || !Box::pin(self.learns_newer(&topology)).await {
-                return ended;
+                // A write comes here only if it was applied.
+                return ended.after_doubt();
             }
         }
     }

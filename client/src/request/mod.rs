@@ -8,6 +8,7 @@ mod many;
 mod outcome;
 mod put_stream;
 mod receipt;
+mod refusal;
 mod settled;
 mod storing;
 mod succession;
@@ -40,6 +41,7 @@ pub use get_stream::GetStream;
 pub use many::{GetMany, WriteMany};
 pub use outcome::OutcomeQuery;
 pub use put_stream::{PutStream, UploadError, Uploaded};
+pub use refusal::Refusal;
 pub use settled::Settled;
 pub use update::{Update, Updated};
 pub use write::{Write, Written};
@@ -62,6 +64,7 @@ struct Draft {
     mistake: Option<Error>,
     /// Where the receipt goes, if somebody wants one.
     receipt: Option<Slot>,
+    refusal: Option<Refusal>,
 }
 
 /// How an operation ended, and all that an error has to say about it.
@@ -83,6 +86,7 @@ impl Draft {
             timeout: client.core.timeout(),
             mistake: None,
             receipt: None,
+            refusal: None,
         };
         draft.key = draft.take(key);
         draft
@@ -167,8 +171,12 @@ impl Draft {
             outcome,
             op_id,
             receipt,
+            refused_with,
             ..
         } = ended;
+        if let Some(refusal) = &self.refusal {
+            refusal.set(refused_with);
+        }
         if let Some(slot) = &self.receipt {
             slot.set(receipt.map(|it| *it).or(outcome.receipt.map(Into::into)));
         }

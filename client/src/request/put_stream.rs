@@ -9,7 +9,7 @@ use dunlin_protocol::{Condition, Level, OpId, Receipt, Stamp, UploadId};
 use dunlin_protocol::{Consistency, RegionalReceipt};
 use tokio::io::AsyncRead;
 
-use super::{Settled, Write, Written};
+use super::{Refusal, Settled, Write, Written};
 use crate::chunks::{Length, Source};
 use crate::client::Client;
 use crate::error::Error;
@@ -154,6 +154,12 @@ impl<'a> PutStream<'a> {
     /// drawn, so the upload must be over by then.
     pub fn op_id(mut self, op_id: OpId) -> Self {
         self.write = self.write.op_id(op_id);
+        self
+    }
+
+    /// Tells `refusal` if this call is refused, as [`Write::report_refusal`] does.
+    pub fn report_refusal(mut self, refusal: &Refusal) -> Self {
+        self.write = self.write.report_refusal(refusal);
         self
     }
 

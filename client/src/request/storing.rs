@@ -170,6 +170,9 @@ impl Write {
                 if !self.op_id.is_zero()
                     && (error.status() != Status::ValueTooLarge || limit(&topology) > 0) =>
             {
+                if let Some(refusal) = &self.draft.refusal {
+                    refusal.set(Some(error.status()));
+                }
                 let message = format!(
                     "the upload ended with {}, but an earlier attempt may have been applied",
                     error.status()

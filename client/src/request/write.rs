@@ -8,7 +8,7 @@ use dunlin_protocol::{
 };
 use dunlin_protocol::{Consistency, Millis, RegionalReceipt};
 
-use super::{Draft, Settled};
+use super::{Draft, Refusal, Settled};
 use crate::client::Client;
 use crate::error::Error;
 use crate::value::IntoBytes;
@@ -297,6 +297,13 @@ impl Write {
                 self.draft.refuse(Status::InvalidArgument, &message);
             }
         }
+        self
+    }
+
+    /// Tells `refusal` if this call is refused, while an earlier one with the same id may have been
+    /// applied.
+    pub fn report_refusal(mut self, refusal: &Refusal) -> Self {
+        self.draft.refusal = Some(refusal.clone());
         self
     }
 

@@ -1,7 +1,7 @@
 // Edits a value. Each write names the version that the user has seen, so none is lost unseen.
 
 import { address, Failure, json, now, read, send } from "../lib/api.js";
-import { encode, fromHex, toEditable, toHex, toLatin1 } from "../lib/bytes.js";
+import { encode, fromHex, toEditable, toHex, toUrl } from "../lib/bytes.js";
 import { button, field, form, h, message, note, offer, put, VERBATIM } from "../lib/dom.js";
 import { showValue } from "./value.js";
 
@@ -19,21 +19,12 @@ function hexLines(bytes) {
 }
 
 /**
- * Returns the headers that store these attributes again. Throws if headers would change one.
+ * Returns the headers that store exactly these attributes. A browser would sort separate ones.
  * @param {Description["attributes"]} attributes
  */
 function headersOf(attributes) {
-  const headers = new Headers();
-  for (const { name, value } of attributes) {
-    const [header, text] = [`x-dunlin-attr-${name}`, toLatin1(encode(value))];
-    const fits = /^[a-z0-9!#$%&'*+.^_`|~-]+$/.test(name) && !/^ | $|[^ -~\x80-\xff]/.test(text);
-    if (!fits || headers.has(header)) {
-      const detail = "Not saved: the value has an attribute that a browser cannot send unchanged.";
-      throw new Failure({ status: 400, code: "INVALID_ARGUMENT", detail });
-    }
-    headers.set(header, text);
-  }
-  return headers;
+  const pairs = attributes.map((it) => `${toUrl(encode(it.name))}=${toUrl(encode(it.value))}`);
+  return new Headers(pairs.length ? [["X-Dunlin-Exact-Attrs", pairs.join("&")]] : []);
 }
 
 export class Editor {

@@ -6,6 +6,7 @@ use axum::http::header::{
 use axum::http::{HeaderMap, Version};
 use dunlin_client::Attributes;
 
+use super::target::percent_decoded;
 use crate::problem::Problem;
 
 /// Headers that describe a value to everybody who reads it. The attribute has the same name.
@@ -17,6 +18,11 @@ const KEPT: [HeaderName; 4] = [
 ];
 /// Headers with this prefix are attributes with the rest of the name.
 pub(super) const PREFIX: &str = "x-dunlin-attr-";
+/// Lists all attributes as a form does: `name=value&name=value`, percent-encoded. Unlike separate
+/// headers, it keeps order, case, white space and control characters.
+pub(super) const EXACT: HeaderName = HeaderName::from_static("x-dunlin-exact-attrs");
+/// The type that a response names for a value that has none.
+pub(crate) const NO_TYPE: &str = "application/octet-stream";
 /// Says how many attributes the headers of a response leave out.
 const OMITTED: HeaderName = HeaderName::from_static("x-dunlin-attrs-omitted");
 /// Maximum number of attributes as headers. Python's `http.client` and others read at most 100
@@ -36,6 +42,54 @@ const FORWARDED: [&str; 5] = [
 
 /// Returns the attributes in the headers of an upload.
 pub(crate) fn of(headers: &HeaderMap) -> Result<Vec<(String, String)>, Problem> {
+    let attributes = Attributes(match headers.get(EXACT) {
+        None => separate(headers)?,
+        Some(_) if headers.keys().any(|it| it.as_str().starts_with(PREFIX)) => {
+            let message = format!("{EXACT} lists all attributes: leave out it or {PREFIX}*");
+            return Err(Problem::invalid(message));
+        }
+        Some(list) => decode(list).ok_or_else(|| {
+            Problem::invalid(format!(
+                "{EXACT} must be `name=value&name=value` in percent-encoded UTF-8"
+            ))
+        })?,
+    });
+    let (len, most) = (attributes.byte_len(), Attributes::MAX_LEN);
+    if len > most {
+        let message = format!("the headers that are kept have {len} bytes, and may have {most}");
+        return Err(Problem::invalid(message));
+    }
+    Ok(attributes.0)
+}
+
+/// Reads the header [`EXACT`].
+fn decode(list: &HeaderValue) -> Option<Vec<(String, String)>> {
+    let text = |part: &str| String::from_utf8(percent_decoded(&part.replace('+', " ")).ok()?).ok();
+    let pair = |pair: &str| {
+        let (name, value) = pair.split_once('=')?;
+        text(name).zip(text(value))
+    };
+    list.to_str()
+        .ok()?
+        .split_terminator('&')
+        .map(pair)
+        .collect()
+}
+
+/// Writes the header [`EXACT`].
+fn encode(attributes: &Attributes) -> String {
+    let escaped = |byte: u8| match byte.is_ascii_alphanumeric() || b"-._/".contains(&byte) {
+        true => char::from(byte).to_string(),
+        false => format!("%{byte:02X}"),
+    };
+    let text = |part: &str| part.bytes().map(escaped).collect::<String>();
+    let pairs = attributes.0.iter();
+    let pairs = pairs.map(|(name, value)| format!("{}={}", text(name), text(value)));
+    pairs.collect::<Vec<_>>().join("&")
+}
+
+/// Returns the attributes that have a header each.
+fn separate(headers: &HeaderMap) -> Result<Vec<(String, String)>, Problem> {
     let mut attributes: Vec<(String, String)> = Vec::new();
     for (header, value) in headers {
         let name = match header.as_str().strip_prefix(PREFIX) {
@@ -67,13 +121,7 @@ pub(crate) fn of(headers: &HeaderMap) -> Result<Vec<(String, String)>, Problem> 
         );
         return Err(Problem::invalid(message));
     }
-    let attributes = Attributes(attributes);
-    let (len, most) = (attributes.byte_len(), Attributes::MAX_LEN);
-    if len > most {
-        let message = format!("the headers that are kept have {len} bytes, and may have {most}");
-        return Err(Problem::invalid(message));
-    }
-    Ok(attributes.0)
+    Ok(attributes)
 }
 
 /// Whether a response can have only one header of this name.
@@ -87,7 +135,8 @@ pub(crate) fn is_proxied(version: Version, request: &HeaderMap) -> bool {
 }
 
 /// Adds the attributes of a value to the headers of its response, as far as clients and proxies can
-/// read them. A further header counts those that are left out.
+/// read them. A further header counts those that are left out. If none is, but the headers alter
+/// some, [`EXACT`] is added. If that does not fit, the count is 0.
 ///
 /// Other interfaces can store more attributes, and names or values that no header can have.
 pub(crate) fn show(attributes: &Attributes, is_proxied: bool, headers: &mut HeaderMap) {
@@ -116,7 +165,20 @@ pub(crate) fn show(attributes: &Attributes, is_proxied: bool, headers: &mut Head
     }
     if count < attributes.0.len() {
         headers.insert(OMITTED, (attributes.0.len() - count).into());
+    } else if count > 0 && !is_exact(attributes, headers) {
+        let list = encode(attributes);
+        let len = EXACT.as_str().len() + list.len() + ": \r\n".len();
+        match HeaderValue::try_from(list) {
+            Ok(list) if bytes + len <= MAX_PROXIED_BYTES => headers.insert(EXACT, list),
+            _ => headers.insert(OMITTED, HeaderValue::from_static("0")),
+        };
     }
+}
+
+/// Whether a reader can tell the attributes from their separate headers.
+fn is_exact(attributes: &Attributes, headers: &HeaderMap) -> bool {
+    headers.get(CONTENT_TYPE).is_none_or(|it| it != NO_TYPE)
+        && separate(headers).is_ok_and(|shown| shown == attributes.0)
 }
 
 #[cfg(test)]

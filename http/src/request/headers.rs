@@ -14,12 +14,13 @@ use crate::receipt;
 pub(crate) const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 /// Headers that have one value. If there are two, nobody knows which one was meant. Those that
 /// are stored with a value are checked as [`attributes`].
-const SINGLE: [HeaderName; 5] = [
+const SINGLE: [HeaderName; 6] = [
     AUTHORIZATION,
     RANGE,
     IF_RANGE,
     LAST_EVENT_ID,
     session::HEADER,
+    attributes::EXACT,
 ];
 
 /// Checks what holds for the headers of all requests.
@@ -54,7 +55,7 @@ pub(crate) fn check(method: &Method, headers: &HeaderMap) -> Result<(), Problem>
     }
     let known = [receipt::HEADER, session::HEADER];
     for name in headers.keys().filter(|name| !known.contains(name)) {
-        if name.as_str().starts_with(attributes::PREFIX) {
+        if name.as_str().starts_with(attributes::PREFIX) || *name == attributes::EXACT {
             if method == Method::POST {
                 let message = format!("only PUT stores attributes: leave {name} out");
                 return Err(Problem::invalid(message));

@@ -237,10 +237,7 @@ async fn carry_out(
     let timeout = terms.deadline.map_or(TIMEOUT, Deadline::left);
     if is_late || timeout.is_zero() {
         let message = "the time of the batch was over before this item began";
-        let problem = match op_id {
-            Some(op_id) => Problem::in_doubt(op_id, message),
-            None => Problem::of(Status::ReadTimeout, message),
-        };
+        let problem = Problem::not_sent(Status::ReadTimeout, op_id, message);
         return (json_line(&problem), true);
     }
     let bounds = Bounds {

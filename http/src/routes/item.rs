@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dunlin_client::{Client, Consistency, Error, Stamp, Status, Write};
+use dunlin_client::{Client, Consistency, Error, Refusal, Stamp, Status, Write};
 use dunlin_protocol::forms::field;
 use dunlin_protocol::{number_in, parse_duration, parse_ttl};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::json;
+use crate::json::{self, Attribute};
 use crate::problem::{Problem, json_line};
 
 /// Maximum size of a value that an item of a request reads.
@@ -128,6 +128,9 @@ pub(super) struct ItemResult {
     /// The attributes of the value that was read.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     attributes: BTreeMap<String, String>,
+    /// The attributes as they are stored. Only present if `attributes` joins a repeated name.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    exact_attributes: Option<Vec<Attribute>>,
 }
 
 /// A checked item.
@@ -291,10 +294,11 @@ pub(super) struct Bounds {
 impl Task {
     /// Returns the status, and the result as JSON.
     pub(super) async fn carry_out(self, client: &Client, bounds: Bounds) -> (Status, Vec<u8>) {
+        let refusal = Refusal::default();
         let result = match self {
             Self::Get(key) => read(client, key, bounds).await,
             Self::Write(write) => {
-                let write = write.consistency(bounds.level);
+                let write = write.consistency(bounds.level).report_refusal(&refusal);
                 let write = bounds.timeout.into_iter().fold(write, Write::timeout);
                 write.await.map(|written| ItemResult {
                     status: 204,
@@ -304,12 +308,16 @@ impl Task {
                     version: Some(written.version.to_string()),
                     expires_at_millis: None,
                     attributes: BTreeMap::new(),
+                    exact_attributes: None,
                 })
             }
         };
         match result {
             Ok(result) => (Status::Ok, json_line(&result)),
-            Err(error) => (error.status(), json_line(&Problem::from(error))),
+            Err(error) => (
+                error.status(),
+                json_line(&Problem::of_write(error, &refusal)),
+            ),
         }
     }
 }
@@ -336,6 +344,7 @@ async fn read(client: &Client, key: Bytes, bounds: Bounds) -> Result<ItemResult,
     }
     let (version, expires_at) = (found.version, found.expires_at);
     let attributes = json::attributes(&found.attributes);
+    let exact_attributes = json::exact_attributes(&found.attributes);
     let (value, value_base64) = json::write(&found.into_bytes().await?);
     Ok(ItemResult {
         status: 200,
@@ -345,5 +354,6 @@ async fn read(client: &Client, key: Bytes, bounds: Bounds) -> Result<ItemResult,
         version: Some(version.to_string()),
         expires_at_millis: json::expiry(expires_at),
         attributes,
+        exact_attributes,
     })
 }

@@ -9,7 +9,7 @@ use axum::http::header::{ETAG, EXPECT};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use dunlin_client::{Client, OpId, Status, Write};
+use dunlin_client::{Client, OpId, Refusal, Status, Write};
 use dunlin_protocol::{Right, Rights};
 use serde::Serialize;
 use tokio::io::AsyncReadExt;
@@ -68,6 +68,10 @@ const SMALL: usize = Budget::LITTLE;
                     description = "When the value expires, in milliseconds since 1970"
                 ),
                 ("X-Dunlin-Session" = String, description = "The token, if there is a session"),
+                (
+                    "X-Dunlin-Exact-Attrs" = String,
+                    description = "All attributes as `name=value&…`, if their headers alter them"
+                ),
                 (
                     "X-Dunlin-Attrs-Omitted" = u32,
                     description = "Number of attributes that only `attributes=true` brings"
@@ -164,7 +168,7 @@ pub(super) async fn get(
 /// Stores a value
 ///
 /// The headers `Content-Type`, `Content-Encoding`, `Content-Language`, `Content-Disposition` and
-/// `X-Dunlin-Attr-*` are kept with it.
+/// `X-Dunlin-Attr-*` are kept with it. `X-Dunlin-Exact-Attrs` lists any attributes instead.
 #[utoipa::path(
     put,
     path = "/v1/kv/{keyspace}/{key}",
@@ -274,8 +278,9 @@ async fn take_value(
     if let Some(op_id) = plan.op_id {
         put = put.op_id(op_id);
     }
-    let uploaded = put.upload().await;
-    uploaded.map_err(|error| failure.or(error.reason.into()))
+    let refusal = Refusal::default();
+    let uploaded = put.report_refusal(&refusal).upload().await;
+    uploaded.map_err(|error| failure.or(Problem::of_write(error.reason, &refusal)))
 }
 
 /// Deletes a value

@@ -9,6 +9,7 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use bytes::Bytes;
+use dunlin_client::Refusal;
 use dunlin_protocol::{Right, Rights};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -200,7 +201,8 @@ pub(super) async fn write(
         }
         write = write.op_id(op_id);
     }
-    let write = write.timeout(deadline.left());
+    let refusal = Refusal::default();
+    let write = write.timeout(deadline.left()).report_refusal(&refusal);
     let (written, receipt) = receipt::send(write, wants_receipt).await;
     let answer = written.map(|written| {
         json_response(&Written {
@@ -209,7 +211,7 @@ pub(super) async fn write(
         })
     });
     Ok(receipt::show(
-        answer.map_err(Problem::from),
+        answer.map_err(|error| Problem::of_write(error, &refusal)),
         receipt,
         &client,
     ))

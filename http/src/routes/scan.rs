@@ -21,7 +21,7 @@ use super::{App, TIMEOUT};
 use crate::budget::Budget;
 use crate::cursor::Cursor;
 use crate::deadline::Deadline;
-use crate::json;
+use crate::json::{self, Attribute};
 use crate::problem::{Problem, json_line};
 use crate::request::{Query, Target, prefers};
 
@@ -90,6 +90,9 @@ pub(super) struct Entry {
     /// The attributes of the value, such as `content-type`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     attributes: BTreeMap<String, String>,
+    /// The attributes as they are stored. Only present if `attributes` joins a repeated name.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    exact_attributes: Option<Vec<Attribute>>,
 }
 
 /// Lists the keys of a keyspace
@@ -221,6 +224,7 @@ impl Entry {
             version: entry.version.to_string(),
             expires_at_millis: json::expiry(entry.expires_at),
             attributes: json::attributes(&entry.attributes),
+            exact_attributes: json::exact_attributes(&entry.attributes),
         }
     }
 }

@@ -41,18 +41,12 @@ const USUAL_HEADERS: usize = 12;
 
 /// All that is known about a value but its bytes.
 #[derive(Serialize)]
-struct Description<'a> {
+struct Description {
     version: String,
     value_len: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     expires_at_millis: Option<u64>,
-    attributes: Vec<Attribute<'a>>,
-}
-
-#[derive(Serialize)]
-struct Attribute<'a> {
-    name: &'a str,
-    value: &'a str,
+    attributes: Vec<json::Attribute>,
 }
 
 /// Returns the headers that a value and the news that it is unchanged have in common.
@@ -69,14 +63,11 @@ pub(super) fn validators(found: &Download) -> HeaderMap {
 
 /// Answers with all attributes of a value, exactly as they are stored.
 pub(super) fn describe(found: &Download) -> Response {
-    let attributes = found.attributes.0.iter();
     let description = Description {
         version: found.version.to_string(),
         value_len: found.len,
         expires_at_millis: json::expiry(found.expires_at),
-        attributes: attributes
-            .map(|(name, value)| Attribute { name, value })
-            .collect(),
+        attributes: json::attribute_list(&found.attributes),
     };
     (validators(found), json_response(&description)).into_response()
 }
@@ -96,7 +87,7 @@ pub(super) async fn show(
     }
     let is_proxied = attributes::is_proxied(request.version, &request.headers);
     attributes::show(&found.attributes, is_proxied, &mut headers);
-    let unknown = HeaderValue::from_static("application/octet-stream");
+    let unknown = HeaderValue::from_static(attributes::NO_TYPE);
     headers.entry(CONTENT_TYPE).or_insert(unknown);
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     headers.insert(RESOURCE_POLICY, HeaderValue::from_static("same-site"));

@@ -5,7 +5,8 @@ use std::time::Duration;
 use axum::http::request::Parts;
 use bytes::Bytes;
 use dunlin_client::{
-    Client, Condition, Consistency, Error, Key, Level, OpId, RegionalReceipt, Stamp, Status, Write,
+    Client, Condition, Consistency, Error, Key, Level, OpId, Refusal, RegionalReceipt, Stamp,
+    Status, Write,
 };
 
 use super::{App, TIMEOUT};
@@ -125,10 +126,7 @@ impl Plan {
         loop {
             let left = self.deadline.left();
             if left.is_zero() {
-                return Err(match self.op_id {
-                    Some(op_id) => Problem::in_doubt(op_id, too_late),
-                    None => Problem::of(Status::Overloaded, too_late),
-                });
+                return Err(Problem::not_sent(Status::Overloaded, self.op_id, too_late));
             }
             too_late = "other clients changed the key again and again: try again";
             let is_new = self.is_creation(condition.as_ref());
@@ -144,6 +142,8 @@ impl Plan {
             if let Some(op_id) = self.op_id {
                 attempt = attempt.op_id(op_id);
             }
+            let refusal = Refusal::default();
+            let attempt = attempt.report_refusal(&refusal);
             let (ended, told) = receipt::send(attempt, self.wants_receipt).await;
             *receipt = told;
             let current = match ended {
@@ -154,7 +154,7 @@ impl Plan {
                     });
                 }
                 Err(Error::Precondition { current, .. }) => current,
-                Err(error) => return Err(error.into()),
+                Err(error) => return Err(Problem::of_write(error, &refusal)),
             };
             condition = self.conditions.next(current);
             if condition.is_none() {

@@ -116,3 +116,39 @@ fn a_put_has_no_more_attributes_than_come_back_as_headers() {
     http.send("PUT", KEY, &headers[1..], b"1").expect(204);
     assert_eq!(http.send("GET", KEY, &[], b"").header(OMITTED), None);
 }
+
+#[test]
+fn attributes_that_headers_would_alter_are_read_and_written_exactly() {
+    const EXACT: &str = "x-dunlin-exact-attrs";
+    let setup = Setup::new();
+    let mut http = setup.connect();
+    let long = format!("A={}", "%C3%A9".repeat(2_047));
+    // The attributes, whether the answer lists them, and how many it omits.
+    for (list, is_listed, omitted) in [
+        ("", false, None),
+        ("content-type=text/plain&b=%C3%A9&a=", false, None),
+        ("a=%0A", false, Some("1")),
+        (&long, false, Some("0")),
+        ("Owner=%26%3D%2B", true, None),
+        ("a=%201%09", true, None),
+        ("content-type=application/octet-stream", true, None),
+        ("a=1&b=2&a=3", true, None),
+    ] {
+        http.send("PUT", KEY, &[(EXACT, list), JSON], b"1")
+            .expect(204);
+        let got = http.send("GET", KEY, &[], b"");
+        assert_eq!(got.header(EXACT), is_listed.then_some(list));
+        assert_eq!(got.header(OMITTED), omitted, "{list}");
+    }
+    let stored = [("a", "1"), ("b", "2"), ("a", "3")];
+    let stored = json!(stored.map(|(name, value)| json!({"name": name, "value": value})));
+    let listed = http.send("GET", "/v1/kv/default", &[], b"").json();
+    assert_eq!(listed["entries"][0]["exact_attributes"], stored);
+    let read = http.send("POST", "/v1/kv/default:batch", &[JSON], GET_IN_BATCH);
+    assert_eq!(read.json()["results"][0]["exact_attributes"], stored);
+    for wrong in ["a", "a=%", "a=%FF", &format!("{long}12")] {
+        http.send("PUT", KEY, &[(EXACT, wrong)], b"1").expect(400);
+    }
+    let both = [(EXACT, "a=1"), ("X-Dunlin-Attr-B", "2")];
+    http.send("PUT", KEY, &both, b"1").expect(400);
+}

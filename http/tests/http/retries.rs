@@ -89,6 +89,37 @@ async fn a_condition_with_many_tags_works_with_an_id() {
     );
 }
 
+#[tokio::test]
+async fn a_refusal_of_a_write_with_an_id_is_named() {
+    let setup = Setup::new();
+    let client = setup.cluster.client().await.expect("it answers");
+    let mut http = setup.connect();
+    let json = ("Content-Type", "application/json");
+    let id = uuid(&client, Duration::ZERO, 1);
+    let headers = [("Idempotency-Key", &*id), json];
+    let batch = r#"{"items": [{"op": "delete", "key": "a"}]}"#;
+    for (method, rest, body, place) in [
+        ("PUT", "/a", "1", ""),
+        ("DELETE", "/a", "", ""),
+        ("POST", ":delete", r#"{"key": "a"}"#, ""),
+        ("POST", ":batch", batch, "/results/0"),
+    ] {
+        let path = format!("/v1/kv/default{rest}?consistency=4");
+        let answer = http.send(method, &path, &headers, body.as_bytes()).json();
+        let problem = answer.pointer(place).expect("it is there");
+        assert_eq!(problem["code"], "TIMEOUT", "{problem}");
+        assert_eq!(problem["refused_with"], "INVALID_LEVEL", "{problem}");
+        // Installed copies of release 0.1.0 of the Python package match these words.
+        let words = "this attempt ended with INVALID_LEVEL, but an earlier one";
+        assert!(problem["detail"].to_string().contains(words), "{problem}");
+    }
+    let limit = br#"{"max_value_bytes": 1000}"#;
+    http.send("PATCH", "/v1/keyspaces/default", &[json], limit)
+        .expect(200);
+    let upload = http.send("PUT", KEY, &headers, &vec![0; 300 << 10]);
+    assert_eq!(upload.expect(504).json()["refused_with"], "VALUE_TOO_LARGE");
+}
+
 /// The method and the end of the path, one header, and the body.
 type Write<'a> = (&'a str, Option<(&'a str, &'a str)>, &'a str);
 

@@ -51,7 +51,7 @@ def test_nobody_is_overwritten_unseen(
     press(page, "Replace this version with mine")
     expect(page.locator("pre")).to_have_text("mine")
     after = httpx.get(f"{url}?attributes=true").json()
-    assert sorted(after["attributes"], key=str) == sorted(before["attributes"], key=str)
+    assert after["attributes"] == before["attributes"]
     assert abs(after["expires_at_millis"] - before["expires_at_millis"]) < 30_000
 
     dunlin_client.put("a", "newer")

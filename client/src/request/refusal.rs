@@ -1,0 +1,36 @@
+//! `Refusal`: why a call whose write is in doubt has had no effect itself.
+
+use std::sync::{Arc, Mutex, PoisonError};
+
+use dunlin_protocol::Status;
+
+/// Receives the definite refusal behind an [`Error::Indefinite`](crate::Error::Indefinite).
+///
+/// A write with an id of the application may have been sent before, so it stays in doubt even if
+/// this call is refused. A caller that knows of no earlier call can treat the refusal as final.
+/// Clones share their state, so use a new `Refusal` for each write.
+///
+/// ```no_run
+/// # async fn example(client: dunlin_client::Client, key: &str) {
+/// let refusal = dunlin_client::Refusal::default();
+/// let write = client.increment("sold", 1).idempotency_key(key);
+/// if write.report_refusal(&refusal).await.is_err()
+///     && let Some(status) = refusal.status()
+/// {
+///     println!("this call was refused with {status}");
+/// }
+/// # }
+/// ```
+#[derive(Clone, Debug, Default)]
+pub struct Refusal(Arc<Mutex<Option<Status>>>);
+
+impl Refusal {
+    /// Returns the refusal, if the write is in doubt only because of earlier calls with its id.
+    pub fn status(&self) -> Option<Status> {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn set(&self, status: Option<Status>) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = status;
+    }
+}
