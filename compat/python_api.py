@@ -10,6 +10,7 @@ import importlib
 import inspect
 import json
 import pkgutil
+import re
 import typing
 from collections.abc import Iterator
 from typing import Any
@@ -18,9 +19,7 @@ import dunlin
 
 Facts = dict[str, Any]
 
-PROTOCOLS = {
-    f"__{name}__" for name in "init enter exit aenter aexit iter next aiter anext eq".split()
-}
+PROTOCOLS = re.compile(r"__(init|eq|a?(enter|exit|iter|next))__")
 
 
 def is_own(thing: object) -> bool:
@@ -57,7 +56,7 @@ def members(path: str, kind: type) -> Iterator[tuple[str, Facts]]:
             and ast.unparse(node.value) == "self"
         ]
         for name in [*assigned, *inspect.get_annotations(base), *vars(base)]:
-            if not name.startswith("_") or name in PROTOCOLS:
+            if not name.startswith("_") or PROTOCOLS.fullmatch(name):
                 member = getattr(kind, name, None)
                 facts = function(member) if inspect.isfunction(member) else {"kind": "attribute"}
                 yield f"{path}.{name}", facts

@@ -4,6 +4,7 @@ import asyncio
 import inspect
 from collections.abc import AsyncIterator
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -83,5 +84,19 @@ def test_a_lost_lock_cancels_its_block_and_a_cancelled_one_is_free(
             assert await aio.get("lock:job") is None
         await asyncio.sleep(0.01)
         assert asyncio.all_tasks() == {asyncio.current_task()}
+
+    asyncio.run(main())
+
+
+def test_coroutines_of_the_caller_are_awaited(cluster: Cluster, db: Client) -> None:
+    async def main() -> None:
+        queue = asyncio.Queue()
+        async with cluster.async_client(db.keyspace) as aio:
+            await aio.put("a", "1")
+            await aio.get_file("a", SimpleNamespace(write=queue.put))
+            assert queue.get_nowait() == b"1"
+            assert await aio.lock("job", ttl=1.5, on_lost=queue.put).acquire()
+            await aio.delete("lock:job")
+            assert isinstance(await queue.get(), dunlin.LockLost)
 
     asyncio.run(main())

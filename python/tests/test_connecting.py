@@ -35,6 +35,7 @@ def test_the_environment_names_the_cluster(
     (tmp_path / "no-http").write_text('nodes = ["db1:7400"]')
     for options, words in [
         ({"urls": "db1:7480"}, "no address such as"),
+        ({"urls": f"{cluster.urls[0]}/v1/kv/default"}, "is a route"),
         ({"urls": []}, "empty"),
         ({"urls": "https://me:secret@db1"}, "pass a `token`"),
         ({"urls": "https://db1", "ca": tmp_path / "none"}, "authority"),

@@ -81,6 +81,100 @@ def test_an_unknown_outcome_is_told_and_can_be_settled(flaky: Client, network: A
     assert [error.code for error in failed.value.errors.values()] == ["CONNECT", "UNAVAILABLE"]
 
 
+def test_no_failure_after_a_write_claims_that_it_had_no_effect(flaky: Client, network: Any) -> None:
+    def spoil(request: httpx.Request) -> httpx.Response:
+        network.real.handle_request(request).read()
+        if isinstance(spoiled, Exception):
+            raise spoiled
+        network.faults = [lambda _: httpx.Response(401)]
+        return spoiled
+
+    for spoiled in [
+        RuntimeError("Event loop is closed"),
+        httpx.Response(200, json={}),
+        httpx.Response(200, json={"results": [{}, {}]}),
+        httpx.Response(502, json={"code": "BAD_GATEWAY", "status": 502}),
+        httpx.Response(503, json={"code": "UNAVAILABLE"}),
+        httpx.Response(408),
+    ]:
+        for write in (lambda: flaky.incr("n"), lambda: flaky.put("a", "1")):
+            network.faults = [spoil]
+            with pytest.raises(dunlin.OutcomeUnknown) as raised:
+                write()
+            assert flaky.settle(raised.value), spoiled
+        network.faults = [spoil]
+        results = flaky.batch([op.incr("n"), op.incr("m")], return_errors=True)
+        assert list(map(type, results)) == [dunlin.OutcomeUnknown] * 2
+
+
+def test_a_local_error_hides_no_earlier_effect(flaky: Client, network: Any) -> None:
+    def close_file(request: httpx.Request) -> httpx.Response:
+        with file:
+            return network.lose_answer(request)
+
+    file, network.faults = io.BytesIO(b"1"), [close_file]
+    with pytest.raises(dunlin.OutcomeUnknown, match="closed file"):
+        flaky.put_file("a", file)
+    assert flaky.get("a") == b"1"
+    network.faults = [network.real.handle_request, lambda _: 1 / 0]
+    with pytest.raises(dunlin.BatchError) as raised:
+        flaky.batch([op.incr("a"), op.get("a")])
+    assert raised.value.results[0].number == 2
+    assert isinstance(raised.value.errors[1].__cause__, ZeroDivisionError)
+
+
+def test_a_refusal_is_definite_unless_another_attempt_may_apply(
+    flaky: Client, network: Any
+) -> None:
+    def refuse(_: httpx.Request) -> httpx.Response:
+        return httpx.Response(504, json={"status": 504, "code": "TIMEOUT"} | fields)
+
+    sentence = "this attempt ended with FORBIDDEN, but an earlier one may have been applied"
+    for fields in ({"refused_with": "FORBIDDEN"}, {"detail": sentence}):
+        network.faults = [refuse]
+        with pytest.raises(dunlin.AccessDenied):
+            flaky.incr("n")
+        for first, key, refused_with in [
+            (network.lose_answer, None, None),
+            (network.lose_answer, dunlin.new_idempotency_key(), None),
+            (refuse, dunlin.new_idempotency_key(), "FORBIDDEN"),
+        ]:
+            network.faults = [first, refuse, lambda _: httpx.Response(401)]
+            with pytest.raises(dunlin.OutcomeUnknown) as raised:
+                flaky.incr("n", idempotency_key=key)
+            assert raised.value.refused_with == refused_with, fields
+
+
+def test_a_target_that_takes_nothing_is_an_error(db: Client) -> None:
+    class Full(io.RawIOBase):
+        def write(self, _: Any) -> None:
+            return None
+
+    db.put("a", "1")
+    with pytest.raises(BlockingIOError):
+        db.get_file("a", Full())
+
+
+def test_a_watch_leaves_a_node_that_fails_its_health_check(
+    db: Client, flaky: Client, network: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def freeze(request: httpx.Request) -> httpx.Response:
+        def silence() -> Iterator[bytes]:
+            yield next(parts)
+            for _ in parts:
+                pass
+
+        real = network.real.handle_request(request)
+        parts = iter(real.stream)
+        return httpx.Response(200, content=silence(), extensions=real.extensions)
+
+    monkeypatch.setattr("dunlin._core.watch.CHECK_PERIOD", 0.05, raising=False)
+    network.faults = [freeze, network.lose_request]
+    with flaky.watch("a") as watch:
+        db.put("a", "1")
+        assert watch.poll(15).value == b"1"
+
+
 def test_an_expired_key_of_the_caller_leaves_the_outcome_unknown(db: Client) -> None:
     key = uuid7(int(time.time() - 130) * 1000, 0)
     with pytest.raises(dunlin.OutcomeUnknown, match="OP_EXPIRED") as raised:

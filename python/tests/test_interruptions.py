@@ -5,7 +5,11 @@ import gc
 import os
 import random
 import signal
-from collections.abc import AsyncIterator, Callable
+import socket
+import threading
+from collections.abc import AsyncIterator, Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
 
 import httpx
 import pytest
@@ -29,6 +33,86 @@ def in_a_fork(work: Callable[[], None]) -> None:
         finally:
             os._exit(1)
     assert os.waitpid(child, 0)[1] == 0
+
+
+def port_of(response: httpx.Response) -> int:
+    return response.extensions["network_stream"].get_extra_info("client_addr")[1]
+
+
+def test_a_fork_shares_no_connection_of_a_given_transport(cluster: Cluster) -> None:
+    def forward(request: httpx.Request) -> httpx.Response:
+        ports.append(port_of(response := real.handle_request(request)))
+        return response
+
+    def child(db: Client) -> None:
+        assert [db.get("none"), db.get("none")] == [None, None]
+        assert ports[0] != ports[1] == ports[2]
+        db.close()
+
+    real, ports, url = httpx.HTTPTransport(), [], cluster.urls[0]
+    with real, Client(url, transport=httpx.MockTransport(forward)) as db:
+        db.get("none")
+        in_a_fork(lambda: child(db))
+        in_a_fork(lambda: child(Client(url, transport=httpx.MockTransport(forward))))
+        with real._pool._optional_thread_lock:
+            in_a_fork(lambda: child(db))
+        db.get("none")
+        assert ports[0] == ports[1]
+
+
+def test_a_fork_refuses_a_transport_with_a_socket_of_its_own(cluster: Cluster) -> None:
+    def child() -> None:
+        with pytest.raises(dunlin.DunlinError, match="another process"):
+            db.get("a")
+
+    transport = httpx.MockTransport(lambda _: httpx.Response(200, content=b"1"))
+    db = Client(cluster.urls, transport=transport)
+    in_a_fork(lambda: db.get("a"))
+    transport.socket, other_end = socket.socketpair()
+    with transport.socket, other_end:
+        in_a_fork(child)
+
+
+def test_a_fork_waits_for_no_thread_of_its_parent(db: Client) -> None:
+    def parts() -> Iterator[bytes]:
+        has_begun.set()
+        may_end.wait()
+        yield b"1"
+
+    session, has_begun, may_end = db.session(), threading.Event(), threading.Event()
+    with ThreadPoolExecutor() as pool:
+        pool.submit(session.put_file, "a", parts())
+        has_begun.wait()
+        try:
+            in_a_fork(lambda: session.incr("n"))
+            with db._scope.link._drawing.get():
+                in_a_fork(lambda: db.incr("n"))
+        finally:
+            may_end.set()
+
+
+def test_an_async_client_serves_any_loop_thread_and_fork(cluster: Cluster, db: Client) -> None:
+    async def count(aio: dunlin.AsyncClient) -> None:
+        await asyncio.gather(aio.incr("n"), aio.incr("n"))
+
+    async def next_value(watch: Any) -> bytes:
+        return await anext(event.value async for event in watch if event.kind == "put")
+
+    for transport in (httpx.AsyncHTTPTransport(), None):
+        aio = cluster.async_client(db.keyspace, transport=transport).session()
+        asyncio.run(count(aio))
+        with asyncio.Runner() as runner:
+            runner.run(count(aio))
+            in_a_fork(lambda aio=aio: asyncio.run(count(aio)))
+            runner.run(count(aio))
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(asyncio.run, [count(aio), count(aio)]))
+    assert db.get("n") == b"20"
+    watch = asyncio.run(aio.watch("a").__aenter__())
+    assert asyncio.run(watch.poll(0)) is None
+    db.put("a", "1")
+    assert asyncio.run(next_value(watch)) == b"1"
+    asyncio.run(watch.aclose())
 
 
 def test_a_fork_neither_holds_nor_releases_a_lock(db: Client) -> None:

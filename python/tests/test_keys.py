@@ -1,14 +1,17 @@
 """Keys, conditions, batches, scans, files and sessions on a healthy cluster."""
 
+import asyncio
 import gzip
 import io
 import os
 import random
 import zipfile
+from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
+import httpx
 import pytest
 
 import dunlin
@@ -124,6 +127,15 @@ def test_mistakes_are_named(db: Client) -> None:
         (lambda: db.put("a", "1", if_absnet=True), "if_absnet"),
         (lambda: db.delete_many("abc"), "in a list"),
         (lambda: db.put_file("a", io.StringIO("1")), '"rb"'),
+        (lambda: db.put_many([{"key": "a", "value": "1"}]), "a dict in place of"),
+        (lambda: db.put_many(("id", "42")), "a str in place of"),
+        (lambda: db.put_many([{"a", "1"}]), "a set in place of"),
+        (lambda: db.put_many([*[("a", "1")] * 32_000, ("b", 2)]), "not int"),
+        (lambda: db.put("a", True), "not bool"),
+        (lambda: db.put(7, "1"), "not int"),
+        (lambda: db.put("a", "1", if_greater=5), "True or False"),
+        (lambda: db.put_file("a", {b"name": b"text"}), "in their order"),
+        (lambda: db.lock("a", on_lost=asyncio.sleep), "cannot await"),
         (lambda: db.scan(limt=1), "limt"),
     ]:
         with pytest.raises(TypeError, match=words):
@@ -207,3 +219,81 @@ def test_a_session_goes_on_in_another_client(cluster: Cluster, flaky: Client, ne
         assert other.session(tokens[2]).count() == 3
         with pytest.raises(dunlin.InvalidRequest):
             other.session("damaged").get("a")
+
+
+def test_every_write_sends_and_advances_the_session(flaky: Client, network: Any) -> None:
+    db = flaky.session()
+    lock = db.lock("job", ttl=600)
+    for write, *arguments in [
+        (db.put, "a", "1"),
+        (db.incr, "a"),
+        (db.append, "a", "0"),
+        (db.expire, "a", 60),
+        (db.update, "a", lambda _: "5"),
+        (db.put_file, "a", iter([b"1"])),
+        (db.batch, [op.incr("a"), op.incr("b"), op.put("c", "1")]),
+        (db.delete, "b"),
+        (db.delete_prefix, "a"),
+        (lock.acquire,),
+        (lock.release,),
+    ]:
+        before, network.requests = db.session_token, []
+        write(*arguments)
+        sent = [request.headers.get("x-dunlin-session") for request in network.requests]
+        assert all(sent) and sent[0] == (before or "new"), write
+        assert db.session_token != before, write
+    # The level alone begins a session, too.
+    flaky.put("a", "1", level="session")
+    flaky.with_options(level="session").get("a")
+    assert network.requests[-1].headers["x-dunlin-session"] != "new"
+    with pytest.raises(dunlin.InvalidRequest, match="own session"):
+        db.put_file("a", (entry.value for entry in db.scan()))
+
+
+def test_attributes_are_written_back_as_they_are_stored(cluster: Cluster, db: Client) -> None:
+    def stored(key: str) -> list[str]:
+        fields = http.get(f"/v1/kv/{db.keyspace}/{key}?attributes=true").json()
+        return [f"{it['name']}={it['value']}" for it in fields["attributes"]]
+
+    with httpx.Client(base_url=db.url, trust_env=False) as http, db.watch("a") as watch:
+        for pairs in [
+            ["content-type=application/octet-stream"],
+            ["Owner=Zoë", "owner= a+b&c=%\t"],
+            ["a b=1\n2", "empty="],
+            ["tag=x", "tag=y, z"],
+            ["tag=x", "other=1", "tag=y"],
+            ["Long=" + "é" * 2000],
+            [f"a{n:02}=1" for n in range(90)],
+        ]:
+            options = [f"--attr={pair}" for pair in pairs]
+            version = cluster.run("put", "a", " 1\r\n", "--keyspace", db.keyspace, *options)[
+                "version"
+            ]
+            event = next(event for event in watch if event.version == version)
+            with db.open("a") as file:
+                batch = db.batch([op.get("a"), op.get("none")])
+                for read in (db.get_entry("a"), batch[0], next(db.scan("a")), event, file):
+                    db.put("copy", "1", attributes=dict(read.attributes))
+                    assert stored("copy") == pairs, read
+            assert db.update("a", lambda old: old + b"\xff") == b" 1\r\n\xff"
+            assert stored("a") == pairs
+
+
+def test_a_proxy_alters_no_attribute(db: Client, flaky: Client, network: Any) -> None:
+    def proxy(request: httpx.Request) -> httpx.Response:
+        request.headers = httpx.Headers([it for it in request.headers.raw if b"_" not in it[0]])
+        response = network.real.handle_request(request)
+        response.headers = httpx.Headers([*response.headers.raw, (b"via", b"\xff")])
+        return response
+
+    db.put("a", "1", attributes={"first_name": "Zoë"})
+    network.faults = [proxy] * 10
+    flaky.update("a", lambda _: "2")
+    assert db.get_entry("a").attributes == {"first_name": "Zoë"}
+
+
+def test_threads_that_share_a_scan_get_each_key_once(db: Client) -> None:
+    db.put_many({"a": bytes(300_000), "b": bytes(300_000)})
+    with ThreadPoolExecutor() as pool:
+        parts = pool.map(list, [db.scan()] * 4)
+        assert sorted(entry.key for part in parts for entry in part) == ["a", "b"]

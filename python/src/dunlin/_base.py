@@ -15,9 +15,11 @@ from typing import Any, Self, TypeVar
 from ._core import forms
 from ._core.forms import Key, Level, Value
 from ._core.io import Io
-from ._core.link import Link, Session, uuid7
+from ._core.link import Link, uuid7
 from ._core.lock import Terms
+from ._core.pin import Pin
 from ._core.scope import Scope
+from ._core.session import Session
 from ._settings import Settings
 from .errors import invalid
 
@@ -59,7 +61,8 @@ class BaseClient:
         plain_writes: bool,
     ) -> None:
         link, limit = Link(io, settings.urls, settings.token), forms.seconds("timeout", timeout)
-        self._scope = Scope(link, _keyspace(keyspace), level, limit, plain_writes)
+        pin = Pin(_keyspace(keyspace), link.keyspace_ids)
+        self._scope = Scope(link, pin, level, limit, plain_writes)
         self._is_view = False
 
     def __repr__(self) -> str:
@@ -78,7 +81,7 @@ class BaseClient:
     @property
     def session_token(self) -> str | None:
         """What the session has written and read so far, or `None` if that is nothing."""
-        session = self._scope.session
+        session = self._scope.session_at(None)
         return None if session is None or session.token == "new" else session.token
 
     def with_options(
@@ -93,8 +96,7 @@ class BaseClient:
         old = self._scope
         return self._view(
             replace(
-                old,
-                keyspace=old.keyspace if keyspace is None else _keyspace(keyspace),
+                old.begin(None if keyspace is None else _keyspace(keyspace)),
                 level=old.level if level is None else level,
                 timeout=old.timeout if timeout is None else forms.seconds("timeout", timeout),
                 plain_writes=old.plain_writes if plain_writes is None else plain_writes,

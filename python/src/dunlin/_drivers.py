@@ -7,25 +7,32 @@ cookies, and send requests through the proxy of the environment.
 from __future__ import annotations
 
 import asyncio
-import os
 import socket
 import ssl
 import threading
 import time
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Mapping
-from contextlib import AbstractAsyncContextManager, contextmanager, suppress
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Iterator, Mapping
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, suppress
 from functools import partial
 from typing import Any, Generic, TypeVar
 
 import httpx
 
-from ._core.io import Broken, Message, NotSent, Source, Untrusted
+from ._core import process
+from ._core.io import Broken, Message, NotSent, Source, Untrusted, Unusable
+from ._core.process import PerProcess
+from ._transport import Given, Owner
 
 T = TypeVar("T")
 
 # Each watch has a connection, so the pool must not make requests wait for one.
 _KEPT = 64
 _LIMITS = httpx.Limits(max_connections=None, max_keepalive_connections=_KEPT, keepalive_expiry=60)
+# Further calls of an event loop wait before their time limit begins. Each has a connection, and a
+# node takes 512 from one address.
+_CALLS_IN_FLIGHT = 32
+# Seconds between the attempts to lock a mutex that another event loop holds.
+_MUTEX_POLL = 0.002
 
 
 def run(work: Coroutine[Any, Any, T]) -> T:
@@ -76,6 +83,14 @@ class _Answer:
         self._response = response
         self.status = response.status_code
         self.headers: Mapping[str, str] = response.headers
+        self._process = process.current()
+
+    def raw_headers(self) -> list[tuple[bytes, bytes]]:
+        return self._response.headers.raw
+
+    def __del__(self, current: Callable[[], object] = process.current) -> None:
+        if self._process != current():
+            process.leak(self)
 
 
 class _Clock:
@@ -83,9 +98,6 @@ class _Clock:
 
     def wall(self) -> float:
         return time.time()
-
-    def process(self) -> int:
-        return os.getpid()
 
 
 class _BlockingStream(_Answer):
@@ -95,17 +107,16 @@ class _BlockingStream(_Answer):
         self._parts = filter(None, response.stream)
         self._reading = threading.Lock()
         self._is_closed = False
-        self._process = os.getpid()
 
     async def read(self) -> bytes:
-        if self._process != os.getpid():
+        if self._process != process.current():
             raise Broken("the connection belongs to the process that was forked")
         with self._reading, _translated():
             return b"" if self._is_closed else next(self._parts, b"")
 
     async def close(self) -> None:
         self._is_closed = True
-        if self._process != os.getpid():
+        if self._process != process.current():
             return
         network = self._response.extensions.get("network_stream")
         if self._reading.locked() and network is not None:
@@ -120,7 +131,11 @@ class _Thread(Generic[T]):
     def __init__(self, work: Coroutine[Any, Any, T]) -> None:
         self._error: BaseException | None = None
         self._ended = threading.Event()
-        threading.Thread(target=self._run, args=(work,), name="dunlin", daemon=True).start()
+        try:
+            threading.Thread(target=self._run, args=(work,), name="dunlin", daemon=True).start()
+        except RuntimeError:
+            work.close()
+            raise
 
     def _run(self, work: Coroutine[Any, Any, T]) -> None:
         try:
@@ -167,21 +182,24 @@ class BlockingIo(_Clock):
     """Does everything at once, on the caller's thread."""
 
     def __init__(self, tls: ssl.SSLContext, transport: httpx.BaseTransport | None) -> None:
-        self._tls, self._given = tls, transport
-        self._transport, self._process = self._make(), os.getpid()
+        self._given = None if transport is None else Given(transport, httpx.HTTPTransport)
+        # Two processes on one connection would read each other's answers.
+        self._own = PerProcess(lambda: httpx.HTTPTransport(verify=tls, limits=_LIMITS))
+        # httpx imports modules for its first pool, and a fork during an import deadlocks the child.
+        self._transport()
 
-    def _make(self) -> httpx.BaseTransport:
-        return self._given or httpx.HTTPTransport(verify=self._tls, limits=_LIMITS)
+    def owner(self) -> Owner:
+        return process.current(), None
+
+    def _transport(self) -> httpx.BaseTransport:
+        return self._given.claim(self.owner()) if self._given else self._own.get()
 
     async def send(self, message: Message) -> _BlockingStream:
-        if self._process != os.getpid():
-            # After a fork, two processes would read each other's answers.
-            self._transport, self._process = self._make(), os.getpid()
         body = message.body
         parts = body if isinstance(body, bytes) else iter(lambda: run(body.read()), b"")
         request = _request(message, parts)
         with _translated():
-            return _BlockingStream(request, self._transport.handle_request(request), message)
+            return _BlockingStream(request, self._transport().handle_request(request), message)
 
     async def sleep(self, seconds: float) -> None:
         time.sleep(seconds)
@@ -198,11 +216,50 @@ class BlockingIo(_Clock):
     def signal(self) -> _BlockingSignal:
         return _BlockingSignal()
 
-    def mutex(self) -> AbstractAsyncContextManager[Any]:
-        return _BlockingMutex()
+    def mutex(self) -> Callable[[], AbstractAsyncContextManager[Any]]:
+        return PerProcess(_BlockingMutex).get
 
     def close(self) -> None:
-        self._transport.close()
+        with suppress(Unusable):
+            self._transport().close()
+
+
+def _async_owner() -> Owner:
+    return process.current(), asyncio.get_running_loop()
+
+
+class _PerLoop(Generic[T]):
+    """A value that each event loop creates for itself."""
+
+    def __init__(self, create: Callable[[], T]) -> None:
+        self._create = create
+        self._values = PerProcess[dict[asyncio.AbstractEventLoop, T]](dict)
+
+    def get(self) -> T:
+        values, loop = self._values.get(), asyncio.get_running_loop()
+        if loop not in values:
+            for other in values.copy():
+                if other.is_closed():
+                    values.pop(other, None)
+            values[loop] = self._create()
+        return values[loop]
+
+
+class _AsyncMutex:
+    """Tasks queue within their loop, and the first of each loop competes with other threads."""
+
+    def __init__(self) -> None:
+        self._queue, self._lock = _PerLoop(asyncio.Lock), PerProcess(threading.Lock)
+
+    @asynccontextmanager
+    async def hold(self) -> AsyncIterator[None]:
+        async with self._queue.get():
+            while not (lock := self._lock.get()).acquire(blocking=False):
+                await asyncio.sleep(_MUTEX_POLL)
+            try:
+                yield
+            finally:
+                lock.release()
 
 
 class _AsyncStream(_Answer):
@@ -218,8 +275,13 @@ class _AsyncStream(_Answer):
         self._parts = aiter(response.stream)
         self._give_back: Callable[[bool], None] | None = give_back
         self._is_sound = True
+        self._owner = _async_owner()
 
     async def read(self) -> bytes:
+        if self._owner != _async_owner():
+            raise Broken("the connection belongs to another process or event loop")
+        if self._give_back is None:
+            return b""
         was_sound, self._is_sound, part = self._is_sound, False, b""
         with _translated():
             async for part in self._parts:
@@ -230,7 +292,7 @@ class _AsyncStream(_Answer):
 
     async def close(self) -> None:
         give_back, self._give_back = self._give_back, None
-        if give_back is None:
+        if give_back is None or self._owner != _async_owner():
             return
         is_sound = False
         try:
@@ -274,69 +336,45 @@ async def _parts(source: Source) -> AsyncIterator[bytes]:
         yield part
 
 
-class AsyncIo(_Clock):
-    """Runs on the event loop of its caller.
+class _Loop:
+    """The connections and tasks of a client on one event loop.
 
     A pool of httpx keeps a connection open and unused for ever if its request is cancelled at the
     wrong moment. So each request borrows a pool for itself, which is closed unless all goes well.
     """
 
-    def __init__(self, tls: ssl.SSLContext, transport: httpx.AsyncBaseTransport | None) -> None:
-        self._tls, self._given = tls, transport
-        self._open: set[httpx.AsyncBaseTransport] = set() if transport is None else {transport}
+    def __init__(self, tls: ssl.SSLContext) -> None:
+        self._tls = tls
+        self._open: set[httpx.AsyncBaseTransport] = set()
         self._idle: list[httpx.AsyncBaseTransport] = []
+        self._closer: AsyncGenerator[None, None] | None = None
+        self.places = asyncio.Semaphore(_CALLS_IN_FLIGHT)
         # The loop keeps only weak references to its tasks.
         self._tasks: set[asyncio.Task[Any]] = set()
         self._finishing: set[asyncio.Task[Any]] = set()
 
-    async def send(self, message: Message) -> _AsyncStream:
-        body = message.body
-        request = _request(message, body if isinstance(body, bytes) else _parts(body))
-        transport = self._given or self._borrow()
-        try:
-            with _translated():
-                response = await transport.handle_async_request(request)
-        except BaseException:
-            self._give_back(transport, False)
-            raise
-        return _AsyncStream(request, response, message, partial(self._give_back, transport))
-
-    def _borrow(self) -> httpx.AsyncBaseTransport:
+    async def borrow(self) -> httpx.AsyncBaseTransport:
         if self._idle:
             return self._idle.pop()
+        if self._closer is None:
+            self._closer = _close_at_shutdown(self._idle)
+            await anext(self._closer)
         transport = httpx.AsyncHTTPTransport(verify=self._tls, limits=_LIMITS)
         self._open.add(transport)
         return transport
 
-    def _give_back(self, transport: httpx.AsyncBaseTransport, is_sound: bool) -> None:
-        if transport is self._given or transport not in self._open:
+    def give_back(self, transport: httpx.AsyncBaseTransport, is_sound: bool) -> None:
+        if transport not in self._open:
             return
         if is_sound and len(self._idle) < _KEPT:
             self._idle.append(transport)
         else:
             self._open.remove(transport)
-            self._begin_finishing(transport.aclose())
+            self.spawn(transport.aclose(), must_finish=True)
 
-    async def sleep(self, seconds: float) -> None:
-        await asyncio.sleep(seconds)
-
-    async def call(self, function: Callable[[], T]) -> T:
-        return await asyncio.to_thread(function)
-
-    def spawn(self, work: Coroutine[Any, Any, T]) -> _Task[T]:
+    def spawn(self, work: Coroutine[Any, Any, T], *, must_finish: bool) -> asyncio.Task[T]:
         task = asyncio.create_task(work)
-        self._tasks.add(task)
-        task.add_done_callback(self._forget)
-        return _Task(task)
-
-    async def finish(self, work: Coroutine[Any, Any, T]) -> T:
-        # Unlike `await task`, this does not pass a cancellation on.
-        await asyncio.wait([task := self._begin_finishing(work)])
-        return task.result()
-
-    def _begin_finishing(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
-        task = asyncio.create_task(work)
-        self._finishing.add(task)
+        (self._finishing if must_finish else self._tasks).add(task)
         task.add_done_callback(self._forget)
         return task
 
@@ -347,19 +385,82 @@ class AsyncIo(_Clock):
             # Whoever needs the error asks for it. Without this, the loop would log it, too.
             task.exception()
 
-    def signal(self) -> _AsyncSignal:
-        return _AsyncSignal()
-
-    def mutex(self) -> AbstractAsyncContextManager[Any]:
-        return asyncio.Lock()
-
     async def drain(self) -> None:
-        """Waits for the work of `finish` whose callers were cancelled."""
         while self._finishing:
             await asyncio.wait(self._finishing)
 
     async def close(self) -> None:
         self._idle.clear()
+        if self._closer is not None:
+            await self._closer.aclose()
         while self._open:
-            self._begin_finishing(self._open.pop().aclose())
+            self.spawn(self._open.pop().aclose(), must_finish=True)
         await self.drain()
+
+
+async def _close_at_shutdown(idle: list[httpx.AsyncBaseTransport]) -> AsyncGenerator[None, None]:
+    """An event loop has no hook for its end, but `asyncio.run` closes all generators."""
+    creator = process.current()
+    try:
+        yield
+    finally:
+        while idle and creator == process.current():
+            await idle.pop().aclose()
+
+
+class AsyncIo(_Clock):
+    """Runs on the event loop of its caller, which may be another one for each call."""
+
+    def __init__(self, tls: ssl.SSLContext, transport: httpx.AsyncBaseTransport | None) -> None:
+        self._given = None if transport is None else Given(transport, httpx.AsyncHTTPTransport)
+        self._loop = _PerLoop(lambda: _Loop(tls))
+
+    def owner(self) -> Owner:
+        return _async_owner()
+
+    def places(self) -> asyncio.Semaphore:
+        return self._loop.get().places
+
+    async def send(self, message: Message) -> _AsyncStream:
+        body, loop = message.body, self._loop.get()
+        request = _request(message, body if isinstance(body, bytes) else _parts(body))
+        transport = self._given.claim(self.owner()) if self._given else await loop.borrow()
+        try:
+            with _translated():
+                response = await transport.handle_async_request(request)
+        except BaseException:
+            loop.give_back(transport, False)
+            raise
+        return _AsyncStream(request, response, message, partial(loop.give_back, transport))
+
+    async def sleep(self, seconds: float) -> None:
+        await asyncio.sleep(seconds)
+
+    async def call(self, function: Callable[[], T]) -> T:
+        return await asyncio.to_thread(function)
+
+    def spawn(self, work: Coroutine[Any, Any, T]) -> _Task[T]:
+        return _Task(self._loop.get().spawn(work, must_finish=False))
+
+    async def finish(self, work: Coroutine[Any, Any, T]) -> T:
+        # Unlike `await task`, this does not pass a cancellation on.
+        await asyncio.wait([task := self._loop.get().spawn(work, must_finish=True)])
+        return task.result()
+
+    def signal(self) -> _AsyncSignal:
+        return _AsyncSignal()
+
+    def mutex(self) -> Callable[[], AbstractAsyncContextManager[Any]]:
+        return _AsyncMutex().hold
+
+    async def drain(self) -> None:
+        """Waits for the work of `finish` whose callers were cancelled."""
+        await self._loop.get().drain()
+
+    async def close(self) -> None:
+        """Closes the connections of this event loop. Other loops close theirs when they end."""
+        loop = self._loop.get()
+        with suppress(Unusable):
+            if self._given:
+                loop.spawn(self._given.claim(self.owner()).aclose(), must_finish=True)
+        await loop.close()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ipaddress
 import os
+import re
 import ssl
 import tempfile
 import tomllib
@@ -17,6 +18,8 @@ from ._core.operations import FilePath
 from .errors import DunlinError, error_of
 
 _PEM = "-----BEGIN"
+# A proxy may add a prefix to the routes. Behind these, a route would count as a part of the key.
+_ROUTE = re.compile(r"^/v1/kv/*$|/v1/(kv|watch|replicas)/[^/]")
 _MAX_FILE_BYTES = 4 << 20
 _WAYS = "start one with `dunlin dev`, or pass its addresses, or set DUNLIN_URL or DUNLIN_CONTEXT"
 
@@ -84,6 +87,8 @@ def _checked(text: str) -> str:
     is_port = url.port is None or 0 < url.port < 65536
     if url.scheme not in ("http", "https") or not url.host or not is_port or set("?#") & set(text):
         raise _wrong(f"{text!r} is no address such as https://db1:7480 or http://127.0.0.1:7480")
+    if _ROUTE.search(url.path):
+        raise _wrong(f"{text!r} is a route: pass the part before /v1/, and `keyspace` by itself")
     return str(url).rstrip("/")
 
 

@@ -29,25 +29,21 @@ from .results import Entry, Event
 P = ParamSpec("P")
 T = TypeVar("T")
 
-# Further calls wait before their time limit begins. Each has a connection, and a node takes 512
-# from one address.
-_CALLS_UNDER_WAY = 32
-
 
 def _method(
     operation: Callable[Concatenate[Scope, P], Coroutine[Any, Any, T]],
 ) -> Callable[Concatenate[AsyncClient, P], Coroutine[Any, Any, T]]:
     async def method(self: AsyncClient, /, *args: P.args, **kwargs: P.kwargs) -> T:
-        async with self._places:
-            return await operation(self._scope, *args, **kwargs)
+        async with self._io.places():
+            return await operation(self._scope.begin(), *args, **kwargs)
 
     return described(method, operation)
 
 
 class AsyncClient(BaseClient):
-    """`Client` for asyncio, with the same arguments and methods. It belongs to one event loop.
+    """`Client` for asyncio, with the same arguments and methods.
 
-    A write whose call is cancelled may still take effect, once.
+    Each event loop has its own connections. A cancelled write may still take effect, once.
     """
 
     def __init__(
@@ -66,7 +62,6 @@ class AsyncClient(BaseClient):
     ) -> None:
         settings = _settings.find(urls, context, token, ca, cert)
         self._io = AsyncIo(settings.tls, transport)
-        self._places = asyncio.Semaphore(_CALLS_UNDER_WAY)
         super().__init__(self._io, settings, keyspace, level, timeout, plain_writes)
 
     get = _method(operations.get)
@@ -89,19 +84,19 @@ class AsyncClient(BaseClient):
 
     async def scan(self, prefix: Key = "", **options: Unpack[ScanOptions]) -> AsyncIterator[Entry]:
         """Yields the keys with a prefix, and their values. A scan is no snapshot."""
-        scan = Scan(self._scope, prefix, options, keys_only=False)
+        scan = Scan(self._scope.begin(), prefix, options, keys_only=False)
         while (entry := await scan.next()) is not None:
             yield entry
 
     async def keys(self, prefix: Key = "", **options: Unpack[ScanOptions]) -> AsyncIterator[str]:
         """Yields the keys with a prefix, without reading their values."""
-        scan = Scan(self._scope, prefix, options, keys_only=True)
+        scan = Scan(self._scope.begin(), prefix, options, keys_only=True)
         while (entry := await scan.next()) is not None:
             yield entry.key
 
     def open(self, key: Key, *, level: Level | None = None) -> AsyncReader:
         """Returns a value as a file for `async with`, which raises `NotFound` if there is none."""
-        return AsyncReader(Download(self._scope, forms.checked_key(key), level))
+        return AsyncReader(Download(self._scope.begin(), forms.checked_key(key), level))
 
     def watch(
         self,
@@ -114,7 +109,14 @@ class AsyncClient(BaseClient):
     ) -> AsyncWatch:
         """Returns a watch as `Client.watch` does. It begins with its `async with` block."""
         return AsyncWatch(
-            Feed(self._scope, key, prefix, initial=initial, keys_only=keys_only, resume=resume)
+            Feed(
+                self._scope.begin(),
+                key,
+                prefix,
+                initial=initial,
+                keys_only=keys_only,
+                resume=resume,
+            )
         )
 
     def lock(

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import errno
+import inspect
 import io
 import ssl
+import threading
 from collections.abc import Callable, Coroutine, Iterator, Sequence
 from datetime import timedelta
 from typing import Any, Concatenate, ParamSpec, Self, TypeVar, Unpack
@@ -18,6 +20,7 @@ from ._core.download import Download
 from ._core.forms import Key, Level, Value
 from ._core.lock import Holder
 from ._core.operations import FilePath
+from ._core.process import PerProcess
 from ._core.scan import Scan, ScanOptions
 from ._core.scope import Scope
 from ._core.watch import Feed
@@ -33,9 +36,19 @@ def _method(
     operation: Callable[Concatenate[Scope, P], Coroutine[Any, Any, T]],
 ) -> Callable[Concatenate[Client, P], T]:
     def method(self: Client, /, *args: P.args, **kwargs: P.kwargs) -> T:
-        return run(operation(self._scope, *args, **kwargs))
+        return run(operation(self._scope.begin(), *args, **kwargs))
 
     return described(method, operation)
+
+
+def _entries(scan: Scan) -> Iterator[Entry]:
+    guard = PerProcess(threading.Lock)
+
+    def step() -> Entry | None:
+        with guard.get():
+            return run(scan.next())
+
+    return iter(step, None)
 
 
 class Client(BaseClient):
@@ -95,17 +108,17 @@ class Client(BaseClient):
 
     def scan(self, prefix: Key = "", **options: Unpack[ScanOptions]) -> Iterator[Entry]:
         """Yields the keys with a prefix, and their values. A scan is no snapshot."""
-        scan = Scan(self._scope, prefix, options, keys_only=False)
-        return iter(lambda: run(scan.next()), None)
+        scan = Scan(self._scope.begin(), prefix, options, keys_only=False)
+        return _entries(scan)
 
     def keys(self, prefix: Key = "", **options: Unpack[ScanOptions]) -> Iterator[str]:
         """Yields the keys with a prefix, without reading their values."""
-        scan = Scan(self._scope, prefix, options, keys_only=True)
-        return (entry.key for entry in iter(lambda: run(scan.next()), None))
+        scan = Scan(self._scope.begin(), prefix, options, keys_only=True)
+        return (entry.key for entry in _entries(scan))
 
     def open(self, key: Key, *, level: Level | None = None) -> Reader:
         """Opens a value as a binary file that can seek. Raises `NotFound` if there is none."""
-        download = Download(self._scope, forms.checked_key(key), level)
+        download = Download(self._scope.begin(), forms.checked_key(key), level)
         run(download.begin())
         return Reader(download)
 
@@ -122,7 +135,9 @@ class Client(BaseClient):
 
         `initial` begins with a reset and the present keys. `resume` takes a `Watch.token`.
         """
-        feed = Feed(self._scope, key, prefix, initial=initial, keys_only=keys_only, resume=resume)
+        feed = Feed(
+            self._scope.begin(), key, prefix, initial=initial, keys_only=keys_only, resume=resume
+        )
         run(feed.begin())
         return Watch(feed)
 
@@ -143,6 +158,8 @@ class Client(BaseClient):
             holder: The value of the key `lock:NAME`. Default: the host and the process id.
             on_lost: Is called on another thread when the lock is lost.
         """
+        if inspect.iscoroutinefunction(on_lost):
+            raise TypeError("the blocking client cannot await `on_lost`: use dunlin.AsyncClient")
         return Lock(self._terms(name, ttl, holder), wait, on_lost)
 
     def close(self) -> None:

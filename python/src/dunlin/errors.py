@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping, Sequence
 from typing import Any
 
@@ -11,6 +12,9 @@ class DunlinError(Exception):
 
     A write that fails with anything but `OutcomeUnknown` did not take effect, and never will.
     """
+
+    keyspace_changed: bool = False
+    """Whether the name has stopped meaning the keyspace with which the call began."""
 
     def __init__(self, code: str, detail: str, status: int | None = None) -> None:
         super().__init__(code, detail, status)
@@ -52,6 +56,10 @@ class OutcomeUnknown(DunlinError):
     key: str = ""
     idempotency_key: str | None = None
     """The id under which the write was sent, or `None` if it had none."""
+    keyspace_id: str | None = None
+    """The keyspace that had the name, if the client knows it."""
+    refused_with: str | None = None
+    """The code of a refusal, if only other calls with this idempotency key can have an effect."""
 
 
 class LockTaken(DunlinError):
@@ -105,6 +113,8 @@ _CLASSES: dict[str, type[DunlinError]] = {
         Unavailable,
     ),
 }
+# Nodes of release 0.1.0 have no field `refused_with`, and name the refusal in these words.
+_REFUSED = re.compile(r"this attempt ended with ([A-Z_]+), but an earlier one")
 
 
 def error_of(code: str, detail: str, status: int | None = None) -> DunlinError:
@@ -114,7 +124,12 @@ def error_of(code: str, detail: str, status: int | None = None) -> DunlinError:
 
 def error_in(problem: Mapping[str, Any]) -> DunlinError:
     """Returns the exception for an error in the JSON of a node."""
-    return error_of(problem["code"], problem.get("detail", ""), problem.get("status"))
+    error = error_of(problem["code"], problem.get("detail", ""), problem.get("status"))
+    error.keyspace_changed = problem.get("keyspace_changed") is True
+    if isinstance(error, OutcomeUnknown):
+        sentence = _REFUSED.search(error.detail) if error.code == "TIMEOUT" else None
+        error.refused_with = problem.get("refused_with", sentence and sentence[1])
+    return error
 
 
 def invalid(detail: str) -> DunlinError:

@@ -8,6 +8,7 @@ from operator import index
 from typing import Any, TypedDict, Unpack
 
 from ._core import forms
+from ._core.attributes import headers as _attribute_headers
 from ._core.forms import Key, Ttl, Value
 from .errors import invalid
 
@@ -74,7 +75,7 @@ def put(
     if ttl is not None:
         fields["ttl"] = forms.ttl_text("ttl", ttl)
     if attributes:
-        item.headers = forms.attribute_headers(attributes)
+        item.headers = _attribute_headers(attributes)
     return item
 
 
@@ -135,6 +136,8 @@ def _conditions(given: Mapping[str, Any], known: type) -> dict[str, Any]:
             if not (isinstance(wanted, str) and wanted.isascii() and wanted.isalnum()):
                 raise invalid(f"`if_version` is the version of a value, not {wanted!r}")
             fields[name] = wanted
+        elif name not in Conditions.__annotations__ and wanted not in (True, False):
+            raise TypeError(f"`{name}` is True or False: it compares the new and the present value")
         elif wanted:
             fields[name] = True
     return fields

@@ -5,15 +5,18 @@ from __future__ import annotations
 import json
 from collections import deque
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from typing import Any
 
 from ..errors import BatchError, DunlinError, OutcomeUnknown, Unavailable, error_in, error_of
 from ..op import Item
 from ..results import Entry, Written
 from . import forms
 from .forms import Level
-from .link import AttemptFailed, Attempts
+from .io import Task
+from .link import AttemptFailed, Attempts, Request, interrupted
 from .scope import JSON, Scope
-from .trial import Next, Trial
+from .trial import OUTDATED, Next, Trial
 
 Result = Entry | Written | DunlinError | None
 
@@ -60,6 +63,7 @@ def check(results: list[Result], before: int = 0) -> None:
     detail = f"{len(errors):,} of {taken:,} items have failed. Item {at}: {errors[at].detail}"
     error = BatchError(errors[at].code, detail, errors[at].status)
     error.errors, error.taken, error.results = errors, taken, () if before else results
+    error.keyspace_changed = any(it.keyspace_changed for it in errors.values())
     raise error
 
 
@@ -70,16 +74,23 @@ class Batch:
         self._scope, self._level = scope, scope.level_of(level)
         self._items: list[Item] = []
         self._results: list[Result] = []
+        self._has_writes = False
         # Once an item has used up its time, the others would only do the same.
         self._given_up: DunlinError | None = None
 
     async def run(self, items: list[Item]) -> list[Result]:
         self._items, self._results = items, [None] * len(items)
+        self._has_writes |= any(item.op != "get" for item in items)
         for places in self._rounds():
             requests = deque(self._cut(places))
-            spawn = self._scope.link.io.spawn
-            others = [spawn(self._work(requests)) for _ in range(1, min(_UNDER_WAY, len(requests)))]
+            if self._may_split(len(requests)):
+                await self._fix_keyspace()
+            others: list[Task[None]] = []
             try:
+                # If no thread can be started, the caller's does the work.
+                with suppress(RuntimeError):
+                    for _ in range(1, min(_UNDER_WAY, len(requests))):
+                        others.append(self._scope.link.io.spawn(self._work(requests)))
                 await self._work(requests)
                 for other in others:
                     await other.wait(None)
@@ -89,6 +100,31 @@ class Batch:
                 for other in others:
                     other.abandon()
         return self._results
+
+    def _may_split(self, requests: int) -> bool:
+        """Whether concurrent requests, or retries of some writes, could reach two keyspaces."""
+        pin = self._scope.pin
+        if pin.is_fixed or self._given_up is not None:
+            return False
+        lacks_id = pin.expected(True) is None and self._scope.link.is_current is not False
+        return requests > 1 or (lacks_id and self._has_writes and len(self._items) > 1)
+
+    async def _fix_keyspace(self) -> None:
+        """Learns the keyspace id with an empty batch."""
+        try:
+            await self._scope.read(self._request([], self._level))
+        except DunlinError as error:
+            self._given_up = error
+
+    def _request(self, items: list[dict[str, Any]], level: Level | None) -> Request:
+        request = self._scope.request("POST", ":batch", level)
+        request.headers, request.is_batch = JSON, True
+        request.body = json.dumps({"items": items}, separators=(",", ":")).encode()
+        request.is_whole = lambda answer: (
+            len(answer.json()["results"]) == len(items)
+            and all("code" in it or "version" in it for it in answer.json()["results"])
+        )
+        return request
 
     def _rounds(self) -> list[list[int]]:
         """Puts the items of a key that is written into successive rounds.
@@ -150,10 +186,18 @@ class Batch:
                 self._results[at] = await scope.write(item, None if item.is_serial else self._level)
         except DunlinError as error:
             self._fail(at, error)
+        except Exception as cause:
+            self._fail(at, self._interrupted(cause))
+
+    def _interrupted(self, cause: Exception) -> DunlinError:
+        """Only a `BatchError` can tell the caller which writes have taken effect."""
+        if not self._has_writes:
+            raise cause
+        return interrupted("LOCAL", cause)
 
     def _fail(self, at: int, error: DunlinError) -> None:
         self._results[at] = error
-        if isinstance(error, Unavailable) or error.code == "TIMEOUT":
+        if isinstance(error, Unavailable) or error.code == "TIMEOUT" or error.__cause__:
             detail = f"the item was not sent, because an earlier one has failed: {error}"
             self._given_up = error_of("UNAVAILABLE", detail)
 
@@ -172,7 +216,7 @@ class Batch:
             has_advanced, places = len(errors) < len(places), []
             for at, error in errors.items():
                 is_write = items[at].op != "get"
-                trial = trials.setdefault(at, Trial(scope.keyspace, items[at].key, is_write))
+                trial = trials.setdefault(at, Trial(scope.pin, items[at].key, is_write))
                 trial.op_id = op_id if is_write else None
                 step = trial.judge(error)
                 if step is not Next.FAIL:
@@ -210,13 +254,12 @@ class Batch:
             fields = items[at].json()
             fields["op"] = items[at].op
             sent.append(fields)
-        request = self._scope.request("POST", ":batch", level)
-        request.headers, request.is_batch = JSON, True
-        request.body = json.dumps({"items": sent}, separators=(",", ":")).encode()
         try:
-            answer = await attempts.send(request, has_writes, op_id)
+            answer = await attempts.send(self._request(sent, level), has_writes, op_id)
         except AttemptFailed as failed:
             return dict.fromkeys(places, failed.error)
+        except Exception as cause:
+            return dict.fromkeys(places, self._interrupted(cause))
         errors = {}
         for at, fields in zip(places, answer.json()["results"], strict=True):
             if "code" in fields:
@@ -226,4 +269,6 @@ class Batch:
                 results[at] = forms.entry_in(items[at].key, fields)
             else:
                 results[at] = Written(fields["version"], fields.get("number"))
+        if any(error.code in OUTDATED for error in errors.values()):
+            self._scope.link.learn_time(answer.headers, only_later=True)
         return errors

@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 
 from ..errors import ConditionFailed, NotFound, error_of
-from . import forms
+from . import attributes, forms
 from .forms import Level
 from .io import Broken, Stream
 from .scope import Scope
@@ -27,9 +27,22 @@ class Download:
         self.attributes: dict[str, str] = {}
 
     async def begin(self) -> None:
-        headers = (await self._connect()).headers
-        self.version, self.attributes = forms.version_in(headers), forms.attributes_in(headers)
-        self.size = int(headers["content-length"])
+        try:
+            while not await self._begin():
+                await self.close()
+        except BaseException:
+            await self.close()
+            raise
+
+    async def _begin(self) -> bool:
+        self.position, self.version = 0, ""
+        stream = await self._connect()
+        self.version = forms.version_in(stream.headers)
+        self.size = int(stream.headers["content-length"])
+        if (found := attributes.in_headers(stream)) is None:
+            found = await self._scope.attributes_of(self._key, self._level, self.version)
+        self.attributes = found or {}
+        return found is not None
 
     async def _connect(self) -> Stream:
         request = self._scope.reading(self._key, self._level)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import re
 from binascii import a2b_base64, b2a_base64
 from collections.abc import Mapping
 from datetime import UTC, datetime, timedelta
@@ -12,6 +11,7 @@ from urllib.parse import quote
 
 from ..errors import error_of, invalid
 from ..results import Entry
+from . import attributes
 
 Key = str | bytes
 Value = str | bytes | bytearray | memoryview
@@ -24,11 +24,6 @@ MAX_KEY_BYTES = 4096
 # A larger value is stored in chunks, and lists and watches leave it out.
 WHOLE_BYTES = 256 << 10
 
-_ATTRIBUTE = "x-dunlin-attr-"
-# These attributes are headers under their own names.
-_KEPT = ("content-type", "content-encoding", "content-language", "content-disposition")
-_NAME = re.compile(r"[a-z0-9!#$%&'*+.^_`|~-]+")
-_CONTROL = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
 _EPOCH = datetime.fromtimestamp(0, UTC)
 
 
@@ -89,27 +84,8 @@ def ttl_text(name: str, ttl: Ttl) -> str:
     return ttl if isinstance(ttl, str) else millis(seconds(name, ttl))
 
 
-def attribute_headers(attributes: Mapping[str, str]) -> dict[str, str]:
-    headers = {}
-    for name, text in attributes.items():
-        if not _NAME.fullmatch(name):
-            raise invalid(f"{name!r} is no name of an attribute: use a-z, 0-9, `-`, `_` and `.`")
-        if _CONTROL.search(text) or text != text.strip(" \t"):
-            raise invalid(f"the attribute {name!r} has a control character, or space around it")
-        headers[name if name in _KEPT else _ATTRIBUTE + name] = text
-    return headers
-
-
-def attributes_in(headers: Mapping[str, str]) -> dict[str, str]:
-    attributes = {
-        name.removeprefix(_ATTRIBUTE): text
-        for name, text in headers.items()
-        if name in _KEPT or name.startswith(_ATTRIBUTE)
-    }
-    # A node names this type for a value that has none.
-    if attributes.get("content-type") == "application/octet-stream":
-        del attributes["content-type"]
-    return attributes
+def level_name(level: Level | None) -> str:
+    return str(level).strip().lower().replace("_", "-").split("(")[0].split("=")[0]
 
 
 def version_in(headers: Mapping[str, str]) -> str:
@@ -140,4 +116,4 @@ def expiry(at_millis: int | str | None) -> datetime | None:
 
 def entry_in(key: str, fields: Mapping[str, Any]) -> Entry:
     at = expiry(fields.get("expires_at_millis"))
-    return Entry(key, value_in(fields) or b"", fields["version"], at, fields.get("attributes", {}))
+    return Entry(key, value_in(fields) or b"", fields["version"], at, attributes.in_json(fields))

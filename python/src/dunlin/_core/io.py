@@ -19,6 +19,10 @@ class Untrusted(NotSent):
     """The certificate of the node was refused. Waiting does not change that."""
 
 
+class Unusable(Exception):
+    """This process or event loop cannot use the transport. Nothing was sent."""
+
+
 class Broken(Exception):
     """The connection broke or stayed silent. The node may have the request."""
 
@@ -51,6 +55,9 @@ class Stream(Protocol):
 
     status: int
     headers: Mapping[str, str]
+
+    def raw_headers(self) -> list[tuple[bytes, bytes]]:
+        """Returns the header lines in their order."""
 
     async def read(self) -> bytes:
         """Returns the next bytes as they were sent, or none at the end. Raises `Broken`."""
@@ -90,8 +97,8 @@ class Io(Protocol):
     def wall(self) -> float:
         """Returns the seconds since 1970."""
 
-    def process(self) -> int:
-        """Returns a number that is another one after a fork."""
+    def owner(self) -> object:
+        """Identifies the process and the event loop. Tasks and connections belong to one owner."""
 
     async def sleep(self, seconds: float) -> None: ...
 
@@ -108,4 +115,5 @@ class Io(Protocol):
 
     def signal(self) -> Signal: ...
 
-    def mutex(self) -> AbstractAsyncContextManager[Any]: ...
+    def mutex(self) -> Callable[[], AbstractAsyncContextManager[Any]]:
+        """Returns a function that locks a new mutex. A fork finds it unlocked."""

@@ -3,21 +3,25 @@
 from __future__ import annotations
 
 import json
+import math
 import random
 import secrets
 import threading
 import uuid
-from collections.abc import Mapping
-from contextlib import AbstractAsyncContextManager, nullcontext, suppress
+from collections.abc import Callable, Mapping
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass, field
 from email.utils import parsedate_to_datetime
 from typing import Any, Protocol
 from urllib.parse import quote
 
-from ..errors import DunlinError, error_in, error_of
+from ..errors import DunlinError, OutcomeUnknown, error_in, error_of
 from . import forms
-from .io import Broken, Io, Message, NotSent, Source, Stream, Untrusted
-from .trial import WRONG_TIME, Next, Trial
+from .io import Broken, Io, Message, NotSent, Source, Stream, Untrusted, Unusable
+from .pin import HEADER, Pin
+from .process import PerProcess
+from .session import Session
+from .trial import OUTDATED, WRONG_TIME, Next, Trial
 
 # The first attempt gets this part of the time limit, and each further one twice as much.
 _FIRST_SHARE = 1 / 5
@@ -25,6 +29,10 @@ _FIRST_SHARE = 1 / 5
 _LONGEST_ATTEMPT = 60.0
 # A watch has a heartbeat every 15 s.
 _LONGEST_SILENCE = 20.0
+# Seconds between the health checks of a node with idle watches, and for the answer to one.
+CHECK_PERIOD = 2.0
+# These errors tell what a keyspace holds, as a success does.
+_STATES_OF_KEYS = ("NOT_FOUND", "PRECONDITION_FAILED", "NOT_A_NUMBER")
 
 
 def uuid7(at_millis: int, counter: int) -> str:
@@ -53,20 +61,13 @@ class Upload(Source, Protocol):
         """Goes back to the start. Returns `False` if it cannot."""
 
 
-class Session:
-    """The token of a session. Its requests take turns, or each token would lack the others."""
-
-    def __init__(self, io: Io, token: str) -> None:
-        self.token = token
-        self.turn = io.mutex()
-
-
 @dataclass(slots=True)
 class Request:
     """A request to any node."""
 
     method: str
     path: str
+    pin: Pin
     query: dict[str, forms.Key] = field(default_factory=dict)
     headers: dict[str, str] = field(default_factory=dict)
     body: bytes | Upload = b""
@@ -75,6 +76,8 @@ class Request:
     is_stream: bool = False
     """Whether the caller reads the body of a success."""
     is_watch: bool = False
+    is_whole: Callable[[Answer], object] | None = None
+    """Whether a success has all that the caller needs. Otherwise it counts as lost."""
 
 
 @dataclass(slots=True)
@@ -112,20 +115,27 @@ class Link:
             self.headers["authorization"] = f"Bearer {token}"
         self._clock_error = 0.0
         self._last_id = 0
-        self._drawing = threading.Lock()
+        self._drawing = PerProcess(threading.Lock)
+        self.keyspace_ids: dict[str, str] = {}
+        self.is_current: bool | None = None
+        """Whether all successes so far came from nodes that are newer than release 0.1.0."""
+        self.session = Session(io)
+        """The session of requests at the level `session` that have no other."""
+        self._healthy_at = [-math.inf] * len(urls)
 
     def cluster_time(self) -> float:
         return self.io.wall() - self._clock_error
 
-    def learn_time(self, headers: Mapping[str, str]) -> None:
+    def learn_time(self, headers: Mapping[str, str], *, only_later: bool = False) -> None:
         """Takes the time from an answer. It has whole seconds, which is enough for an id."""
         with suppress(KeyError, ValueError):
-            self._clock_error = self.io.wall() - parsedate_to_datetime(headers["date"]).timestamp()
-            self._last_id = 0
+            time = parsedate_to_datetime(headers["date"]).timestamp()
+            if not only_later or time > self.cluster_time():
+                self._clock_error, self._last_id = self.io.wall() - time, 0
 
     def draw_id(self) -> str:
         """Returns an idempotency key. They rise, since some keyspaces order writes by them."""
-        with self._drawing:
+        with self._drawing.get():
             self._last_id = max(self._last_id + 1, int(self.cluster_time() * 1000) << 12)
             return uuid7(self._last_id >> 12, self._last_id & 0xFFF)
 
@@ -133,20 +143,51 @@ class Link:
         if self.node == node:
             self.node = (node + 1) % len(self.urls)
 
+    async def is_alive(self, node: int) -> bool:
+        """Whether a node answers at all. All watches share a recent answer."""
+        if self.is_closed or self.io.now() < self._healthy_at[node] + CHECK_PERIOD / 2:
+            return True
+        url, limit = f"{self.urls[node]}/healthz", CHECK_PERIOD
+        try:
+            stream = await self.io.send(Message("GET", url, self.headers, b"", limit, limit, limit))
+            await _body(stream)
+        except (NotSent, Broken):
+            return False
+        if stream.status >= 500:
+            return False
+        self._healthy_at[node] = self.io.now()
+        return True
+
     async def ask(self, request: Request, trial: Trial, timeout: float) -> Answer:
         """Sends a request until it succeeds, fails for good, or has no time left."""
-        attempts = Attempts(self, timeout)
+        try:
+            if answer := await self._repeat(request, trial, Attempts(self, timeout)):
+                return answer
+        except Exception as cause:
+            if trial.doubt is None:
+                raise
+            trial.judge(interrupted("LOCAL", cause))
+        raise trial.failure()
+
+    async def _repeat(self, request: Request, trial: Trial, attempts: Attempts) -> Answer | None:
         while True:
             try:
                 return await attempts.send(request, trial.is_write, trial.op_id)
             except AttemptFailed as failed:
                 step = trial.judge(failed.error)
             if step is Next.FAIL or not await attempts.go_on():
-                raise trial.failure()
+                return None
             if not isinstance(request.body, bytes) and not await request.body.rewind():
-                raise trial.failure()
+                return None
             if step is Next.BEGIN_ANEW:
                 trial.op_id = self.draw_id()
+
+
+def interrupted(code: str, cause: Exception) -> DunlinError:
+    """Wraps an exception of a transport, a file or a signal handler. No retry follows it."""
+    error = error_of(code, f"the request was interrupted by {cause!r}")
+    error.__cause__ = cause
+    return error
 
 
 class AttemptFailed(Exception):
@@ -189,23 +230,32 @@ class Attempts:
         link, url = self._link, self._link.urls[self._node]
         if link.is_closed:
             raise AttemptFailed(error_of("LOCAL", "the client is closed"))
-        turn: AbstractAsyncContextManager[Any]
-        turn = request.session.turn if request.session else nullcontext()
-        async with turn:
+        async with request.session.turn() if request.session else nullcontext():
             began, patience = link.io.now(), min(self._patience, self._left, _LONGEST_ATTEMPT)
             # A write without an id cannot be repeated, so it waits for as long as it may.
             is_only = is_write and op_id is None
             limit = min(self._left, _LONGEST_ATTEMPT) if is_only else patience
+            message = self._message(request, op_id, patience, limit)
             try:
-                return await self._exchange(request, self._message(request, op_id, patience, limit))
+                return await self._exchange(request, message)
+            except AttemptFailed:
+                raise
+            except Unusable as cause:
+                raise AttemptFailed(error_of("LOCAL", str(cause))) from None
             except NotSent as cause:
                 self._untrusted += isinstance(cause, Untrusted)
                 link.avoid(self._node)
                 raise AttemptFailed(error_of("CONNECT", f"cannot reach {url}: {cause}")) from None
-            except Broken as cause:
+            except Exception as cause:
+                may_apply = is_write and (isinstance(request.body, bytes) or request.body.is_sent)
+                if may_apply:
+                    request.pin.fix(message.headers.get(HEADER))
+                if not isinstance(cause, Broken):
+                    if may_apply:
+                        raise AttemptFailed(interrupted("OUTCOME_UNKNOWN", cause)) from None
+                    raise
                 link.avoid(self._node)
-                is_sent = isinstance(request.body, bytes) or request.body.is_sent
-                code = "TIMEOUT" if is_write and is_sent else "READ_TIMEOUT"
+                code = "TIMEOUT" if may_apply else "READ_TIMEOUT"
                 raise AttemptFailed(error_of(code, f"no answer from {url}: {cause}")) from None
             finally:
                 spent = link.io.now() - began
@@ -227,6 +277,8 @@ class Attempts:
         headers = self._link.headers | request.headers
         if op_id is not None:
             headers["idempotency-key"] = op_id
+        if keyspace_id := request.pin.expected(op_id is not None):
+            headers[HEADER] = keyspace_id
         if request.session is not None:
             headers["x-dunlin-session"] = request.session.token
         url = f"{self._link.urls[self._node]}{request.path}?{'&'.join(query)}"
@@ -240,38 +292,57 @@ class Attempts:
         if request.session is not None:
             request.session.token = stream.headers.get("x-dunlin-session", request.session.token)
         is_success = 200 <= stream.status < 300
+        pin, keyspace_id = request.pin, stream.headers.get(HEADER)
+        if keyspace_id is not None:
+            pin.observe(keyspace_id)
+        if is_success:
+            pin.fix(keyspace_id)
+            self._link.is_current = keyspace_id is not None and self._link.is_current is not False
         if is_success and request.is_stream:
             return Answer(stream, b"", self._node)
-        parts = []
-        try:
-            while part := await stream.read():
-                parts.append(part)
-        finally:
-            await stream.close()
-        answer = Answer(stream, b"".join(parts), self._node)
+        answer = Answer(stream, await _body(stream), self._node)
         if not is_success:
             error = _error(answer)
+            if isinstance(error, OutcomeUnknown) or error.code in _STATES_OF_KEYS:
+                pin.fix(message.headers.get(HEADER, keyspace_id))
+            if error.keyspace_changed:
+                pin.observe(None if keyspace_id == message.headers.get(HEADER) else keyspace_id)
             if error.code in WRONG_TIME:
                 self._link.learn_time(stream.headers)
             elif stream.status >= 500:
                 self._link.avoid(self._node)
+            if error.code in OUTDATED:
+                self._link.learn_time(stream.headers, only_later=True)
             raise AttemptFailed(error)
-        if request.method == "POST":
-            try:
-                answer.json()
-            except DunlinError as error:
-                # A proxy of HTTP/1.0 cannot say that an answer has broken off.
-                raise Broken(error.detail) from None
-        if request.is_batch and request.session is not None:
-            request.session.token = answer.json()["session"]
-        return answer
+        with suppress(DunlinError, LookupError, TypeError):
+            if request.is_whole is None or request.is_whole(answer):
+                if request.is_batch and request.session is not None:
+                    request.session.token = answer.json()["session"]
+                return answer
+        # A proxy of HTTP/1.0 cannot say that an answer has broken off.
+        raise Broken(f"the answer is not that of a Dunlin node: {answer.body[:80]!r}")
+
+
+async def _body(stream: Stream) -> bytes:
+    parts = []
+    try:
+        while part := await stream.read():
+            parts.append(part)
+    finally:
+        await stream.close()
+    return b"".join(parts)
 
 
 def _error(answer: Answer) -> DunlinError:
-    with suppress(ValueError, KeyError, TypeError):
-        return error_in(json.loads(answer.body))
     status = answer.stream.status
+    # A proxy may have passed the request on before it gave up, and may answer with JSON, too.
+    may_be_sent = status >= 500 or status in (408, 499)
+    with suppress(ValueError, KeyError, TypeError):
+        error = error_in(json.loads(answer.body))
+        is_problem = answer.headers.get("content-type") == "application/problem+json"
+        is_known = type(error) is not DunlinError or (is_problem and status not in (502, 504))
+        if not may_be_sent or (is_known and error.status == status):
+            return error
     detail = f"the status {status} is not from a Dunlin node: {answer.body[:80]!r}"
-    # A proxy may have passed the request on before it gave up.
     codes = {401: "UNAUTHENTICATED", 403: "FORBIDDEN", 413: "VALUE_TOO_LARGE"}
-    return error_of("TIMEOUT" if status >= 500 else codes.get(status, "BAD_FRAME"), detail, status)
+    return error_of("TIMEOUT" if may_be_sent else codes.get(status, "BAD_FRAME"), detail, status)

@@ -8,6 +8,8 @@ long as the monotonic clocks run at about the same rate. The watch only wakes a 
 
 from __future__ import annotations
 
+import copy
+import inspect
 import logging
 import math
 import secrets
@@ -29,7 +31,7 @@ from ..errors import (
     invalid,
 )
 from ..op import Item
-from . import forms
+from . import forms, process
 from .forms import Key, Value
 from .io import Task
 from .link import Backoff
@@ -78,8 +80,7 @@ class Terms:
     def __init__(self, scope: Scope, name: Key, ttl: float | timedelta, value: Value) -> None:
         if not (raw := forms.key_bytes(name)):
             raise invalid("the name of a lock is empty")
-        # A session would let renewals wait behind other requests.
-        self.scope = replace(scope, level=None, session=None)
+        self.scope = replace(scope, level=None, session=scope.session_at(None))
         self.key = forms.checked_key(b"lock:" + raw)
         self.lease = round(forms.seconds("ttl", ttl), 3)
         self.value = forms.value_bytes(value)
@@ -87,6 +88,12 @@ class Terms:
             raise invalid("the lease of a lock lasts from 100 ms to a day")
         if len(self.value) > 64 << 10:
             raise invalid("the value of a lock has at most 64 KiB")
+
+    def begin(self) -> Terms:
+        """Returns the terms of one acquisition, which stays with its keyspace until the release."""
+        terms = copy.copy(self)
+        terms.scope = self.scope.begin()
+        return terms
 
     def write(self, holder: str, version: str | None, token: str | None = None) -> Item:
         """Returns the write that replaces a version, or no value. A renewal has a token."""
@@ -152,6 +159,7 @@ class Acquisition:
 
     async def _take(self, end: float) -> tuple[str, float] | None:
         io, backoff, late_grants = self._io, Backoff(), 0
+        misses = 0
         while True:
             try:
                 if granted := await self._attempt():
@@ -169,7 +177,13 @@ class Acquisition:
                     raise
                 await io.sleep(max(0, min(end - io.now(), backoff.next())))
                 continue
-            if self._free_at() > io.now():
+            misses = misses + 1 if self._claim is None else 0
+            if misses > 1:
+                # The key is free, but a lease still runs in a keyspace that had the name.
+                if io.now() >= end:
+                    return None
+                await io.sleep(max(0, min(end - io.now(), backoff.next())))
+            elif self._free_at() > io.now():
                 if io.now() >= end:
                     return None
                 backoff, late_grants = Backoff(), 0
@@ -262,7 +276,7 @@ class Lease:
         self._loss: str | None = None
         self.is_released = False
         self._guard = threading.Lock()
-        self._process = self._io.process()
+        self._process = process.current()
         # Set when the key turns out to be removed, and at the release.
         self._ended = self._io.signal()
         self._renewal = self._io.spawn(self._renew())
@@ -284,7 +298,7 @@ class Lease:
         return LockLost("LOCK_LOST", f"{self._terms.key!r} is lost: {self._loss}")
 
     def _is_inherited(self) -> bool:
-        return self._io.process() != self._process
+        return process.current() != self._process
 
     async def wait_lost(self, timeout: float) -> LockLost | None:
         """Returns `None` after the time, or after the release."""
@@ -297,24 +311,26 @@ class Lease:
         # The holder's id does not tell: an earlier attempt may be applied late, after others.
         return claim.token == self.token
 
-    def _note_removal(self) -> None:
+    def _note_loss(self, reason: str) -> None:
         with self._guard:
             if self._loss is None and not self.is_released:
-                self._loss = _REMOVED
+                self._loss = reason
         self._ended.set()
 
     async def _renew(self) -> None:
         terms, io, backoff = self._terms, self._io, Backoff()
         due = self._began + terms.lease / 3
         while not await self._ended.wait(max(0, due - io.now())) and self.loss() is None:
-            scope = replace(terms.scope, timeout=max(0.001, min(terms.scope.timeout, self.left())))
+            # A session would let renewals wait behind its other requests.
+            timeout = max(0.001, min(terms.scope.timeout, self.left()))
+            scope = replace(terms.scope, timeout=timeout, session=None)
             sent = io.now()
             try:
                 if await self._prolong(scope, sent):
                     due, backoff = sent + terms.lease / 3, Backoff()
             except DunlinError as error:
                 if error.code == "UNKNOWN_KEYSPACE":
-                    return self._note_removal()
+                    return self._note_loss(_NO_KEYSPACE)
                 self._failure = error
                 due = io.now() + min(backoff.next(), terms.lease / 20)
 
@@ -328,7 +344,7 @@ class Lease:
                 self._version = claim.version
             else:
                 self.loss()
-                self._note_removal()
+                self._note_loss(_REMOVED)
             return False
         with self._guard:
             self._version = written.version
@@ -346,17 +362,18 @@ class Lease:
         self._renewal.abandon()
         try:
             removal = self._terms.remove(self._terms.scope, self._version, self._is_own)
-            was_there = await self._io.finish(removal)
+            loss = None if await self._io.finish(removal) else _REMOVED
         except DunlinError as error:
             if error.code != "UNKNOWN_KEYSPACE":
                 raise
-            was_there = False
+            loss = _NO_KEYSPACE
         # Within the lease, no other holder can have replaced it.
-        if not was_there and self._loss is None and self.left() > 0:
-            self._loss = _REMOVED
+        if self._loss is None and self.left() > 0:
+            self._loss = loss
 
 
 _REMOVED = "somebody has deleted or overwritten its key"
+_NO_KEYSPACE = "its keyspace was dropped or renamed"
 
 
 class Holder:
@@ -407,7 +424,7 @@ class Holder:
             raise RuntimeError("this lock is in use: call `lock` once for each thread or task")
         self._lease = None
         try:
-            self._lease = await Acquisition(self._terms).run(self._wait)
+            self._lease = await Acquisition(self._terms.begin()).run(self._wait)
         finally:
             if self._lease is None:
                 self._in_use.release()
@@ -442,6 +459,7 @@ class Holder:
 async def _report(lease: Lease, on_lost: Callable[[LockLost], object]) -> None:
     if loss := await lease.wait_lost(math.inf):
         try:
-            on_lost(loss)
+            if inspect.isawaitable(told := on_lost(loss)):
+                await told
         except Exception:
             log.exception("`on_lost` has failed")

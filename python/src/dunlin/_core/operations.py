@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+import errno
+import inspect
 import os
 import secrets
 import shutil
-from collections.abc import AsyncIterable, Callable, Iterable, Mapping
+from collections.abc import AsyncIterable, Callable, Iterable, Mapping, Set
 from contextlib import suppress
-from dataclasses import replace
 from functools import partial
+from io import RawIOBase
 from pathlib import Path
-from typing import IO, Unpack, cast
+from typing import IO, Any, Unpack, cast
 
 from .. import op
 from ..errors import ConditionFailed, DunlinError, NotFound, OutcomeUnknown, invalid
@@ -20,6 +22,7 @@ from . import batch as batches
 from . import forms
 from .download import Download
 from .forms import Key, Level, Ttl, Value
+from .io import Io
 from .link import Backoff
 from .scan import Range, Scan, ScanOptions, ranged
 from .scope import ONE_CONDITION, Scope, fits_headers
@@ -28,6 +31,8 @@ from .sources import PART_BYTES, File, Parts
 FilePath = str | os.PathLike[str]
 
 _DELETED_TOGETHER = 4000
+# These unpack into two letters, two field names, or two elements in any order.
+_NO_PAIRS: tuple[type, ...] = (str, bytes, Mapping, Set)
 
 
 async def get(scope: Scope, key: Key, *, level: Level | None = None) -> bytes | None:
@@ -96,7 +101,8 @@ async def incr(
     item = op.incr(key, by, min=min, max=max, ttl=ttl, ttl_if_new=ttl_if_new, **conditions)
     written = await _write(scope, item, None, idempotency_key)
     if written.number is None:
-        with suppress(DunlinError):
+        # The write has taken effect, so nothing may be raised any more.
+        with suppress(Exception):
             entry = await scope.entry(item.key, "serial")
             if entry is not None and entry.version == written.version:
                 return int(entry.value)
@@ -165,7 +171,12 @@ async def update(
         elif new is None:
             item = op.delete(key, if_version=old.version)
         else:
-            item = op.put(key, new, ttl=ttl, attributes=old.attributes, if_version=old.version)
+            kept: dict[str, str] | None = old.attributes
+            if not scope.link.is_current:
+                # Release 0.1.0 alters attributes in headers without saying so. If the version is
+                # replaced by now, the write fails.
+                kept = await scope.attributes_of(key, "serial", old.version)
+            item = op.put(key, new, ttl=ttl, attributes=kept, if_version=old.version)
         with suppress(ConditionFailed):
             await scope.write(item)
             return new
@@ -183,7 +194,8 @@ async def settle(scope: Scope, doubt: OutcomeUnknown) -> str | None:
     if doubt.idempotency_key is None:
         raise doubt
     try:
-        scope = replace(scope, keyspace=doubt.keyspace)
+        scope = scope.begin(doubt.keyspace)
+        scope.pin.fix(doubt.keyspace_id)
         return await scope.outcome(doubt.key, doubt.idempotency_key)
     except DunlinError as error:
         raise doubt from error
@@ -225,9 +237,15 @@ async def get_many(
     return [it.value if isinstance(it, Entry) else None for it in results]
 
 
-async def _write_many(scope: Scope, items: Iterable[Item], level: Level | None) -> int:
+async def _write_many(
+    scope: Scope, source: Iterable[Any], item_of: Callable[[Any], Item], level: Level | None
+) -> int:
     work, count = batches.Batch(scope, level), 0
-    for group in batches.groups(items):
+    for group in batches.groups(map(item_of, source)):
+        if not count and isinstance(source, list | tuple | Set) and len(source) > len(group):
+            # A mistake in a later group is raised before anything is written.
+            for it in source:
+                item_of(it)
         batches.check(await work.run(group), count)
         count += len(group)
     return count
@@ -247,12 +265,20 @@ async def put_many(
     """
     pairs = values.items() if isinstance(values, Mapping) else values
     text = None if ttl is None else forms.ttl_text("ttl", ttl)
-    return await _write_many(scope, (op.put(key, value, ttl=text) for key, value in pairs), level)
+
+    def item_of(pair: tuple[Key, Value]) -> Item:
+        if type(pair) is not tuple and isinstance(pair, _NO_PAIRS):
+            way = "pass a mapping, `values.items()`, or a list of tuples"
+            raise TypeError(f"`values` has a {type(pair).__name__} in place of (key, value): {way}")
+        key, value = pair
+        return op.put(key, value, ttl=text)
+
+    return await _write_many(scope, pairs, item_of, level)
 
 
 async def delete_many(scope: Scope, keys: Iterable[Key], *, level: Level | None = None) -> int:
     """Deletes any number of keys as `put_many` stores them, and returns their number."""
-    return await _write_many(scope, map(op.delete, _many(keys)), level)
+    return await _write_many(scope, _many(keys), op.delete, level)
 
 
 async def count(scope: Scope, prefix: Key = "", **options: Unpack[Range]) -> int:
@@ -310,6 +336,8 @@ async def put_file(
         raise invalid(f"a file {ONE_CONDITION}")
     if isinstance(source, bytes | bytearray | memoryview):
         raise TypeError("`source` is bytes: store them with `put`")
+    if isinstance(source, Mapping | Set):
+        raise TypeError(f"`source` is a {type(source).__name__}: pass the parts in their order")
 
     async def upload(body: File | Parts) -> str:
         if isinstance(body, File):
@@ -326,10 +354,15 @@ async def put_file(
     return await upload(Parts(io, source))
 
 
-def _write_all(file: IO[bytes], part: bytes) -> None:
+async def _write_all(io: Io, file: IO[bytes], part: bytes) -> None:
     """A file without a buffer may take only some bytes. Objects like files may return no number."""
-    while type(taken := file.write(part)) is int and 0 < taken < len(part):
-        part = part[taken:]
+    while part:
+        taken: object = await io.call(partial(file.write, part))
+        if inspect.isawaitable(taken):
+            taken = await taken
+        if not taken and isinstance(file, RawIOBase):
+            raise BlockingIOError(errno.EAGAIN, "`target` takes no more bytes: make it blocking")
+        part = part[taken:] if type(taken) is int and taken > 0 else b""
 
 
 async def get_file(
@@ -343,7 +376,7 @@ async def get_file(
 
     async def copy(file: IO[bytes]) -> None:
         while part := await download.read(PART_BYTES):
-            await io.call(partial(_write_all, file, part))
+            await _write_all(io, file, part)
 
     try:
         await download.begin()

@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import json
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from ..errors import NotFound, error_of, invalid
 from ..op import Item
 from ..results import Entry, Written
-from . import forms
+from . import attributes, forms
 from .forms import Key, Level
-from .link import Answer, Link, Request, Session, Upload
+from .link import Answer, Link, Request, Upload
+from .pin import Pin
+from .session import Session
 from .sources import Bytes
 from .trial import Trial
 
@@ -27,27 +29,40 @@ class Scope:
     """Where requests go, and how."""
 
     link: Link
-    keyspace: str
+    pin: Pin
     level: Level | None
     timeout: float
     plain_writes: bool
     session: Session | None = None
 
+    @property
+    def keyspace(self) -> str:
+        return self.pin.name
+
+    def begin(self, keyspace: str | None = None) -> Scope:
+        """Returns the scope of a new call, which stays with the keyspace that now has the name."""
+        return replace(self, pin=Pin(keyspace or self.keyspace, self.link.keyspace_ids))
+
+    def session_at(self, level: Level | None) -> Session | None:
+        """Without a token, the level `session` would promise nothing."""
+        is_wanted = "session" in (forms.level_name(level), forms.level_name(self.level))
+        return self.session or (self.link.session if is_wanted else None)
+
     def request(self, method: str, rest: str, level: Level | None) -> Request:
         path = f"/v1/kv/{forms.escaped(self.keyspace)}{rest}"
         query: dict[str, Key] = {} if level is None else {"consistency": str(level)}
-        return Request(method, path, query, session=self.session)
+        return Request(method, path, self.pin, query, session=self.session_at(level))
 
     def level_of(self, level: Level | None, is_serial: bool = False) -> Level | None:
         """The default level is not for serial writes, which would refuse it."""
         return self.level if level is None and not is_serial else level
 
     def needs_id(self, level: Level | None, is_serial: bool) -> bool:
-        name = str(level).strip().lower().replace("_", "-").split("(")[0].split("=")[0]
+        name = forms.level_name(level)
         return is_serial or name == "serial" or not (self.plain_writes or name in _NEAR_LEVELS)
 
     async def read(self, request: Request, key: str = "") -> Answer:
-        return await self.link.ask(request, Trial(self.keyspace, key, False), self.timeout)
+        return await self.link.ask(request, Trial(self.pin, key, False), self.timeout)
 
     def reading(self, key: str, level: Level | None) -> Request:
         return self.request("GET", f"/{forms.escaped(key)}", self.level_of(level))
@@ -66,25 +81,31 @@ class Scope:
             fields: dict[str, Any] = (await self.read(request, key)).json()
         except NotFound:
             return None
-        return fields | {"attributes": {it["name"]: it["value"] for it in fields["attributes"]}}
+        return fields | {"attributes": attributes.in_json(fields)}
 
     async def entry(self, key: str, level: Level | None) -> Entry | None:
         while (answer := await self.find(key, level)) is not None:
-            headers = answer.headers
-            version, attributes = forms.version_in(headers), forms.attributes_in(headers)
-            if "x-dunlin-attrs-omitted" in headers:
-                described = await self.describe(key, level)
-                if described is None or described["version"] != version:
-                    continue
-                attributes = described["attributes"]
-            expiry = forms.expiry(headers.get("x-dunlin-expires-at-millis"))
-            return Entry(key, answer.body, version, expiry, attributes)
+            version, found = forms.version_in(answer.headers), attributes.in_headers(answer.stream)
+            if found is None and (found := await self.attributes_of(key, level, version)) is None:
+                continue
+            expiry = forms.expiry(answer.headers.get("x-dunlin-expires-at-millis"))
+            return Entry(key, answer.body, version, expiry, found)
         return None
+
+    async def attributes_of(
+        self, key: str, level: Level | None, version: str
+    ) -> dict[str, str] | None:
+        """Returns the attributes as they are stored, or `None` if the version is replaced."""
+        if not version:
+            raise error_of("BAD_FRAME", "the answer is not that of a Dunlin node: it has no ETag")
+        fields = await self.describe(key, level)
+        return fields["attributes"] if fields and fields["version"] == version else None
 
     async def outcome(self, key: str, op_id: str) -> str | None:
         """Returns the version that a write has made. After `None`, it is never applied."""
         request = self.request("GET", f"/{forms.escaped(key)}", None)
         request.query["outcome"] = op_id
+        request.is_whole = lambda answer: "applied" in answer.json()
         version: str | None = (await self.read(request, key)).json().get("version")
         return version
 
@@ -95,10 +116,10 @@ class Scope:
         if op_id is not None:
             if not (op_id.isascii() and op_id.isprintable() and op_id == op_id.strip()):
                 raise invalid("`idempotency_key` is a UUID of version 7")
-            return Trial(self.keyspace, item.key, True, op_id, is_callers_id=True)
+            return Trial(self.pin, item.key, True, op_id, is_callers_id=True)
         is_short = size is not None and size + len(item.value or b"") <= _MAX_BYTES_WITH_ID
         has_id = is_short and self.needs_id(self.level_of(level, item.is_serial), item.is_serial)
-        return Trial(self.keyspace, item.key, True, self.link.draw_id() if has_id else None)
+        return Trial(self.pin, item.key, True, self.link.draw_id() if has_id else None)
 
     async def write(
         self, item: Item, level: Level | None = None, trial: Trial | None = None
@@ -112,6 +133,7 @@ class Scope:
             raise invalid(f"a value with attributes {ONE_CONDITION}")
         request = self.request("POST", f":{item.op}", self.level_of(level, item.is_serial))
         request.headers, request.body = JSON, json.dumps(item.json()).encode()
+        request.is_whole = lambda answer: answer.json()["version"]
         fields = (await self.link.ask(request, trial, self.timeout)).json()
         return Written(fields["version"], fields.get("number"))
 
@@ -121,6 +143,8 @@ class Scope:
         level = self.level_of(level, item.is_serial)
         request = self.request("PUT", f"/{forms.escaped(item.key)}", level)
         request.headers, request.body = dict(item.headers or {}), body
+        if self.link.is_current:
+            request.headers = attributes.through_proxies(request.headers)
         if size is not None:
             request.headers["content-length"] = str(size)
         for name, wanted in item.fields.items():
@@ -133,10 +157,9 @@ class Scope:
                     request.headers["if-match"] = "*"
                 case "if_absent":
                     request.headers["if-none-match"] = "*"
+        request.is_whole = lambda answer: forms.version_in(answer.headers)
         answer = await self.link.ask(request, trial, self.timeout)
-        if not (version := forms.version_in(answer.headers)):
-            raise error_of("BAD_FRAME", "the answer is not that of a Dunlin node: it has no ETag")
-        return Written(version)
+        return Written(forms.version_in(answer.headers))
 
 
 ONE_CONDITION = "takes at most one condition: `if_version`, `if_absent` or `if_present`"

@@ -2,19 +2,18 @@
 
 from __future__ import annotations
 
-import re
 from dataclasses import dataclass
 from enum import Enum, auto
 
 from ..errors import DunlinError, OutcomeUnknown, Unavailable, error_of
+from .pin import Pin
 
 # The cluster has decided these for the id, so they also speak of earlier attempts.
 _DECIDED = ("PRECONDITION_FAILED", "NOT_A_NUMBER", "OP_ID_REUSED", "NOT_APPLIED")
 # The time in the id is too far from that of the cluster.
 WRONG_TIME = ("CLOCK_SKEW", "OP_EXPIRED", "REDRAW")
-# A node cannot know that a request with an id is the first one. So it reports a refusal as a doubt,
-# and names the refusal in these words.
-_REFUSED = re.compile(r"this attempt ended with ([A-Z_]+), but an earlier one")
+# A slow clock causes these, if its ids predate a rename or a write of the session.
+OUTDATED = ("NOT_APPLIED", "OUTCOME_UNKNOWN")
 
 
 class Next(Enum):
@@ -30,20 +29,22 @@ class Next(Enum):
 class Trial:
     """One read or write."""
 
-    keyspace: str
+    pin: Pin
     key: str
     is_write: bool
     op_id: str | None = None
     is_callers_id: bool = False
-    doubt: DunlinError | None = None
+    doubt: OutcomeUnknown | None = None
     """The latest error after which the write may take effect."""
     error: DunlinError | None = None
 
     def judge(self, error: DunlinError) -> Next:
         """Notes the error of an attempt."""
         owns_id = self.op_id is not None and not self.is_callers_id
-        if owns_id and error.code == "TIMEOUT" and (refused := _REFUSED.search(error.detail)):
-            error = error_of(refused[1], "the cluster has refused the write")
+        if owns_id and isinstance(error, OutcomeUnknown) and error.refused_with:
+            # A node cannot know of the earlier attempts with an id, but this client does.
+            refusal = error_of(error.refused_with, "the cluster has refused the write")
+            refusal.keyspace_changed, error = error.keyspace_changed, refusal
         if self.is_callers_id and error.code == "OP_EXPIRED":
             # Another process may have sent the write while its id was valid.
             error = OutcomeUnknown(error.code, error.detail, error.status)
@@ -57,9 +58,13 @@ class Trial:
         if self.error is None or error.code != "CONNECT":
             self.error = error
         if isinstance(error, OutcomeUnknown):
-            self.doubt = error
+            if self.doubt is None or self.doubt.refused_with or not error.refused_with:
+                self.doubt = error
             may_repeat = self.op_id is not None and error.code == "TIMEOUT"
             return Next.REPEAT if may_repeat else Next.FAIL
+        if error.keyspace_changed and not self.pin.is_fixed:
+            # The name had changed before this call began.
+            return Next.BEGIN_ANEW if owns_id else Next.REPEAT
         if error.code in _DECIDED:
             self.doubt = None
         if owns_id and self.doubt is None and error.code in (*WRONG_TIME, "NOT_APPLIED"):
@@ -76,5 +81,8 @@ class Trial:
         if self.error is not self.doubt:
             detail = f"the write may take effect: {detail}. A repetition failed: {self.error}"
         unknown = OutcomeUnknown(self.doubt.code, detail, self.doubt.status)
-        unknown.keyspace, unknown.key, unknown.idempotency_key = self.keyspace, self.key, self.op_id
+        unknown.keyspace, unknown.key, unknown.idempotency_key = self.pin.name, self.key, self.op_id
+        unknown.keyspace_id, unknown.refused_with = self.pin.id, self.doubt.refused_with
+        unknown.keyspace_changed = self.error.keyspace_changed
+        unknown.__cause__ = self.error.__cause__
         return unknown

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import math
+import threading
 from collections import deque
 from contextlib import suppress
 from dataclasses import replace
@@ -10,14 +12,17 @@ from typing import Any, Literal
 
 from ..errors import Unavailable, error_in, error_of, invalid
 from ..results import Entry, Event
-from . import forms
+from . import attributes, forms
 from .forms import Key
 from .io import Broken, Stream, Task
-from .link import Answer, Backoff, Request
+from .link import CHECK_PERIOD, Answer, Backoff, Request
+from .process import PerProcess
 from .scope import Scope
 
 # Seconds for a read of all replicas, of which one may be down.
 _ASK_ALL = 1.0
+# Minimum seconds for reconnecting. A node begins a watch slowly while another one is down.
+_RECONNECT = 20.0
 
 
 class Feed:
@@ -37,7 +42,7 @@ class Feed:
             raise invalid('a watch needs either a key or a `prefix`, which is "" for all keys')
         self._scope, self._io = scope, scope.link.io
         path = f"/v1/watch/{forms.escaped(scope.keyspace)}"
-        self._request = Request("GET", path, is_stream=True, is_watch=True)
+        self._request = Request("GET", path, scope.pin, is_stream=True, is_watch=True)
         if key is not None:
             self._request.path += f"/{forms.escaped(forms.checked_key(key))}"
         elif prefix is not None:
@@ -51,7 +56,10 @@ class Feed:
         self._rest = b""
         self._events: deque[tuple[str, str | None, Any]] = deque()
         self._advancing: Task[None] | None = None
-        self._process = self._io.process()
+        self._checking: Task[None] | None = None
+        self._check_at = 0.0
+        self._owner: object = None
+        self._guard = PerProcess(threading.Lock)
         self._backoff = Backoff()
 
     async def begin(self) -> None:
@@ -70,33 +78,57 @@ class Feed:
             raise error_of("READ_TIMEOUT", "the connection broke while the watch began")
 
     async def _open(self, query: dict[str, Key]) -> Answer:
-        return await self._scope.read(replace(self._request, query=self._request.query | query))
+        scope = self._scope
+        if self._has_tried:
+            scope = replace(scope, timeout=max(scope.timeout, _RECONNECT))
+        return await scope.read(replace(self._request, query=self._request.query | query))
 
     async def next(self, timeout: float | None) -> Event | None:
         """Returns `None` if the time is over, or the watch is closed."""
-        if self._process != self._io.process():
-            # A fork has none of the threads.
-            self._process, self._advancing = self._io.process(), None
-        end = None if timeout is None else self._io.now() + timeout
+        io = self._io
+        end = math.inf if timeout is None else io.now() + timeout
         while not self.is_closed:
-            if self._advancing is None and self._events and not self._lacks_value():
-                if event := self._take():
-                    return event
+            with self._guard.get():
+                if self._owner != io.owner():
+                    # A fork has none of the threads, and another event loop none of the tasks.
+                    self._owner, self._advancing, self._checking = io.owner(), None, None
+                if self._advancing is None:
+                    if self._events and not self._lacks_value():
+                        if event := self._take():
+                            return event
+                        continue
+                    # A wait that ends must not end the stream. So a task waits for the node.
+                    self._advancing = io.spawn(self._advance())
+                    self._check_at = io.now() + CHECK_PERIOD
+                elif io.now() >= self._check_at:
+                    self._checking = io.spawn(self._check_node())
+                    self._check_at = io.now() + CHECK_PERIOD
+                advancing = self._advancing
+            if not await advancing.wait(max(0, min(end, self._check_at) - io.now())):
+                if io.now() >= end:
+                    break
                 continue
-            # A wait that ends must not end the stream. So a task does the waiting for the node.
-            advancing = self._advancing = self._advancing or self._io.spawn(self._advance())
-            if not await advancing.wait(None if end is None else max(0, end - self._io.now())):
-                break
-            self._advancing = None
+            with self._guard.get():
+                # Another consumer may have begun the next step already.
+                if self._advancing is advancing:
+                    self._advancing = None
             if not self.is_closed:
                 advancing.result()
         return None
 
     async def close(self) -> None:
         self.is_closed = True
-        if (advancing := self._advancing) is not None:
-            advancing.abandon()
+        for task in (self._advancing, self._checking):
+            if task is not None and self._owner == self._io.owner():
+                task.abandon()
         await self._disconnect()
+
+    async def _check_node(self) -> None:
+        """Ends the stream of a frozen node, long before its heartbeat is overdue."""
+        stream, node, link = self._stream, self._node, self._scope.link
+        if stream is not None and not await link.is_alive(node):
+            link.avoid(node)
+            await stream.close()
 
     def _lacks_value(self) -> bool:
         return bool(self._events[0][2].get("value_omitted"))
@@ -115,9 +147,9 @@ class Feed:
             return None
         value = fields["fetched"] if "fetched" in fields else forms.value_in(fields)
         expiry = forms.expiry(fields.get("expires_at_millis"))
-        attributes = fields.get("attributes", {})
+        found = fields["attributes"] if "fetched" in fields else attributes.in_json(fields)
         name: Literal["put", "delete"] = "put" if kind == "put" else "delete"
-        return Event(name, forms.key_in(fields), value, fields["version"], expiry, attributes)
+        return Event(name, forms.key_in(fields), value, fields["version"], expiry, found)
 
     async def _advance(self) -> None:
         """Does the next step that needs a node. A watch waits through outages."""

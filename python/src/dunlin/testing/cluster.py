@@ -168,8 +168,9 @@ class Cluster:
             self._guard = subprocess.Popen(guard, stdin=subprocess.PIPE, process_group=0)
             undo.callback(self._end)
             options = ["--nodes", str(nodes)]
-            options += ["--regions", ",".join(regions)] if regions else []
-            options += ["--zones", ",".join(zones)] if zones else []
+            for option, names in (("--regions", regions), ("--zones", zones)):
+                if names:
+                    options += [option, names if isinstance(names, str) else ",".join(names)]
             self._found(options, auth, tls)
             settings = _settings.find(self.urls, self.context, None, None, None)
             self._http = undo.enter_context(httpx.Client(verify=settings.tls, trust_env=False))

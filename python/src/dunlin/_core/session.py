@@ -1,0 +1,38 @@
+"""`Session`: the token that gives a caller read-your-writes consistency."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from contextvars import ContextVar
+
+from ..errors import invalid
+from .io import Io
+
+# The turns within which the present code runs, as the source of an upload does.
+_turns: ContextVar[tuple[object, ...]] = ContextVar("dunlin_turns", default=())
+
+
+class Session:
+    """The token of a session. Its requests take turns, or each token would lack the others."""
+
+    def __init__(self, io: Io, token: str = "new") -> None:
+        self.token = token
+        self._mutex = io.mutex()
+        self._turn: object = None
+
+    @asynccontextmanager
+    async def turn(self) -> AsyncIterator[None]:
+        if self._turn in (outer := _turns.get()):
+            raise invalid(
+                "the source of an upload would wait for the upload's own session: "
+                "read it through `db.session(session.session_token)`"
+            )
+        async with self._mutex():
+            self._turn = object()
+            _turns.set((*outer, self._turn))
+            try:
+                yield
+            finally:
+                self._turn = None
+                _turns.set(outer)
