@@ -115,7 +115,7 @@ async fn a_refusal_of_a_write_with_an_id_is_named() {
     }
     let limit = br#"{"max_value_bytes": 1000}"#;
     http.send("PATCH", "/v1/keyspaces/default", &[json], limit)
-        .expect(200);
+        .expect(204);
     let upload = http.send("PUT", KEY, &headers, &vec![0; 300 << 10]);
     assert_eq!(upload.expect(504).json()["refused_with"], "VALUE_TOO_LARGE");
 }
