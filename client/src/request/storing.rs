@@ -99,10 +99,15 @@ impl Write {
         // The chunks and their manifest must be in one keyspace, and a stream cannot be sent again.
         let (unpinned, timeout) = (self.draft.client.clone(), self.draft.timeout);
         self.draft.client = unpinned.pinned();
-        if self.draft.client.fixed().is_none() {
+        let expected = len.expected.and_then(|len| usize::try_from(len).ok());
+        let is_whole = expected.is_some_and(|len| Upload::is_whole(len, core.options().chunk_len));
+        if !is_whole && self.draft.client.fixed().is_none() {
             Box::pin(core.refresh_nearby(timeout / 4)).await;
         }
-        let keyspace = self.draft.client.bind(timeout).await?.fix();
+        let keyspace = match self.draft.client.bind(timeout).await? {
+            binding if is_whole => binding.keyspace,
+            binding => binding.fix(),
+        };
         if len.expected.is_none_or(is_large) {
             self.look_first().await?;
         }

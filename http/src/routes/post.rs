@@ -128,9 +128,12 @@ pub(super) async fn batch(
         }
     }
     // The headers, which name the keyspace, leave before the first item has ended.
-    let resolved = deadline.bound(Box::pin(client.resolve_keyspace())).await?;
-    if op_id.is_none() || resolved.as_ref().is_err_and(|it| it.is_keyspace_changed()) {
-        resolved?;
+    // A silent node must leave time for the items. A retry may belong to a former keyspace.
+    let soon = Deadline::after(deadline.left() / 4);
+    if let Ok(Err(error)) = soon.bound(Box::pin(client.resolve_keyspace())).await
+        && (op_id.is_none() || error.is_keyspace_changed())
+    {
+        return Err(error.into());
     }
     let reserved = budget.until(deadline).reserve(batch.memory()).await?;
     let terms = Terms {
