@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use dunlin_protocol::{Key, KeyspaceId, Millis, Stamp, Terms};
+use dunlin_protocol::{Key, KeyspaceId, Millis, Stamp, Terms, Times};
 
 /// Maximum number of keys that a session remembers.
 const MAX_KEYS: usize = 16_384;
@@ -14,6 +14,9 @@ const TOKEN_KEYS: usize = 24;
 const MAX_TOKEN_LEN: usize = 2048;
 /// The first byte of a token.
 const FORMAT: u8 = 1;
+/// The hash under which a token has the highest version of its forgotten keys. Earlier releases
+/// take the entry for a key.
+const FORGOTTEN: u64 = 0;
 
 /// The latest version that a session knows of its keys.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -23,6 +26,10 @@ pub(crate) struct History {
     keys: BTreeMap<u64, (Millis, Stamp)>,
     /// When the versions of all forgotten keys were acknowledged at the latest.
     forgotten: Millis,
+    /// The highest of these versions.
+    highest_forgotten: Stamp,
+    /// Whether the session came from a token.
+    pub(crate) is_resumed: bool,
 }
 
 impl History {
@@ -40,6 +47,19 @@ impl History {
         }
     }
 
+    /// Notes a version that was read. Its write may still be in flight.
+    pub(crate) fn note_read(&mut self, key: (KeyspaceId, &Key), version: Stamp) {
+        self.note(key, version, version.wall() + Times::default().op_lifetime);
+    }
+
+    /// Returns the stamp that the next write of a key must exceed.
+    pub(crate) fn floor(&self, (keyspace, key): (KeyspaceId, &Key)) -> Stamp {
+        let known = self.keys.get(&hash(keyspace, key));
+        known
+            .map_or(Stamp::ZERO, |it| it.1)
+            .max(self.highest_forgotten)
+    }
+
     /// Adds what the session knows of a key to the terms of a read.
     pub(crate) fn complete(&self, (keyspace, key): (KeyspaceId, &Key), terms: &mut Terms) {
         let known = self.keys.get(&hash(keyspace, key)).copied();
@@ -54,7 +74,8 @@ impl History {
             self.keys.iter().map(|(hash, it)| (it.0, *hash)).collect();
         order.sort_unstable();
         for (by, hash) in &order[..order.len().saturating_sub(most)] {
-            self.keys.remove(hash);
+            let version = self.keys.remove(hash).unwrap_or_default().1;
+            self.highest_forgotten = self.highest_forgotten.max(version);
             self.forgotten = self.forgotten.max(*by);
         }
     }
@@ -64,6 +85,11 @@ impl History {
     pub(crate) fn to_token(&self) -> String {
         let mut short = self.clone();
         short.keep(TOKEN_KEYS);
+        if short.forgotten.is_some() {
+            short
+                .keys
+                .insert(FORGOTTEN, (short.forgotten, short.highest_forgotten));
+        }
         let mut bytes = vec![FORMAT];
         bytes.extend(short.forgotten.0.to_be_bytes());
         for (hash, (by, version)) in short.keys {
@@ -92,9 +118,17 @@ impl History {
                 (Millis(u64::from_be_bytes(*by)), version),
             ))
         };
+        let mut keys: BTreeMap<_, _> = rest.chunks(32).map(entry).collect::<Option<_>>()?;
+        let forgotten = Millis(u64::from_be_bytes(*forgotten));
+        let highest = keys.remove(&FORGOTTEN).map(|it| it.1);
+        // An earlier release has kept only the latest keys.
+        let latest = keys.values().map(|it| it.1).max();
+        let highest = highest.or(latest.filter(|_| forgotten.is_some()));
         Some(Self {
-            keys: rest.chunks(32).map(entry).collect::<Option<_>>()?,
-            forgotten: Millis(u64::from_be_bytes(*forgotten)),
+            keys,
+            forgotten,
+            highest_forgotten: highest.unwrap_or_default(),
+            is_resumed: true,
         })
     }
 }
@@ -138,6 +172,8 @@ mod tests {
                 let (version, by) = terms(session, number);
                 assert!(version.is_zero() || version == Stamp::from_hlc(number, 1));
                 assert!(by >= Millis(number));
+                let floor = session.floor((KeyspaceId::DEFAULT, &key(number)));
+                assert!(floor >= Stamp::from_hlc(number, 1));
             }
             assert_eq!(terms(session, count).0, Stamp::from_hlc(count, 1));
         }

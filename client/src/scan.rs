@@ -509,6 +509,12 @@ impl Pages {
             Ok(_) => Err(Error::refused(Status::BadFrame, "the answer is not a page")),
             Err(error) => Err(error),
         };
+        if let (Ok(page), Some(Consistency::Session)) = (&page, self.regional) {
+            let mut history = self.client.history();
+            for entry in &page.entries {
+                history.note_read((self.request.keyspace, &entry.key), entry.version);
+            }
+        }
         if let Some(observer) = observer {
             observer.page_ended(number, page.as_ref().map(|page| page.entries.len()));
         }

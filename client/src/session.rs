@@ -173,6 +173,22 @@ impl Session {
     /// Draws an operation id at the cluster's time, above everything that this client has seen.
     /// Returns `None` if no node was heard yet.
     pub fn draw(&mut self, node: NodeId, now: Tick) -> Option<OpId> {
+        self.draw_above(Stamp::ZERO, node, now)
+    }
+
+    /// Returns how long a write through `node` has to wait before its id can exceed `floor`. A
+    /// session token may come from anywhere, and must not push the clocks ahead: values and locks
+    /// would expire early.
+    pub(crate) fn wait_for(&self, floor: Stamp, node: NodeId, now: Tick) -> Duration {
+        if floor <= self.seen {
+            return Duration::ZERO;
+        }
+        let ahead = |time| floor.wall().since(time + self.times.redraw_window / 2);
+        self.clock.now(node, now).map_or(Duration::ZERO, ahead)
+    }
+
+    /// Like [`draw`](Self::draw), for an id that also exceeds `floor`.
+    pub(crate) fn draw_above(&mut self, floor: Stamp, node: NodeId, now: Tick) -> Option<OpId> {
         let time = self.clock.now(node, now)?;
         if Millis(self.last_drawn >> 16).since(time) > self.times.redraw_window {
             // The last id came from the clock of a node that is far ahead, and other nodes would
@@ -183,7 +199,7 @@ impl Session {
         }
         // What this client has seen happened before what it does next, whatever the clocks say.
         let hlc = (time.0.min(Millis::MAX.0) << 16)
-            .max(self.seen.hlc() + 1)
+            .max(self.seen.max(floor).hlc() + 1)
             .max(self.last_drawn + 1);
         self.last_drawn = hlc;
         Some(OpId::from_hlc(hlc, self.origin))

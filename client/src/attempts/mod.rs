@@ -98,6 +98,8 @@ pub enum Event {
 pub struct Attempts {
     operation: Operation,
     kind: Kind,
+    /// The stamp that a write must exceed, because its session has seen it.
+    floor: Stamp,
     timeout: Duration,
     deadline: Tick,
     nodes: Vec<NodeId>,
@@ -189,6 +191,7 @@ impl Attempts {
     /// A write whose `op_id` is zero gets one from the cluster's time. Any other id may have been
     /// used before, so such a write is decided serially, and then stored on as many replicas as its
     /// level requires. An outcome query has the `op_id` of the operation that it asks about.
+    /// An id that is generated here exceeds the operation's `seen`.
     pub fn new(
         operation: Operation,
         timeout: Duration,
@@ -203,6 +206,7 @@ impl Attempts {
             Action::Outcome => Kind::Query,
         };
         Self {
+            floor: operation.seen,
             operation: Operation {
                 is_foreign: kind == Kind::Write(Drawn::ByCaller),
                 ..operation
@@ -310,6 +314,19 @@ impl Attempts {
             return Step::Wait(self.deadline);
         };
         let node = self.nodes[place];
+        let wait = session.wait_for(self.floor, node, now);
+        if wait >= self.deadline.since(now) {
+            let message = format!(
+                "the session has seen a write that is {} ms ahead of the time of node {node}: correct the clocks, or try again later",
+                wait.as_millis()
+            );
+            (self.refusal, self.next) = (Some(Outcome::because(Status::ClockSkew, message)), place);
+            self.advance(now);
+            return self.poll(now, session);
+        }
+        if !wait.is_zero() {
+            return Step::Wait(now + wait);
+        }
         let Some(until) = self.prepare(now, session, node) else {
             // Fetching the topology brings the time.
             self.refresh = Refresh::Asked;

@@ -69,7 +69,7 @@ impl Attempts {
             }
             // Nothing happened under an earlier id, so it can be replaced.
             Kind::Write(Drawn::Here) if !self.is_tried() => {
-                self.operation.op_id = session.draw(node, now)?;
+                self.operation.op_id = session.draw_above(self.floor, node, now)?;
                 if let Some(time) = self.expires_at {
                     expire_at(&mut self.operation.action, time, self.operation.op_id);
                 }
@@ -92,7 +92,7 @@ impl Attempts {
         operation.timeout_millis = u32::try_from(timeout.as_millis())
             .unwrap_or(u32::MAX)
             .max(1);
-        operation.seen = session.seen();
+        operation.seen = session.seen().max(self.floor);
         Some((now + attempt_timeout + round_trip).min(self.deadline))
     }
 }

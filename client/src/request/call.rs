@@ -113,7 +113,18 @@ impl Call<'_> {
         operation.wants_current = self.wants_current;
         operation.wants_receipt = draft.receipt.is_some();
         let terms = draft.terms(&operation);
-        core.operate(operation, terms, (timeout, draft.expires_at))
-            .await
+        if operation.action.is_write() {
+            operation.seen = draft.client.history().floor((keyspace, self.key));
+        }
+        let floor = operation.seen;
+        let mut ended = core
+            .operate(operation, terms, (timeout, draft.expires_at))
+            .await;
+        let may_have_lost = !self.op_id.is_zero() && self.op_id.hlc() <= floor.hlc();
+        if may_have_lost && ended.outcome.status == Status::Ok {
+            let checking = draft.check_order((keyspace, self.key), floor, ended.outcome);
+            ended.outcome = Box::pin(checking).await;
+        }
+        ended
     }
 }

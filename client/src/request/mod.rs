@@ -9,6 +9,7 @@ mod outcome;
 mod put_stream;
 mod receipt;
 mod refusal;
+mod session;
 mod settled;
 mod storing;
 mod succession;
@@ -21,7 +22,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dunlin_protocol::{Action, Content, Key, KeyspaceId, Level, OpId, Outcome, Status};
-use dunlin_protocol::{Consistency, Millis, Operation, Terms, Times};
+use dunlin_protocol::{Consistency, Millis, Operation, Terms};
 
 use crate::chunks::{Download, Origin};
 use crate::client::Client;
@@ -134,23 +135,6 @@ impl Draft {
             .then_some(terms)
     }
 
-    /// Lets the session remember the version of a write, or of a read at its own level.
-    fn remember(&self, key: (KeyspaceId, &Key), is_write: bool, outcome: &Outcome) {
-        let is_answer = matches!(
-            outcome.status,
-            Status::Ok | Status::NotFound | Status::PreconditionFailed
-        );
-        let counts = is_write || self.level == Some(Consistency::Session);
-        if is_answer && counts && !outcome.version.is_zero() {
-            // A read may have met a write that is still under way.
-            let latest = outcome.version.wall() + Times::default().op_lifetime;
-            let now = self.client.cluster_time().filter(|_| is_write);
-            self.client
-                .history()
-                .note(key, outcome.version, now.unwrap_or(latest));
-        }
-    }
-
     async fn send(
         mut self,
         action: Action,
@@ -180,7 +164,7 @@ impl Draft {
         if let Some(slot) = &self.receipt {
             slot.set(receipt.map(|it| *it).or(outcome.receipt.map(Into::into)));
         }
-        self.remember((keyspace, &key), action.is_write(), &outcome);
+        self.remember((keyspace, &key), &action, &outcome);
         // A replica that has missed the rename must not answer this session from the keyspace that
         // had the name before.
         for former in self
@@ -189,7 +173,7 @@ impl Draft {
             .names()
             .former_holders(self.client.keyspace())
         {
-            self.remember((former.keyspace, &key), action.is_write(), &outcome);
+            self.remember((former.keyspace, &key), &action, &outcome);
         }
         Ok(Answer {
             outcome,

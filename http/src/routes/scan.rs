@@ -23,7 +23,7 @@ use crate::cursor::Cursor;
 use crate::deadline::Deadline;
 use crate::json::{self, Attribute};
 use crate::problem::{Problem, json_line};
-use crate::request::{Query, Target, prefers};
+use crate::request::{Query, Target, prefers, session};
 
 /// Memory for a page and its JSON. A page has 1 MiB, and control characters take six times their
 /// size in JSON.
@@ -161,6 +161,7 @@ pub(super) async fn list(
     let deadline = Deadline::after(timeout.unwrap_or(TIMEOUT));
     let client = app.link.keyspace(&target.keyspace, &rights, Right::Read);
     let client = deadline.bound(client).await??;
+    let client = session::enter(request.extensions(), client);
     let pass = Pass::bind(request.extensions(), &client, Right::Read);
     bounds.check_keyspace(&client)?;
     let scan = bounds.scan(&client).consistency(level);

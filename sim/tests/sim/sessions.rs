@@ -1,0 +1,131 @@
+//! A session's writes follow what it has written and read, wherever its token goes.
+
+use std::time::Duration;
+
+use dunlin_client::Consistency::{EachQuorum, Session};
+use dunlin_client::{Client, RegionSettings, Serial, Status};
+use dunlin_sim::{Cluster, Fault, Net, Result};
+
+const EU: &str = "eu-west-1";
+const US: &str = "us-west-1";
+const SECOND: Duration = Duration::from_secs(1);
+
+fn cluster() -> Cluster {
+    Cluster::new(2)
+        .replicas(2)
+        .regions([EU, US])
+        .steady()
+        .seeds(0..1)
+}
+
+/// Returns a client in each region, of a keyspace with `serial` off.
+async fn clients(net: &Net) -> Result<[Client; 2]> {
+    let regions = RegionSettings::default().serial(Serial::Off);
+    let regions = regions.replicas_in(EU, 1).replicas_in(US, 1);
+    let eu = net.client_in(EU).await?;
+    eu.create_keyspace_in("off", &[], &regions).await?;
+    net.sleep(2 * SECOND).await;
+    Ok([eu, net.client_in(US).await?].map(|it| it.in_keyspace("off")))
+}
+
+/// Separates the regions, and sets the clock of one ahead.
+async fn drift_apart(net: &Net, millis: i64) {
+    net.cut_off(EU);
+    let node = net.nodes_in(EU)[0];
+    net.inject(Fault::clock(node, millis).lasting(100 * SECOND));
+    // A running node would keep the last confirmed time.
+    net.crash(node);
+    net.restart(node);
+    net.sleep(15 * SECOND).await;
+}
+
+#[test]
+fn a_write_follows_what_its_session_saw_by_a_faster_clock() {
+    cluster().run(async |net| {
+        let [eu, us] = clients(&net).await?;
+        drift_apart(&net, 3_000).await;
+        let cases = ["written", "read", "forgotten", "deleted", "batch", "large"];
+        for key in cases {
+            let mut before = eu.new_session();
+            let first = before.put(key, "first").consistency(Session).await?;
+            assert!(first.version.wall() > us.draw_op_id().wall() + 2 * SECOND);
+            if key == "read" {
+                before = eu.new_session();
+                before.get(key).consistency(Session).await?;
+            }
+            for other in (0..30).filter(|_| key == "forgotten") {
+                before.put(other, 1).consistency(Session).await?;
+            }
+            let after = us.resume_session(&before.session_token())?;
+            let write = match key {
+                "deleted" => after.delete(key),
+                "large" => after.put(key, vec![7; 1_100_000]),
+                _ => after.put(key, "second"),
+            };
+            let write = write.consistency(Session);
+            match key {
+                "batch" => after.write_many([write]).await.remove(0)?,
+                _ => write.await?,
+            };
+        }
+        net.reconnect(EU);
+        net.sleep(20 * SECOND).await;
+        for key in cases {
+            let found = us.get(key).consistency(EachQuorum).await?;
+            assert!(found.is_none_or(|it| it.value != "first"), "{key}");
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn a_write_that_cannot_follow_in_time_is_refused() {
+    cluster().run(async |net| {
+        let [eu, us] = clients(&net).await?;
+        drift_apart(&net, 60_000).await;
+        eu.put("k", 1).consistency(Session).await?;
+        let after = us.resume_session(&eu.session_token())?;
+        let refused = after.put("k", 2).consistency(Session).await.err();
+        assert_eq!(refused.map(|it| it.status()), Some(Status::ClockSkew));
+        after.put("other", 2).consistency(Session).await?;
+        Ok(())
+    });
+}
+
+#[test]
+fn an_old_idempotency_key_does_not_lose_silently() {
+    cluster().run(async |net| {
+        let [eu, us] = clients(&net).await?;
+        let old = us.draw_op_id();
+        net.sleep(SECOND).await;
+        for key in 0..30 {
+            eu.put(key, "first").consistency(Session).await?;
+        }
+        let after = us.resume_session(&eu.session_token())?;
+        let put = |key: u32| after.put(key, "second").op_id(old).consistency(Session);
+        for key in [0, 29] {
+            let failed = put(key).await.err().map(|it| it.status());
+            assert_eq!(failed, Some(Status::OutcomeUnknown), "{key}");
+        }
+        assert_eq!(put(30).await?.version, put(30).await?.version);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_session_remembers_what_it_has_scanned() {
+    cluster().run(async |net| {
+        let [eu, us] = clients(&net).await?;
+        eu.put("k", 1).consistency(EachQuorum).await?;
+        let (scanner, getter) = (us.new_session(), us.new_session());
+        scanner
+            .scan()
+            .consistency(Session)
+            .next()
+            .await
+            .transpose()?;
+        getter.get("k").consistency(Session).await?;
+        assert_eq!(scanner.session_token(), getter.session_token());
+        Ok(())
+    });
+}
