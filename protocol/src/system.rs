@@ -2,11 +2,12 @@
 //! write others.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use crate::id::KeyspaceId;
-use crate::time::Millis;
+use crate::time::{Millis, Times};
 
 /// The tokens of HTTP clients.
 pub const TOKENS: &[u8] = b"tokens";
@@ -38,6 +39,14 @@ pub struct LastBackup {
     pub follows: bool,
 }
 
+impl LastBackup {
+    /// Returns the age at this time of the cluster. It is unknown if the backup began in the
+    /// future, because the clocks were set back since.
+    pub fn age(&self, now: Millis) -> Option<Duration> {
+        (self.began.since(now) <= Times::default().max_clock_skew).then(|| now.since(self.began))
+    }
+}
+
 impl Backups {
     /// The key of the record.
     pub const KEY: &[u8] = b"backups";
@@ -50,5 +59,23 @@ impl Backups {
     /// Writes the record.
     pub fn to_bytes(&self) -> Vec<u8> {
         rmp_serde::to_vec_named(self).expect("memory takes every record")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_backup_from_the_future_has_no_age() {
+        let last = LastBackup {
+            began: Millis(60_000),
+            follows: false,
+        };
+        let ages = [62_000, 59_000, 1_000].map(|now| last.age(Millis(now)));
+        assert_eq!(
+            ages,
+            [Some(Duration::from_secs(2)), Some(Duration::ZERO), None]
+        );
     }
 }

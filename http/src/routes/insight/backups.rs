@@ -60,7 +60,7 @@ pub(crate) async fn backups(
         Some(LastBackup {
             keyspace: keyspace.name.clone(),
             began_at_millis: last.began.0,
-            age_millis: now.0.saturating_sub(last.began.0),
+            age_millis: last.age(now)?.as_millis() as u64,
             follows: last.follows,
         })
     };

@@ -35,7 +35,7 @@ impl Ages {
 
     fn millis(&self, keyspace: &Keyspace) -> Option<u64> {
         let last = self.backups.0.get(&keyspace.id)?;
-        Some(self.now.0.saturating_sub(last.began.0))
+        Some(last.age(self.now)?.as_millis() as u64)
     }
 
     /// Names the keyspaces without a backup first, and then the oldest. Prints nothing if none has

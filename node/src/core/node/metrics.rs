@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use dunlin_protocol::message::{Health, RepairStatus};
 use dunlin_protocol::system::Backups;
-use dunlin_protocol::{ClusterId, Epoch, KeyspaceId, NodeId, Now, PartitionId};
+use dunlin_protocol::{ClusterId, Epoch, KeyspaceId, Millis, NodeId, Now, PartitionId};
 
 use crate::core::counters::Counters;
 use crate::core::job::JobStatus;
@@ -21,6 +21,8 @@ pub struct NodeMetrics {
     pub cluster: ClusterId,
     /// The epoch of its topology.
     pub epoch: Epoch,
+    /// The cluster's time, as the node knows it.
+    pub time: Millis,
     /// Its worst problem.
     pub health: Health,
     /// What it has counted since it was started.
@@ -95,6 +97,7 @@ impl Node {
             node: self.id,
             cluster: topology.cluster,
             epoch: topology.epoch,
+            time: self.time(now),
             health: self.health(now).0,
             counters: self.counters.clone(),
             requests: self.machines.coordinator.in_flight(),

@@ -9,7 +9,7 @@ use tokio::time::timeout;
 
 use super::blocking;
 use super::page::Page;
-use crate::{Meter, Metrics, NodeMetrics, system_time};
+use crate::{Meter, Metrics, NodeMetrics};
 
 /// How long the disk may hold up the other metrics.
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
@@ -21,7 +21,8 @@ pub(super) async fn read(meter: Meter, metrics: &Metrics) -> Option<Backups> {
 }
 
 pub(super) fn write(page: &mut Page, node: &NodeMetrics, backups: Option<&Backups>) {
-    let now = system_time();
+    // An unknown age must set off alerts.
+    let seconds = |age: Option<Duration>| age.map_or(f64::INFINITY, |it| it.as_secs_f64());
     let saved = || {
         node.keyspaces
             .iter()
@@ -30,7 +31,7 @@ pub(super) fn write(page: &mut Page, node: &NodeMetrics, backups: Option<&Backup
     page.gauges(
         "dunlin_backup_age_seconds",
         "Time since the last finished backup of a keyspace began. The replicas of one record in `system` show it",
-        saved().map(|(labels, last)| (labels, now.since(last.began).as_secs_f64())),
+        saved().map(|(labels, last)| (labels, seconds(last.age(node.time)))),
     );
     page.gauges(
         "dunlin_backup_follows",
