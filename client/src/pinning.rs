@@ -118,6 +118,13 @@ impl Client {
         client
     }
 
+    /// Resolves the client's name for a reader of changes. Its requests name no epoch, so no node
+    /// would refuse an outdated name.
+    pub(crate) async fn keyspace_now(&self, timeout: Duration) -> Result<KeyspaceId, Error> {
+        self.core.refresh(self.topology().epoch, timeout).await?;
+        Ok(self.bind(timeout).await?.fix())
+    }
+
     /// Returns the keyspace of the pin, unless that is still tentative.
     pub(crate) fn fixed(&self) -> Option<KeyspaceId> {
         self.pin.as_ref()?.fixed.get().copied()

@@ -258,6 +258,7 @@ impl ClientRequest {
             Self::Count(..) => Opcode::ClientCount,
             Self::ChangeRegions { .. } => Opcode::ClientChangeRegions,
             Self::Feed(_) => Opcode::ClientFeed,
+            Self::Follow(..) => Opcode::ClientFollow,
             Self::EditKeyspace(..) => Opcode::ClientEditKeyspace,
         }
     }
@@ -280,6 +281,7 @@ impl ClientRequest {
             Self::ScanSorted(scan, at, direction) => encode_body(out, &(scan, at, direction)),
             Self::Count(scan, at) => encode_body(out, &(scan, at)),
             Self::Feed(asked) => encode_body(out, asked),
+            Self::Follow(asked, witness) => encode_body(out, &(asked, witness)),
             Self::EditKeyspace(keyspace, edit, epoch) => encode_body(out, &(keyspace, edit, epoch)),
             Self::ChangeRegions {
                 change,
@@ -334,12 +336,16 @@ impl ClientRequest {
                     }
                 })
             }
-            Opcode::ClientFeed if frame.body.len() > MAX_FEED_LEN => Err(DecodeError::TooLong {
-                opcode,
-                len: frame.body.len(),
-                max: MAX_FEED_LEN,
-            }),
+            Opcode::ClientFeed | Opcode::ClientFollow if frame.body.len() > MAX_FEED_LEN => {
+                Err(DecodeError::TooLong {
+                    opcode,
+                    len: frame.body.len(),
+                    max: MAX_FEED_LEN,
+                })
+            }
             Opcode::ClientFeed => decode_body(opcode, &frame.body).map(Self::Feed),
+            Opcode::ClientFollow => decode_body(opcode, &frame.body)
+                .map(|(asked, witness)| Self::Follow(asked, witness)),
             Opcode::ClientEditKeyspace => decode_body(opcode, &frame.body)
                 .map(|(keyspace, edit, epoch)| Self::EditKeyspace(keyspace, edit, epoch)),
             Opcode::ClientDrain => decode_body(opcode, &frame.body).map(Self::Drain),

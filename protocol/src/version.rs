@@ -26,6 +26,9 @@ impl Version {
     pub const REGIONS: Self = Self(2);
     /// The version that brought the change feed, and [`KeyspaceEdit`](crate::KeyspaceEdit).
     pub const FEED: Self = Self(2);
+    /// The version that brought [witnesses](crate::message::Witness), and the record of lost
+    /// replicas in the topology.
+    pub const WITNESSES: Self = Self(3);
     /// The version that brought sorted scans and counts.
     pub const GATHER: Self = Self(2);
     /// The version that brought quorums that [rely on

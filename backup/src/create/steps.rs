@@ -39,7 +39,7 @@ impl Backup {
         let now = self.client.cluster_time().unwrap_or_default();
         let began = now.minus(started.elapsed());
         let topology = patiently(|| self.newest_topology()).await?;
-        if self.kept.0 < topology.epoch {
+        if self.kept.0 != topology.epoch {
             self.kept = patiently(|| self.client.kept()).await?;
         }
         let keyspaces = self.chosen(&topology)?;
@@ -66,7 +66,10 @@ impl Backup {
                 layers: before.map_or(Vec::new(), |it| it.layers.clone()),
             };
             let pass = Pass {
-                client: self.client.in_keyspace(&keyspace.name),
+                client: self
+                    .client
+                    .in_keyspace(&keyspace.name)
+                    .pinned_to(keyspace.id),
                 keyspace: keyspace.id,
                 work: work.clone(),
                 throttle: self.throttle.clone(),
@@ -76,6 +79,13 @@ impl Backup {
             };
             let passing = pass.run(saved, &mut base.keyspaces, &mut checkpointed);
             work.lease.during(Box::pin(passing)).await?;
+        }
+        let present = self.client.topology();
+        if present.epoch <= topology.epoch && present != topology {
+            // The keyspaces were chosen by a topology that a rollback has undone.
+            self.kept = Default::default();
+            let message = "the cluster went back to an earlier state";
+            return Err(Error::Overtaken(message.to_owned()));
         }
         let manifest = Manifest {
             name: RunName {

@@ -171,7 +171,7 @@ impl Changes {
         let (partitions, since) = (self.partitions.clone(), self.since.clone());
         async move {
             let mut asked = AskFeed::default();
-            asked.keyspace = client.core.keyspace_now(client.keyspace(), timeout).await?;
+            asked.keyspace = client.keyspace_now(timeout).await?;
             asked.limit_bytes = PAGE_BYTES;
             let all: PartitionSet = client.topology().partitioning.all().collect();
             let partitions = partitions.unwrap_or_else(|| all.clone()).take(&all);

@@ -12,6 +12,8 @@ use dunlin_protocol::{ClusterId, Epoch, KeyspaceId, NodeId, PartitionSet};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use twox_hash::XxHash3_64;
 
+use super::sources::{Source, Sources};
+
 /// The first byte of a token. Backups store tokens, so later releases must read this form.
 const FORM: u8 = 1;
 /// Maximum size in bytes of a token's sets of partitions.
@@ -54,6 +56,8 @@ pub struct ChangeToken {
     pub(super) keys: u32,
     /// The reader has nothing of the other partitions.
     pub(super) marks: Vec<(PartitionSet, Arc<Mark>)>,
+    /// Encoded after the rest, where earlier releases ignore it.
+    pub(super) sources: Sources,
 }
 
 type Encoded = (u64, u32, Vec<(Bytes, Arc<Mark>)>);
@@ -67,13 +71,35 @@ pub struct ParseTokenError;
 impl ChangeToken {
     /// The token of a reader that has nothing.
     pub(super) fn empty(cluster: ClusterId, asked: &AskFeed) -> Self {
-        let KeyspaceId(keyspace) = asked.keyspace;
         Self {
-            keyspace: XxHash3_64::oneshot_with_seed(keyspace.into(), &cluster.0.to_le_bytes()),
+            keyspace: digest(cluster, asked.keyspace),
             keys: XxHash3_64::oneshot_with_seed(asked.is_exact.into(), &asked.prefix) as u32,
             marks: Vec::new(),
+            sources: Sources::default(),
         }
     }
+
+    /// Returns whether the token belongs to this keyspace.
+    pub(super) fn is_of(&self, cluster: ClusterId, keyspace: KeyspaceId) -> bool {
+        self.keyspace == digest(cluster, keyspace)
+    }
+
+    /// Returns the sources. A token of version 2 names none, so any of its replicas may be one.
+    pub(super) fn sources(&self) -> Sources {
+        let mut sources = self.sources.clone();
+        for (_, mark) in self.marks.iter().filter(|_| self.sources.0.is_empty()) {
+            let (epoch, witness) = (mark.epoch, None);
+            for (node, _) in &mark.cuts {
+                let source = sources.0.entry(*node).or_insert(Source { epoch, witness });
+                source.epoch = source.epoch.min(epoch);
+            }
+        }
+        sources
+    }
+}
+
+fn digest(cluster: ClusterId, keyspace: KeyspaceId) -> u64 {
+    XxHash3_64::oneshot_with_seed(keyspace.0.into(), &cluster.0.to_le_bytes())
 }
 
 fn checksum(bytes: &[u8]) -> [u8; 4] {
@@ -87,6 +113,9 @@ impl fmt::Display for ChangeToken {
         let encoded: Encoded = (self.keyspace, self.keys, marks.collect());
         let mut bytes = vec![FORM];
         rmp_serde::encode::write(&mut bytes, &encoded).map_err(|_| fmt::Error)?;
+        if !self.sources.0.is_empty() {
+            rmp_serde::encode::write(&mut bytes, &self.sources).map_err(|_| fmt::Error)?;
+        }
         bytes.extend(checksum(&bytes));
         f.write_str(&URL_SAFE_NO_PAD.encode(bytes))
     }
@@ -101,8 +130,12 @@ impl FromStr for ChangeToken {
             let bytes = URL_SAFE_NO_PAD.decode(text).ok()?;
             let (checked, sum) = bytes.split_last_chunk()?;
             let body = checked.strip_prefix(&[FORM]);
-            let body = body.filter(|_| checksum(checked) == *sum)?;
-            let (keyspace, keys, encoded): Encoded = rmp_serde::from_slice(body).ok()?;
+            let mut body = body.filter(|_| checksum(checked) == *sum)?;
+            let (keyspace, keys, encoded): Encoded = rmp_serde::from_read(&mut body).ok()?;
+            let sources = match body {
+                [] => Sources::default(),
+                rest => rmp_serde::from_slice(rest).ok()?,
+            };
             let (mut marks, mut room) = (Vec::new(), MAX_SET_BYTES);
             for (set, mark) in encoded {
                 let set = PartitionSet::decode(&set)?;
@@ -113,6 +146,7 @@ impl FromStr for ChangeToken {
                 keyspace,
                 keys,
                 marks,
+                sources,
             })
         };
         decode().ok_or(ParseTokenError)

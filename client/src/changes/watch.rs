@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dunlin_protocol::message::{AskFeed, EntryView};
-use dunlin_protocol::{Content, Key, Millis, Stamp, Status};
+use dunlin_protocol::{Content, Key, KeyspaceId, Millis, Stamp, Status};
 use futures_core::Stream;
 use tokio::time::{Instant, timeout_at};
 
@@ -69,6 +69,7 @@ pub struct WatchRequest {
 /// events were taken, so a slow reader skips states and costs no memory.
 pub struct Watch {
     client: Client,
+    keyspace: KeyspaceId,
     feed: Feed,
     events: VecDeque<WatchEvent>,
     told: Told,
@@ -93,7 +94,8 @@ pub enum WatchEvent {
     },
     /// Forget all keys. The live ones follow, and then a [`Progress`](Self::Progress). This begins
     /// an [initial](WatchRequest::initial) watch, and comes when no replica can tell what was
-    /// deleted meanwhile: after a pause of hours, or if those that could are gone.
+    /// deleted meanwhile: after a pause of hours, or if those that could are gone. It also comes
+    /// when the cluster may have lost or undone a write that the watch has shown.
     Reset,
     /// The watch is alive. This comes about every ten seconds.
     #[non_exhaustive]
@@ -133,7 +135,8 @@ impl WatchRequest {
     }
 
     /// Goes on where a watch of the same keys had this [`token`](Watch::token). The events of the
-    /// last seconds before that may come again.
+    /// last seconds before that may come again. Fails with `UNKNOWN_KEYSPACE` if the token's
+    /// keyspace has another name now. If it was dropped, the watch begins with a reset.
     pub fn resume(mut self, token: impl Into<Option<ChangeToken>>) -> Self {
         self.token = token.into();
         self
@@ -152,12 +155,24 @@ impl WatchRequest {
         }
         let (client, mut asked) = (self.client.clone(), AskFeed::default());
         let core = &client.core;
-        asked.keyspace = core.keyspace_now(client.keyspace(), core.timeout()).await?;
+        asked.keyspace = client.keyspace_now(core.timeout()).await?;
         let (topology, limit) = (core.topology(), core.timeout() + 8 * core.distance());
         let (deadline, mut halfway) = (
             end_of(limit),
             self.token.is_some().then(|| end_of(limit / 2)),
         );
+        let mut others = topology
+            .live_keyspaces()
+            .filter(|it| it.id != asked.keyspace);
+        if let Some(token) = &self.token
+            && others.any(|it| token.is_of(topology.cluster, it.id))
+        {
+            let why = format!(
+                "the token belongs to a keyspace that is not named `{}` now: resume under its present name, or begin without a token",
+                client.keyspace()
+            );
+            return Err(Error::refused(Status::UnknownKeyspace, why));
+        }
         let only = match self.is_exact {
             true => Some(topology.partition_of(asked.keyspace, &prefix)),
             false => topology.partition_of_all(asked.keyspace, &prefix),
@@ -169,6 +184,7 @@ impl WatchRequest {
         (asked.prefix, asked.is_exact) = (prefix, self.is_exact);
         (asked.keys_only, asked.limit_bytes) = (self.keys_only, PAGE_BYTES);
         let mut watch = Watch {
+            keyspace: asked.keyspace,
             feed: Feed::new(core.clone(), Mode::Watch, asked, partitions),
             client,
             events: VecDeque::new(),
@@ -235,6 +251,16 @@ impl Watch {
         let marked = mark.map(|mark| (feed.partitions().clone(), mark.into()));
         token.marks.extend(marked);
         token
+    }
+
+    /// Returns a client that is pinned to the watch's keyspace under its present name, for example
+    /// to read a large value. A watch stays with its keyspace through a rename.
+    pub fn client(&self) -> Client {
+        let topology = self.client.topology();
+        let name = topology
+            .keyspace(self.keyspace)
+            .map_or(self.client.keyspace(), |it| &it.name);
+        self.client.in_keyspace(name).pinned_to(self.keyspace)
     }
 
     fn is_at(&self, origin: &Origin) -> bool {

@@ -5,30 +5,13 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use dunlin_protocol::message::{ClientRequest, ReplyBody};
-use dunlin_protocol::{Epoch, KeyspaceId, NodeId, Status, Tick, Topology};
+use dunlin_protocol::{Epoch, NodeId, Status, Tick, Topology};
 
 use super::{ANSWER_TIMEOUT, Core, Names, decode_topology};
 use crate::error::{Error, ProtocolError};
 use crate::route::Route;
 
 impl Core {
-    /// Looks up a keyspace by its name. Fetches a newer topology if the name is unknown.
-    pub(crate) async fn keyspace(
-        &self,
-        name: &str,
-        timeout: Duration,
-    ) -> Result<KeyspaceId, Error> {
-        let topology = self.topology();
-        if let Some(keyspace) = topology.keyspace_named(name) {
-            return Ok(keyspace.id);
-        }
-        let newer = self.refresh(topology.epoch, timeout).await?;
-        match newer.keyspace_named(name) {
-            Some(keyspace) => Ok(keyspace.id),
-            None => Err(Error::no_keyspace(name)),
-        }
-    }
-
     /// Adopts the topology of the nearest node that answers soon. Nodes refuse an outdated name
     /// anyway, so a failure is harmless.
     pub(crate) async fn refresh_nearby(&self, timeout: Duration) {
@@ -165,11 +148,14 @@ impl Core {
 
     /// Starts to fetch the topology in the background if `epoch` is newer than the known one.
     pub(crate) fn saw_epoch(self: &Arc<Self>, epoch: Epoch) {
-        let present = self.topology().epoch;
-        if epoch <= present {
-            return;
+        if epoch > self.topology().epoch {
+            self.heard.fetch_max(epoch.0, Ordering::Relaxed);
+            self.refresh_in_background();
         }
-        self.heard.fetch_max(epoch.0, Ordering::Relaxed);
+    }
+
+    pub(super) fn refresh_in_background(self: &Arc<Self>) {
+        let present = self.topology().epoch;
         if !self.following.swap(true, Ordering::AcqRel) {
             let core = self.clone();
             tokio::spawn(async move {

@@ -1,13 +1,15 @@
 //! Requests of the change feed: each goes to one node, which may hold it for long.
 
-use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-use dunlin_protocol::message::{AskFeed, ClientRequest, FeedReply, ReplyBody};
-use dunlin_protocol::{Epoch, KeyspaceId, NodeId, Status, Topology};
+use dunlin_protocol::message::{AskFeed, ClientRequest, FeedReply, ReplyBody, Witness};
+use dunlin_protocol::{Epoch, NodeId, Status, Topology, Version};
+use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::{Core, decode_topology};
+use super::{Core, Names, decode_topology};
 use crate::error::{Error, ProtocolError};
 
 /// Why a node has not answered a request of the change feed.
@@ -34,29 +36,74 @@ impl Core {
         (members.iter().map(|it| it.id).collect(), near)
     }
 
-    /// Returns the keyspace that has a name now. A reader stays with it for long, so the topology
-    /// that this client has is not enough.
-    pub(crate) async fn keyspace_now(
-        &self,
-        name: &str,
-        limit: Duration,
-    ) -> Result<KeyspaceId, Error> {
-        self.refresh(self.topology().epoch, limit).await?;
-        self.keyspace(name, limit).await
-    }
-
     /// Adopts the topology of one member, if it is newer.
     pub(crate) async fn refresh_from(&self, node: NodeId) -> Result<(), Error> {
-        let epoch = self.topology().epoch;
+        if let Some(newer) = self.topology_of(node, self.topology().epoch).await? {
+            self.adopt(newer);
+        }
+        Ok(())
+    }
+
+    /// Returns the topology of one member, if it is newer than an epoch.
+    async fn topology_of(&self, node: NodeId, epoch: Epoch) -> Result<Option<Names>, Error> {
         let request = ClientRequest::Topology { epoch };
         let bad = |error: ProtocolError| Error::refused(Status::BadFrame, error.to_string());
         match self.ask(&request, vec![node], self.timeout()).await?.body {
-            ReplyBody::Topology(bytes) if bytes.is_empty() => {}
-            ReplyBody::Topology(bytes) => drop(self.adopt(decode_topology(&bytes).map_err(bad)?)),
-            ReplyBody::Outcome(outcome) => return Err(Error::of(outcome)),
-            _ => return Err(bad(ProtocolError::Unexpected)),
+            ReplyBody::Topology(bytes) if bytes.is_empty() => Ok(None),
+            ReplyBody::Topology(bytes) => decode_topology(&bytes).map(Some).map_err(bad),
+            ReplyBody::Outcome(outcome) => Err(Error::of(outcome)),
+            _ => Err(bad(ProtocolError::Unexpected)),
         }
-        Ok(())
+    }
+
+    /// Fetches the topology of an epoch that a node has shown.
+    async fn reach_epoch(&self, node: NodeId, epoch: Epoch) -> Result<(), Error> {
+        // All watches of a client share this fetch, but it may go to a node that lags.
+        match self.refresh(self.topology().epoch, self.timeout()).await {
+            Ok(topology) if topology.epoch >= epoch => Ok(()),
+            _ => self.refresh_from(node).await,
+        }
+    }
+
+    /// Gives up a topology that a rollback has undone. A single node may only lag, so the client
+    /// takes the newest topology of a majority.
+    async fn reload_topology(self: &Arc<Self>) -> Result<(), Error> {
+        let own = self.topology();
+        let mut answers = JoinSet::new();
+        for node in own.members.iter().map(|it| it.id) {
+            let core = self.clone();
+            answers.spawn(async move { core.topology_of(node, Epoch(0)).await });
+        }
+        let (mut newest, mut count) = (None::<Names>, 0);
+        while let Some(answer) = answers.join_next().await {
+            let Ok(Ok(Some(found))) = answer else {
+                continue;
+            };
+            if found.topology.epoch > own.epoch || found.topology == own {
+                self.adopt(found);
+                return Ok(());
+            }
+            count += 1;
+            newest = newest
+                .into_iter()
+                .chain([found])
+                .max_by_key(|it| it.topology.epoch);
+            if let Some(newest) = newest.take_if(|it| count > it.topology.members.len() / 2) {
+                let mut names = self.names.lock().unwrap_or_else(PoisonError::into_inner);
+                if Arc::ptr_eq(&names.topology, &own) {
+                    self.heard.store(newest.topology.epoch.0, Ordering::Relaxed);
+                    *names = Arc::new(newest);
+                }
+                return Ok(());
+            }
+        }
+        let why = "a node went back to an earlier state, and no majority of the members answers";
+        Err(Error::refused(Status::Unavailable, why))
+    }
+
+    /// Returns whether a node is a member, and has not failed to answer recently.
+    pub(crate) fn may_answer(&self, node: NodeId) -> bool {
+        self.topology().member(node).is_some() && !self.session().is_silent(node, self.ticks.now())
     }
 
     /// Asks a node for changes. A reader that `has_others` to ask does not wait for long. Returns
@@ -64,7 +111,7 @@ impl Core {
     pub(crate) async fn poll_feed(
         self: Arc<Self>,
         node: NodeId,
-        asked: AskFeed,
+        (asked, witness): (AskFeed, Option<Witness>),
         has_others: bool,
     ) -> Result<(FeedReply, Instant), Miss> {
         let wait = Duration::from_millis(asked.wait_millis.into());
@@ -73,26 +120,39 @@ impl Core {
             false => self.timeout(),
         };
         let limit = wait + near + 8 * self.distance();
-        let polled = tokio::time::timeout(limit, self.poll_once(node, asked)).await;
-        polled.unwrap_or_else(|_| {
+        let polled = tokio::time::timeout(limit, self.poll_once(node, asked, witness)).await;
+        let (answer, at, epoch) = polled.unwrap_or_else(|_| {
             self.session().unanswered(node, self.ticks.now());
             let why = format!("node {node} has not answered in time");
             Err(self.lost(Error::refused(Status::ReadTimeout, why), false))
-        })
+        })?;
+        // Rights go by the keyspace's name, so no page may be newer than the client's topology.
+        let updated = match answer {
+            FeedReply::Undone => Box::pin(self.reload_topology()).await,
+            _ if epoch > self.topology().epoch => Box::pin(self.reach_epoch(node, epoch)).await,
+            _ => Ok(()),
+        };
+        updated.map_err(|error| self.lost(error, false))?;
+        Ok((answer, at))
     }
 
     async fn poll_once(
         self: &Arc<Self>,
         node: NodeId,
         asked: AskFeed,
-    ) -> Result<(FeedReply, Instant), Miss> {
+        witness: Option<Witness>,
+    ) -> Result<(FeedReply, Instant, Epoch), Miss> {
         let gone = || Error::refused(Status::Connect, format!("node {node} is not reached"));
         let connection = self.connect(&self.pool, node).await;
         let connection = connection.map_err(|error| match error {
             Some(it) => self.lost(Error::refused(it.status(), it.to_string()), it.is_final()),
             None => self.lost(gone(), false),
         })?;
-        let (request, sent) = (ClientRequest::Feed(asked), Instant::now());
+        let request = match connection.version >= Version::WITNESSES {
+            true => ClientRequest::Follow(asked, witness),
+            false => ClientRequest::Feed(asked),
+        };
+        let sent = Instant::now();
         let reply = match request.opcode().since() <= connection.version {
             true => {
                 let pending = connection.ask(&request);
@@ -106,7 +166,7 @@ impl Core {
         let error = match reply.body {
             ReplyBody::Feed(answer) => {
                 let held = Duration::from_micros(reply.held_micros.into());
-                return Ok((*answer, (sent + held).min(Instant::now())));
+                return Ok((*answer, (sent + held).min(Instant::now()), reply.epoch));
             }
             ReplyBody::Outcome(outcome) => Error::of(outcome),
             _ => Error::refused(Status::BadFrame, "the answer has no changes"),
@@ -117,7 +177,7 @@ impl Core {
 
     /// Looks for a newer topology, since a node that does not answer may have left or moved.
     fn lost(self: &Arc<Self>, error: Error, is_shut_out: bool) -> Miss {
-        self.saw_epoch(Epoch(u64::MAX));
+        self.refresh_in_background();
         Miss { error, is_shut_out }
     }
 }

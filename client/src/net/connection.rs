@@ -190,7 +190,7 @@ impl Connection {
     /// Queues a request that is not an operation.
     pub(crate) fn ask(&self, request: &ClientRequest) -> Result<PendingReply, Closed> {
         // Small replies do not wait behind the pages of a backup.
-        let is_large = matches!(request, ClientRequest::Feed(asked) if asked.wait_millis == 0);
+        let is_large = request.feed().is_some_and(|asked| asked.wait_millis == 0);
         let id = self.draw_id();
         match &self.carrier {
             Carrier::Quic(_, lanes) => {

@@ -159,6 +159,35 @@ async fn a_stream_ends_with_its_token_or_keyspace_and_has_a_quota() {
     assert_eq!(stream.expect("failure").data["code"], "UNKNOWN_KEYSPACE");
 }
 
+#[tokio::test]
+async fn a_stream_needs_the_right_for_the_present_name_of_its_keyspace() {
+    let setup = Setup::with(closed());
+    let client = setup.cluster.client().await.expect("it answers");
+    client.create_keyspace("open", &[]).await.expect("created");
+    let mut tokens = Tokens::default();
+    let secrets = [("narrow", "open"), ("wide", "*")].map(|(name, keyspace)| {
+        token(
+            &mut tokens,
+            name,
+            Rights::default().with(keyspace, Right::Read),
+        )
+    });
+    store(&client, &tokens).await;
+    let [mut narrow, mut wide] =
+        secrets.map(|it| Stream::open(&setup, "open", &format!("Authorization: Bearer {it}\r\n")));
+    client
+        .rename_keyspace("open", "closed")
+        .await
+        .expect("renamed");
+    client
+        .in_keyspace("closed")
+        .put("k", 1)
+        .await
+        .expect("stored");
+    assert_eq!(narrow.expect("failure").data["code"], "FORBIDDEN");
+    wide.expect("put");
+}
+
 #[test]
 fn idle_streams_live_on_beside_other_requests_and_are_limited() {
     let stall_timeout = Duration::from_millis(400);

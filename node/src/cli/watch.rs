@@ -164,12 +164,11 @@ async fn follow(client: &Client, watch: &Watch, is_json: bool) -> Result<(), Fai
         say("note: a prefix is no pattern, and its `*` stands for itself");
     }
     // From here on, stdout has nothing but changes.
-    let printed = print(client, events, watch, is_json).await;
+    let printed = print(events, watch, is_json).await;
     printed.map_err(Failure::told)
 }
 
 async fn print(
-    client: &Client,
     mut events: dunlin_client::Watch,
     watch: &Watch,
     is_json: bool,
@@ -184,7 +183,9 @@ async fn print(
             continue;
         };
         match &mut line {
-            Line::Put(entry) if is_json && !watch.keys_only => complete(client, entry).await,
+            Line::Put(entry) if is_json && !watch.keys_only => {
+                complete(&events.client(), entry).await
+            }
             Line::Reset(_) => say("note: changes were missed, and all live keys follow"),
             _ => {}
         }

@@ -39,6 +39,7 @@ impl RequestKind {
             | ClientRequest::Hot(_)
             | ClientRequest::ReplicaScan(_)
             | ClientRequest::Feed(_)
+            | ClientRequest::Follow(..)
             | ClientRequest::EditKeyspace(..)
             | ClientRequest::Change { .. }
             | ClientRequest::Join(_)

@@ -11,6 +11,8 @@ use dunlin_protocol::message::Life;
 use dunlin_protocol::{Millis, NodeId, Tick};
 use serde::{Deserialize, Serialize};
 
+use crate::core::ancestry::Ancestry;
+
 /// Shortest time between two stores that only raise marks. A new life is stored at once.
 const KEEP_EVERY: Duration = Duration::from_secs(10);
 
@@ -22,6 +24,9 @@ pub struct Lives {
     /// Why a peer refused this node's own directory. Kept for ever: each start raises the boot
     /// number, and after enough starts the peers would accept the copy.
     refusal: Option<String>,
+    /// This node's own lives. Earlier releases ignore and drop the field.
+    #[serde(default)]
+    own: Ancestry,
     /// The life of each member before the one in `seen`.
     #[serde(skip)]
     earlier: BTreeMap<NodeId, Life>,
@@ -49,6 +54,22 @@ impl Lives {
     /// Why a peer refused this node's data directory, if one did.
     pub fn refusal(&self) -> Option<&str> {
         self.refusal.as_deref()
+    }
+
+    /// This node's own lives.
+    pub(crate) fn own(&self) -> &Ancestry {
+        &self.own
+    }
+
+    /// Notes the start of this node, which found its log to end at a position.
+    pub(crate) fn begin(&mut self, life: Life, found_end: u64) {
+        self.own.begin(life, found_end);
+    }
+
+    /// Notes when this node first raises the mark of its clock.
+    pub(crate) fn resume(&mut self, time: Millis) {
+        self.own.resume(time);
+        self.unkept = Unkept::Life;
     }
 
     /// Returns the reason if a life does not follow the last known one and must be refused.
@@ -128,11 +149,12 @@ impl Lives {
             return None;
         }
         (self.unkept, self.keep_at) = (Unkept::Nothing, now + KEEP_EVERY);
-        Some(
-            serde_json::to_vec(self)
-                .expect("numbers and texts can be written")
-                .into(),
-        )
+        Some(self.encode())
+    }
+
+    pub(crate) fn encode(&self) -> Bytes {
+        let encoded = serde_json::to_vec(self);
+        encoded.expect("numbers and texts can be written").into()
     }
 }
 

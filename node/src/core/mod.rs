@@ -4,6 +4,7 @@
 //! socket and no clock, and never waits. The only thing it shares with the shell is the storage
 //! engine, from which it takes what is in memory.
 
+mod ancestry;
 mod avoidance;
 mod context;
 mod coordinator;

@@ -8,7 +8,7 @@ use crate::id::{BootNumber, ClusterId, Epoch, KeyspaceId, NodeId, PartitionId};
 use crate::key::Key;
 use crate::level::Level;
 use crate::message::activity::Activity;
-use crate::message::feed::{AskFeed, FeedReply};
+use crate::message::feed::{AskFeed, FeedReply, Witness};
 use crate::message::gather::{Counted, Direction};
 use crate::message::hot::{AskHot, HotReport};
 use crate::message::joining::{Admission, Joining};
@@ -143,11 +143,22 @@ pub enum ClientRequest {
     },
     /// Tell what has changed in the node's own replicas.
     Feed(AskFeed),
+    /// Like [`Feed`](Self::Feed), with the witness of the last page that the reader got from this
+    /// node. Without sets of partitions, the node only checks the witness.
+    Follow(AskFeed, Option<Witness>),
     /// Edit a keyspace, in this epoch only. Otherwise like [`Change`](Self::Change).
     EditKeyspace(KeyspaceId, KeyspaceEdit, Epoch),
 }
 
 impl ClientRequest {
+    /// Returns what a request of the change feed asks for.
+    pub fn feed(&self) -> Option<&AskFeed> {
+        match self {
+            Self::Feed(asked) | Self::Follow(asked, _) => Some(asked),
+            _ => None,
+        }
+    }
+
     /// Returns the right that the request needs, and where. Returns `None` if every client of the
     /// cluster may send it, and for [`Join`](Self::Join), which needs all rights or none.
     pub fn needs(&self) -> Option<(KeyspaceId, Right)> {
@@ -164,7 +175,9 @@ impl ClientRequest {
             | Self::ScanAt(scan, _)
             | Self::ScanSorted(scan, ..)
             | Self::Count(scan, _) => Some((scan.keyspace.owner(), Right::Read)),
-            Self::Feed(asked) => Some((asked.keyspace.owner(), Right::Read)),
+            Self::Feed(asked) | Self::Follow(asked, _) => {
+                Some((asked.keyspace.owner(), Right::Read))
+            }
             Self::Upgrade(Upgrade::Show) | Self::Activity => None,
             // The node checks each keyspace that it would show.
             Self::Hot(_) => None,

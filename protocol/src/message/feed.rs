@@ -1,5 +1,7 @@
 //! Messages of the change feed, on which watches and backups stand (docs/protocol.md 2.11). They
-//! came with version 2.
+//! came with version 2, and witnesses with version 3.
+
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -64,6 +66,28 @@ pub enum FeedReply {
         /// It cannot tell all that has changed in them since the reader's cut.
         reset: Bytes,
     },
+    /// Changes, for a reader that keeps witnesses.
+    Witnessed {
+        /// The changes.
+        page: FeedPage,
+        /// Covers this page and all earlier ones of the node.
+        witness: Witness,
+        /// The topology's [losses](crate::Extension::losses), or `None` if the cluster's version
+        /// records none.
+        losses: Option<BTreeMap<NodeId, Epoch>>,
+    },
+    /// The reader's witness or cut is not part of the node's history: the node has lost the end of
+    /// its log, or runs on an older copy of its data.
+    Undone,
+}
+
+/// A point in a node's history that covers all that a reader got from the node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Witness {
+    /// The id of the node's [life](crate::message::Life).
+    pub life: u64,
+    /// The end of its log after the page was read.
+    pub position: u64,
 }
 
 /// The present state of keys that have changed, in the order of partition and key.

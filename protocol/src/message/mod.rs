@@ -25,7 +25,7 @@ pub use client::{
     ClientReply, ClientRequest, EntryView, Health, NodeSummary, ReplyBody, ScanCursor, ScanPage,
     ScanRequest,
 };
-pub use feed::{AskFeed, FeedPage, FeedReply, Since};
+pub use feed::{AskFeed, FeedPage, FeedReply, Since, Witness};
 pub use gather::{Counted, Direction, Gather, GatherTask, Gathered, Share, Tally};
 pub use hello::{Hello, Life, Welcome};
 pub use hot::{AskHot, HotReport, KeyName, Usage};
@@ -83,11 +83,12 @@ pub enum Opcode {
     ClientScanSorted = 0x50,
     ClientCount = 0x51,
     ClientHot = 0x52,
+    ClientFollow = 0x58,
     ClientActivity = 0x5c,
 }
 
 impl Opcode {
-    const ALL: [Self; 36] = [
+    const ALL: [Self; 37] = [
         Self::Hello,
         Self::Welcome,
         Self::Trace,
@@ -119,6 +120,7 @@ impl Opcode {
         Self::ClientScanAt,
         Self::ClientChangeRegions,
         Self::ClientFeed,
+        Self::ClientFollow,
         Self::ClientEditKeyspace,
         Self::ClientReply,
         Self::ClientScanSorted,
@@ -165,6 +167,7 @@ impl Opcode {
             | Self::ClientFeed
             | Self::ClientEditKeyspace
             | Self::ClientReplicaScan => Version(2),
+            Self::ClientFollow => Version::WITNESSES,
         }
     }
 

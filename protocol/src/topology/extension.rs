@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{FormerName, Topology};
-use crate::id::{Epoch, KeyspaceId};
+use crate::id::{Epoch, KeyspaceId, NodeId};
 use crate::version::Version;
 
 /// What versions after the first add to a [`Topology`], which programs build with literals and
@@ -22,6 +22,10 @@ pub struct Extension {
     /// that knows them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub clients: BTreeMap<KeyspaceId, Version>,
+    /// The nodes that have lost a replica without handing it over, and in which epoch last. Readers
+    /// of changes may hold writes that only these had.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub losses: BTreeMap<NodeId, Epoch>,
     /// The keyspaces whose tombstones stay for readers of changes, and for how many milliseconds.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub keep_deleted: BTreeMap<KeyspaceId, u64>,
@@ -74,6 +78,7 @@ impl Extension {
         Self {
             version,
             clients: BTreeMap::new(),
+            losses: BTreeMap::new(),
             keep_deleted: BTreeMap::new(),
             renamed: BTreeMap::new(),
             former_names: Vec::new(),
@@ -94,6 +99,9 @@ impl Extension {
 
     /// Checks that nothing in it is newer than its version.
     pub fn validate(&self) -> Result<(), NeedsFinish> {
+        if !self.losses.is_empty() {
+            self.require(Version::WITNESSES, "a record of lost replicas")?;
+        }
         if !self.keep_deleted.is_empty() || !self.renamed.is_empty() {
             self.require(Version::FEED, "an edit of a keyspace")?;
         }

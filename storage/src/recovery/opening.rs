@@ -193,6 +193,7 @@ impl Opened {
             segments: segments_found,
             frames: log.frames,
             rewritten_frames: log.rewritten_frames,
+            found_end: log.end,
             torn_bytes: log.torn_bytes,
             damaged: findings.damaged,
             damage_count: findings.count,

@@ -14,6 +14,8 @@ pub struct Recovery {
     pub frames: u64,
     /// The part of `frames` that may not have been durable. They were rewritten.
     pub rewritten_frames: u64,
+    /// The position at which the log was found to end, before any frame was rewritten.
+    pub found_end: u64,
     /// Bytes after the log's end that were cut off. They belong to a write that was in progress
     /// when the node stopped, and that was never acknowledged.
     pub torn_bytes: u64,

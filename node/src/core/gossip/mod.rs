@@ -72,7 +72,7 @@ pub(crate) struct Gossip {
     connected: Option<Epoch>,
     /// This node must stop, because of its data directory.
     is_disowned: bool,
-    lives: Lives,
+    pub(crate) lives: Lives,
     /// The last two marks of the clock's reserve, the older one first. Peers hear the older one:
     /// both slots of the clock file have reached it, so a damaged slot cannot take it back.
     marks: (Millis, Millis),

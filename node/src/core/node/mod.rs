@@ -305,6 +305,10 @@ impl Node {
         if until < self.reserve_asked + dunlin_protocol::RESERVE_STEP / 2 {
             return None;
         }
+        if !self.reserve_asked.is_some() {
+            self.gossip.lives.resume(wall);
+            self.replica.resume_cuts(wall);
+        }
         self.reserve_asked = until;
         Some(until)
     }

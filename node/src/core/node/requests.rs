@@ -34,9 +34,10 @@ impl Node {
         judging: Now,
         from: NodeId,
         to: ReplyTo,
-        request: PeerRequest,
+        mut request: PeerRequest,
         out: &mut dyn Outbox,
     ) {
+        self.check_cursor(&mut request);
         let placement = self.gossip.placement().clone();
         let asker = Asker::Peer(to);
         self.peers.avoidance.asked_by(from, &request, now.tick);
@@ -171,6 +172,7 @@ impl Node {
             | ClientRequest::ScanSorted(..)
             | ClientRequest::Count(..)
             | ClientRequest::Feed(_)
+            | ClientRequest::Follow(..)
             | ClientRequest::EditKeyspace(..)
             | ClientRequest::ChangeRegions { .. } => true,
             // There may be no other node that could do a recovery.
@@ -259,7 +261,11 @@ impl Node {
                     jobs.topology.want_edit((keyspace, edit), to, cx)
                 })
             }
-            ClientRequest::Feed(asked) => self.ask_feed(now, to, asked, out),
+            ClientRequest::Feed(asked) => self.ask_feed(now, (to, rights), asked, false, out),
+            ClientRequest::Follow(asked, witness) => match self.check_reader(&asked, witness) {
+                Some(reply) => self.reply_client(now, to, ReplyBody::Feed(reply.into()), out),
+                None => self.ask_feed(now, (to, rights), asked, true, out),
+            },
             ClientRequest::Upgrade(step) => self.upgrade(now, to, step, out),
             ClientRequest::Drain(is_drained) => {
                 self.is_drained = is_drained;

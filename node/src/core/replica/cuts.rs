@@ -25,6 +25,8 @@ pub(super) struct Cuts {
     floor: Millis,
     /// The durable mark of the hybrid clock. No cut lies above it.
     reserve: Millis,
+    /// When this life first raised that mark. No cut above the previous mark is earlier.
+    resumed: Millis,
     /// The time of this life's first cut. Those of a directory that a copy has replaced are
     /// earlier, too.
     first: Option<Millis>,
@@ -42,6 +44,7 @@ impl Cuts {
         Self {
             floor: Millis(reserve.0 + 1),
             reserve,
+            resumed: Millis::NONE,
             first: None,
             epoch: None,
             shared: BTreeMap::new(),
@@ -67,6 +70,7 @@ impl Cuts {
 
     /// Returns the `stored_at` of a new cut.
     fn cut(&mut self, wall: Millis) -> Millis {
+        let wall = wall.max(self.resumed);
         self.floor = self.floor.max(Millis(wall.min(self.reserve).0 + 1));
         debug_assert!(
             self.floor.0 <= self.reserve.0 + 1,
@@ -87,6 +91,16 @@ impl Replica {
     /// Notes that the mark of the hybrid clock is durable up to this time.
     pub(crate) fn reserved(&mut self, until: Millis) {
         self.cuts.reserve = self.cuts.reserve.max(until);
+    }
+
+    /// Notes when this life first raises the mark of the hybrid clock.
+    pub(crate) fn resume_cuts(&mut self, time: Millis) {
+        self.cuts.resumed = time;
+    }
+
+    /// Returns whether a cut lies beyond all that this data directory has made.
+    pub(crate) fn is_ahead(&self, cut: Cut) -> bool {
+        cut.stored_at >= self.cuts.floor || cut.position > self.store.engine.end().get()
     }
 
     /// Makes a cut for the change feed. It holds once the log is durable up to its position. A

@@ -7,6 +7,7 @@
 
 mod drops;
 mod extending;
+mod lost;
 mod newcomers;
 mod recovery;
 mod renames;
@@ -428,7 +429,8 @@ impl Reconfigurer {
                 let message = "partitions would have no quorum, because nodes are down: start or replace those first";
                 self.end_change(Outcome::because(Status::Unavailable, message), cx);
             }
-            Ok(Some(next)) => {
+            Ok(Some(mut next)) => {
+                lost::note_losses(present, &mut next, |node| cx.peers.is_alive(node));
                 let value = match extending::encode(&next) {
                     Ok(value) => value,
                     Err(refusal) => return self.end_change(refusal, cx),

@@ -73,7 +73,9 @@ impl Reconfigurer {
                 tracing::warn!(?gone, %epoch, "members are given up, and what only they had");
                 let message = format!("the topology of epoch {} holds", next.epoch);
                 self.imposed = Some(topology.epoch);
-                self.decided = Some(extension.extend(next));
+                let mut next = extension.extend(next);
+                super::lost::note_losses(topology, &mut next, |_| false);
+                self.decided = Some(next);
                 Outcome::because(Status::Ok, message)
             }
             Err(error) => Outcome::because(Status::InvalidArgument, error.to_string()),

@@ -29,7 +29,7 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
 
-use dunlin_protocol::message::{ClientRequest, Life, RepairStatus, ReplyBody, Unit};
+use dunlin_protocol::message::{ClientRequest, RepairStatus, ReplyBody, Unit};
 use dunlin_protocol::{
     Change, ClusterId, KeyspaceId, NodeId, PartitionId, Rights, Status, Tick, Topology, Version,
 };
@@ -66,20 +66,15 @@ impl Server {
             writer,
             watch,
         } = environment;
-        let life_id = (data.0 >> 64) as u64 ^ data.0 as u64;
         let Opened {
             data,
             format,
             standing,
+            life,
             lives,
             engine,
             clock,
         } = Opened::open(config, &disk, data)?;
-        let life = Life {
-            boot: clock.boot(),
-            id: life_id,
-            mark: clock.reserved(),
-        };
         if format >= Version::COMPRESSION {
             engine.allow_compression();
         }

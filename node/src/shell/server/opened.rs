@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use dunlin_membership::{RollCall, TopologyError, decode_first_format};
+use dunlin_protocol::message::Life;
 use dunlin_protocol::{DataId, Epoch, Extension, NodeId, Version};
 use dunlin_storage::{Disk, Engine, FileError, OpenError, Recovery, load_blob, store_blob};
 
@@ -19,6 +20,7 @@ pub(super) struct Opened {
     pub(super) data: DataId,
     pub(super) format: Version,
     pub(super) standing: Standing,
+    pub(super) life: Life,
     pub(super) lives: Lives,
     pub(super) engine: Engine,
     pub(super) clock: ClockFile,
@@ -45,7 +47,7 @@ impl Opened {
         let format = identity.map_or(Identity::FIRST_FORMAT, |identity| identity.format);
         check_owner(config, identity)?;
         let is_founded = identity.is_some_and(|identity| identity.cluster.is_some());
-        let lives = load_lives(&**disk, is_founded && format > Identity::FIRST_FORMAT)?;
+        let mut lives = load_lives(&**disk, is_founded && format > Identity::FIRST_FORMAT)?;
         if let Some(why) = lives.refusal() {
             return Err(ServeError::Disowned {
                 node,
@@ -142,7 +144,18 @@ impl Opened {
                 why: "the cluster knows the node by another data directory".to_owned(),
             });
         }
+        let life = Life {
+            boot: clock.boot(),
+            id: (new.0 >> 64) as u64 ^ new.0 as u64,
+            mark: clock.reserved(),
+        };
+        lives.begin(life, recovery.found_end);
+        // A start that fails later must be on record, too, or watches and backups would be reset.
+        if is_founded && let Err(error) = store_blob(&**disk, LIVES, &lives.encode()) {
+            tracing::warn!(%error, "the file LIVES cannot be written");
+        }
         Ok(Self {
+            life,
             data,
             format: u16::try_from(format).map_or(newest, Version),
             standing,

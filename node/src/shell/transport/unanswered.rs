@@ -70,7 +70,7 @@ impl Unanswered {
         (len, mut held): (usize, Held),
         noted: Option<Box<Noted>>,
     ) -> u64 {
-        let is_poll = matches!(request, ClientRequest::Feed(asked) if asked.wait_millis > 0);
+        let is_poll = request.feed().is_some_and(|asked| asked.wait_millis > 0);
         if is_poll {
             // Room for its reply would keep other requests waiting for as long as it waits.
             held.resize(len + POLL_BYTES);

@@ -23,7 +23,7 @@ fn with_canaries(cluster: &Cluster, canaries: &[Canary], play: impl AsyncFn(Net)
     }
 }
 
-async fn put_some(net: &Net, client: &Client, keys: std::ops::Range<u32>, value: &str) {
+pub(super) async fn put_some(net: &Net, client: &Client, keys: std::ops::Range<u32>, value: &str) {
     for key in keys {
         insist(net, async || client.put(format!("k{key}"), value).await).await;
     }

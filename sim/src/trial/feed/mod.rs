@@ -1,14 +1,15 @@
 //! Tests of the change feed on whole clusters. `faults.rs` checks its promises under random faults,
-//! and `cases.rs` plays single histories.
+//! `cases.rs` plays single histories, and `losses.rs` those in which the cluster loses writes.
 
 mod cases;
 mod faults;
+mod losses;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dunlin_client::{ChangeToken, Client, Error, Key, PartitionId, Watch, WatchEvent};
+use dunlin_client::{ChangeToken, Changes, Client, Error, Key, PartitionId, Watch, WatchEvent};
 use tokio::time::{Instant, timeout_at};
 
 use super::scenario::calendar::{SHORTEST_GRACE, times_with};
@@ -80,9 +81,14 @@ impl Mirror {
         Ok(())
     }
 
-    /// Takes a pass over the changes, and checks the order of its pages.
+    /// Takes a pass over the changes, as a backup does.
     async fn pass(&mut self, client: &Client, since: Option<ChangeToken>) -> ChangeToken {
-        let mut changes = client.changes().since(since).fresh_since(Instant::now());
+        let changes = client.changes().since(since).fresh_since(Instant::now());
+        self.take(client, changes).await
+    }
+
+    /// Takes the pages of a pass, and checks their order.
+    async fn take(&mut self, client: &Client, mut changes: Changes) -> ChangeToken {
         let topology = client.topology();
         let keyspace = topology
             .keyspace_named(client.keyspace())

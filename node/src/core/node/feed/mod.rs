@@ -2,7 +2,9 @@
 //! something does (docs/protocol.md 2.11).
 //!
 //! `poll.rs` has a request, and `outlook.rs` the cursors and watermarks that go with its page.
+//! `continuity.rs` recognizes readers of a history that was replaced.
 
+mod continuity;
 mod outlook;
 mod poll;
 
@@ -14,7 +16,9 @@ use std::time::Duration;
 use dunlin_protocol::message::{
     AskFeed, ClientReply, Cut, FeedPage, FeedReply, PeerReplyBody, ReplyBody, Since, Unit,
 };
-use dunlin_protocol::{KeyspaceId, Now, Outcome, PartitionId, PartitionSet, Status, Tick, Version};
+use dunlin_protocol::{
+    KeyspaceId, Now, Outcome, PartitionId, PartitionSet, Right, Rights, Status, Tick, Version,
+};
 use dunlin_storage::Position;
 
 use super::Node;
@@ -55,6 +59,7 @@ pub(super) struct Feed {
 struct Unsent {
     position: Position,
     to: ReplyTo,
+    is_witnessed: bool,
     arrived: Tick,
     draft: Draft,
     bytes: usize,
@@ -92,9 +97,16 @@ impl Feed {
 
 impl Node {
     /// Takes a client's request for changes.
-    pub(super) fn ask_feed(&mut self, now: Now, to: ReplyTo, asked: AskFeed, out: &mut dyn Outbox) {
+    pub(super) fn ask_feed(
+        &mut self,
+        now: Now,
+        (to, rights): (ReplyTo, &Rights),
+        asked: AskFeed,
+        is_witnessed: bool,
+        out: &mut dyn Outbox,
+    ) {
         let count = self.gossip.placement().topology().partitioning.count();
-        let poll = Poll::new(to, now.tick, asked, count).and_then(|poll| {
+        let poll = Poll::new((to, rights), now.tick, asked, is_witnessed, count).and_then(|poll| {
             let keyspace = poll.asked.keyspace;
             self.check_feed(keyspace)?;
             let own = self.feed.streams.get(&to.stream).copied().unwrap_or(0);
@@ -180,16 +192,20 @@ impl Node {
         let poll = &self.feed.polls[&id];
         let (keyspace, partitions) = (poll.asked.keyspace, poll.partitions.clone());
         self.check_feed(keyspace).map_err(ReplyBody::Outcome)?;
+        if let Some(named) = self.gossip.placement().topology().keyspace(keyspace)
+            && poll.rights.check(&named.name, Right::Read).is_err()
+        {
+            let why = "the keyspace was renamed, and the right `read` for its new name is missing";
+            let refusal = Outcome::because(Status::Forbidden, why);
+            return Err(ReplyBody::Outcome(refusal));
+        }
         let outlook = match poll.asked.fresh_millis {
             Some(_) => Arc::new(self.outlook(keyspace, &partitions)),
             None => self.recent_outlook(keyspace, &partitions, now.tick),
         };
         let cut = self.replica.cut_for_reader(now.wall);
         let poll = &self.feed.polls[&id];
-        let (stale, reset) = (
-            self.stale(poll, &outlook),
-            self.unknown(poll, &outlook, cut),
-        );
+        let (stale, reset) = (self.stale(poll, &outlook), self.unknown(poll, &outlook));
         if !stale.is_empty() {
             self.machines.jobs.catch_up.hurry();
         }
@@ -240,9 +256,15 @@ impl Node {
         }
     }
 
-    /// Returns the partitions for which the reader's cut is none of this replica. `now` is a new
-    /// one.
-    fn unknown(&self, poll: &Poll, outlook: &Outlook, now: Cut) -> PartitionSet {
+    /// Returns the partitions for which the reader's cut is none of this replica.
+    fn unknown(&self, poll: &Poll, outlook: &Outlook) -> PartitionSet {
+        // A reader without witnesses does not know whose writes it holds, so every loss counts.
+        let extension = self
+            .gossip
+            .placement()
+            .extension()
+            .filter(|_| !poll.is_witnessed);
+        let last_loss = extension.and_then(|it| it.losses.values().max().copied());
         let (topology, mut unknown) = (self.gossip.placement().topology(), PartitionSet::default());
         for (set, since) in &poll.sets {
             let Since::Cut(epoch, cut) = *since else {
@@ -252,8 +274,7 @@ impl Node {
                 let replicas = topology.replicas(poll.asked.keyspace, *partition);
                 replicas.and_then(|it| it.since(self.id)) > Some(epoch)
             };
-            if cut.stored_at > now.stored_at || cut.position > now.position {
-                // The data directory is an older copy of the one that made the cut.
+            if self.is_undone(cut) || last_loss > Some(epoch) {
                 unknown.insert_all(set);
             } else if outlook.newest_since > epoch {
                 unknown.insert_all(&set.iter().filter(is_newer).collect());
@@ -334,6 +355,7 @@ impl Node {
         feed.unsent.push_back(Unsent {
             position: self.replica.engine().end(),
             to: poll.to,
+            is_witnessed: poll.is_witnessed,
             arrived: poll.arrived,
             draft,
             bytes: read.bytes + poll.bytes,
@@ -366,6 +388,9 @@ impl Node {
             page.fresh_millis = fresh.map(|it| now.tick.since(it).as_millis() as u64 + 1);
             let body = match engine.is_poisoned() {
                 true => ReplyBody::Outcome(Outcome::of(Status::StorageFailed)),
+                false if unsent.is_witnessed => {
+                    ReplyBody::Feed(self.witnessed(page, unsent.position).into())
+                }
                 false => ReplyBody::Feed(Box::new(FeedReply::Page(page))),
             };
             let held = now.tick.since(unsent.arrived).as_micros();

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dunlin_protocol::message::{AskFeed, Cut, FeedPage, Since};
-use dunlin_protocol::{Key, Millis, Outcome, PartitionId, PartitionSet, Status, Tick};
+use dunlin_protocol::{Key, Millis, Outcome, PartitionId, PartitionSet, Rights, Status, Tick};
 
 use crate::core::replica::{FeedWork, Interest};
 use crate::core::reply_to::ReplyTo;
@@ -20,6 +20,10 @@ const POLL_BYTES: usize = 512;
 /// A request that is not answered yet.
 pub(super) struct Poll {
     pub(super) to: ReplyTo,
+    /// What the reader may do. The keyspace may get another name while the poll waits.
+    pub(super) rights: Rights,
+    /// Whether the reader keeps witnesses.
+    pub(super) is_witnessed: bool,
     pub(super) arrived: Tick,
     /// When it is answered even without a change.
     pub(super) until: Tick,
@@ -55,9 +59,10 @@ pub(super) struct Draft {
 impl Poll {
     /// Checks a request that may come from anywhere. The cluster has `count` partitions.
     pub(super) fn new(
-        to: ReplyTo,
+        (to, rights): (ReplyTo, &Rights),
         now: Tick,
         mut asked: AskFeed,
+        is_witnessed: bool,
         count: u32,
     ) -> Result<Self, Outcome> {
         let invalid = |why| Outcome::because(Status::InvalidArgument, why);
@@ -86,6 +91,8 @@ impl Poll {
         }
         Ok(Self {
             to,
+            rights: rights.clone(),
+            is_witnessed,
             arrived: now,
             until,
             bytes: POLL_BYTES + keys + (sets.len() + 2) * partitions.byte_len(),

@@ -1,6 +1,8 @@
 //! `Feed`: asks one replica of each partition for its changes, and goes on at another one if that
 //! fails. It works only while it is polled, so a slow reader holds one page of each node.
 
+mod continuity;
+
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::pin::Pin;
@@ -9,10 +11,12 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use dunlin_protocol::message::{AskFeed, EntryView, FeedPage, FeedReply, ScanCursor};
-use dunlin_protocol::{NodeId, PartitionSet, Status};
+use dunlin_protocol::{Epoch, NodeId, PartitionSet, Status};
 use tokio::time::{Instant, Sleep, sleep_until};
 
+use self::continuity::Check;
 use super::groups::{Failure, Group, Holders, Origin};
+use super::sources::Sources;
 use super::token::{ChangeToken, Mark};
 use crate::core::{Core, Miss};
 use crate::error::Error;
@@ -48,11 +52,14 @@ pub(super) enum Got {
 }
 
 type Answer = Result<(FeedReply, Instant), Miss>;
+type Pending = Pin<Box<dyn Future<Output = Answer> + Send>>;
 
 struct Flight {
     /// Whether the node holds it until something changes.
     waits: bool,
-    answer: Pin<Box<dyn Future<Output = Answer> + Send>>,
+    /// The epoch by which its partitions were chosen.
+    epoch: Epoch,
+    answer: Pending,
 }
 
 pub(super) struct Feed {
@@ -66,6 +73,12 @@ pub(super) struct Feed {
     pub(super) groups: Vec<Group>,
     pub(super) done: Vec<Group>,
     flights: BTreeMap<NodeId, Flight>,
+    sources: Sources,
+    checks: BTreeMap<NodeId, Check>,
+    /// When to check the sources next.
+    check_at: Option<Instant>,
+    /// The keyspace's name at the last page.
+    name: Option<String>,
     /// The node of the page that is being handed out, and where its next one begins.
     page: Option<(NodeId, Option<ScanCursor>)>,
     /// The node whose answer was taken last.
@@ -79,8 +92,10 @@ pub(super) struct Feed {
 impl Feed {
     /// Creates a feed whose reader has nothing.
     pub(super) fn new(core: Arc<Core>, mode: Mode, asked: AskFeed, of: PartitionSet) -> Self {
+        let topology = core.topology();
         let mut feed = Self {
-            holders: Holders::new(core.topology(), asked.keyspace, &of),
+            name: topology.keyspace(asked.keyspace).map(|it| it.name.clone()),
+            holders: Holders::new(topology, asked.keyspace, &of),
             core,
             mode,
             asked,
@@ -88,6 +103,9 @@ impl Feed {
             groups: Vec::new(),
             done: Vec::new(),
             flights: BTreeMap::new(),
+            sources: Sources::default(),
+            checks: BTreeMap::new(),
+            check_at: Some(Instant::now()),
             page: None,
             turn: NodeId(0),
             has_had_page: false,
@@ -102,6 +120,7 @@ impl Feed {
     pub(super) fn begin(&mut self, origin: Origin) {
         self.groups = vec![Group::new(self.partitions.clone(), origin, Instant::now())];
         self.flights.clear();
+        self.forget_sources();
         self.tidy();
     }
 
@@ -117,6 +136,9 @@ impl Feed {
             .marks
             .iter()
             .filter(|_| token.keyspace == own.keyspace);
+        if token.keyspace == own.keyspace {
+            self.sources = token.sources();
+        }
         let group = |(set, mark): &(_, Arc<Mark>)| {
             Group::new(rest.take(set), Origin::Mark(mark.clone()), now)
         };
@@ -126,8 +148,12 @@ impl Feed {
         Ok(())
     }
 
+    /// Returns a token that has no marks yet.
     pub(super) fn empty_token(&self) -> ChangeToken {
-        ChangeToken::empty(self.holders.topology.cluster, &self.asked)
+        ChangeToken {
+            sources: self.sources.clone(),
+            ..ChangeToken::empty(self.holders.topology.cluster, &self.asked)
+        }
     }
 
     pub(super) fn partitions(&self) -> &PartitionSet {
@@ -163,23 +189,32 @@ impl Feed {
     pub(super) fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Result<Got, Error>> {
         debug_assert!(self.page.is_none(), "pages are handed out one by one");
         loop {
-            let wake_at = match self.ask_idle() {
+            // A pass cannot take back a partition that it has finished, so its checks come first.
+            let is_held =
+                self.mode != Mode::Watch && (self.check_at.is_some() || !self.checks.is_empty());
+            let wake_at = match if is_held { Ok(None) } else { self.ask_idle() } {
                 Ok(wake_at) => wake_at,
                 Err(got) => return Poll::Ready(got),
             };
+            if let Some(got) = self.poll_checks(context) {
+                return Poll::Ready(got);
+            }
+            if is_held && self.checks.is_empty() {
+                continue;
+            }
             let (turn, mut answered) = (self.turn, None);
             let mut nodes: Vec<_> = self.flights.iter_mut().collect();
             nodes.sort_by_key(|(node, _)| **node <= turn);
             for (node, flight) in nodes {
                 if let Poll::Ready(answer) = flight.answer.as_mut().poll(context) {
-                    answered = Some((*node, answer));
+                    answered = Some((*node, flight.epoch, answer));
                     break;
                 }
             }
-            if let Some((node, answer)) = answered {
+            if let Some((node, epoch, answer)) = answered {
                 self.turn = node;
                 self.flights.remove(&node);
-                match self.take(node, answer).transpose() {
+                match self.take(node, epoch, answer).transpose() {
                     Some(got) => return Poll::Ready(got),
                     None => continue,
                 }
@@ -204,7 +239,7 @@ impl Feed {
             let why = "the keyspace was dropped";
             return Err(Err(Error::refused(Status::UnknownKeyspace, why)));
         }
-        if topology.epoch != self.holders.topology.epoch {
+        if !Arc::ptr_eq(&topology, &self.holders.topology) {
             self.holders = Holders::new(topology, self.asked.keyspace, &self.partitions);
         }
         let (members, near) = self.core.members_to_follow(&self.holders.topology);
@@ -350,12 +385,27 @@ impl Feed {
             let millis = now.saturating_duration_since(since).as_millis() as u64;
             asked.fresh_millis = Some(millis - millis.div_ceil(64));
         }
-        let answer = Box::pin(self.core.clone().poll_feed(node, asked, has_others));
-        self.flights.insert(node, Flight { waits, answer });
+        let (request, epoch) = (
+            (asked, self.sources.witness(node)),
+            self.holders.topology.epoch,
+        );
+        let answer = Box::pin(self.core.clone().poll_feed(node, request, has_others));
+        self.flights.insert(
+            node,
+            Flight {
+                waits,
+                epoch,
+                answer,
+            },
+        );
     }
 
-    /// Takes a node's answer.
-    fn take(&mut self, node: NodeId, answer: Answer) -> Result<Option<Got>, Error> {
+    /// Takes a node's answer to a request of this epoch.
+    fn take(&mut self, node: NodeId, epoch: Epoch, answer: Answer) -> Result<Option<Got>, Error> {
+        if let Some(got) = self.review(&answer) {
+            self.release(node);
+            return got.map(Some);
+        }
         let (now, mut got) = (Instant::now(), None);
         let all = self.partitions.clone();
         let failed = |is_shut_out| {
@@ -363,7 +413,14 @@ impl Feed {
             move |it: &mut Group| it.failures.extend([(node, Failure { until, is_shut_out })])
         };
         match answer {
-            Ok((FeedReply::Page(page), at)) => return Ok(Some(self.begin_page(node, page, at))),
+            Ok((FeedReply::Page(page), at)) => {
+                self.sources.note(node, (epoch, page.epoch), None);
+                return Ok(Some(self.begin_page(node, page, at)));
+            }
+            Ok((FeedReply::Witnessed { page, witness, .. }, at)) => {
+                self.sources.note(node, (epoch, page.epoch), Some(witness));
+                return Ok(Some(self.begin_page(node, page, at)));
+            }
             Ok((
                 FeedReply::Declined {
                     refused,

@@ -1,0 +1,116 @@
+//! How a feed notices that the cluster has lost or undone writes which its reader holds.
+//!
+//! Each request carries the witness of its node. A **check** brings the witness to a source that is
+//! not asked for pages.
+
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use dunlin_protocol::message::{FeedReply, Witness};
+use dunlin_protocol::{NodeId, Status};
+use tokio::time::Instant;
+
+use super::{Answer, Feed, Got, Mode, Pending};
+use crate::error::Error;
+
+/// Minimum time between two checks of a watch. A pass checks once, before its first page.
+const CHECK_PERIOD: Duration = Duration::from_secs(3);
+
+/// A check in flight.
+pub(super) struct Check {
+    /// The witness, if other replicas had caught up to it when the check began.
+    covered: Option<Witness>,
+    answer: Pending,
+}
+
+impl Feed {
+    /// Begins the checks that are due, and takes their answers. Returns a reset if one fails.
+    pub(super) fn poll_checks(&mut self, context: &mut Context<'_>) -> Option<Result<Got, Error>> {
+        let now = Instant::now();
+        if self.check_at.take_if(|at| *at <= now).is_some() {
+            self.check_at = (self.mode == Mode::Watch).then_some(now + CHECK_PERIOD);
+            self.begin_checks();
+        }
+        loop {
+            let mut checks = self.checks.iter_mut();
+            let (node, covered, answer) =
+                checks.find_map(|(node, it)| match it.answer.as_mut().poll(context) {
+                    Poll::Ready(answer) => Some((*node, it.covered, answer)),
+                    Poll::Pending => None,
+                })?;
+            self.checks.remove(&node);
+            if let Some(got) = self.review(&answer) {
+                return Some(got);
+            }
+            if let Ok((FeedReply::Witnessed { page, .. }, _)) = answer
+                && page.epoch >= self.holders.topology.epoch
+                && covered.is_some()
+                && covered == self.sources.witness(node)
+            {
+                self.sources.0.remove(&node);
+            }
+        }
+    }
+
+    fn begin_checks(&mut self) {
+        for (&node, source) in &self.sources.0 {
+            let is_asked = self.flights.contains_key(&node) || self.checks.contains_key(&node);
+            if source.witness.is_some() && !is_asked && self.core.may_answer(node) {
+                let request = (self.asked.clone(), source.witness);
+                let answer = Box::pin(self.core.clone().poll_feed(node, request, true));
+                let covered = source.witness.filter(|it| self.is_covered(node, *it));
+                self.checks.insert(node, Check { covered, answer });
+            }
+        }
+    }
+
+    /// Returns whether the replicas that the reader follows now have all that a source showed.
+    fn is_covered(&self, node: NodeId, witness: Witness) -> bool {
+        self.groups.iter().all(|group| {
+            // The token of a watch has one mark for all nodes, whose cuts are no cursors.
+            let has_cursors = self.mode != Mode::Watch || group.fresh.is_some();
+            let Some(mark) = group.mark().filter(|it| has_cursors && it.node != node) else {
+                return false;
+            };
+            self.holders.held(node, &group.partitions).is_empty()
+                || mark
+                    .cut_of(node)
+                    .is_some_and(|it| it.position >= witness.position)
+        })
+    }
+
+    /// Returns a reset of all partitions if an answer shows that a source has lost anything.
+    pub(super) fn review(&mut self, answer: &Answer) -> Option<Result<Got, Error>> {
+        let topology = self.core.topology();
+        let name = topology.keyspace(self.asked.keyspace).map(|it| &it.name);
+        match &answer.as_ref().ok()?.0 {
+            // The new history may have given the id to another keyspace.
+            FeedReply::Undone if name != self.name.as_ref() => {
+                let why = "the cluster went back to an earlier state, in which the keyspace has another name or does not exist: begin again";
+                return Some(Err(Error::refused(Status::UnknownKeyspace, why)));
+            }
+            FeedReply::Undone => {}
+            FeedReply::Witnessed { page, losses, .. } => {
+                if name != self.name.as_ref() {
+                    self.name = name.cloned();
+                }
+                if !self
+                    .sources
+                    .review((losses.as_ref(), page.epoch), &topology)
+                {
+                    return None;
+                }
+            }
+            _ => return None,
+        }
+        self.forget_sources();
+        // Without their marks, the next pass resets the partitions that this one has finished.
+        self.done.clear();
+        Some(Ok(Got::Reset(self.partitions.clone())))
+    }
+
+    pub(super) fn forget_sources(&mut self) {
+        self.sources.0.clear();
+        self.checks.clear();
+    }
+}

@@ -1,0 +1,42 @@
+//! Records in the topology which nodes have lost replicas, for watches and backups
+//! (docs/protocol.md 2.11).
+
+use std::collections::BTreeSet;
+
+use dunlin_protocol::{Extended, Holder, Keyspace, NodeId, Topology, Version};
+
+/// Notes each node whose replica ends with `next`, unless it is alive and a finished rebalancing
+/// takes the replica away. Catch-up has then passed on what only that replica had.
+pub(super) fn note_losses(
+    present: &Topology,
+    next: &mut Extended,
+    is_alive: impl Fn(NodeId) -> bool,
+) {
+    let Extended {
+        topology,
+        extension,
+    } = next;
+    if extension.version < Version::WITNESSES {
+        return;
+    }
+    let assignments = |it: &Keyspace| Some((present.keyspace(it.id)?.assignment, it.assignment));
+    let pairs: BTreeSet<_> = topology.live_keyspaces().filter_map(assignments).collect();
+    for (before, after) in pairs {
+        let before = &present.assignments[usize::from(before)].partitions;
+        let after = &topology.assignments[usize::from(after)].partitions;
+        for (before, after) in before.iter().zip(after) {
+            let is_kept = |holder: &Holder| {
+                after
+                    .voters()
+                    .any(|it| (it.node, it.since) == (holder.node, holder.since))
+            };
+            for holder in before.voters().filter(|it| !is_kept(it)) {
+                let is_moved = before.target().iter().all(is_kept)
+                    && after.old.iter().all(|it| it.node != holder.node);
+                if !(is_moved && is_alive(holder.node)) {
+                    extension.losses.insert(holder.node, topology.epoch);
+                }
+            }
+        }
+    }
+}
