@@ -222,7 +222,8 @@ impl DiskFile for OpenFile {
                 offset + read as u64,
                 ReadWriteFlags::NOWAIT,
             ) {
-                Ok(0) => return Ok(Some(read)),
+                // Linux 5.9 and 5.10 may return 0 before the end of the file: see readv(2).
+                Ok(0) => return Ok((offset + read as u64 >= self.len()?).then_some(read)),
                 Ok(n) => read += n,
                 Err(Errno::INTR) => {}
                 Err(Errno::AGAIN) => return Ok(None),
@@ -264,7 +265,8 @@ impl DiskFile for OpenFile {
     }
 
     fn preallocate(&self, offset: u64, len: u64) -> io::Result<()> {
-        match rustix::fs::fallocate(&self.file, FallocateFlags::empty(), offset, len) {
+        let allocate = || rustix::fs::fallocate(&self.file, FallocateFlags::empty(), offset, len);
+        match rustix::io::retry_on_intr(allocate) {
             Ok(()) => Ok(()),
             Err(rustix::io::Errno::OPNOTSUPP | rustix::io::Errno::NOSYS) => {
                 Err(io::ErrorKind::Unsupported.into())
