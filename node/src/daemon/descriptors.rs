@@ -3,12 +3,18 @@
 use dunlin_storage::Options;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
+use crate::config::HttpSection;
+
+/// Descriptors that a node needs beside its segments and tables: sockets, small files, directories
+/// that it syncs, and files with unsynced writes.
+const SPARE_PER_NODE: usize = 64;
+
 /// Raises this process's limit on open files as far as allowed, and divides half of it among the
-/// storage engines of its nodes. The other half is for connections.
+/// storage engines of its nodes. Returns how many descriptors are left for connections.
 ///
 /// The soft limit is often 1,024, for the sake of old programs. A process may raise it to the hard
 /// limit without special rights.
-pub(super) fn share<'a>(engines: impl ExactSizeIterator<Item = &'a mut Options>) {
+pub(super) fn share<'a>(engines: impl ExactSizeIterator<Item = &'a mut Options>) -> usize {
     let limit = getrlimit(Resource::Nofile);
     let raised = Rlimit {
         current: limit.maximum,
@@ -21,18 +27,47 @@ pub(super) fn share<'a>(engines: impl ExactSizeIterator<Item = &'a mut Options>)
             limit.current
         }
     };
-    let half = limit.map_or(usize::MAX, |limit| {
-        usize::try_from(limit / 2).unwrap_or(usize::MAX)
-    });
-    let part = half / engines.len().max(1);
+    let mut left = limit.map_or(usize::MAX, |it| usize::try_from(it).unwrap_or(usize::MAX));
+    let part = left / 2 / engines.len().max(1);
     for options in engines {
         options.open_files = options.open_files.min(part).max(Options::MIN_OPEN_FILES);
+        left = left.saturating_sub(options.open_files + SPARE_PER_NODE.min(part / 2));
     }
+    left
+}
+
+/// Lowers the limits of HTTP, so that its connections never take a descriptor that an engine needs.
+pub(super) fn limit_http(http: &mut HttpSection, descriptors: usize) {
+    let wanted = (http.max_connections, http.max_watches);
+    let (max_connections, max_watches) = fit(wanted, descriptors);
+    if (max_connections, max_watches) != wanted {
+        tracing::warn!(
+            max_connections,
+            max_watches,
+            "the limit on open files allows fewer HTTP connections and watches than configured: raise it with `ulimit -n` or LimitNOFILE"
+        );
+        (http.max_connections, http.max_watches) = (max_connections, max_watches);
+    }
+}
+
+/// Divides descriptors between connections and watches. Each can have at least half.
+fn fit((connections, watches): (usize, usize), descriptors: usize) -> (usize, usize) {
+    let watches = watches.min(descriptors - connections.min(descriptors / 2));
+    (connections.min(descriptors - watches).max(1), watches)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn connections_and_watches_fit_into_what_the_engines_leave() {
+        assert_eq!(fit((1_024, 2_048), 448), (224, 224));
+        assert_eq!(fit((100, 2_048), 448), (100, 348));
+        assert_eq!(fit((1_024, 8), 448), (440, 8));
+        assert_eq!(fit((1_024, 2_048), 3_072), (1_024, 2_048));
+        assert_eq!(fit((1_024, 2_048), 0), (1, 0));
+    }
 
     #[test]
     fn the_soft_limit_is_raised_and_shared() {

@@ -82,11 +82,14 @@ impl Daemon {
         let Some(first) = configs.first() else {
             return Ok(None);
         };
-        let (http, drain_timeout) = (first.http.clone(), first.shutdown);
+        let (mut http, drain_timeout) = (first.http.clone(), first.shutdown);
         for warning in address_warnings(&configs) {
             tracing::warn!("{warning}");
         }
-        descriptors::share(configs.iter_mut().map(|config| &mut config.storage));
+        let left = descriptors::share(configs.iter_mut().map(|config| &mut config.storage));
+        if let Some(http) = &mut http {
+            descriptors::limit_http(http, left);
+        }
         let all: Vec<_> = configs
             .iter()
             .map(|config| (config.id, config.listen))
