@@ -141,6 +141,31 @@ mod tests {
     }
 
     #[test]
+    fn replicas_that_still_copy_never_outvote_the_survivor() {
+        let mut topology = founded("losses", 9);
+        let sizes = (3..9).flat_map(|old| (old + 1..=9).map(move |new| (old, new)));
+        for (old, new) in sizes {
+            let all: Vec<NodeId> = (1..=9).map(NodeId).collect();
+            let (gone, survivor) = (&all[..old - 1], all[old - 1]);
+            let mut replicas = Replicas::founded(Epoch(1), all[..old].to_vec());
+            replicas.retarget(Epoch(2), &all[..new], &[]);
+            let mut renewed = replicas.clone();
+            renewed.renew(Epoch(3), &gone[..1]);
+            renewed.give_up(Epoch(4), &gone[1..]);
+            replicas.give_up(Epoch(3), gone);
+            topology.assignments[0].partitions = vec![replicas, renewed];
+            for version in [Version(2), Version::SURVIVORS] {
+                let next = Extension::of(version).extend(topology.clone()).topology;
+                for it in &next.assignments[0].partitions {
+                    assert!(it.has_quorum(|_| true), "{it:?}");
+                    assert!(!it.has_quorum(|node| node != survivor), "{it:?}");
+                    assert!(!it.meets_every_quorum(|node| node != survivor), "{it:?}");
+                }
+            }
+        }
+    }
+
+    #[test]
     fn any_partition_may_have_lost_all_of_its_replicas() {
         let five = founded("losses", 5);
         for replicas in &five.assignments[0].partitions[..3] {

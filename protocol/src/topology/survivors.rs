@@ -87,9 +87,10 @@ impl Replicas {
     /// Makes every replica that may have data a part of each quorum: followers and `new` ones, too.
     fn need_all_survivors(&mut self, new: &[Holder]) {
         for holder in new {
-            match self.old.iter_mut().find(|it| it.node == holder.node) {
-                Some(old) => old.since = holder.since,
-                None => self.old.push(*holder),
+            // Replicas that are still copying come last.
+            if self.voters().all(|it| it.node != holder.node) {
+                self.old.retain(|it| it.node != holder.node);
+                self.old.push(*holder);
             }
         }
         if self.old.len() + 1 >= 2 * self.voters().count() {
@@ -104,6 +105,16 @@ impl Replicas {
     /// Lets all old replicas decide, by the largest majority that the silenced ones can make.
     pub(super) fn promote_followers(&mut self) {
         self.old.iter_mut().for_each(|it| it.is_follower = false);
+        // Replicas that are newer than the first may have copied nothing yet, and must not outvote
+        // it. They count only as new ones, unless the majority is all voters.
+        while self.old.len() + 1 < 2 * self.voters().count() {
+            let first = self.voters().next().map(|it| it.since);
+            let last = self.voters().last().copied();
+            let Some(newer) = last.filter(|it| Some(it.since) > first) else {
+                break;
+            };
+            self.silence(&[newer.node]);
+        }
         self.need_all_deciding();
     }
 }
