@@ -4,8 +4,8 @@
 //! another rule later has an assignment of its own from then on.
 
 use dunlin_protocol::{
-    Assignment, Keyspace, KeyspaceId, KeyspaceNameError, Level, Member, RegionSettings, Replicas,
-    Replication, Serial, Setting, Status, Topology,
+    Assignment, Keyspace, KeyspaceId, KeyspaceNameError, Level, Member, NodeId, RegionSettings,
+    Replicas, Replication, Serial, Setting, Status, Topology,
 };
 
 use crate::changing::ChangeError;
@@ -261,10 +261,7 @@ pub(crate) fn begin_drop(next: &mut Topology, id: KeyspaceId) -> Result<(), Chan
         return Ok(());
     }
     let partitions = &next.assignments[usize::from(keyspace.assignment)].partitions;
-    // Every quorum has a majority of the old replicas, so neither the new ones nor followers
-    // need be waited for.
-    let dropped =
-        |it: &Replicas| Replicas::dropped(next.epoch, it.deciding().map(|holder| holder.node));
+    let dropped = |it: &Replicas| Replicas::dropped(next.epoch, awaited_by_drop(next, id, it));
     let partitions = partitions.iter().map(dropped).collect();
     // No keyspace can have 0 replicas. So a node that knows no drops neither gives this assignment
     // to a new keyspace, nor moves its partitions.
@@ -275,6 +272,28 @@ pub(crate) fn begin_drop(next: &mut Topology, id: KeyspaceId) -> Result<(), Chan
     }
     next.keyspaces[place].assignment = assign_alone(next, &keyspace, assignment);
     Ok(())
+}
+
+/// Returns the replicas of a partition that count for the end of a drop. Every quorum has a
+/// majority of the old replicas, so neither the new ones nor followers do.
+fn awaited_by_drop(topology: &Topology, id: KeyspaceId, replicas: &Replicas) -> Vec<NodeId> {
+    let mut nodes: Vec<NodeId> = replicas.deciding().map(|holder| holder.node).collect();
+    if !topology.is_serial_off(id) {
+        return nodes;
+    }
+    // A region's majority that an operator has given up would never hear of the drop.
+    let region = |node: NodeId| topology.member(node).map(|member| &member.region);
+    let is_gone = |node: NodeId| {
+        replicas.since(node).is_none() && topology.member(node).is_some_and(|it| it.is_leaving)
+    };
+    nodes.retain(|node| {
+        let near = replicas
+            .deciding()
+            .filter(|it| region(it.node) == region(*node));
+        let gone = near.clone().filter(|it| is_gone(it.node)).count();
+        !is_gone(*node) || 2 * gone <= near.count()
+    });
+    nodes
 }
 
 /// Removes a keyspace that is being dropped, and so frees its name.

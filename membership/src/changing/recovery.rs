@@ -83,7 +83,7 @@ pub fn impose(topology: &Topology, gone: &[NodeId], random: u64) -> Result<Topol
 
 #[cfg(test)]
 mod tests {
-    use dunlin_protocol::{Change, Extension, Version};
+    use dunlin_protocol::{Change, Extension, Serial, Setting, Version};
 
     use super::*;
     use crate::changing::next_topology;
@@ -143,7 +143,7 @@ mod tests {
     #[test]
     fn replicas_that_still_copy_never_outvote_the_survivor() {
         let mut topology = founded("losses", 9);
-        let sizes = (3..9).flat_map(|old| (old + 1..=9).map(move |new| (old, new)));
+        let sizes = (3..9usize).flat_map(|old| (old + 1..=9).map(move |new| (old, new)));
         for (old, new) in sizes {
             let all: Vec<NodeId> = (1..=9).map(NodeId).collect();
             let (gone, survivor) = (&all[..old - 1], all[old - 1]);
@@ -163,6 +163,28 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn a_drop_waits_for_no_region_that_was_given_up() {
+        let create = Change::CreateKeyspace {
+            name: "carts".into(),
+            settings: vec![Setting::Replicas(6)],
+        };
+        let created = next_topology(&founded("losses", 6), &create);
+        let mut topology = created.expect("possible").expect("something changes");
+        let carts = topology.keyspaces.last().expect("created").clone();
+        let assignment = &mut topology.assignments[usize::from(carts.assignment)];
+        assignment.replication.serial = Serial::Off;
+        for member in &mut topology.members {
+            member.region = if member.id.0 <= 3 { "eu" } else { "us" }.into();
+        }
+        let next = impose(&topology, &nodes(&[4, 5, 6]), 7).expect("possible");
+        let next = next_topology(&next, &Change::DropKeyspace(carts.id));
+        let next = next.expect("possible").expect("something changes");
+        let carts = next.dropping_keyspaces().next().expect("being dropped");
+        assert!(next.drop_waits_for(carts, |node, _| node.0 == 1).is_some());
+        assert_eq!(next.drop_waits_for(carts, |node, _| node.0 <= 3), None);
     }
 
     #[test]
