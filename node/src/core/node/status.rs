@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use dunlin_membership::name_keyspaces;
 use dunlin_protocol::message::{Health, NodeSummary, ReplyBody};
-use dunlin_protocol::{KeyspaceId, NodeList, Now, Tick};
+use dunlin_protocol::{KeyspaceId, NodeList, Now, Replicas, Tick};
 
 use super::Node;
 use crate::core::coordinator::own_sizes;
@@ -143,23 +143,22 @@ impl Node {
 
     /// Explains what to do if the data directory was deleted or moved away.
     fn without_directory(&self) -> String {
-        let copies = self
-            .gossip
-            .placement()
-            .topology()
-            .assignments
-            .iter()
-            .flat_map(|a| &a.partitions)
-            .map(|replicas| replicas.old.len())
-            .max();
-        let rest = match copies {
-            Some(2..) => format!(
+        let topology = self.gossip.placement().topology();
+        let is_only_here = |it: &Replicas| it.voters().all(|holder| holder.node == self.id);
+        let sole = topology.live_keyspaces().filter(|keyspace| {
+            let assignment = &topology.assignments[usize::from(keyspace.assignment)];
+            assignment.partitions.iter().any(is_only_here)
+        });
+        let sole: Vec<String> = sole.map(|keyspace| keyspace.name.clone()).collect();
+        let rest = match sole.is_empty() {
+            true => format!(
                 "a restart does not help, but the other replicas have the data: stop the node, and replace it with `dunlin node replace {}`",
                 self.id
             ),
-            _ => {
-                "there is no other replica, and the data is lost once the node stops: copy out what it still serves (`dunlin cp`)".to_owned()
-            }
+            false => format!(
+                "there is no other replica of its keys in {}, and they are lost once the node stops: copy out what it still serves (`dunlin cp`)",
+                name_keyspaces(&sole)
+            ),
         };
         format!(
             "its data directory was deleted or moved away, and it takes no writes. If it was moved, put it back and restart \

@@ -1,5 +1,6 @@
 //! Partitions continue with survivors that are no majority, and keep what any of them has.
 
+use dunlin_node::Input;
 use dunlin_protocol::message::{ClientRequest, Health, PeerRequest};
 use dunlin_protocol::{Change, KeyspaceId, Level, NodeId, RegionSettings, Serial, Status};
 
@@ -114,4 +115,14 @@ fn a_damaged_replica_that_alone_may_have_local_writes_waits_for_an_operator() {
     net.decide(2, Change::Recover { gone, epoch });
     net.pass_seconds(15);
     assert_eq!(net.health(2).0, Health::Ready);
+}
+
+#[test]
+fn a_node_without_its_directory_names_the_keyspaces_that_only_it_has() {
+    let mut net = Net::on_disks(3, 3, 1 << 20, |_| {});
+    net.create_keyspace("solo", 1);
+    net.input(0, Input::DirectoryGone);
+    let (_, reason) = net.health(0);
+    let expected = "there is no other replica of its keys in the keyspace `solo`";
+    assert!(reason.contains(expected), "{reason}");
 }
