@@ -130,6 +130,19 @@ impl Client {
         self.pin.as_ref()?.fixed.get().copied()
     }
 
+    /// Fixes a tentative pin to the keyspace in which a retry has found its write. Waits for the
+    /// requests in flight, so the caller must hold no [`Binding`].
+    pub(crate) async fn fix_at(&self, keyspace: KeyspaceId, timeout: Duration) {
+        let Some(pin) = self.pin.as_deref().filter(|it| it.fixed.get().is_none()) else {
+            return;
+        };
+        let tentative = tokio::time::timeout(timeout, pin.tentative.write()).await;
+        let fixed = *pin.fixed.get_or_init(|| keyspace);
+        if let Ok(mut tentative) = tentative {
+            *tentative = Some(fixed);
+        }
+    }
+
     /// Fails if the pinned keyspace has another name in a topology.
     pub(crate) fn check_unrenamed(&self, topology: &Topology) -> Result<(), Error> {
         match self.fixed().and_then(|id| topology.keyspace(id)) {

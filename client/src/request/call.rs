@@ -39,8 +39,13 @@ impl Call<'_> {
                 if found.is_none() && binding.is_ok() {
                     found = Box::pin(self.former_lock(&names, &mut instead)).await;
                 }
-                if let Some(found) = found {
-                    return Ok(found);
+                if let Some((keyspace, ended)) = found {
+                    drop(binding);
+                    let is_applied = self.action.is_write() && ended.outcome.status == Status::Ok;
+                    if is_applied || is_in_doubt {
+                        Box::pin(client.fix_at(keyspace, self.left())).await;
+                    }
+                    return Ok((keyspace, ended));
                 }
                 timeout = self.left();
             }

@@ -135,6 +135,14 @@ pub(super) async fn batch(
     {
         return Err(error.into());
     }
+    if batch.has_writes() && client.keyspace_id().is_none() {
+        // A retry pins the client to the renamed keyspace, but needs only the right to this name.
+        Pass::bind(
+            &head.extensions,
+            &client.in_keyspace(keyspace),
+            Right::Write,
+        );
+    }
     let reserved = budget.until(deadline).reserve(batch.memory()).await?;
     let terms = Terms {
         level,

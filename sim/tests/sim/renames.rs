@@ -213,3 +213,19 @@ fn a_session_reads_its_writes_or_fails_in_a_region_that_has_missed_the_swap() {
             Ok(())
         });
 }
+
+#[test]
+fn a_retry_pins_its_client_to_the_keyspace_that_has_the_write() {
+    cluster().run(async |net| {
+        let admin = prepare(&net).await?;
+        let (live, id) = (admin.in_keyspace("live"), admin.draw_op_id());
+        live.increment("a", 1).op_id(id).await?;
+        let before = live.keyspace_id();
+        swap(&admin).await?;
+        let pinned = live.pinned();
+        pinned.increment("a", 1).op_id(id).await?;
+        assert_eq!(pinned.keyspace_id(), before);
+        assert!(is_changed(pinned.increment("b", 1).await));
+        Ok(())
+    });
+}
