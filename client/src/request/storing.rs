@@ -4,8 +4,8 @@ use std::future::IntoFuture;
 
 use dunlin_protocol::Consistency;
 use dunlin_protocol::{
-    Action, Attributes, Condition, Counts, Key, Level, Mutation, OpId, Stamp, Status, Times,
-    Topology, UploadId, WHOLE_LEN,
+    Action, Attributes, Condition, Counts, Key, KeyspaceId, Level, Mutation, OpId, Stamp, Status,
+    Times, Topology, UploadId, WHOLE_LEN,
 };
 
 use super::{ResponseFuture, Write, Written};
@@ -104,9 +104,10 @@ impl Write {
         if !is_whole && self.draft.client.fixed().is_none() {
             Box::pin(core.refresh_nearby(timeout / 4)).await;
         }
-        let keyspace = match self.draft.client.bind(timeout).await? {
-            binding if is_whole => binding.keyspace,
-            binding => binding.fix(),
+        let keyspace = match self.draft.client.bind(timeout).await {
+            Ok(binding) if is_whole => binding.keyspace,
+            Ok(binding) => binding.fix(),
+            Err(error) => return Err(self.unresolved(error, key)),
         };
         if len.expected.is_none_or(is_large) {
             self.look_first().await?;
@@ -175,21 +176,7 @@ impl Write {
                 if !self.op_id.is_zero()
                     && (error.status() != Status::ValueTooLarge || limit(&topology) > 0) =>
             {
-                if let Some(refusal) = &self.draft.refusal {
-                    refusal.set(Some(error.status()));
-                }
-                let message = format!(
-                    "the upload ended with {}, but an earlier attempt may have been applied",
-                    error.status()
-                );
-                return Err(Error::Indefinite(InDoubt {
-                    status: Status::Timeout,
-                    message,
-                    counts: Counts::default(),
-                    keyspace,
-                    key,
-                    op_id: self.op_id,
-                }));
+                return Err(self.in_doubt(&error, keyspace, key));
             }
             Err(error) => {
                 if error.status() == Status::UnknownKeyspace {
@@ -224,6 +211,43 @@ impl Write {
                 };
                 facts
             }
+        })
+    }
+
+    /// Returns the error of an upload whose name has no keyspace. An earlier call with its id may
+    /// have been applied before a rename.
+    fn unresolved(&self, error: Error, key: Key) -> Error {
+        if self.op_id.is_zero() || error.is_keyspace_changed() {
+            return error;
+        }
+        let names = self.draft.client.core.names();
+        let former = names
+            .former_holders(self.draft.client.keyspace())
+            .find(|it| {
+                it.may_cover(self.op_id.wall()) && names.topology.keyspace(it.keyspace).is_some()
+            });
+        match former {
+            Some(former) => self.in_doubt(&error, former.keyspace, key),
+            None => error,
+        }
+    }
+
+    /// Returns the error of a failed upload whose id may have been used before.
+    fn in_doubt(&self, error: &Error, keyspace: KeyspaceId, key: Key) -> Error {
+        if let Some(refusal) = &self.draft.refusal {
+            refusal.set(Some(error.status()));
+        }
+        let message = format!(
+            "the upload ended with {}, but an earlier attempt may have been applied",
+            error.status()
+        );
+        Error::Indefinite(InDoubt {
+            status: Status::Timeout,
+            message,
+            counts: Counts::default(),
+            keyspace,
+            key,
+            op_id: self.op_id,
         })
     }
 

@@ -119,7 +119,11 @@ impl Plan {
         if is_derived {
             // A write with an id of its own has only one try, so it needs the right condition.
             self.check_serial(client)?;
-            let current = self.current(client).await?;
+            let current = match self.current(client).await {
+                // The name has no keyspace, but a retry finds its write in the renamed one.
+                Err(_) if client.keyspace_id().is_none() => Stamp::ZERO,
+                current => current?,
+            };
             condition = self.conditions.next(current).or(condition);
         }
         let mut too_late = "the time was over before the write was sent";

@@ -131,3 +131,21 @@ async fn a_retry_gets_its_first_answer_while_the_name_has_no_keyspace() {
     }
     http.send("GET", "/v1/kv/live/c", &[], b"").expect(404);
 }
+
+#[tokio::test]
+async fn a_retry_with_several_etags_needs_no_keyspace_of_the_name() {
+    let setup = Setup::new();
+    let (admin, mut http) = (prepare(&setup).await, setup.connect());
+    let etags =
+        ["/v1/kv/live/a", "/v1/kv/live/b"].map(|path| http.send("GET", path, &[], b"").etag());
+    let (etags, id) = (etags.join(", "), admin.draw_op_id().to_string());
+    let headers = [("If-Match", &*etags), ("Idempotency-Key", &*id)];
+    let mut put = || {
+        http.send("PUT", "/v1/kv/live/a", &headers, b"1")
+            .expect(204)
+            .etag()
+    };
+    let first = put();
+    admin.rename_keyspace("live", "old").await.expect("renamed");
+    assert_eq!(put(), first);
+}

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dunlin_client::{Client, Consistency, Error, Level, Status};
+use dunlin_client::{Client, Consistency, Error, Level, Settled, Status};
 use dunlin_sim::{Cluster, Faults, Net, Result};
 use tokio::io::AsyncWriteExt;
 
@@ -226,6 +226,19 @@ fn a_retry_pins_its_client_to_the_keyspace_that_has_the_write() {
         pinned.increment("a", 1).op_id(id).await?;
         assert_eq!(pinned.keyspace_id(), before);
         assert!(is_changed(pinned.increment("b", 1).await));
+        Ok(())
+    });
+}
+
+#[test]
+fn a_repeated_upload_is_not_denied_while_the_name_has_no_keyspace() {
+    cluster().run(async |net| {
+        let admin = prepare(&net).await?;
+        let (live, id) = (admin.in_keyspace("live"), admin.draw_op_id());
+        let put = || live.put_stream("a", &b"value"[..]).op_id(id);
+        assert!(matches!(put().settle().await, Settled::Applied(_)));
+        admin.rename_keyspace("live", "old").await?;
+        assert!(matches!(put().settle().await, Settled::Applied(_)));
         Ok(())
     });
 }
