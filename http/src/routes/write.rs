@@ -62,7 +62,7 @@ impl Plan {
         if self.conditions.first().is_none() {
             return Ok(());
         }
-        self.check_serial(client)?;
+        self.check_serial(client).await?;
         // A write that is sent again may have changed the version itself.
         if self.op_id.is_some() {
             return Ok(());
@@ -77,11 +77,19 @@ impl Plan {
 
     /// Fails if the write cannot be serial. The read before it would otherwise hide that behind a
     /// failed condition, or behind a quorum that is out of reach.
-    fn check_serial(&self, client: &Client) -> Result<(), Problem> {
-        let topology = client.topology();
-        let keyspace = topology.keyspace_named(client.keyspace());
+    async fn check_serial(&self, client: &Client) -> Result<(), Problem> {
+        let is_serial_off = || {
+            let keyspace = client.keyspace_id();
+            keyspace.is_some_and(|id| client.topology().is_serial_off(id))
+        };
+        if is_serial_off() {
+            // The name may have passed to another keyspace, and no request would reveal that.
+            self.deadline
+                .bound(Box::pin(client.resolve_keyspace()))
+                .await??;
+        }
         let message = match self.level {
-            _ if keyspace.is_some_and(|it| topology.is_serial_off(it.id)) => {
+            _ if is_serial_off() => {
                 "a write with conditions is always serial, and this keyspace has `serial` off: use one that has it `global`, or has a home"
             }
             None
@@ -118,7 +126,7 @@ impl Plan {
         let is_derived = self.op_id.is_some() && !self.conditions.is_first_final();
         if is_derived {
             // A write with an id of its own has only one try, so it needs the right condition.
-            self.check_serial(client)?;
+            self.check_serial(client).await?;
             let current = match self.current(client).await {
                 // The name has no keyspace, but a retry finds its write in the renamed one.
                 Err(_) if client.keyspace_id().is_none() => Stamp::ZERO,

@@ -149,3 +149,19 @@ async fn a_retry_with_several_etags_needs_no_keyspace_of_the_name() {
     admin.rename_keyspace("live", "old").await.expect("renamed");
     assert_eq!(put(), first);
 }
+
+#[tokio::test]
+async fn a_condition_is_not_refused_for_a_setting_of_the_former_keyspace() {
+    let setup = Setup::new();
+    let (admin, mut http) = (prepare(&setup).await, setup.connect());
+    let created = http.send("PUT", "/v1/keyspaces/off", &[JSON], br#"{"serial":"off"}"#);
+    assert!(created.status < 300, "{}", created.text());
+    let etags =
+        ["/v1/kv/live/a", "/v1/kv/live/b"].map(|path| http.send("GET", path, &[], b"").etag());
+    for (from, to) in [("off", "old"), ("live", "off")] {
+        admin.rename_keyspace(from, to).await.expect("renamed");
+    }
+    let (etags, id) = (etags.join(", "), admin.draw_op_id().to_string());
+    let headers = [("If-Match", &*etags), ("Idempotency-Key", &*id)];
+    http.send("PUT", "/v1/kv/off/a", &headers, b"1").expect(204);
+}
