@@ -4,7 +4,7 @@ use std::future::IntoFuture;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dunlin_protocol::{Level, Status, Times};
+use dunlin_protocol::{Consistency, Level, Status, Times};
 
 use super::acquiring::Acquisition;
 use super::claim::{PREFIX, Terms, key_of};
@@ -31,18 +31,28 @@ impl Client {
     }
 
     /// Returns whether a key holds a lock. Keys that cannot be one cost no request.
+    ///
+    /// Without a quorum it reads at `level`, that of the intended write. Such a write cannot
+    /// replace a lock then, and an application's own key must stay writable.
     #[doc(hidden)]
-    pub async fn is_lock(&self, key: &[u8]) -> Result<bool, Error> {
-        let is_serial_off = || {
-            let topology = self.topology();
-            let keyspace = topology.keyspace_named(self.keyspace());
-            keyspace.is_some_and(|it| topology.is_serial_off(it.id))
-        };
-        if !key.starts_with(PREFIX) || is_serial_off() {
+    pub async fn is_lock(&self, key: &[u8], level: Option<Consistency>) -> Result<bool, Error> {
+        if !key.starts_with(PREFIX) {
             return Ok(false);
         }
-        let read = self.get_stream(key.to_vec()).level(Level::Quorum);
-        Ok(read.await?.is_some_and(|it| it.attributes.is_lock()))
+        let topology = self.topology();
+        let keyspace = topology.keyspace_named(self.keyspace());
+        if keyspace.is_some_and(|it| topology.is_serial_off(it.id)) {
+            return Ok(false);
+        }
+        let level = level.or(keyspace.map(|it| Consistency::from(it.write_level)));
+        let error = match self.get_stream(key.to_vec()).level(Level::Quorum).await {
+            Err(error) if error.status() == Status::Unavailable => error,
+            found => return Ok(found?.is_some_and(|it| it.attributes.is_lock())),
+        };
+        match self.get_stream(key.to_vec()).consistency(level).await {
+            Ok(found) => Ok(found.is_some_and(|it| it.attributes.is_lock())),
+            Err(_) => Err(error),
+        }
     }
 }
 

@@ -114,7 +114,7 @@ impl Store {
             let attempt = async {
                 let write = self.complete(put().await?, row);
                 // A condition would leave no gap, but would make an application's key serial.
-                match self.client.is_lock(row.key.as_bytes()).await? {
+                match self.client.is_lock(row.key.as_bytes(), self.level).await? {
                     true => Ok(Stored::Lock),
                     false => write.await.map(|_| Stored::Yes),
                 }

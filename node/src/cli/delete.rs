@@ -155,7 +155,7 @@ async fn confirm(deletion: &Deletion, prefix: &[u8]) -> Result<Option<Vec<u64>>,
     while let Some(entries) = next_page(&mut pages).await? {
         for key in entries.iter().map(|entry| &entry.key) {
             found.push(fingerprint(key));
-            locks += u64::from(persevere(|| client.is_lock(key.as_bytes())).await?);
+            locks += u64::from(persevere(|| client.is_lock(key.as_bytes(), deletion.level)).await?);
         }
         progress.found(entries.len() as u64);
     }

@@ -90,7 +90,7 @@ pub(super) async fn run(
                 continue;
             }
         };
-        if recursive && persevere(|| remote.client.is_lock(key.as_bytes())).await? {
+        if recursive && persevere(|| remote.client.is_lock(key.as_bytes(), remote.level)).await? {
             let what = format!("{}, which would replace a lock", file.display());
             Done::Skipped(what).count(&mut tally, progress);
             continue;

@@ -96,3 +96,21 @@ fn bulk_writes_leave_locks_alone_and_a_delete_takes_the_keys_that_it_counted() {
     home.pipe(prune, "shell --keyspace default").expect(2);
     dev.stop();
 }
+
+#[test]
+fn keys_that_are_named_like_locks_stay_writable_in_a_minority() {
+    let home = Home::new();
+    let dev = home.dev(3);
+    home.dunlin("put lock:job living --attr lock-holder=1 --level all")
+        .expect(0);
+    dev.kill(1);
+    dev.kill(2);
+    home.await_status(|members| members[1]["alive"] == false && members[2]["alive"] == false);
+    let rows = "key,value\nlock:job,ended\nlock:door,shut\n";
+    let told = home
+        .pipe(rows, "import - --level one --json")
+        .expect(0)
+        .json();
+    assert_eq!([&told["count"], &told["locks"]], [1, 1]);
+    dev.stop();
+}
