@@ -153,9 +153,18 @@ async fn confirm(deletion: &Deletion, prefix: &[u8]) -> Result<Option<Vec<u64>>,
     let mut pages = keys(client, prefix, deletion.level);
     let (mut found, mut locks) = (Vec::new(), 0);
     while let Some(entries) = next_page(&mut pages).await? {
-        for key in entries.iter().map(|entry| &entry.key) {
-            found.push(fingerprint(key));
-            locks += u64::from(persevere(|| client.is_lock(key.as_bytes(), deletion.level)).await?);
+        for some in entries.chunks(IN_FLIGHT) {
+            let mut reads = JoinSet::new();
+            for entry in some {
+                found.push(fingerprint(&entry.key));
+                let (client, key, level) = (client.clone(), entry.key.clone(), deletion.level);
+                reads.spawn(
+                    async move { persevere(|| client.is_lock(key.as_bytes(), level)).await },
+                );
+            }
+            for is_lock in reads.join_all().await {
+                locks += u64::from(is_lock?);
+            }
         }
         progress.found(entries.len() as u64);
     }

@@ -30,12 +30,18 @@ const HASH: &str = "blake3";
 struct Remote {
     client: Client,
     level: Option<Consistency>,
+    /// Whether a file is skipped if its key holds a lock.
+    keeps_locks: bool,
 }
 
 impl Remote {
     fn new(client: &Client, keyspace: &str, level: Option<Consistency>) -> Self {
         let client = client.in_keyspace(keyspace).pinned();
-        Self { client, level }
+        Self {
+            client,
+            level,
+            keeps_locks: false,
+        }
     }
 }
 

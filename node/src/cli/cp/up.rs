@@ -19,7 +19,7 @@ use crate::cli::retry::persevere;
 use crate::cli::values::{Input, blocking, hex};
 
 pub(super) async fn run(
-    remote: Remote,
+    mut remote: Remote,
     source: &Path,
     mut prefix: Vec<u8>,
     recursive: bool,
@@ -39,6 +39,7 @@ pub(super) async fn run(
     if metadata.is_dir() && !prefix.is_empty() && !prefix.ends_with(b"/") {
         prefix.push(b'/');
     }
+    remote.keeps_locks = recursive;
     let mut tally = Tally::default();
     let mut tasks = JoinSet::new();
     for found in Walk::new(source) {
@@ -90,11 +91,6 @@ pub(super) async fn run(
                 continue;
             }
         };
-        if recursive && persevere(|| remote.client.is_lock(key.as_bytes(), remote.level)).await? {
-            let what = format!("{}, which would replace a lock", file.display());
-            Done::Skipped(what).count(&mut tally, progress);
-            continue;
-        }
         if tasks.len() >= IN_FLIGHT {
             join(&mut tasks, &mut tally, progress).await?;
         }
@@ -132,6 +128,21 @@ async fn join(
     Ok(())
 }
 
+/// Returns how a copy ends that may not begin, because it would replace a lock.
+async fn check_lock(remote: &Remote, file: &Path, key: &Key) -> Option<Done> {
+    if !remote.keeps_locks {
+        return None;
+    }
+    match persevere(|| remote.client.is_lock(key.as_bytes(), remote.level)).await {
+        Ok(false) => None,
+        Ok(true) => Some(Done::Skipped(format!(
+            "{}, which would replace a lock",
+            file.display()
+        ))),
+        Err(error) => Some(failed(file, error.status(), &error)),
+    }
+}
+
 async fn copy(remote: Remote, file: PathBuf, key: Key) -> Done {
     let path = file.clone();
     let read = blocking(move || {
@@ -149,6 +160,9 @@ async fn copy(remote: Remote, file: PathBuf, key: Key) -> Done {
     if bytes.len() > WHOLE_LEN {
         let (len, meter) = (bytes.len() as u64, Meter::new(true, None));
         return Box::pin(copy_large(remote, file, len, key, meter)).await;
+    }
+    if let Some(done) = check_lock(&remote, &file, &key).await {
+        return done;
     }
     let put = || {
         remote
@@ -168,6 +182,9 @@ async fn copy(remote: Remote, file: PathBuf, key: Key) -> Done {
 /// large value has a checksum of its own.
 async fn copy_large(remote: Remote, file: PathBuf, len: u64, key: Key, meter: Meter) -> Done {
     let _turn = turn(len).await;
+    if let Some(done) = check_lock(&remote, &file, &key).await {
+        return done;
+    }
     let mut upload = None;
     let put = || {
         meter.restart();
