@@ -58,7 +58,7 @@ fn is_destructive(request: &Request) -> bool {
         | Request::Node(Node::Leave { .. } | Node::Set(_) | Node::Drain(_)) => true,
         Request::Node(Node::Invite(invite)) => invite.gone.is_some(),
         Request::Keyspace(task) => changed_by(task).is_some(),
-        Request::Copy(copy, _) => !matches!(copy, Copy::Stdout { .. }),
+        Request::Copy(copy, _) => matches!(copy, Copy::Up { .. } | Copy::Stdin { .. }),
         Request::Backup(task) => task.is_prune(),
         Request::Upgrade(task) => task.is_finish(),
         _ => false,
@@ -172,6 +172,7 @@ mod tests {
     fn options_without_effect_are_named() {
         for (line, option) in [
             ("cp dunlin://x/a - --keyspace y", Some("--keyspace")),
+            ("cp dunlin://x/a a --keyspace y", Some("--keyspace")),
             ("cp a dunlin://x/a --keyspace x", None),
             ("token create t --keyspace x", Some("--keyspace")),
             ("certificate client --keyspace x", Some("--keyspace")),
