@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use dunlin_client::{Client, KeyPrefix, KeyspaceStatus, Level, RegionSettings, Serial, Setting};
 use dunlin_protocol::forms::parse_duration_or_zero;
-use dunlin_protocol::{NodeList, Status};
+use dunlin_protocol::{Forbidden, NodeList, Right, Status};
 use serde_json::{Value, json};
 
 use super::command::{Common, ttl};
@@ -282,7 +282,14 @@ pub(crate) async fn run(
             output.result(&line, [("keyspace", new_name.into())])
         }
         Keyspace::List => list(&client.keyspaces().await?, output),
-        Keyspace::Show(name) => show(&client.keyspaces().await?, &name, output),
+        Keyspace::Show(name) => {
+            let refusal = |why: Forbidden| {
+                let message = format!("the certificate may not see this: {why}");
+                Failure::new(Status::Forbidden, message)
+            };
+            client.rights().check(&name, Right::Read).map_err(refusal)?;
+            show(&client.keyspaces().await?, &name, output)
+        }
         Keyspace::Drop { name, yes } => drop(common, client, &name, yes, output).await,
     })
     .await

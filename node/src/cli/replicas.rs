@@ -47,9 +47,14 @@ pub(crate) async fn repair(
     };
     let limit = common.own_timeout.then_some(common.timeout);
     let waited = with_client(common, async |client| {
-        Ok(client
+        let mut waited = client
             .await_repair(keyspace.as_deref(), limit, report)
-            .await?)
+            .await?;
+        let rights = client.rights();
+        waited
+            .keyspaces
+            .retain(|name| keyspace.is_some() || rights.can_read(name));
+        Ok(waited)
     });
     let waited = waited.await;
     progress.finish();

@@ -17,7 +17,18 @@ pub(super) async fn run(
     client: &Client,
     output: &mut Output,
 ) -> Result<(), Failure> {
-    let survey = Survey::take(client, common.timeout).await?;
+    let mut survey = Survey::take(client, common.timeout).await?;
+    let (rights, topology) = (client.rights(), client.topology());
+    for region in &mut survey.regions {
+        // Every cluster has `system`.
+        region
+            .shares
+            .retain(|it| it.keyspace == "system" || rights.can_read(&it.keyspace));
+    }
+    for warning in &mut survey.warnings {
+        let names = topology.live_keyspaces().map(|it| it.name.as_str());
+        *warning = rights.redact(std::mem::take(warning), names);
+    }
     if output.is_json() {
         let mut object = done(&counted(survey.regions.len() as u64, "region"));
         object.insert("node".to_owned(), survey.by.0.into());

@@ -213,5 +213,15 @@ fn a_limited_certificate_lists_only_its_keyspaces() {
         assert_eq!(ran.json()["keyspaces"][0]["keyspace"], "default");
         assert!(!ran.text().contains("secret"), "{}", ran.text());
     }
+    let limited = |line: &str| home.dunlin(&format!("{line} --json --context d/reader.toml"));
+    for report in ["region list", "repair"] {
+        let ran = limited(report).expect(0);
+        let text = ran.text();
+        assert!(
+            text.contains("default") && !text.contains("secret"),
+            "{text}"
+        );
+    }
+    assert_eq!(limited("keyspace show secret").json()["code"], "FORBIDDEN");
     dev.stop();
 }
