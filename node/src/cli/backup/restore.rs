@@ -166,6 +166,7 @@ fn describe(restore: &dunlin_backup::Restore, prefix: &[u8]) {
             say(&format!("  {change}"));
         }
     }
+    say("Leaves out locks: all values with the attribute `lock-holder`");
     for (name, rights) in restore.token_rights() {
         let rights = rights
             .iter()

@@ -91,6 +91,8 @@ fn bulk_writes_leave_locks_alone_and_a_delete_takes_the_keys_that_it_counted() {
     assert_eq!(value("later"), "1");
 
     home.dunlin("backup create saved").expect(0);
+    let plan = home.dunlin("restore saved --keyspace default --as copy --dry-run");
+    assert!(plan.expect(0).err.contains("`lock-holder`"));
     let prune = "backup prune saved --keep 0 --keep-daily 0 --keep-last 1";
     home.dunlin(prune).expect(0);
     home.pipe(prune, "shell --keyspace default").expect(2);
