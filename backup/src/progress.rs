@@ -38,6 +38,10 @@ impl Progress {
         };
     }
 
+    pub(crate) fn add_steps(&self, steps: u64) {
+        self.lock().0.total += steps;
+    }
+
     pub(crate) fn step(&self, steps: u64) {
         self.lock().0.done += steps;
     }

@@ -36,6 +36,8 @@ enum Told {
     Page(Page),
     /// This token stands for all earlier pages of this lane. It never comes within a partition.
     Cursor(usize, ChangeToken),
+    /// The cluster may have lost or undone writes.
+    Loss,
     Failed(Error),
 }
 
@@ -61,13 +63,13 @@ struct Written {
 
 impl Pass {
     /// Brings `saved` up to date, and puts it into `keyspaces`. It does the same at each
-    /// checkpoint, and notes when that was.
+    /// checkpoint, and notes when that was. Returns whether it has found a loss of writes.
     pub(super) async fn run(
         self,
         saved: Saved,
         keyspaces: &mut BTreeMap<KeyspaceId, Saved>,
         checkpointed: &mut Instant,
-    ) -> Result<(), Error> {
+    ) -> Result<bool, Error> {
         let was_whole = keyspaces.get(&saved.id).is_some_and(|it| it.is_whole);
         let (sender, mut receiver) = mpsc::channel(saved.cursors.len());
         let mut lanes = JoinSet::new();
@@ -91,6 +93,7 @@ impl Pass {
             resets: BTreeSet::new(),
             uncovered: BTreeSet::new(),
         };
+        let mut has_found_loss = false;
         while let Some(told) = receiver.recv().await {
             match told {
                 Told::Page(page) => {
@@ -103,6 +106,7 @@ impl Pass {
                         .uncovered
                         .retain(|it| usize::from(*it) / width != lane);
                 }
+                Told::Loss => has_found_loss = true,
                 Told::Failed(error) => {
                     if error.status() == Status::UnknownKeyspace {
                         self.client.refresh_topology().await?;
@@ -134,7 +138,7 @@ impl Pass {
         }
         let is_whole = true;
         keyspaces.insert(self.keyspace, Saved { is_whole, ..saved });
-        Ok(())
+        Ok(has_found_loss)
     }
 
     /// Fails if the name, by which the client asks, no longer means this keyspace.
@@ -182,6 +186,9 @@ impl Pass {
             self.throttle.pay(bytes).await;
         }
         let _ = sender.send(Told::Cursor(lane, changes.token())).await;
+        if changes.has_found_loss() {
+            let _ = sender.send(Told::Loss).await;
+        }
         Ok(())
     }
 

@@ -1,5 +1,6 @@
 //! The steps of a run.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -46,13 +47,14 @@ impl Backup {
         let id = self.draw_id();
         let work = self.work(id).await?;
         let partitions = topology.partitioning.count();
-        self.progress
-            .begin(u64::from(partitions) * keyspaces.len() as u64);
+        let steps = u64::from(partitions) * keyspaces.len() as u64;
+        self.progress.begin(steps);
         let base = self.base.as_mut().expect("the work has one");
         base.keyspaces
             .retain(|id, _| keyspaces.iter().any(|it| it.id == *id));
         let mut checkpointed = started;
-        for keyspace in keyspaces {
+        let (mut due, mut is_repeated) = (VecDeque::from(keyspaces.clone()), false);
+        while let Some(keyspace) = due.pop_front() {
             let before = base.keyspaces.get(&keyspace.id);
             let kept = self.kept.1.get(&keyspace.id).copied().unwrap_or(0);
             let saved = Saved {
@@ -78,7 +80,14 @@ impl Backup {
                 checkpoint_period: self.options.checkpoint_period,
             };
             let passing = pass.run(saved, &mut base.keyspaces, &mut checkpointed);
-            work.lease.during(Box::pin(passing)).await?;
+            let has_found_loss = work.lease.during(Box::pin(passing)).await?;
+            if has_found_loss && !is_repeated {
+                // Finished partitions may hold lost writes, and only another pass resets them. One
+                // repetition is the limit, so that a series of losses cannot prevent a backup.
+                due.extend(keyspaces.iter().copied());
+                self.progress.add_steps(steps);
+                is_repeated = true;
+            }
         }
         let present = self.client.topology();
         if present.epoch <= topology.epoch && present != topology {

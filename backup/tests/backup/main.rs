@@ -7,6 +7,7 @@ mod interruptions;
 mod promise;
 mod restoring;
 mod restraint;
+mod rollbacks;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -166,6 +166,13 @@ impl Changes {
         token
     }
 
+    /// Returns whether the pass has found that the cluster may have lost or undone writes.
+    /// Partitions that had their last page by then may hold such writes, until another pass from
+    /// the [`token`](Self::token) resets them.
+    pub fn has_found_loss(&self) -> bool {
+        self.feed.as_ref().is_some_and(|feed| feed.has_found_loss)
+    }
+
     fn open(&self) -> impl Future<Output = Result<Feed, Error>> + use<> {
         let (client, timeout, mode) = (self.client.clone(), self.timeout, self.fresh_since);
         let (partitions, since) = (self.partitions.clone(), self.since.clone());

@@ -111,6 +111,24 @@ impl Net {
         self.world.end_by_hand(&Kind::Crash { node });
     }
 
+    /// Returns a snapshot of a node's disk: the names and contents of its files.
+    #[doc(hidden)]
+    pub fn files(&self, node: usize) -> Vec<(String, Vec<u8>)> {
+        let disk = self.world.machine(node).hardware().disk().clone();
+        let read = |name: String| disk.contents(&name).map(|bytes| (name, bytes));
+        disk.names().into_iter().filter_map(read).collect()
+    }
+
+    /// Replaces all files of a node that is down.
+    #[doc(hidden)]
+    pub fn replace_files(&self, node: usize, files: &[(String, Vec<u8>)]) {
+        let disk = self.world.machine(node).hardware().disk().clone();
+        disk.names().iter().for_each(|name| disk.take(name));
+        for (name, bytes) in files {
+            disk.insert(name, bytes);
+        }
+    }
+
     /// Stops the process of a node without ending it, like `SIGSTOP`.
     pub fn pause(&self, node: usize) {
         self.world.machine(node).pause(None);

@@ -106,6 +106,7 @@ impl Feed {
         self.forget_sources();
         // Without their marks, the next pass resets the partitions that this one has finished.
         self.done.clear();
+        self.has_found_loss = true;
         Some(Ok(Got::Reset(self.partitions.clone())))
     }
 

@@ -75,6 +75,8 @@ pub(super) struct Feed {
     flights: BTreeMap<NodeId, Flight>,
     sources: Sources,
     checks: BTreeMap<NodeId, Check>,
+    /// Whether a source has turned out to have lost anything.
+    pub(super) has_found_loss: bool,
     /// When to check the sources next.
     check_at: Option<Instant>,
     /// The keyspace's name at the last page.
@@ -105,6 +107,7 @@ impl Feed {
             flights: BTreeMap::new(),
             sources: Sources::default(),
             checks: BTreeMap::new(),
+            has_found_loss: false,
             check_at: Some(Instant::now()),
             page: None,
             turn: NodeId(0),

@@ -18,11 +18,7 @@ type Files = Vec<(String, Vec<u8>)>;
 
 impl Snapshot {
     fn take(net: &Net, nodes: impl IntoIterator<Item = usize>) -> Self {
-        let files = |node| {
-            let disk = net.world().machine(node).hardware().disk().clone();
-            let read = |name: String| disk.contents(&name).map(|bytes| (name, bytes));
-            (node, disk.names().into_iter().filter_map(read).collect())
-        };
+        let files = |node| (node, net.files(node));
         Self(nodes.into_iter().map(files).collect())
     }
 
@@ -31,11 +27,7 @@ impl Snapshot {
         self.0.iter().for_each(|(node, _)| net.crash(*node));
         net.sleep(SECOND / 10).await;
         for (node, files) in &self.0 {
-            let disk = net.world().machine(*node).hardware().disk().clone();
-            disk.names().iter().for_each(|name| disk.take(name));
-            files
-                .iter()
-                .for_each(|(name, bytes)| disk.insert(name, bytes));
+            net.replace_files(*node, files);
         }
     }
 
