@@ -351,6 +351,15 @@ impl Client {
         self.core.refresh_from(node).await
     }
 
+    /// Takes the topology of a majority, even if a rollback has lowered its epoch.
+    ///
+    /// # Errors
+    /// Fails if no majority of the members answers.
+    #[doc(hidden)]
+    pub async fn reload_topology(&self) -> Result<(), Error> {
+        self.core.reload_topology().await
+    }
+
     /// Returns the state of the cluster, as seen by the first node that answers.
     ///
     /// # Errors

@@ -39,7 +39,13 @@ impl Backup {
         let tokens = self.tokens().await?;
         let now = self.client.cluster_time().unwrap_or_default();
         let began = now.minus(started.elapsed());
-        let topology = patiently(|| self.newest_topology()).await?;
+        let mut topology = patiently(|| self.newest_topology()).await?;
+        // A rollback may have brought a keyspace back, and without a pass nothing would show that.
+        let has_keyspaces = self.chosen(&topology).is_ok_and(|it| !it.is_empty());
+        if !has_keyspaces && self.client.reload_topology().await.is_ok() {
+            self.kept = Default::default();
+            topology = self.client.topology();
+        }
         if self.kept.0 != topology.epoch {
             self.kept = patiently(|| self.client.kept()).await?;
         }

@@ -35,3 +35,23 @@ fn a_run_that_finds_a_rollback_reads_its_finished_partitions_again() {
         Ok(())
     });
 }
+
+#[test]
+fn a_follower_finds_a_keyspace_that_a_rollback_has_brought_back() {
+    cluster(1).run(async |net| {
+        let (client, shelf) = (connect(&net).await?, Shelf::new());
+        client.create_keyspace("orders", &[]).await?;
+        net.sleep(5 * SECOND).await;
+        let snapshot = net.files(1);
+        let mut follower = shelf.backup(&client, |it| it.keyspaces = vec!["orders".to_owned()]);
+        follower.next().await?;
+        client.drop_keyspace("orders").await?;
+        assert!(follower.next().await.is_err());
+
+        roll_back(&net, &snapshot).await;
+        let writer = connect(&net).await?.in_keyspace("orders");
+        fill(&writer, 0..3, "new").await?;
+        assert!(follower.next().await?.changes >= 3);
+        Ok(())
+    });
+}

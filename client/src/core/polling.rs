@@ -67,7 +67,7 @@ impl Core {
 
     /// Gives up a topology that a rollback has undone. A single node may only lag, so the client
     /// takes the newest topology of a majority.
-    async fn reload_topology(self: &Arc<Self>) -> Result<(), Error> {
+    pub(crate) async fn reload_topology(self: &Arc<Self>) -> Result<(), Error> {
         let own = self.topology();
         let mut answers = JoinSet::new();
         for node in own.members.iter().map(|it| it.id) {
