@@ -278,3 +278,12 @@ def test_a_minority_serves_the_level_one_and_loses_a_lock(cluster: Cluster, db: 
     assert lock.wait_lost(30)
     with pytest.raises(dunlin.LockLost, match="not renewed in time"):
         lock.check()
+
+
+def test_calls_at_the_level_session_do_not_wait_for_each_other(db: Client) -> None:
+    db = db.with_options(level="session")
+    db.put("a", "1")
+    db.put_file("b", (entry.value for entry in db.scan("a")))
+    with ThreadPoolExecutor() as pool:
+        db.put_file("c", (pool.submit(db.get, key).result(30) for key in "ab"))
+    assert db.get("c") == b"11"

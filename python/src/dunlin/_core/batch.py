@@ -86,10 +86,12 @@ class Batch:
             if self._may_split(len(requests)):
                 await self._fix_keyspace()
             others: list[Task[None]] = []
+            # Concurrent requests would each get a session token that lacks the others.
+            workers = 1 if self._scope.session_at(self._level) else _UNDER_WAY
             try:
                 # If no thread can be started, the caller's does the work.
                 with suppress(RuntimeError):
-                    for _ in range(1, min(_UNDER_WAY, len(requests))):
+                    for _ in range(1, min(workers, len(requests))):
                         others.append(self._scope.link.io.spawn(self._work(requests)))
                 await self._work(requests)
                 for other in others:

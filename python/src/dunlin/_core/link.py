@@ -119,8 +119,9 @@ class Link:
         self.keyspace_ids: dict[str, str] = {}
         self.is_current: bool | None = None
         """Whether all successes so far came from nodes that are newer than release 0.1.0."""
-        self.session = Session(io)
-        """The session of requests at the level `session` that have no other."""
+        self.session = Session(io, takes_turns=False)
+        """For the level `session` outside of `session()`. Unrelated threads and tasks share it, so
+        it must not make them wait for each other."""
         self._healthy_at = [-math.inf] * len(urls)
 
     def cluster_time(self) -> float:

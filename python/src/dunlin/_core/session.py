@@ -16,13 +16,16 @@ _turns: ContextVar[tuple[object, ...]] = ContextVar("dunlin_turns", default=())
 class Session:
     """The token of a session. Its requests take turns, or each token would lack the others."""
 
-    def __init__(self, io: Io, token: str = "new") -> None:
-        self.token = token
+    def __init__(self, io: Io, token: str = "new", *, takes_turns: bool = True) -> None:
+        self.token, self._takes_turns = token, takes_turns
         self._mutex = io.mutex()
         self._turn: object = None
 
     @asynccontextmanager
     async def turn(self) -> AsyncIterator[None]:
+        if not self._takes_turns:
+            yield
+            return
         if self._turn in (outer := _turns.get()):
             raise invalid(
                 "the source of an upload would wait for the upload's own session: "
