@@ -287,3 +287,16 @@ def test_calls_at_the_level_session_do_not_wait_for_each_other(db: Client) -> No
     with ThreadPoolExecutor() as pool:
         db.put_file("c", (pool.submit(db.get, key).result(30) for key in "ab"))
     assert db.get("c") == b"11"
+
+
+def test_an_upload_follows_a_name_that_its_node_finds_outdated(flaky: Client, network: Any) -> None:
+    problem = {"code": "TIMEOUT", "status": 504, "refused_with": "UNKNOWN_KEYSPACE"}
+    for key in (None, dunlin.new_idempotency_key()):
+        network.faults = [
+            lambda _: httpx.Response(
+                404, headers={"dunlin-keyspace-id": "gone"}, json={"code": "NOT_FOUND"}
+            )
+        ]
+        flaky.get("a")
+        network.faults = [lambda _: httpx.Response(504, json=problem)]
+        assert flaky.put(f"a{key}", "1", idempotency_key=key)

@@ -129,6 +129,7 @@ def error_in(problem: Mapping[str, Any]) -> DunlinError:
     if isinstance(error, OutcomeUnknown):
         sentence = _REFUSED.search(error.detail) if error.code == "TIMEOUT" else None
         error.refused_with = problem.get("refused_with", sentence and sentence[1])
+        error.keyspace_changed |= error.refused_with == "UNKNOWN_KEYSPACE"
     return error
 
 

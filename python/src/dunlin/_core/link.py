@@ -304,7 +304,9 @@ class Attempts:
         answer = Answer(stream, await _body(stream), self._node)
         if not is_success:
             error = _error(answer)
-            if isinstance(error, OutcomeUnknown) or error.code in _STATES_OF_KEYS:
+            # A node may learn only during a write that the keyspace is gone.
+            is_open = isinstance(error, OutcomeUnknown) and error.refused_with != "UNKNOWN_KEYSPACE"
+            if is_open or error.code in _STATES_OF_KEYS:
                 pin.fix(message.headers.get(HEADER, keyspace_id))
             if error.keyspace_changed:
                 pin.observe(None if keyspace_id == message.headers.get(HEADER) else keyspace_id)
