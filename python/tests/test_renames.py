@@ -4,7 +4,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from typing import Any
 
 import httpx
@@ -104,8 +104,7 @@ def test_no_call_continues_in_another_keyspace(
         # A retry succeeds if its node finds the write in the renamed keyspace.
         if error is not None:
             assert isinstance(error, dunlin.OutcomeUnknown)
-            with suppress(dunlin.OutcomeUnknown):
-                assert db.settle(error) is not None
+            assert db.settle(error) is not None
     assert [name for name, error in errors.items() if not (error and error.keyspace_changed)] == []
     # A new call follows the name, although its client remembers the old id.
     assert db.incr("n") == 1

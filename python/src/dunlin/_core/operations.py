@@ -198,6 +198,12 @@ async def settle(scope: Scope, doubt: OutcomeUnknown) -> str | None:
         scope.pin.fix(doubt.keyspace_id)
         return await scope.outcome(doubt.key, doubt.idempotency_key)
     except DunlinError as error:
+        if error.keyspace_changed:
+            # Asked by name, a cluster of version 3 also searches the renamed keyspace. An older one
+            # does not, so its "not applied" would prove nothing.
+            with suppress(DunlinError):
+                if version := await scope.begin().outcome(doubt.key, doubt.idempotency_key):
+                    return version
         raise doubt from error
 
 
