@@ -300,3 +300,11 @@ def test_an_upload_follows_a_name_that_its_node_finds_outdated(flaky: Client, ne
         flaky.get("a")
         network.faults = [lambda _: httpx.Response(504, json=problem)]
         assert flaky.put(f"a{key}", "1", idempotency_key=key)
+
+
+def test_attributes_survive_a_failover_to_an_old_node(flaky: Client, network: Any) -> None:
+    flaky.put("a", "1")
+    problem = {"code": "INVALID_ARGUMENT", "detail": "a request has no header x-dunlin-exact-attrs"}
+    network.faults = [lambda _: httpx.Response(400, json=problem)]
+    flaky.put("a", "2", attributes={"user_id": "7"})
+    assert network.requests[-1].headers["x-dunlin-attr-user_id"] == "7"

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 from urllib.parse import parse_qsl, urlencode
 
-from ..errors import invalid
+from ..errors import DunlinError, invalid
 from .io import Stream
 
 _PREFIX = "x-dunlin-attr-"
@@ -93,6 +93,11 @@ def headers(attributes: Mapping[str, str]) -> dict[str, str]:
     if is_plain and len(pairs) <= _MAX_HEADERS:
         return {name if name in _KEPT else _PREFIX + name: text for name, text in pairs}
     return {_EXACT: urlencode(encoded)}
+
+
+def needs_plain_headers(error: DunlinError) -> bool:
+    """Whether a node of release 0.1.0 has refused the result of `through_proxies`."""
+    return error.code == "INVALID_ARGUMENT" and f"has no header {_EXACT}" in error.detail
 
 
 def through_proxies(plain: dict[str, str]) -> dict[str, str]:

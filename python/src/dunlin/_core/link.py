@@ -16,7 +16,7 @@ from typing import Any, Protocol
 from urllib.parse import quote
 
 from ..errors import DunlinError, OutcomeUnknown, error_in, error_of
-from . import forms
+from . import attributes, forms
 from .io import Broken, Io, Message, NotSent, Source, Stream, Untrusted, Unusable
 from .pin import HEADER, Pin
 from .process import PerProcess
@@ -70,6 +70,7 @@ class Request:
     pin: Pin
     query: dict[str, forms.Key] = field(default_factory=dict)
     headers: dict[str, str] = field(default_factory=dict)
+    attribute_headers: dict[str, str] = field(default_factory=dict)
     body: bytes | Upload = b""
     session: Session | None = None
     is_batch: bool = False
@@ -172,10 +173,13 @@ class Link:
 
     async def _repeat(self, request: Request, trial: Trial, attempts: Attempts) -> Answer | None:
         while True:
+            was_current = self.is_current
             try:
                 return await attempts.send(request, trial.is_write, trial.op_id)
             except AttemptFailed as failed:
                 step = trial.judge(failed.error)
+                if was_current and attributes.needs_plain_headers(failed.error):
+                    self.is_current, step = False, Next.REPEAT
             if step is Next.FAIL or not await attempts.go_on():
                 return None
             if not isinstance(request.body, bytes) and not await request.body.rewind():
@@ -276,6 +280,8 @@ class Attempts:
             # For a batch this would be the time of all items together.
             query.append(f"timeout={forms.millis(limit)}")
         headers = self._link.headers | request.headers
+        if plain := request.attribute_headers:
+            headers |= attributes.through_proxies(plain) if self._link.is_current else plain
         if op_id is not None:
             headers["idempotency-key"] = op_id
         if keyspace_id := request.pin.expected(op_id is not None):

@@ -142,9 +142,7 @@ class Scope:
     ) -> Written:
         level = self.level_of(level, item.is_serial)
         request = self.request("PUT", f"/{forms.escaped(item.key)}", level)
-        request.headers, request.body = dict(item.headers or {}), body
-        if self.link.is_current:
-            request.headers = attributes.through_proxies(request.headers)
+        request.attribute_headers, request.body = dict(item.headers or {}), body
         if size is not None:
             request.headers["content-length"] = str(size)
         for name, wanted in item.fields.items():
