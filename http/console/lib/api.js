@@ -173,8 +173,8 @@ export const token = {
 const KEYSPACE_ID = "Dunlin-Keyspace-Id";
 
 /**
- * The keyspace that each name has meant since the user last navigated. So no edit and no further
- * page reaches another keyspace that has got the name.
+ * Keyspace ids by name, kept until the user navigates. Requests send the id, so after a rename an
+ * edit or the next page of keys fails instead of reaching another keyspace.
  * @type {Map<string, string>}
  */
 export const pins = new Map();

@@ -18,7 +18,8 @@ from ._core.operations import FilePath
 from .errors import DunlinError, error_of
 
 _PEM = "-----BEGIN"
-# A proxy may add a prefix to the routes. Behind these, a route would count as a part of the key.
+# A base URL may have a path, for a proxy. But if that path is an API route, a node would read the
+# route that the client appends as part of a key.
 _ROUTE = re.compile(r"^/v1/kv/*$|/v1/(kv|watch|replicas)/[^/]")
 _MAX_FILE_BYTES = 4 << 20
 _WAYS = "start one with `dunlin dev`, or pass its addresses, or set DUNLIN_URL or DUNLIN_CONTEXT"

@@ -28,7 +28,7 @@ Owner = tuple[object, asyncio.AbstractEventLoop | None]
 
 _POOLED = (httpx.HTTPTransport, httpx.AsyncHTTPTransport)
 _POOL_STATE = ("_connections", "_requests", "_optional_thread_lock")
-# These lead to everything in the process.
+# The search for pools stops at these, because they refer to almost every object in the process.
 _OPAQUE = (type, ModuleType, logging.Logger, asyncio.AbstractEventLoop)
 _MAX_SEARCHED = 10_000
 _INHERITED = "`transport` has connections of another process or event loop: create a new one here"

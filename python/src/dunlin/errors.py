@@ -57,9 +57,9 @@ class OutcomeUnknown(DunlinError):
     idempotency_key: str | None = None
     """The id under which the write was sent, or `None` if it had none."""
     keyspace_id: str | None = None
-    """The keyspace that had the name, if the client knows it."""
+    """The id of the keyspace that the write was sent to, if the client knows it."""
     refused_with: str | None = None
-    """The code of a refusal, if only other calls with this idempotency key can have an effect."""
+    """The code, if this call was refused. Another with its idempotency key may have succeeded."""
 
 
 class LockTaken(DunlinError):

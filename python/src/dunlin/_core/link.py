@@ -31,7 +31,7 @@ _LONGEST_ATTEMPT = 60.0
 _LONGEST_SILENCE = 20.0
 # Seconds between the health checks of a node with idle watches, and for the answer to one.
 CHECK_PERIOD = 2.0
-# These errors tell what a keyspace holds, as a success does.
+# These errors reveal the state of a key, so they pin the call to its keyspace like a success.
 _STATES_OF_KEYS = ("NOT_FOUND", "PRECONDITION_FAILED", "NOT_A_NUMBER")
 
 
@@ -78,7 +78,7 @@ class Request:
     """Whether the caller reads the body of a success."""
     is_watch: bool = False
     is_whole: Callable[[Answer], object] | None = None
-    """Whether a success has all that the caller needs. Otherwise it counts as lost."""
+    """Validates a 2xx response. One that fails is treated like a broken connection."""
 
 
 @dataclass(slots=True)

@@ -9,7 +9,7 @@ HEADER = "dunlin-keyspace-id"
 
 @dataclass(slots=True)
 class Pin:
-    """The keyspace id of a call. A node refuses requests with an id that the name has lost."""
+    """The keyspace id of a call. A node refuses it once the name means another keyspace."""
 
     name: str
     latest: dict[str, str]

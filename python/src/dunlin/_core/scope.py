@@ -44,7 +44,7 @@ class Scope:
         return replace(self, pin=Pin(keyspace or self.keyspace, self.link.keyspace_ids))
 
     def session_at(self, level: Level | None) -> Session | None:
-        """Without a token, the level `session` would promise nothing."""
+        """Returns the explicit session, or else the client's own if the level is `session`."""
         is_wanted = "session" in (forms.level_name(level), forms.level_name(self.level))
         return self.session or (self.link.session if is_wanted else None)
 

@@ -9,7 +9,8 @@ from contextvars import ContextVar
 from ..errors import invalid
 from .io import Io
 
-# The turns within which the present code runs, as the source of an upload does.
+# The session mutexes that the current call stack holds. An upload reads its source while it holds
+# one, so a source that used the same session would deadlock.
 _turns: ContextVar[tuple[object, ...]] = ContextVar("dunlin_turns", default=())
 
 
