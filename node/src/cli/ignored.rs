@@ -55,7 +55,7 @@ fn is_destructive(request: &Request) -> bool {
         | Request::Recover(_)
         | Request::Region(Region::Remove(_))
         | Request::Token(Token::Revoke { .. })
-        | Request::Node(Node::Leave { .. } | Node::Set(_) | Node::Drain(_)) => true,
+        | Request::Node(Node::Leave { .. }) => true,
         Request::Node(Node::Invite(invite)) => invite.gone.is_some(),
         Request::Keyspace(task) => changed_by(task).is_some(),
         Request::Copy(copy, _) => matches!(copy, Copy::Up { .. } | Copy::Stdin { .. }),
@@ -174,6 +174,7 @@ mod tests {
             ("cp dunlin://x/a - --keyspace y", Some("--keyspace")),
             ("cp dunlin://x/a a --keyspace y", Some("--keyspace")),
             ("cp a dunlin://x/a --keyspace x", None),
+            ("node drain 2 --keyspace x", Some("--keyspace")),
             ("token create t --keyspace x", Some("--keyspace")),
             ("certificate client --keyspace x", Some("--keyspace")),
             ("verify --data d --timeout 1s", Some("--timeout")),

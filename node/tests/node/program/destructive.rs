@@ -23,7 +23,6 @@ fn what_would_be_ignored_or_overwritten_is_refused() {
         "token revoke shop",
         "node leave 2 --yes",
         "node replace 2 --yes",
-        "node drain 2",
         "region remove us --accept-loss --yes",
         "recover --accept-loss --yes",
         "upgrade finish --yes",
