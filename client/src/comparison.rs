@@ -248,7 +248,7 @@ impl Client {
             };
             (scan.epoch, scan.number) = (topology.epoch, replicas.number);
             let mut asked = JoinSet::new();
-            for node in replicas.old.iter().map(|holder| holder.node) {
+            for node in replicas.voters().map(|holder| holder.node) {
                 let (client, scan) = (self.clone(), scan.clone());
                 asked.spawn(async move { Ok((node, client.ask_replica(node, scan).await?)) });
             }
