@@ -43,6 +43,10 @@ const VARIABLES: &[(&str, &str)] = &[
         "Only for such tests: run new seeds for this many hours",
     ),
     (
+        "DUNLIN_COMMIT",
+        "Only while compiling: the commit that a node logs at start, if Git cannot tell",
+    ),
+    (
         "OTEL_EXPORTER_OTLP_ENDPOINT",
         "The collector to which a node sends traces. It heeds [further `OTEL_` variables](docs/tracing.md#variables)",
     ),

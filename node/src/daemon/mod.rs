@@ -83,8 +83,6 @@ impl Daemon {
             return Ok(None);
         };
         let (mut http, drain_timeout) = (first.http.clone(), first.shutdown);
-        let (version, commit) = (env!("CARGO_PKG_VERSION"), option_env!("DUNLIN_COMMIT"));
-        tracing::info!(version, commit, "starting");
         for warning in address_warnings(&configs) {
             tracing::warn!("{warning}");
         }

@@ -68,7 +68,9 @@ async fn serve(config: Config, orders: Orders) -> Result<(), DaemonError> {
     let server = Server::open(&config, environment)?;
     let address = server.local_addr().map_err(DaemonError::local)?;
     let (cluster, transport) = (server.cluster(), server.transport());
+    let (version, commit) = (env!("CARGO_PKG_VERSION"), option_env!("DUNLIN_COMMIT"));
     tracing::info!(node = %config.id, %cluster, %address, "serving");
+    tracing::info!(node = %config.id, version, commit, "release");
     let _listed = running.add(Node {
         config: config.clone(),
         cluster,
