@@ -37,7 +37,7 @@ impl Call<'_> {
                 continue;
             }
             let can_tell = exists && !names.topology.is_serial_off(keyspace);
-            if !is_older && !(can_tell && former.may_cover(time)) {
+            if !(is_older || can_tell && former.may_cover(time)) {
                 continue;
             }
             match self.settle_in(keyspace, is_older).await {

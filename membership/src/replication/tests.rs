@@ -212,7 +212,11 @@ fn followers_go_on_for_a_home_that_is_given_up() {
     );
     assert_eq!(shapes(&next, OWN), ["BBB"]);
     let replicas = next.replicas(OWN, PartitionId(0)).expect("placed");
-    assert!(replicas.new.is_none() && replicas.old.iter().all(|it| it.since == first.epoch));
+    assert!(replicas.new.is_some(), "they copy from each other first");
+    for follower in replicas.target() {
+        assert_eq!(follower.since, first.epoch, "it keeps its data");
+        assert!(!replicas.has_quorum(|node| node != follower.node));
+    }
 }
 
 #[test]

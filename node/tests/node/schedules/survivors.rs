@@ -121,6 +121,7 @@ fn a_damaged_replica_that_alone_may_have_local_writes_waits_for_an_operator() {
 fn a_node_without_its_directory_names_the_keyspaces_that_only_it_has() {
     let mut net = Net::on_disks(3, 3, 1 << 20, |_| {});
     net.create_keyspace("solo", 1);
+    net.stalled[0] = true;
     net.input(0, Input::DirectoryGone);
     let (_, reason) = net.health(0);
     let expected = "there is no other replica of its keys in the keyspace `solo`";
