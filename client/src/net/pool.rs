@@ -1,7 +1,6 @@
 //! `Pool`: one connection per node, made when it is first needed.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -28,22 +27,8 @@ pub(crate) struct Pool {
 struct Slot {
     live: Option<Arc<Connection>>,
     dialing: Option<Arc<Dialing>>,
-    /// How many connections there have been.
-    connections: u64,
     failed: u32,
     failed_at: Option<Instant>,
-}
-
-/// Makes a connection the live one of its node.
-fn insert(slots: &mut BTreeMap<NodeId, Slot>, connection: Arc<Connection>) {
-    let is_open = |slot: &Slot| slot.live.as_ref().is_some_and(|it| !it.is_closed());
-    let has_lost = |slot: &Slot| slot.connections > u64::from(is_open(slot));
-    if slots.values().any(has_lost) {
-        connection.is_unconfirmed.store(true, Ordering::Release);
-    }
-    let slot = slots.entry(connection.node).or_default();
-    (slot.failed, slot.live) = (0, Some(connection));
-    slot.connections += 1;
 }
 
 impl Pool {
@@ -57,7 +42,10 @@ impl Pool {
 
     /// Adds a connection that was made elsewhere.
     pub(crate) fn add(&self, connection: Arc<Connection>) {
-        insert(&mut self.slots(), connection);
+        let mut slots = self.slots();
+        let slot = slots.entry(connection.node).or_default();
+        slot.failed = 0;
+        slot.live = Some(connection);
     }
 
     /// Returns the connection to a node, if there is one.
@@ -144,7 +132,8 @@ impl Pool {
             let dialed = match dialed {
                 Ok(connection) => {
                     let connection = Arc::new(connection);
-                    insert(&mut slots, connection.clone());
+                    slot.failed = 0;
+                    slot.live = Some(connection.clone());
                     Ok(connection)
                 }
                 Err(error) => {
