@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
@@ -37,6 +37,10 @@ pub(crate) struct Connection {
     pub(crate) version: Version,
     /// Maximum length in bytes of a value that the node takes.
     pub(crate) max_value_len: u64,
+    /// Whether it was made after another one was lost, and the topologies may differ.
+    pub(crate) is_unconfirmed: AtomicBool,
+    /// The node's topology, once it has been fetched for that comparison.
+    pub(crate) topology: Box<tokio::sync::OnceCell<Arc<dunlin_protocol::Topology>>>,
     next_id: AtomicU64,
     carrier: Carrier,
 }
@@ -115,6 +119,8 @@ impl Connection {
             node: welcome.node,
             version: welcome.version,
             max_value_len: welcome.max_value_len,
+            is_unconfirmed: AtomicBool::new(false),
+            topology: Default::default(),
             next_id: AtomicU64::new(1),
             carrier,
         }

@@ -1,6 +1,7 @@
 //! `Pool`: one connection per node, made when it is first needed.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -27,8 +28,22 @@ pub(crate) struct Pool {
 struct Slot {
     live: Option<Arc<Connection>>,
     dialing: Option<Arc<Dialing>>,
+    /// How many connections there have been.
+    connections: u64,
     failed: u32,
     failed_at: Option<Instant>,
+}
+
+/// Makes a connection the live one of its node.
+fn insert(slots: &mut BTreeMap<NodeId, Slot>, connection: Arc<Connection>) {
+    let is_open = |slot: &Slot| slot.live.as_ref().is_some_and(|it| !it.is_closed());
+    let has_lost = |slot: &Slot| slot.connections > u64::from(is_open(slot));
+    if slots.values().any(has_lost) {
+        connection.is_unconfirmed.store(true, Ordering::Release);
+    }
+    let slot = slots.entry(connection.node).or_default();
+    (slot.failed, slot.live) = (0, Some(connection));
+    slot.connections += 1;
 }
 
 impl Pool {
@@ -42,10 +57,7 @@ impl Pool {
 
     /// Adds a connection that was made elsewhere.
     pub(crate) fn add(&self, connection: Arc<Connection>) {
-        let mut slots = self.slots();
-        let slot = slots.entry(connection.node).or_default();
-        slot.failed = 0;
-        slot.live = Some(connection);
+        insert(&mut self.slots(), connection);
     }
 
     /// Returns the connection to a node, if there is one.
@@ -132,8 +144,7 @@ impl Pool {
             let dialed = match dialed {
                 Ok(connection) => {
                     let connection = Arc::new(connection);
-                    slot.failed = 0;
-                    slot.live = Some(connection.clone());
+                    insert(&mut slots, connection.clone());
                     Ok(connection)
                 }
                 Err(error) => {
