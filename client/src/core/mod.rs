@@ -346,7 +346,10 @@ impl Core {
             let now = self.ticks.now();
             let step = attempts.poll(now, &mut self.session());
             match step {
-                Step::Done(outcome) => {
+                Step::Done(mut outcome) => {
+                    if outcome.status == Status::Connect {
+                        outcome.message = self.pool.mismatch().unwrap_or(outcome.message);
+                    }
                     let receipt = flights
                         .receipt
                         .filter(|it| Some(it.receipt) == outcome.receipt);
@@ -460,7 +463,7 @@ impl Core {
         node: NodeId,
     ) -> Option<impl Future<Output = Dialed> + Send + 'static + use<>> {
         let topology = self.topology();
-        let dialing = pool.dial(node, &topology.member(node)?.address, topology.cluster);
+        let dialing = pool.dial(topology.member(node)?, topology.cluster);
         Some(dialing.dialed())
     }
 

@@ -83,6 +83,9 @@ impl Core {
             let Ok(Ok(Some(found))) = answer else {
                 continue;
             };
+            if found.topology.is_foreign_to(&own) {
+                continue;
+            }
             if found.topology.epoch > own.epoch || found.topology == own {
                 self.adopt(found);
                 return Ok(());

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use dunlin_protocol::{Epoch, KeyspaceId, Topology};
+use dunlin_protocol::{Epoch, KeyspaceId, Topology, Version};
 
 use super::Core;
 use crate::net::connection::Connection;
@@ -22,8 +22,10 @@ impl Core {
     /// Whether an operation on this keyspace can use a connection without a comparison.
     pub(super) fn trusts(&self, connection: &Connection, keyspace: KeyspaceId) -> bool {
         let agrees = |theirs: &Arc<Topology>| agree_on(keyspace, theirs, &self.topology());
+        // Older nodes also welcome the clients of another bootstrap.
+        let is_same_bootstrap = connection.version >= Version::ORIGINS;
         !connection.is_unconfirmed.load(Ordering::Acquire)
-            || [KeyspaceId::SYSTEM, KeyspaceId::DEFAULT].contains(&keyspace)
+            || is_same_bootstrap && [KeyspaceId::SYSTEM, KeyspaceId::DEFAULT].contains(&keyspace)
             || connection.topology.get().is_some_and(agrees)
     }
 
@@ -38,6 +40,10 @@ impl Core {
             let found = self.topology_of(connection.node, Epoch(0)).await;
             let found = found.ok().flatten().ok_or(())?;
             let theirs = found.topology.clone();
+            if theirs.is_foreign_to(&self.topology()) {
+                connection.close();
+                return Err(());
+            }
             if self.adopt(found) == theirs {
                 connection.is_unconfirmed.store(false, Ordering::Release);
                 // Shares the client's copy, instead of keeping one for each node.

@@ -15,7 +15,7 @@ use bytes::{Bytes, BytesMut};
 use dunlin_protocol::Terms;
 use dunlin_protocol::frame::{Frame, FrameError, read_frame};
 use dunlin_protocol::message::{ClientReply, ClientRequest, Hello, Opcode, Welcome};
-use dunlin_protocol::{ClusterId, NodeId, Operation, Outgoing, Status, Version};
+use dunlin_protocol::{NodeId, Operation, Outgoing, Status, Version};
 use quinn::{RecvStream, SendStream, VarInt};
 use rustls::pki_types::CertificateDer;
 use tokio::sync::{Notify, oneshot};
@@ -65,17 +65,13 @@ pub(crate) enum GreetError {
 
 impl Connection {
     /// Opens the two streams of a new connection, and exchanges greetings on them.
-    pub(crate) async fn greet(
-        quic: quinn::Connection,
-        cluster: Option<ClusterId>,
-    ) -> Result<Self, GreetError> {
+    pub(crate) async fn greet(quic: quinn::Connection, hello: &Hello) -> Result<Self, GreetError> {
         let lost = |_| {
             GreetError::Lost(
                 quic.close_reason()
                     .unwrap_or(quinn::ConnectionError::LocallyClosed),
             )
         };
-        let hello = Hello::new(cluster, None);
         let mut streams = Vec::with_capacity(2);
         for _ in 0..2 {
             let (mut send, recv) = quic.open_bi().await.map_err(GreetError::Lost)?;

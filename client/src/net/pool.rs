@@ -5,7 +5,8 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use dunlin_protocol::{ClusterId, NodeId, Version};
+use dunlin_protocol::message::Hello;
+use dunlin_protocol::{ClusterId, Member, NodeId, Status, Version};
 use tokio::time::Instant;
 
 use super::connection::Connection;
@@ -32,6 +33,8 @@ struct Slot {
     connections: u64,
     failed: u32,
     failed_at: Option<Instant>,
+    /// The refusal of the last dial, if that reached another cluster or bootstrap.
+    mismatch: Option<String>,
 }
 
 /// Makes a connection the live one of its node.
@@ -77,6 +80,11 @@ impl Pool {
         })
     }
 
+    /// Returns the refusal of a node that belongs to another cluster or bootstrap, if any does.
+    pub(crate) fn mismatch(&self) -> Option<String> {
+        self.slots().values().find_map(|slot| slot.mismatch.clone())
+    }
+
     /// Returns the maximum length of a value that all connected nodes take.
     pub(crate) fn max_value_len(&self) -> u64 {
         let slots = self.slots();
@@ -113,12 +121,8 @@ impl Pool {
     }
 
     /// Starts to connect to a node, or joins the dial that is under way.
-    pub(crate) fn dial(
-        self: &Arc<Self>,
-        node: NodeId,
-        address: &str,
-        cluster: ClusterId,
-    ) -> Arc<Dialing> {
+    pub(crate) fn dial(self: &Arc<Self>, member: &Member, cluster: ClusterId) -> Arc<Dialing> {
+        let (node, address) = (member.id, &member.address);
         let mut slots = self.slots();
         let slot = slots.entry(node).or_default();
         if let Some(dialing) = &slot.dialing {
@@ -131,16 +135,19 @@ impl Pool {
             .saturating_mul(1 << slot.failed.min(2))
             .min(LONGEST_DIAL.max(self.connect_timeout));
         let (pool, address, ending) = (self.clone(), address.to_owned(), dialing.clone().ending());
+        let hello = Hello::new(Some(cluster), None).with_callee(node, member.data);
         // The dial has its own task. So the connection is made even if the request that needed it
         // gives up.
         tokio::spawn(async move {
-            let dialed = pool
-                .dialer
-                .dial(&address, Some(node), Some(cluster), within)
-                .await;
+            let dialed = pool.dialer.dial(&address, Some(node), &hello, within).await;
             let mut slots = pool.slots();
             let slot = slots.entry(node).or_default();
             slot.dialing = None;
+            let mismatch = dialed
+                .as_ref()
+                .err()
+                .filter(|it| it.status() == Status::ClusterMismatch);
+            slot.mismatch = mismatch.map(ToString::to_string);
             let dialed = match dialed {
                 Ok(connection) => {
                     let connection = Arc::new(connection);

@@ -10,8 +10,8 @@ use dunlin_protocol::{DataId, Member, NodeId, Partitioning, Times};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Config, ConfigProblem, HttpSection, Ids, LogFormat, NetworkSection, StorageSection,
-    ValuesSection, WanSection, host_of, in_range, loopback,
+    BootstrapSettings, Config, ConfigProblem, HttpSection, Ids, LogFormat, NetworkSection,
+    StorageSection, ValuesSection, WanSection, host_of, in_range, loopback,
 };
 use crate::config::TracingSection;
 use crate::config::ids::path_of;
@@ -88,6 +88,11 @@ pub struct ClusterSection {
         deserialize_with = "field::integer::<_, u8, _>"
     )]
     pub replication: u8,
+    /// Whether a founder with an empty data directory may bootstrap the cluster. Set it to `false`
+    /// once the cluster runs, so that a missing volume never starts a second one. Default: true.
+    #[serde(default = "default_bootstrap", skip_serializing_if = "Clone::clone")]
+    #[serde(deserialize_with = "field::boolean")]
+    pub bootstrap: bool,
     /// The nodes that found the cluster.
     pub founders: Vec<FounderSection>,
 }
@@ -135,6 +140,10 @@ pub struct TlsSection {
 
 fn default_partition_bits() -> u8 {
     12
+}
+
+fn default_bootstrap() -> bool {
+    true
 }
 
 fn default_replication() -> u8 {
@@ -224,6 +233,11 @@ impl ConfigFile {
             data: path(&self.data, "data")?,
             listen,
             founders: founders.clone(),
+            bootstrap: BootstrapSettings {
+                is_forbidden: !self.cluster.bootstrap,
+                config_folder: folder.to_owned(),
+                ..BootstrapSettings::default()
+            },
             replication: self.cluster.replication,
             tls: TlsSection {
                 ca: folder.join(&self.tls.ca),

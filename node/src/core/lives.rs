@@ -27,6 +27,9 @@ pub struct Lives {
     /// This node's own lives. Earlier releases ignore and drop the field.
     #[serde(default)]
     own: Ancestry,
+    /// When this directory was first used. Earlier releases ignore and drop the field.
+    #[serde(default)]
+    created: Millis,
     /// The life of each member before the one in `seen`.
     #[serde(skip)]
     earlier: BTreeMap<NodeId, Life>,
@@ -59,6 +62,16 @@ impl Lives {
     /// This node's own lives.
     pub(crate) fn own(&self) -> &Ancestry {
         &self.own
+    }
+
+    /// Returns when this directory was first used, or [`Millis::NONE`] if that is not known.
+    pub(crate) fn created(&self) -> Millis {
+        self.created
+    }
+
+    /// Notes the time of a start on a directory that has never served.
+    pub(crate) fn create(&mut self, now: Millis) {
+        (self.created, self.unkept) = (now, Unkept::Life);
     }
 
     /// Notes the start of this node, which found its log to end at a position.

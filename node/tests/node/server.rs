@@ -108,6 +108,7 @@ impl Cluster {
                 name: "test".to_owned(),
                 partition_bits: 6,
                 replication: 3,
+                bootstrap: true,
                 founders: self.addresses.iter().enumerate().map(founder).collect(),
             },
             tls: TlsSection {

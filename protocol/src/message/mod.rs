@@ -16,6 +16,7 @@ mod gather;
 mod hello;
 mod hot;
 mod joining;
+mod origin;
 mod peer;
 mod repair;
 mod upgrade;
@@ -30,6 +31,7 @@ pub use gather::{Counted, Direction, Gather, GatherTask, Gathered, Share, Tally}
 pub use hello::{Hello, Life, Welcome};
 pub use hot::{AskHot, HotReport, KeyName, Usage};
 pub use joining::{Admission, Joining};
+pub use origin::Origin;
 pub use peer::{
     PageDigest, PageEntry, Partitions, PeerReply, PeerReplyBody, PeerRequest, RegisterCall, Relay,
     ReplicaPage, ReplicaScan,

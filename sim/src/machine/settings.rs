@@ -55,6 +55,7 @@ impl Settings {
             data: PathBuf::new(),
             listen,
             founders,
+            bootstrap: Default::default(),
             replication: self.replicas,
             tls: TlsSection {
                 ca: PathBuf::new(),

@@ -111,6 +111,7 @@ impl Layout {
             name: begun.name.clone(),
             partition_bits: begun.partition_bits.unwrap_or(PARTITION_BITS),
             replication: REPLICATION,
+            bootstrap: true,
             founders: founders.collect(),
         };
         let mut id = None;

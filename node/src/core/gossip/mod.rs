@@ -257,7 +257,7 @@ impl Gossip {
             *is_taken = true;
             out.store_topology(standing.encode());
         }
-        if self.is_founded()
+        if (self.is_founded() || self.lives.refusal().is_some())
             && let Some(lives) = self.lives.take_unkept(now)
         {
             out.store_lives(lives);

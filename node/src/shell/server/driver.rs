@@ -1,13 +1,14 @@
 //! [`Driver`]: runs a node: gives it its inputs, and carries out what it wants done.
 
 use std::cell::{Cell, OnceCell, RefCell};
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dunlin_protocol::message::{ClientReply, Joining, Life, PeerReply, PeerRequest};
+use dunlin_protocol::message::{ClientReply, Hello, Joining, Life, PeerReply, PeerRequest};
 use dunlin_protocol::{
-    Epoch, KeyspaceId, Member, Millis, NodeId, Now, Status, Tick, TraceParent, Version,
+    DataId, Epoch, KeyspaceId, Member, Millis, NodeId, Now, Status, Tick, TraceParent, Version,
 };
 use dunlin_storage::Engine;
 use tokio::sync::{Notify, mpsc};
@@ -36,6 +37,15 @@ pub(super) struct Driver {
     pub(super) transport: Transport,
     /// The founders, with the addresses that the configuration names.
     pub(super) founders: Vec<Member>,
+    /// The id of the data directory.
+    pub(super) data: DataId,
+    /// When the directory was first used, if that is known.
+    pub(super) created: Millis,
+    /// Until when a founder holds its pledge back, while it does.
+    pub(super) pledge_at: Cell<Option<Instant>>,
+    pub(super) held_pledge: Cell<Option<Bytes>>,
+    /// Notified at the start, and whenever the node has adopted a topology.
+    pub(super) adopted: Rc<Notify>,
     pub(super) writer: LogWriter,
     pub(super) readers: Readers,
     pub(super) wall: Box<dyn Fn() -> Millis>,
@@ -119,6 +129,7 @@ impl Driver {
             () = self.report_progress() => {}
             () = self.report_reads() => {}
             () = self.end_turns() => {}
+            () = self.release_pledge() => {}
             () = self.answer_meters() => {}
             () = self.readers.run_task() => {}
             () = self.writer.run_task() => {}
@@ -227,6 +238,14 @@ impl Receiver for Driver {
         self.node.borrow().judge(node, life)
     }
 
+    fn introduce(&self, hello: Hello, to: NodeId) -> Hello {
+        self.add_bootstrap(hello, to)
+    }
+
+    fn meet(&self, hello: &Hello) -> Result<(), (Status, String)> {
+        self.check_bootstrap(hello)
+    }
+
     fn keyspace_name(&self, keyspace: KeyspaceId) -> Option<String> {
         let node = self.node.borrow();
         let mut all = node.placement().topology().keyspaces.iter();
@@ -279,6 +298,7 @@ impl Outbox for &Driver {
         let wanted: Vec<_> = members.iter().map(addresses).collect();
         self.transport.set_regions(members);
         self.transport.want_peers(&wanted);
+        self.adopted.notify_one();
     }
 
     fn require(&mut self, version: Version) {
@@ -294,7 +314,10 @@ impl Outbox for &Driver {
     }
 
     fn store_topology(&mut self, topology: Bytes) {
-        self.writer.store_topology(topology);
+        match self.pledge_at.get() {
+            Some(_) => self.held_pledge.set(Some(topology)),
+            None => self.writer.store_topology(topology),
+        }
     }
 
     fn store_lives(&mut self, lives: Bytes) {

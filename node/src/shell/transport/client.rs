@@ -206,7 +206,12 @@ async fn greet(
     let Some(frame) = frames.next_hello().await? else {
         return Ok(None);
     };
-    match shared.welcome(&Hello::read(&frame)?) {
+    // A client has proven no node id.
+    let hello = Hello {
+        node: None,
+        ..Hello::read(&frame)?
+    };
+    match shared.welcome(&hello) {
         Ok(welcome) => {
             stream
                 .queue
