@@ -48,12 +48,14 @@ tests:
       - { series: 'dunlin_peer_clock_offset_seconds{job="dunlin", instance="c", node="3", peer="2"}', values: 3x20 }
       - { series: 'dunlin_peer_clock_offset_seconds{job="dunlin", instance="b", node="2", peer="1"}', values: -3x20 }
       - { series: 'dunlin_peer_clock_offset_seconds{job="dunlin", instance="c", node="3", peer="1"}', values: 0x20 }
+      - { series: 'dunlin_clock_deviation_seconds{job="dunlin", instance="a", node="1"}', values: -60x20 }
     promql_expr_test:
       - expr: count by (alertname, peer) (ALERTS{alertstate="firing"})
         eval_time: 10m
         exp_samples:
           - { labels: '{alertname="DunlinNodesApart", peer="3"}', value: 1 }
           - { labels: '{alertname="DunlinClockWrong", peer="2"}', value: 1 }
+          - { labels: '{alertname="DunlinClockStepped"}', value: 1 }
 
   - name: one request of fifty fails, the disk is slow and almost full, and the certificate ends
     interval: 1m

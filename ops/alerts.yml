@@ -116,13 +116,21 @@ groups:
           description: Every write waits for that. Look for another program that uses the disk, and check its health.
 
       - alert: DunlinClockWrong
-        # A clock is wrong if all other nodes say so. Above 5 s, the node refuses to work.
+        # A clock is wrong if all other nodes say so. Above 5 s, the node may refuse to work.
         expr: min by (job, peer) (abs(dunlin_peer_clock_offset_seconds)) > 1
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: The clock of node {{ $labels.peer }} is off by {{ $value | humanizeDuration }}.
           description: Check that the host synchronizes its clock (NTP).
+
+      - alert: DunlinClockStepped
+        expr: abs(dunlin_clock_deviation_seconds) > 5
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: The clock of {{ $labels.instance }} differs from the cluster's time by {{ $value | humanizeDuration }}.
+          description: Check the host's clock (NTP), and run `dunlin status`. A step forward that lasts is adopted, and expires values.
 
       - alert: DunlinCertificateEnds
         expr: dunlin_certificate_end_timestamp_seconds - time() < 14 * 86400

@@ -44,6 +44,11 @@ pub struct ConfigFile {
     #[serde(default, skip_serializing_if = "LogFormat::is_default")]
     #[serde(deserialize_with = "field::word")]
     pub log_format: LogFormat,
+    /// Whether the node accepts every step of the machine's clock at once, as if `dunlin clock
+    /// accept` were run. For virtual machines on laptops: a wrong step then expires values for
+    /// good. Default: `false`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub trust_clock_steps: bool,
     /// The cluster and its founders.
     pub cluster: ClusterSection,
     /// The certificates.
@@ -252,6 +257,7 @@ impl ConfigFile {
             shutdown: Duration::from_millis(self.network.shutdown_millis),
             coordinator,
             replica,
+            trust_clock_steps: self.trust_clock_steps,
             times: Times::default(),
         })
     }

@@ -81,6 +81,8 @@ pub struct Config {
     pub tracing: Tracing,
     /// How long a stopping node waits for requests that are under way.
     pub shutdown: Duration,
+    /// Whether every step of the machine's clock is accepted at once.
+    pub trust_clock_steps: bool,
     /// Limits of what the node does for clients. Only simulations change them.
     pub coordinator: CoordinatorConfig,
     /// Limits of what the node does for coordinators. Only simulations change them.

@@ -12,6 +12,7 @@ use dunlin_protocol::{Millis, NodeId, Tick};
 use serde::{Deserialize, Serialize};
 
 use crate::core::ancestry::Ancestry;
+use crate::core::timekeeper::ClockNote;
 
 /// Shortest time between two stores that only raise marks. A new life is stored at once.
 const KEEP_EVERY: Duration = Duration::from_secs(10);
@@ -30,6 +31,9 @@ pub struct Lives {
     /// When this directory was first used. Earlier releases ignore and drop the field.
     #[serde(default)]
     created: Millis,
+    /// How this node treats its wall clock. Earlier releases ignore and drop this field, too.
+    #[serde(default)]
+    clock: ClockNote,
     /// The life of each member before the one in `seen`.
     #[serde(skip)]
     earlier: BTreeMap<NodeId, Life>,
@@ -124,6 +128,17 @@ impl Lives {
             && let Some(earlier) = self.earlier.remove(&node)
         {
             *seen = earlier;
+            self.unkept = Unkept::Life;
+        }
+    }
+
+    /// How this node last treated its wall clock.
+    pub(crate) fn clock(&self) -> ClockNote {
+        self.clock
+    }
+
+    pub(crate) fn set_clock(&mut self, note: ClockNote) {
+        if std::mem::replace(&mut self.clock, note) != note {
             self.unkept = Unkept::Life;
         }
     }

@@ -85,12 +85,13 @@ pub enum Opcode {
     ClientScanSorted = 0x50,
     ClientCount = 0x51,
     ClientHot = 0x52,
+    ClientAcceptClock = 0x56,
     ClientFollow = 0x58,
     ClientActivity = 0x5c,
 }
 
 impl Opcode {
-    const ALL: [Self; 37] = [
+    const ALL: [Self; 38] = [
         Self::Hello,
         Self::Welcome,
         Self::Trace,
@@ -114,6 +115,7 @@ impl Opcode {
         Self::ClientChange,
         Self::ClientJoin,
         Self::ClientDrain,
+        Self::ClientAcceptClock,
         Self::ClientUpgrade,
         Self::ClientRepair,
         Self::ClientActivity,
@@ -169,6 +171,7 @@ impl Opcode {
             | Self::ClientFeed
             | Self::ClientEditKeyspace
             | Self::ClientReplicaScan => Version(2),
+            Self::ClientAcceptClock => Version::ACCEPT_CLOCK,
             Self::ClientFollow => Version::WITNESSES,
         }
     }

@@ -392,6 +392,7 @@ impl Machine {
                 let hardware = clock.hardware();
                 hardware.clock.read(time.now())
             }),
+            suspended: Duration::default,
             seed,
             data: DataId(u128::from(data) << 1 | 1),
             writer: WriterPlace::Task {

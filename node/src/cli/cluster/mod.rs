@@ -133,7 +133,7 @@ pub(crate) async fn status(common: &Common, output: &mut Output) -> Result<(), F
         .members
         .iter()
         .zip(&states)
-        .filter(|(_, state)| !state.is_ready())
+        .filter(|(_, state)| !state.is_ready() || !state.reason.is_empty())
     {
         output.line(format!(
             "node {} is {}: {}",

@@ -320,6 +320,7 @@ impl Node {
             data: "data".into(),
             listen: Some(listen),
             log_format: dev.log_format,
+            trust_clock_steps: true,
             cluster: cluster.clone(),
             tls: TlsSection {
                 ca: "../ca.pem".into(),

@@ -267,6 +267,10 @@ impl Node {
                 None => self.ask_feed(now, (to, rights), asked, true, out),
             },
             ClientRequest::Upgrade(step) => self.upgrade(now, to, step, out),
+            ClientRequest::AcceptClock => {
+                let outcome = self.accept_clock(now);
+                self.reply_client(now, to, ReplyBody::Outcome(outcome), out);
+            }
             ClientRequest::Drain(is_drained) => {
                 self.is_drained = is_drained;
                 let left = self.machines.coordinator.serving();

@@ -67,7 +67,11 @@ impl Soundness {
         };
         self.members = topology.members.iter().map(|m| state(m.id)).collect();
         self.damaged.retain(|_, of| {
-            of.retain(|_, report| now.since(report.last) < REPORTED_WITHIN);
+            // Silence withdraws no report: a member that hangs counts as alive for some seconds.
+            of.retain(|node, report| {
+                let due = report.last + REPORTED_WITHIN;
+                now < due || peers.is_silent_since(*node, due)
+            });
             !of.is_empty()
         });
     }

@@ -8,7 +8,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use dunlin_protocol::message::{ClientReply, Hello, Joining, Life, PeerReply, PeerRequest};
 use dunlin_protocol::{
-    DataId, Epoch, KeyspaceId, Member, Millis, NodeId, Now, Status, Tick, TraceParent, Version,
+    DataId, Epoch, KeyspaceId, Member, Millis, NodeId, Now, Status, Tick, Times, TraceParent,
+    Version,
 };
 use dunlin_storage::Engine;
 use tokio::sync::{Notify, mpsc};
@@ -49,6 +50,9 @@ pub(super) struct Driver {
     pub(super) writer: LogWriter,
     pub(super) readers: Readers,
     pub(super) wall: Box<dyn Fn() -> Millis>,
+    pub(super) suspended: fn() -> Duration,
+    /// What `suspended` returned last.
+    pub(super) was_suspended: Cell<Duration>,
     pub(super) watch: Option<Box<dyn Fn(bool)>>,
     pub(super) start: Instant,
     /// Takes the spans of traced requests, if the program exports them.
@@ -204,6 +208,10 @@ impl Receiver for Driver {
         let now = self.now();
         let watch = |is_busy| self.watch.as_ref().map_or((), |watch| watch(is_busy));
         let mut node = self.node.borrow_mut();
+        if node.sees_clock_step(now) {
+            let total = (self.suspended)();
+            node.note_suspend(total.saturating_sub(self.was_suspended.replace(total)));
+        }
         watch(true);
         node.handle(now, input, &mut &*self);
         watch(false);
@@ -221,6 +229,14 @@ impl Receiver for Driver {
 
     fn time(&self) -> Millis {
         self.node.borrow().time(self.now())
+    }
+
+    fn ignored_step(&self) -> Duration {
+        let lead = (self.wall)().since(self.time());
+        match lead > Times::default().max_clock_skew {
+            true => lead,
+            false => Duration::ZERO,
+        }
     }
 
     fn membership(&self, node: NodeId) -> Membership {

@@ -63,6 +63,7 @@ impl Server {
             socket,
             tls,
             wall,
+            suspended,
             seed,
             data,
             writer,
@@ -112,6 +113,9 @@ impl Server {
         };
         let mut node = Node::new(node, engine.clone());
         node.configure_tracer(config.tracing.tracer);
+        if config.trust_clock_steps {
+            node.trust_clock_steps();
+        }
         let transport = Transport::open(socket, &tls, local, config.network.clone())
             .map_err(ServeError::System)?;
         let readers = Readers::start(&writer).map_err(ServeError::System)?;
@@ -138,6 +142,8 @@ impl Server {
             writer,
             readers,
             wall,
+            suspended,
+            was_suspended: Cell::new(suspended()),
             watch,
             start: Instant::now(),
             spans: OnceCell::new(),

@@ -1,5 +1,7 @@
 //! [`Receiver`]: the node, as the transport sees it.
 
+use std::time::Duration;
+
 use dunlin_protocol::message::{Hello, Life};
 use dunlin_protocol::{Epoch, KeyspaceId, Millis, NodeId, Status};
 
@@ -14,6 +16,11 @@ pub trait Receiver {
     fn epoch(&self) -> Epoch;
     /// The cluster's time as the node knows it, for `Welcome`.
     fn time(&self) -> Millis;
+
+    /// How far the machine's clock has stepped ahead without the node following it.
+    fn ignored_step(&self) -> Duration {
+        Duration::ZERO
+    }
     /// Returns whether a node belongs to the cluster. Others are refused, even if the cluster's
     /// authority has certified them.
     fn membership(&self, node: NodeId) -> Membership;

@@ -4,6 +4,7 @@
 mod avoiding;
 mod catch_up;
 mod chunks;
+mod clock_steps;
 mod clocks;
 mod collection;
 mod committing;
@@ -25,6 +26,7 @@ mod memory;
 mod moving;
 mod net;
 mod oceans;
+mod old_evidence;
 mod plain;
 mod promises;
 mod recovery;
