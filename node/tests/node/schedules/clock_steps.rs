@@ -35,6 +35,14 @@ fn accept(net: &mut Net) {
     net.pass_seconds(1);
 }
 
+/// Restarts nodes with another clock, so that none of them sees a step.
+fn boot(net: &mut Net, nodes: std::ops::Range<usize>, skew: i64) {
+    for node in nodes {
+        net.skew[node] = skew;
+        net.restart(node);
+    }
+}
+
 fn restart_all(net: &mut Net) {
     (0..net.nodes.len()).for_each(|node| net.restart(node));
     net.pass_seconds(3);
@@ -80,8 +88,8 @@ fn a_restart_during_a_step_does_not_adopt_it() {
         let seen = serves(&mut net, Stamp::ZERO);
         assert!(lead(&net, 0).abs() <= 1, "{}", lead(&net, 0));
         // The step ends while the nodes are down.
-        net.skew.fill(0);
-        restart_all(&mut net);
+        boot(&mut net, 0..nodes, 0);
+        net.pass_seconds(3);
         serves(&mut net, seen);
         assert_eq!((lead(&net, 0), net.health(0).0), (0, Health::Ready));
     }
@@ -123,13 +131,14 @@ fn a_laptop_that_wakes_has_the_new_time_at_once() {
 fn a_wrong_time_from_a_boot_keeps_serving_and_is_slewed_away() {
     for (nodes, wrong, restarts) in [(1, 1, true), (3, 3, true), (3, 3, false), (3, 2, true)] {
         let mut net = small(nodes);
-        net.skew[..wrong].fill(15_000);
-        restart_all(&mut net);
+        boot(&mut net, 0..wrong, 15_000);
+        net.pass_seconds(4);
         let mut seen = serves(&mut net, Stamp::ZERO);
-        net.skew.fill(0);
-        if restarts {
-            restart_all(&mut net);
+        match restarts {
+            true => boot(&mut net, 0..nodes, 0),
+            false => net.skew.fill(0),
         }
+        net.pass_seconds(3);
         seen = serves(&mut net, seen);
         assert_warns(&mut net, 0);
         accept(&mut net);
@@ -146,8 +155,8 @@ fn a_wrong_time_from_a_boot_keeps_serving_and_is_slewed_away() {
 #[test]
 fn nodes_that_start_late_or_join_find_a_time_that_is_ahead() {
     let mut net = small(3);
-    net.skew.fill(DAY);
-    restart_all(&mut net);
+    boot(&mut net, 0..3, DAY);
+    net.pass_seconds(1);
     net.skew.fill(0);
     net.hold(|_| true);
     for node in 0..3 {
@@ -161,6 +170,7 @@ fn nodes_that_start_late_or_join_find_a_time_that_is_ahead() {
     net.join(0, None);
     net.pass_seconds(6);
     net.settle(0);
+    assert!(lead(&net, 3) > 86_000);
     serves(&mut net, seen);
 }
 
@@ -193,42 +203,45 @@ fn one_clock_that_stays_wrong_moves_no_other() {
 fn random_steps_and_restarts_end_in_service() {
     let seeds =
         std::env::var("DUNLIN_NODE_SEEDS").map_or(12_u64, |it| it.parse().expect("a number"));
-    for seed in 0..seeds {
-        eprintln!("seed {seed}");
-        let mut state = seed;
-        let mut draw = |below: usize| {
-            state = (state.wrapping_mul(6_364_136_223_846_793_005)).wrapping_add(1 << 40 | 1);
-            (state >> 33) as usize % below
-        };
-        let nodes = 1 + seed as usize % 3;
-        let (mut net, mut seen) = (small(nodes), Stamp::ZERO);
-        for _ in 0..12 {
-            let step = [0, 3_000, -3_000, 20_000, -20_000, DAY, -DAY][draw(7)];
-            let (node, all) = (draw(nodes), 0..nodes);
-            let chosen = if draw(2) == 0 { all } else { node..node + 1 };
-            match draw(8) {
-                0..3 => net.skew[chosen].fill(step),
-                3 => chosen.for_each(|node| net.restart(node)),
-                4 => {
-                    net.skew[chosen.clone()].fill(step);
-                    chosen.for_each(|node| net.restart(node));
-                }
-                5 => accept(&mut net),
-                6 => net.cut(&[0]),
-                _ => super::catch_up::rejoin(&mut net),
-            }
-            net.pass_seconds(1 + draw(4) as u64);
-            net.held.clear();
-            let written = net.operate(draw(nodes), put("k", "1", Level::Quorum));
-            if written.status == Status::Ok {
-                let behind = seen.wall().since(written.version.wall());
-                assert!(behind <= Duration::from_secs(10), "{behind:?}");
-                seen = seen.max(written.version);
-            }
+    let fails = |seed: &u64| std::panic::catch_unwind(|| explore(*seed)).is_err();
+    let failed = Vec::from_iter((0..seeds).filter(fails));
+    assert!(failed.is_empty(), "seeds {failed:?}");
+}
+
+fn explore(seed: u64) {
+    let mut state = seed;
+    let mut draw = |below: usize| {
+        state = (state.wrapping_mul(6_364_136_223_846_793_005)).wrapping_add(1 << 40 | 1);
+        (state >> 33) as usize % below
+    };
+    let nodes = 1 + seed as usize % 3;
+    let (mut net, mut seen) = (small(nodes), Stamp::ZERO);
+    for _ in 0..12 {
+        let step = [0, 3_000, -3_000, 20_000, -20_000, DAY, -DAY][draw(7)];
+        let (node, all) = (draw(nodes), 0..nodes);
+        let chosen = if draw(2) == 0 { all } else { node..node + 1 };
+        let kind = draw(8);
+        let leads = Vec::from_iter((0..nodes).map(|node| lead(&net, node)));
+        eprintln!("seed {seed}, at {leads:?}: event {kind} on {chosen:?} with {step}");
+        match kind {
+            0..3 => net.skew[chosen].fill(step),
+            3 => chosen.for_each(|node| net.restart(node)),
+            4 => boot(&mut net, chosen, step),
+            5 => accept(&mut net),
+            6 => net.cut(&[0]),
+            _ => super::catch_up::rejoin(&mut net),
         }
-        net.skew.fill(0);
-        super::catch_up::rejoin(&mut net);
-        net.pass_seconds(15);
-        serves(&mut net, seen);
+        net.pass_seconds(1 + draw(4) as u64);
+        net.held.clear();
+        let written = net.operate(draw(nodes), put("k", "1", Level::Quorum));
+        if written.status == Status::Ok {
+            let behind = seen.wall().since(written.version.wall());
+            assert!(behind <= Duration::from_secs(10), "{behind:?}");
+            seen = seen.max(written.version);
+        }
     }
+    net.skew.fill(0);
+    super::catch_up::rejoin(&mut net);
+    net.pass_seconds(15);
+    serves(&mut net, seen);
 }
