@@ -148,7 +148,13 @@ impl Timekeeper {
             }
             clock.hold(millis);
         }
-        if is_trusted {
+        // A majority may have continued from old marks, while another node kept running.
+        let is_outrun =
+            clock.offset() > 0 && difference(self.peer_mark.0, before) > 2 * self.tolerance;
+        if is_outrun {
+            clock.stand_at(self.peer_mark.0.max(self.mark));
+            self.trusted = None;
+        } else if is_trusted {
             if self.trusts_steps || clock.hold_left().is_zero() {
                 clock.accept();
             }

@@ -167,6 +167,16 @@ fn nodes_that_start_late_or_join_find_a_time_that_is_ahead() {
     net.let_go();
     net.pass_seconds(3);
     let seen = serves(&mut net, Stamp::ZERO);
+    // Two nodes stand still while the third one runs on. They find each other first.
+    net.hold(|_| true);
+    boot(&mut net, 0..2, 0);
+    net.pass_seconds(30);
+    net.hold(|it| it.to == 2 || it.from == 2);
+    net.pass_seconds(2);
+    net.held.clear();
+    net.let_go();
+    net.pass_seconds(4);
+    let seen = serves(&mut net, seen);
     net.join(0, None);
     net.pass_seconds(6);
     net.settle(0);

@@ -287,6 +287,7 @@ impl Net {
     pub(crate) fn restart(&mut self, node: usize) {
         let config = &mut self.configs[node];
         config.life = life(config.life.boot.0 + 1);
+        config.life.mark = config.reserve;
         let config = config.clone();
         let is_other = |message: &Message| message.from != node && message.to != node;
         self.queue.retain(is_other);
