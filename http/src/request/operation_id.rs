@@ -58,12 +58,13 @@ pub(crate) fn deviates(now: Millis) -> bool {
     Duration::from_secs(seconds) > Times::default().max_clock_skew / 2
 }
 
-/// Returns the cluster's time for the header `Date`, unless the machine's clock will do. Clients
-/// whose ids are refused take the time from there.
-pub(crate) fn date(now: Millis) -> Option<HeaderValue> {
+/// Returns the header `Date` for the cluster's time, or else for the machine's. Clients whose ids
+/// are refused take the time from there. hyper's own header stands still after a step back.
+pub(crate) fn date(now: Option<Millis>) -> Option<HeaderValue> {
     /// The format ends with the year 9999.
-    const LAST: u64 = 253_402_300_799_000;
-    let time = deviates(now).then(|| UNIX_EPOCH + Duration::from_millis(now.0.min(LAST)))?;
+    const LAST: u64 = 253_402_300_799;
+    let seconds = now.map_or_else(|| UnixTime::now().as_secs(), |now| now.0 / 1_000);
+    let time = UNIX_EPOCH + Duration::from_secs(seconds.min(LAST));
     httpdate::fmt_http_date(time).try_into().ok()
 }
 
@@ -101,8 +102,11 @@ mod tests {
     fn clients_are_told_a_time_that_is_not_the_machines() {
         let right = Millis(UnixTime::now().as_secs() * 1_000);
         let wrong = Millis(4_102_444_800_000);
-        assert_eq!(date(right), None);
-        assert_eq!(date(wrong).expect("set"), "Fri, 01 Jan 2100 00:00:00 GMT");
+        assert!(deviates(wrong) && !deviates(right));
+        assert_eq!(
+            date(Some(wrong)).expect("set"),
+            "Fri, 01 Jan 2100 00:00:00 GMT"
+        );
         let early = |now| check(OpId::new(now + Duration::from_secs(2), 0, 1), now);
         assert!(early(right).is_ok() && early(wrong).is_err());
     }

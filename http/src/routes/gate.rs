@@ -42,7 +42,7 @@ pub(super) async fn pass(State(app): State<App>, mut request: Request, next: Nex
         false => pass.abort(),
     };
     let mut response = refusal.map_or(response, IntoResponse::into_response);
-    if deviates && let Some(date) = app.link.time().and_then(operation_id::date) {
+    if let Some(date) = operation_id::date(deviates.then(|| app.link.time()).flatten()) {
         response.headers_mut().insert(DATE, date);
     }
     app.metrics.answered(&method, response.status());

@@ -8,7 +8,7 @@ use tokio::task::JoinSet;
 use super::command::Common;
 use super::context::with_client;
 use super::failure::Failure;
-use super::output::{Output, done};
+use super::output::{Output, done, say};
 
 /// Bring the cluster's time back to the clocks of its machines
 ///
@@ -73,6 +73,20 @@ async fn accept(common: &Common, client: &Client, output: &mut Output) -> Result
     object.extend(failure.iter().flat_map(Failure::to_json));
     output.object(object)?;
     failure.map_or(Ok(()), |failure| Err(failure.told()))
+}
+
+/// Prints a note if the cluster's time is far from this machine's clock. Nodes that have all booted
+/// with a wrong time have no other witness.
+pub(crate) fn warn_of_difference(client: &Client) {
+    let own = dunlin_node::system_time();
+    let theirs = client.cluster_time().unwrap_or(own);
+    let seconds = theirs.0.abs_diff(own.0) / 1_000;
+    if seconds >= 60 {
+        let way = if theirs > own { "ahead of" } else { "behind" };
+        say(&format!(
+            "note: the cluster's time is {seconds} s {way} this machine's clock: check the clocks here and on the nodes (NTP)"
+        ));
+    }
 }
 
 fn sentence(answer: &Result<i64, Error>) -> String {
