@@ -34,6 +34,14 @@ groups:
           summary: Node {{ $labels.node }} on {{ $labels.instance }} is {{ $labels.state }}.
           description: Run `dunlin status`. It says why, and what to do.
 
+      - alert: DunlinChunksMissing
+        expr: dunlin_missing_chunks > 0
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: Node {{ $labels.node }} cannot repair {{ $value }} damaged or missing chunks of large values.
+          description: Start the replicas that are down. If all are up, the node's log names the keys. Store them again, or delete them.
+
       - alert: DunlinNodesApart
         # The other node runs, because it tells its own name.
         expr: |

@@ -75,6 +75,7 @@ impl Node {
     pub fn jobs(&self) -> Vec<JobStatus> {
         let mut jobs = self.machines.jobs.statuses();
         jobs.push(self.healing.status());
+        jobs.extend(self.damage_jobs());
         jobs
     }
 

@@ -1,6 +1,7 @@
 //! [`Node`]: a node without its disk, its network and its clocks.
 
 mod activity;
+mod damage;
 mod feed;
 mod hot;
 mod machines;
@@ -126,6 +127,7 @@ impl Node {
             replica,
             seed,
         } = config;
+        engine.expect_retries();
         let store = Store {
             engine,
             holdings: standing.holdings.clone(),
@@ -135,6 +137,7 @@ impl Node {
         let gossip = Gossip::new(node, data, life, lives, standing, timekeeper, seed);
         let mut replica = Replica::new(node, replica, store, times, reserve);
         replica.recall_pendings(gossip.placement());
+        let healing = Healing::new(node, &replica);
         Self {
             id: node,
             format,
@@ -154,7 +157,7 @@ impl Node {
             is_stopping: false,
             is_drained: false,
             backlog: Backlog::default(),
-            healing: Healing::new(node),
+            healing,
             tracer: Tracer::new(seed ^ life.id),
             feed: Feed::default(),
         }
@@ -432,6 +435,7 @@ impl Node {
                 if self.next_round() <= now.tick {
                     self.with_machines(judging, out, Machines::handle_round);
                     self.heal(judging, out);
+                    self.inspect(judging);
                 }
                 // Nothing is removed by a time that no majority has confirmed.
                 if self.clock.is_confirmed() {
@@ -469,16 +473,6 @@ impl Node {
         self.with_machines(judging, out, Machines::handle_placement);
         for Parked { from, to, request } in self.replica.unpark() {
             self.serve_peer(now, judging, from, to, request, out);
-        }
-    }
-
-    /// Takes the next step with damaged and forgotten partitions.
-    fn heal(&mut self, now: Now, out: &mut dyn Outbox) {
-        let damaged = self.healing.step(&mut self.gossip, &mut self.replica);
-        if !damaged.is_empty() {
-            self.with_jobs(now, out, |jobs, cx| {
-                jobs.topology.report_damage(damaged, cx)
-            });
         }
     }
 

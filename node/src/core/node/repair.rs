@@ -30,6 +30,11 @@ impl Node {
         status.jobs = listed
             .map(|it| (it.name.to_owned(), it.running as u64, it.waiting as u64))
             .collect();
+        for (keyspace, count) in self.replica.audit.missing() {
+            status
+                .jobs
+                .push((RepairStatus::chunk_repair(keyspace), 0, count));
+        }
         status
     }
 

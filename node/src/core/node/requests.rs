@@ -430,6 +430,7 @@ impl Node {
                 cx.dispatch.push_reply(RequestId(id), Reply::Read(read));
             }),
             Done::Feed { id, read } => self.feed_read(now, (id, read), out),
+            Done::Inspected(found) => self.inspected(found),
             Done::Discarded(is_done) => self.healing.discarded(is_done),
             Done::Synced(is_synced) => {
                 self.with_machines(now, out, |it, cx| it.handle_synced(is_synced, cx));

@@ -208,6 +208,9 @@ impl Node {
                 return (Health::Suspect, reason);
             }
         }
+        if let Some(trouble) = self.unreadable_data() {
+            return trouble;
+        }
         if !self.clock.is_confirmed() {
             let reason = "only its own region has confirmed its clock, so it decides no serial operations: check the connections to the other regions";
             return (Health::Lagging, reason.to_owned());

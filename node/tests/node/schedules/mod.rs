@@ -10,6 +10,7 @@ mod collection;
 mod committing;
 mod copying;
 mod counting;
+mod disks;
 mod dropping;
 mod edits;
 mod expiry;
