@@ -38,5 +38,3 @@ mod snapshot;
 mod transport;
 #[path = "node/unauthenticated.rs"]
 mod unauthenticated;
-#[path = "node/volumes.rs"]
-mod volumes;

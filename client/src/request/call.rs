@@ -87,8 +87,7 @@ impl Call<'_> {
     async fn learns_newer(self, than: &Topology) -> bool {
         let core = &self.draft.client.core;
         core.catch_up(self.left()).await;
-        // After a rollback, the newer topology may have a lower epoch.
-        *core.topology() != *than
+        core.topology().epoch > than.epoch
     }
 
     fn left(self) -> Duration {

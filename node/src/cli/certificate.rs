@@ -354,8 +354,9 @@ pub(crate) async fn warn_of_ends(
     client: &Client,
     nodes: impl Iterator<Item = NodeId>,
 ) -> Result<(), Failure> {
-    // TLS goes by the machines' clocks, not by the cluster's time.
-    let now = dunlin_node::system_time();
+    let Some(now) = client.cluster_time() else {
+        return Ok(());
+    };
     // A context that came through a pipe cannot be read a second time.
     let file = Some(find(common.context.as_deref())?).filter(|file| file.is_file());
     let context = file.map(Context::load).transpose()?;

@@ -44,7 +44,6 @@ impl RequestKind {
             | ClientRequest::Change { .. }
             | ClientRequest::Join(_)
             | ClientRequest::Upgrade(_)
-            | ClientRequest::AcceptClock
             | ClientRequest::Drain(_) => None,
         }
     }

@@ -52,8 +52,7 @@ pub enum Input {
     Disowned {
         /// The peer.
         by: NodeId,
-        /// [`Status::OldCopy`], [`Status::AlreadyRunning`], [`Status::LeftCluster`], or
-        /// [`Status::ClusterMismatch`] for an earlier bootstrap.
+        /// [`Status::OldCopy`], [`Status::AlreadyRunning`] or [`Status::LeftCluster`].
         status: Status,
         /// The peer's reason.
         why: String,

@@ -10,7 +10,6 @@ mod descriptors;
 mod error;
 mod http;
 mod joining;
-mod marker;
 mod metrics;
 mod node;
 mod nodes;

@@ -16,7 +16,6 @@ mod gather;
 mod hello;
 mod hot;
 mod joining;
-mod origin;
 mod peer;
 mod repair;
 mod upgrade;
@@ -31,7 +30,6 @@ pub use gather::{Counted, Direction, Gather, GatherTask, Gathered, Share, Tally}
 pub use hello::{Hello, Life, Welcome};
 pub use hot::{AskHot, HotReport, KeyName, Usage};
 pub use joining::{Admission, Joining};
-pub use origin::Origin;
 pub use peer::{
     PageDigest, PageEntry, Partitions, PeerReply, PeerReplyBody, PeerRequest, RegisterCall, Relay,
     ReplicaPage, ReplicaScan,
@@ -85,13 +83,12 @@ pub enum Opcode {
     ClientScanSorted = 0x50,
     ClientCount = 0x51,
     ClientHot = 0x52,
-    ClientAcceptClock = 0x56,
     ClientFollow = 0x58,
     ClientActivity = 0x5c,
 }
 
 impl Opcode {
-    const ALL: [Self; 38] = [
+    const ALL: [Self; 37] = [
         Self::Hello,
         Self::Welcome,
         Self::Trace,
@@ -115,7 +112,6 @@ impl Opcode {
         Self::ClientChange,
         Self::ClientJoin,
         Self::ClientDrain,
-        Self::ClientAcceptClock,
         Self::ClientUpgrade,
         Self::ClientRepair,
         Self::ClientActivity,
@@ -171,7 +167,6 @@ impl Opcode {
             | Self::ClientFeed
             | Self::ClientEditKeyspace
             | Self::ClientReplicaScan => Version(2),
-            Self::ClientAcceptClock => Version::ACCEPT_CLOCK,
             Self::ClientFollow => Version::WITNESSES,
         }
     }

@@ -104,18 +104,12 @@ struct Earlier {
 /// Returns whether a node serves everything that it can, and sees all other nodes.
 pub(crate) fn sees_all(node: &Probe) -> bool {
     let Some(ReplyBody::Status {
-        members,
-        health,
-        reason,
-        ..
+        members, health, ..
     }) = node.status()
     else {
         return false;
     };
-    // A wrong time that was adopted outlasts its fault, and the node serves by it.
-    let has_offset = health == Health::Lagging && reason.contains("`dunlin clock accept`");
-    (has_offset || matches!(health, Health::Ready | Health::Suspect))
-        && members.iter().all(|m| m.alive)
+    matches!(health, Health::Ready | Health::Suspect) && members.iter().all(|m| m.alive)
 }
 
 impl Machine {
@@ -398,7 +392,6 @@ impl Machine {
                 let hardware = clock.hardware();
                 hardware.clock.read(time.now())
             }),
-            suspended: Duration::default,
             seed,
             data: DataId(u128::from(data) << 1 | 1),
             writer: WriterPlace::Task {

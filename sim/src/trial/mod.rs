@@ -30,8 +30,6 @@ mod tombstones;
 mod upgrade;
 mod user;
 pub(crate) mod verdict;
-#[cfg(test)]
-mod volumes;
 
 use std::cell::RefCell;
 use std::rc::Rc;

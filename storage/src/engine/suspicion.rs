@@ -6,14 +6,12 @@ use dunlin_protocol::PartitionId;
 
 use crate::suspects::Suspects;
 use crate::sync::RwLock;
-use crate::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use crate::sync::atomic::{AtomicBool, Ordering};
 
 /// The suspect partitions, and whether the manifest lacks some of them.
 pub(crate) struct Suspicion {
     suspects: RwLock<Arc<Suspects>>,
     is_unmarked: AtomicBool,
-    /// Number of rounds of retries on a readable disk since the last new suspect.
-    pub(crate) rounds: AtomicU64,
 }
 
 impl Suspicion {
@@ -21,7 +19,6 @@ impl Suspicion {
         Self {
             suspects: RwLock::new(Arc::new(suspects)),
             is_unmarked: AtomicBool::new(false),
-            rounds: AtomicU64::new(0),
         }
     }
 
@@ -42,13 +39,12 @@ impl Suspicion {
         let mut changed = (**suspects).clone();
         let is_new = add(&mut changed);
         if is_new {
-            self.rounds.store(0, Ordering::Relaxed);
             *suspects = Arc::new(changed);
         }
         is_new
     }
 
-    /// Removes partitions that were discarded, or found intact.
+    /// Removes partitions that were discarded.
     pub(crate) fn remove(&self, partitions: &[PartitionId]) {
         let mut suspects = self
             .suspects

@@ -323,19 +323,7 @@ impl<'a> Replay<'a> {
                 ..place
             };
         }
-        let mut applied = self.base.apply(frame, full, place, false);
-        if let Err(Unfit::Unreadable(ReadError::Damaged(damage))) = applied {
-            self.findings.add(Damage {
-                affected: Affected::Partition(frame.key.partition),
-                ..damage
-            });
-            if frame.record.is_none() {
-                return false;
-            }
-            // The record itself is intact, and may be the last copy.
-            applied = self.base.apply(frame, full, place, true);
-        }
-        match applied {
+        match self.base.apply(frame, full, place) {
             Ok(()) => {}
             Err(Unfit::MissingPending(expected, found)) => {
                 let affected = Affected::Partition(frame.key.partition);
@@ -346,6 +334,13 @@ impl<'a> Replay<'a> {
                     (expected, found),
                     affected,
                 );
+                return false;
+            }
+            Err(Unfit::Unreadable(ReadError::Damaged(damage))) => {
+                self.findings.add(Damage {
+                    affected: Affected::Partition(frame.key.partition),
+                    ..damage
+                });
                 return false;
             }
             Err(Unfit::Unreadable(error)) => {

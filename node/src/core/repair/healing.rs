@@ -3,14 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dunlin_protocol::message::Unit;
 use dunlin_protocol::{Epoch, KeyspaceId, Mark, Moving, NodeId, PartitionId};
 
-use super::rechecks::Rechecks;
-use super::salvage::Salvage;
 use crate::core::gossip::Gossip;
 use crate::core::job::JobStatus;
-use crate::core::replica::{Rechecked, Replica, Work};
+use crate::core::replica::{Replica, Work};
 
 /// The damaged partitions of this node, and the data that its engine is giving up. It sends no
 /// request itself: the topology's job passes its reports on.
@@ -23,8 +20,6 @@ pub(crate) struct Healing {
     discarding: Option<Discarding>,
     /// What it was told to give up. Its files may still have some of it.
     given_up: BTreeSet<(PartitionId, KeyspaceId)>,
-    rechecks: Rechecks,
-    pub(crate) salvage: Salvage,
 }
 
 /// What the node has forgotten, as the engine names it, and the damaged partitions.
@@ -34,45 +29,12 @@ struct Discarding {
 }
 
 impl Healing {
-    pub(crate) fn new(me: NodeId, replica: &Replica) -> Self {
+    pub(crate) fn new(me: NodeId) -> Self {
         Self {
             me,
             damaged: BTreeMap::new(),
             discarding: None,
-            rechecks: Rechecks::new(replica.engine().suspect_partitions()),
-            salvage: Salvage::default(),
             given_up: BTreeSet::new(),
-        }
-    }
-
-    /// Checks suspect partitions again. `stuck` are this node's replicas that cannot heal.
-    pub(crate) fn recheck(&mut self, stuck: &[Moving], replica: &mut Replica) {
-        let stuck = stuck.iter().map(|it| it.partition).collect();
-        self.rechecks
-            .handle_round(self.damaged.keys().copied(), &stuck, replica);
-    }
-
-    pub(crate) fn rechecked(&mut self, found: &Rechecked) {
-        self.rechecks.take(found);
-        self.damaged
-            .retain(|partition, _| !found.intact.contains(partition));
-    }
-
-    /// Begins to salvage replicas. They are no longer reported, so nobody makes them forget.
-    pub(crate) fn accept(&mut self, accepted: &BTreeSet<Moving>, gossip: &Gossip) {
-        for &Moving {
-            assignment,
-            partition,
-            ..
-        } in accepted
-        {
-            let keyspaces = gossip.placement().topology().live_keyspaces();
-            for keyspace in keyspaces.filter(|it| it.assignment == assignment) {
-                self.salvage.add(Unit {
-                    keyspace: keyspace.id,
-                    partition,
-                });
-            }
         }
     }
 
@@ -173,11 +135,7 @@ impl Healing {
                             partition,
                             number: noticed.or(is_marked.then_some(since))?,
                         };
-                        let is_salvaged = self.salvage.has(Unit {
-                            keyspace,
-                            partition,
-                        });
-                        (!is_salvaged).then_some((keyspace, moving))
+                        Some((keyspace, moving))
                     },
                 )
             })
@@ -186,27 +144,19 @@ impl Healing {
     /// Returns the partitions that the engine need not suspect any more.
     ///
     /// The engine suspects a partition in all keyspaces. If only some of them have begun anew, the
-    /// others are first marked as damaged in the holdings. So each keyspace heals by itself. Only
-    /// a salvage removes that mark, so it waits until checks have confirmed the damage.
+    /// others are first marked as damaged in the holdings. So each keyspace heals by itself.
     fn end_suspicions(&mut self, gossip: &mut Gossip, replica: &mut Replica) -> Vec<PartitionId> {
         let holdings = gossip.holdings().clone();
-        let (mut whole, mut mixed, mut unconfirmed) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut whole, mut mixed) = (Vec::new(), Vec::new());
         for (partition, noticed) in &self.damaged {
-            let (mut has_new, mut has_unmarked, mut is_salvaged) = (false, false, false);
+            let (mut has_new, mut has_unmarked) = (false, false);
             for (keyspace, _, since) in self.replicas_in(*partition, gossip) {
                 has_new |= since > *noticed;
-                is_salvaged |= self.salvage.has(Unit {
-                    keyspace,
-                    partition: *partition,
-                });
                 has_unmarked |= since <= *noticed && !holdings.is_damaged(keyspace, *partition);
             }
             match (has_unmarked, has_new) {
                 (false, _) => whole.push(*partition),
-                _ if is_salvaged || has_new && self.rechecks.is_confirmed(*partition) => {
-                    mixed.push((*partition, *noticed))
-                }
-                (true, true) => unconfirmed.push(*partition),
+                (true, true) => mixed.push((*partition, *noticed)),
                 (true, false) => {}
             }
         }
@@ -217,7 +167,7 @@ impl Healing {
             }
         }
         let renewed = mixed.iter().map(|(partition, _)| partition).chain(&whole);
-        replica.renew(renewed.copied().chain(unconfirmed).collect());
+        replica.renew(renewed.copied().collect());
         whole
     }
 

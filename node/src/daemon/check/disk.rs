@@ -13,7 +13,6 @@ use tokio::time::Instant;
 
 use super::{Report, Verdict};
 use crate::config::Config;
-use crate::daemon::marker;
 use crate::data_directory::own_files;
 use crate::shell::inspect;
 
@@ -118,8 +117,7 @@ fn lock(data: &Path, may_run: bool, report: &mut Report) -> bool {
 }
 
 fn format(config: &Config, report: &mut Report) {
-    let disk = FileDisk::open_to_read(&config.data);
-    match marker::check_empty(config).and_then(|_| inspect(config, &disk)) {
+    match inspect(config, &FileDisk::open_to_read(&config.data)) {
         Ok(Some(identity)) if identity.cluster.is_some() => {
             let format = identity.format;
             let message = format!("the data are this node's, and have format {format}");

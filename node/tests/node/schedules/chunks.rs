@@ -21,7 +21,7 @@ const CHUNK_LEN: u32 = 1024;
 pub(super) struct Upload {
     key: &'static str,
     partition: PartitionId,
-    pub(super) value: Vec<u8>,
+    value: Vec<u8>,
     manifest: Manifest,
 }
 
@@ -42,7 +42,7 @@ impl Upload {
         }
     }
 
-    pub(super) fn chunk_key(&self, index: u32) -> ChunkKey {
+    fn chunk_key(&self, index: u32) -> ChunkKey {
         let (hash, _) = self.manifest.chunk(index).expect("there");
         ChunkKey {
             partition: self.partition,

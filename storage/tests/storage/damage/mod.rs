@@ -6,5 +6,4 @@ mod last_write;
 mod losses;
 mod outside;
 mod rot;
-mod transient;
 mod verify;
