@@ -17,6 +17,17 @@ tests:
         exp_samples:
           - { labels: '{alertname="DunlinNodeDown", instance="c"}', value: 1 }
 
+  - name: node 1 repairs a chunk, and node 2 cannot
+    interval: 1m
+    input_series:
+      - { series: 'dunlin_missing_chunks{job="dunlin", instance="a", node="1"}', values: 0x9 1 0x5 }
+      - { series: 'dunlin_missing_chunks{job="dunlin", instance="b", node="2"}', values: 0x4 3x10 }
+    promql_expr_test:
+      - expr: count by (node) (ALERTS{alertname="DunlinChunksMissing", alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - { labels: '{node="2"}', value: 1 }
+
   - name: node 3 has stopped, node 4 on the same machine goes on, and the machine of node 2 is down
     interval: 1m
     input_series:
@@ -48,12 +59,14 @@ tests:
       - { series: 'dunlin_peer_clock_offset_seconds{job="dunlin", instance="c", node="3", peer="2"}', values: 3x20 }
       - { series: 'dunlin_peer_clock_offset_seconds{job="dunlin", instance="b", node="2", peer="1"}', values: -3x20 }
       - { series: 'dunlin_peer_clock_offset_seconds{job="dunlin", instance="c", node="3", peer="1"}', values: 0x20 }
+      - { series: 'dunlin_clock_deviation_seconds{job="dunlin", instance="a", node="1"}', values: -60x20 }
     promql_expr_test:
       - expr: count by (alertname, peer) (ALERTS{alertstate="firing"})
         eval_time: 10m
         exp_samples:
           - { labels: '{alertname="DunlinNodesApart", peer="3"}', value: 1 }
           - { labels: '{alertname="DunlinClockWrong", peer="2"}', value: 1 }
+          - { labels: '{alertname="DunlinClockStepped"}', value: 1 }
 
   - name: one request of fifty fails, the disk is slow and almost full, and the certificate ends
     interval: 1m

@@ -34,6 +34,14 @@ groups:
           summary: Node {{ $labels.node }} on {{ $labels.instance }} is {{ $labels.state }}.
           description: Run `dunlin status`. It says why, and what to do.
 
+      - alert: DunlinChunksMissing
+        expr: dunlin_missing_chunks > 0
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: Node {{ $labels.node }} cannot repair {{ $value }} damaged or missing chunks of large values.
+          description: Start the replicas that are down. If all are up, the node's log names the keys. Store them again, or delete them.
+
       - alert: DunlinNodesApart
         # The other node runs, because it tells its own name.
         expr: |
@@ -116,13 +124,21 @@ groups:
           description: Every write waits for that. Look for another program that uses the disk, and check its health.
 
       - alert: DunlinClockWrong
-        # A clock is wrong if all other nodes say so. Above 5 s, the node refuses to work.
+        # A clock is wrong if all other nodes say so. Above 5 s, the node may refuse to work.
         expr: min by (job, peer) (abs(dunlin_peer_clock_offset_seconds)) > 1
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: The clock of node {{ $labels.peer }} is off by {{ $value | humanizeDuration }}.
           description: Check that the host synchronizes its clock (NTP).
+
+      - alert: DunlinClockStepped
+        expr: abs(dunlin_clock_deviation_seconds) > 5
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: The clock of {{ $labels.instance }} differs from the cluster's time by {{ $value | humanizeDuration }}.
+          description: Check the host's clock (NTP), and run `dunlin status`. A step forward that lasts is adopted, and expires values.
 
       - alert: DunlinCertificateEnds
         expr: dunlin_certificate_end_timestamp_seconds - time() < 14 * 86400

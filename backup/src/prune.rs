@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
 
-use dunlin_protocol::{KeyspaceId, Stamp};
+use dunlin_protocol::{KeyspaceId, Millis, Stamp};
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use crate::catalog::{Catalog, manifests};
@@ -26,6 +26,9 @@ const LOOKS: u32 = 20;
 pub struct Retention {
     /// Keeps all runs that ended at most this long before the newest one.
     pub within: Duration,
+    /// The present time, if the caller has a clock. `within` counts back from it if the newest run
+    /// claims to be later, so that a run with a wrong time does not displace all others.
+    pub now: Option<Millis>,
     /// Keeps so many of the newest runs.
     pub last: usize,
     /// Keeps the last run of each of so many hours that have one.
@@ -42,6 +45,7 @@ impl Default for Retention {
     fn default() -> Self {
         Self {
             within: Duration::ZERO,
+            now: None,
             last: 1,
             hourly: 0,
             daily: 0,
@@ -232,7 +236,8 @@ impl Retention {
         let mut kept = BTreeSet::new();
         for runs in scopes.values() {
             kept.extend(runs.iter().take(self.last.max(1)));
-            let from = runs[0].ended.minus(self.within);
+            let newest = runs[0].ended.min(self.now.unwrap_or(Millis::MAX));
+            let from = newest.minus(self.within);
             kept.extend(
                 runs.iter()
                     .filter(|it| it.ended >= from && !self.within.is_zero()),
@@ -387,8 +392,6 @@ async fn claims(store: &Store, ignored: &[LeaseName]) -> Result<Vec<(LeaseName, 
 
 #[cfg(test)]
 mod tests {
-    use dunlin_protocol::Millis;
-
     use super::*;
 
     #[test]
@@ -412,6 +415,10 @@ mod tests {
         check(
             |it| it.within = Duration::from_secs(3_000),
             &[2_950, 2_945, 2_900, 20],
+        );
+        check(
+            |it| (it.within, it.now) = (Duration::from_secs(60), Some(Millis(2_001 * 60_000))),
+            &[2_950, 2_945, 2_900, 2_890, 2_000, 20],
         );
         check(|it| it.hourly = 3, &[2_950, 2_900, 2_000, 20]);
         check(|it| it.daily = 9, &[2_950, 2_000, 30, 20]);

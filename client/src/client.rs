@@ -469,6 +469,17 @@ impl Client {
         Ok(outcome.number.unwrap_or_default().unsigned_abs())
     }
 
+    /// Tells a node that its machine's clock is right, as `dunlin clock accept` tells all nodes.
+    /// Returns by how many milliseconds that clock was ahead of the node's time.
+    ///
+    /// # Errors
+    /// Fails if the node does not answer in time, or runs an older release.
+    pub async fn accept_clock(&self, node: NodeId, timeout: Duration) -> Result<i64, Error> {
+        let request = ClientRequest::AcceptClock;
+        let outcome = self.administer(request, vec![node], timeout).await?;
+        Ok(outcome.number.unwrap_or_default())
+    }
+
     /// Asks one of these nodes for something that only administrators may do.
     pub(crate) async fn administer(
         &self,

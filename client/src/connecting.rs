@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dunlin_protocol::Epoch;
-use dunlin_protocol::message::{ClientReply, ClientRequest, ReplyBody};
+use dunlin_protocol::message::{ClientReply, ClientRequest, Hello, ReplyBody};
+use dunlin_protocol::{Epoch, Topology};
 use tokio::task::JoinSet;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use crate::core::{Core, Names, decode_topology};
 use crate::error::{ConnectError, ProtocolError};
@@ -22,6 +22,8 @@ use crate::ticks::{Ticks, end_of};
 /// Time between the starts of two dials to contact points.
 const STAGGER: Duration = Duration::from_millis(150);
 const PAUSE: Duration = Duration::from_millis(100);
+/// How long a client waits for contact points that the first topology does not explain.
+const SECOND_OPINION: Duration = Duration::from_millis(750);
 
 pub(crate) async fn connect(
     options: Options,
@@ -96,7 +98,8 @@ async fn greet_any(
             let greeted = race(&address, within, |target, end| {
                 let (dialer, address) = (dialer.clone(), address.clone());
                 async move {
-                    let connection = dialer.dial_at(&address, target, None, cluster, end).await?;
+                    let hello = Hello::new(cluster, None);
+                    let connection = dialer.dial_at(&address, target, None, &hello, end).await?;
                     let sent = ticks.now();
                     let reply = first_reply(&connection, &address, within).await?;
                     let received = ticks.now();
@@ -110,7 +113,23 @@ async fn greet_any(
     let mut errors: Vec<(usize, ConnectError)> = Vec::new();
     while let Some(joined) = dials.join_next().await {
         match joined {
-            Ok((_, Ok((connection, topology, reply, sent, received)))) => {
+            Ok((i, Ok(mut best))) => {
+                let mut open = strangers(&best.1.topology, &options.contact_points, i);
+                open.retain(|at| errors.iter().all(|(failed, _)| failed != at));
+                let until = deadline.min(Instant::now() + SECOND_OPINION);
+                while !open.is_empty()
+                    && let Ok(Some(Ok((at, greeted)))) = timeout_at(until, dials.join_next()).await
+                {
+                    open.retain(|it| *it != at);
+                    if let Ok(other) = greeted
+                        && other.1.topology.cluster == best.1.topology.cluster
+                        && other.1.topology.next_node > best.1.topology.next_node
+                    {
+                        best = other;
+                        break;
+                    }
+                }
+                let (connection, topology, reply, sent, received) = best;
                 session.replied(connection.node, sent, received, &reply);
                 return Ok((connection, topology));
             }
@@ -125,6 +144,18 @@ async fn greet_any(
         .map(|(_, error)| error)
         .next()
         .unwrap_or(ConnectError::NoContactPoints))
+}
+
+/// Returns the indices of the contact points that were never members, according to the topology
+/// from the one at `answered`. They may have joined the original, while that is a second bootstrap.
+fn strangers(topology: &Topology, points: &[String], answered: usize) -> Vec<usize> {
+    let members = &topology.members;
+    let is_member = |at: usize| members.iter().any(|it| it.address == points[at]);
+    // Otherwise, the context may only have other names for the same nodes.
+    let is_comparable = is_member(answered) || points.len() > members.len();
+    let has_all_ids = topology.next_node.0 == members.len() as u64 + 1;
+    let others = (0..points.len()).filter(|at| *at != answered && !is_member(*at));
+    others.filter(|_| is_comparable && has_all_ids).collect()
 }
 
 async fn first_reply(

@@ -16,6 +16,9 @@ const PAUSE: Duration = Duration::from_millis(200);
 /// A replica that has not answered for this long is away.
 const AWAY_AFTER: Duration = Duration::from_secs(5);
 
+/// Chunks cannot be repaired if a node has got none of them for this long.
+const STUCK_AFTER: Duration = Duration::from_secs(15);
+
 /// How far [`Client::await_repair`] is.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
@@ -50,7 +53,8 @@ impl Client {
     /// # Errors
     /// Fails with [`Status::Unavailable`] and the name of a replica that is away, with
     /// [`Status::ReadTimeout`] after `limit`, and with [`Status::PreconditionFailed`] if the
-    /// cluster's version has no catch-up.
+    /// cluster's version has no catch-up. Fails with [`Status::Corruption`] if a node lacks chunks
+    /// of large values that no replica sends.
     pub async fn await_repair(
         &self,
         keyspace: Option<&str>,
@@ -68,6 +72,8 @@ impl Client {
             waiting: BTreeSet::new(),
             elapsed: Duration::ZERO,
         };
+        // How many chunks each node lacks, and since when.
+        let mut lacking = BTreeMap::new();
         loop {
             // A node measures its lag later than this, so the comparison errs on the safe side.
             let sent = start.elapsed();
@@ -95,6 +101,16 @@ impl Client {
                 }
                 let wanted = left.entry(node).or_default();
                 cross_off(node, &status, sent, wanted)?;
+                let count: u64 = wanted.iter().map(|it| status.missing_chunks(*it)).sum();
+                let (known, since) = lacking.entry(node).or_insert((count, sent));
+                if *known != count {
+                    (*known, *since) = (count, sent);
+                } else if count > 0 && sent > *since + STUCK_AFTER {
+                    let why = format!(
+                        "on node {node}, {count} of the chunks of large values are damaged or missing, and their repair makes no progress: `dunlin status` says what to do"
+                    );
+                    return Err(Error::refused(Status::Corruption, why));
+                }
             }
             left.retain(|_, wanted| !wanted.is_empty());
             progress.waiting = left.keys().copied().collect();
@@ -149,7 +165,9 @@ fn cross_off(
     }
     for lag in &status.keyspaces {
         let complete = lag.complete_millis.map(Duration::from_millis);
-        if complete.is_some_and(|complete| complete < sent) {
+        let has_chunks = status.tasks(RepairStatus::CHUNK_AUDIT) == 0
+            && status.missing_chunks(lag.keyspace) == 0;
+        if has_chunks && complete.is_some_and(|complete| complete < sent) {
             wanted.remove(&lag.keyspace);
         }
         let is_down = |peer: &NodeId| status.down.iter().any(|(down, _)| down == peer);
@@ -217,6 +235,23 @@ mod tests {
         status.down = down.iter().map(|node| (NodeId(*node), 1)).collect();
         let crossed = cross_off(NodeId(1), &status, Duration::from_millis(sent), &mut wanted);
         crossed.map(|()| wanted.is_empty()).map_err(|e| e.status())
+    }
+
+    #[test]
+    fn node_is_not_repaired_while_it_may_lack_chunks() {
+        let mut lag = KeyspaceRepair::default();
+        lag.complete_millis = Some(0);
+        for job in [
+            RepairStatus::CHUNK_AUDIT.to_owned(),
+            RepairStatus::chunk_repair(lag.keyspace),
+        ] {
+            let (mut status, mut wanted) =
+                (RepairStatus::default(), BTreeSet::from([lag.keyspace]));
+            (status.is_on, status.keyspaces, status.jobs) =
+                (true, vec![lag.clone()], vec![(job, 0, 1)]);
+            cross_off(NodeId(1), &status, PAUSE, &mut wanted).expect("nobody is away");
+            assert_eq!(wanted.len(), 1);
+        }
     }
 
     #[test]

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use dunlin_protocol::message::ClientReply;
-use dunlin_protocol::message::ReplyBody;
+use dunlin_protocol::message::{Health, ReplyBody};
 use dunlin_protocol::{Millis, NodeId, OpId, Stamp, Status, Tick, Times};
 
 use crate::clock::ClusterClock;
@@ -101,9 +101,13 @@ impl Session {
             }
             _ => self.answered(node),
         }
-        if let ReplyBody::Outcome(outcome) = &reply.body
-            && (outcome.status == Status::NotFound || !outcome.version.is_zero())
-        {
+        let is_confirmed = match &reply.body {
+            ReplyBody::Outcome(it) => it.status == Status::NotFound || !it.version.is_zero(),
+            // An idle client learns from this that its machine was suspended.
+            ReplyBody::Status { health, .. } => matches!(health, Health::Ready | Health::Lagging),
+            _ => false,
+        };
+        if is_confirmed {
             self.confirmed = self.clock.now(node, received).map(|time| (received, time));
         }
         // A node whose clock is not confirmed may report stamps that no other node has seen.

@@ -4,15 +4,17 @@ use std::convert::Infallible;
 use std::fmt;
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
 use dunlin_client::{
-    Client, ClusterStatus, Credentials, Doors, Health, NodeId, Options, RepairStatus, Status,
+    Client, ClusterStatus, Credentials, Doors, Health, Millis, NodeId, Options, RepairStatus,
+    Status,
 };
 use dunlin_protocol::{Right, Rights};
 use prometheus_client::collector::Collector;
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 
 use crate::keyspace_id;
 use crate::metrics::{Metrics, ReadNode};
@@ -25,6 +27,9 @@ const PERIOD: Duration = Duration::from_secs(10);
 
 /// How long the node may take to say how it is.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Shortest time between two requests for a node's time.
+const TIME_PERIOD: Duration = Duration::from_millis(250);
 
 /// Reads the present credentials.
 type Read = Arc<dyn Fn() -> io::Result<Credentials> + Send + Sync>;
@@ -57,6 +62,8 @@ pub(crate) struct Link {
     state: Arc<RwLock<Result<Client, String>>>,
     /// How often the state was replaced.
     generation: Arc<AtomicU64>,
+    /// When a node was last asked for its time.
+    time_asked: Arc<Mutex<Option<Instant>>>,
     liveness: Liveness,
 }
 
@@ -134,6 +141,7 @@ impl Link {
         Self {
             nodes: cluster.nodes.clone(),
             state: Arc::new(RwLock::new(Err(reason))),
+            time_asked: Arc::default(),
             generation: Arc::default(),
             liveness: cluster.liveness.clone(),
         }
@@ -145,6 +153,26 @@ impl Link {
         state
             .clone()
             .map_err(|reason| Problem::of(Status::NotReady, reason))
+    }
+
+    /// Returns the client's estimate of the cluster's time.
+    pub(crate) fn time(&self) -> Option<Millis> {
+        let state = self.state.read().unwrap_or_else(PoisonError::into_inner);
+        state.as_ref().ok()?.cluster_time()
+    }
+
+    /// Updates that estimate, which stands still while the machine is suspended.
+    pub(crate) async fn refresh_time(&self) {
+        let asked = || {
+            self.time_asked
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+        };
+        if asked().is_none_or(|at| at.elapsed() >= TIME_PERIOD) {
+            // Without an answer the estimate stays, and the request meets the cause itself.
+            let _ = Box::pin(self.status()).await;
+            *asked() = Some(Instant::now());
+        }
     }
 
     /// Returns a number that changes when the client is replaced by one with newer credentials.

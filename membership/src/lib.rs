@@ -15,6 +15,7 @@
 //! partitions of fixed size, the third strategy of Dynamo (DeCandia et al. 2007, section 6.2), and
 //! consistent hashing with bounded loads (Mirrokni, Thorup, Zadimoghaddam 2018).
 
+mod bootstrap;
 mod changing;
 mod first_format;
 mod founding;
@@ -33,6 +34,7 @@ mod shortage;
 mod swim;
 mod topology_codec;
 
+pub use bootstrap::{Bootstrap, Encounter};
 pub use changing::{
     ChangeError, Chore, give_up_damaged, impose, is_void, next_topology, next_topology_with,
     rename_keyspace,

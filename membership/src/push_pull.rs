@@ -32,6 +32,9 @@ pub enum ExchangeError {
         /// This node's cluster.
         own: ClusterId,
     },
+    /// The topology has the same cluster id, but other data directories.
+    #[error("the topology belongs to another bootstrap of this cluster")]
+    OtherBootstrap,
     /// The topology has another epoch than the message says.
     #[error("the message names epoch {named} and holds epoch {held}")]
     Mislabelled {
@@ -92,6 +95,9 @@ pub fn exchange_extended(
             theirs: theirs.cluster,
             own: own.cluster,
         });
+    }
+    if theirs.is_foreign_to(own) {
+        return Err(ExchangeError::OtherBootstrap);
     }
     if theirs.epoch != epoch {
         return Err(ExchangeError::Mislabelled {

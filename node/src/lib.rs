@@ -25,6 +25,6 @@ pub use self::core::{Ending, Span, SpanKind, Subject, TracerConfig, TracerCounts
 pub use self::shell::{
     Admissions, Environment, Liveness, Meter, Metrics, Probe, Reminder, ServeError, Server, Stuck,
     WriterPlace, follow_certificates, install_authorities, install_certificate, prepare_member,
-    system_time, transport,
+    system_time, time_suspended, transport,
 };
 pub use config::ScrubSettings;

@@ -38,3 +38,5 @@ mod snapshot;
 mod transport;
 #[path = "node/unauthenticated.rs"]
 mod unauthenticated;
+#[path = "node/volumes.rs"]
+mod volumes;

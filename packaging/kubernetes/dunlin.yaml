@@ -13,6 +13,8 @@ data:
     log_format = "json"
     [cluster]
     name = "dunlin"
+    # Uncomment this once the cluster runs, so that empty volumes never start a second one.
+    #bootstrap = false
     founders = [
         { id = 1, address = "dunlin-1.dunlin.dunlin.svc:7400" },
         { id = 2, address = "dunlin-2.dunlin.dunlin.svc:7400" },

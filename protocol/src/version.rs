@@ -29,6 +29,10 @@ impl Version {
     /// The version that brought [witnesses](crate::message::Witness), and the record of lost
     /// replicas in the topology.
     pub const WITNESSES: Self = Self(3);
+    /// The version that brought the [`Origin`](crate::message::Origin) and the callee of a hello.
+    pub const ORIGINS: Self = Self(3);
+    /// The version that brought [`AcceptClock`](crate::message::ClientRequest::AcceptClock).
+    pub const ACCEPT_CLOCK: Self = Self(3);
     /// The version that brought sorted scans and counts.
     pub const GATHER: Self = Self(2);
     /// The version that brought quorums that [rely on

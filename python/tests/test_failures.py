@@ -208,6 +208,18 @@ def test_a_wrong_clock_does_no_harm(
     assert [db.incr("n"), db.incr("n")] == [1, 2]
 
 
+def test_a_correction_ends_with_the_wrong_clock(
+    flaky: Client, network: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with monkeypatch.context() as patch:
+        patch.setattr("dunlin._drivers.BlockingIo.wall", lambda _: time.time() + 60)
+        flaky.incr("n")
+    for _ in range(5):
+        flaky.incr("n")
+    key = network.requests[-1].headers["idempotency-key"]
+    assert time.time() - int(key.strip('"').replace("-", "")[:12], 16) / 1000 < 30
+
+
 def test_a_transfer_goes_on_after_a_break(flaky: Client, network: Any) -> None:
     class Cut(httpx.SyncByteStream):
         def __init__(self, response: httpx.Response) -> None:

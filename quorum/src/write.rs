@@ -51,6 +51,7 @@ pub struct Write {
     failed: ReplicaSet,
     /// Whether a replica stored the record, or may have.
     may_be_stored: bool,
+    is_superseded: bool,
     /// How long to wait for answers that only tell whether the write was tried.
     patience: Duration,
     /// When that wait ends.
@@ -75,6 +76,7 @@ impl Write {
             serial: ReplicaSet::EMPTY,
             failed: ReplicaSet::EMPTY,
             may_be_stored: false,
+            is_superseded: false,
             patience: Duration::from_millis(20),
             hurry_at: None,
             status: None,
@@ -110,6 +112,7 @@ impl Write {
             Answer::Reply(RegisterReply::Written { stamp }) if stamp >= self.record.stamp => {
                 // A higher stamp was there before the write came, so the write was not stored.
                 self.may_be_stored |= stamp == self.record.stamp;
+                self.is_superseded |= stamp > self.record.stamp;
                 self.confirmed.insert(replica);
             }
             Answer::Reply(RegisterReply::Refused { .. }) => {
@@ -179,6 +182,11 @@ impl Write {
     /// Whether the write has ended and sends nothing more.
     pub fn is_done(&self) -> bool {
         self.is_over() && self.unsent.is_empty() && self.ending.is_none()
+    }
+
+    /// Whether a replica has confirmed the write because it holds a higher stamp.
+    pub fn is_superseded(&self) -> bool {
+        self.is_superseded
     }
 
     fn all(&self) -> ReplicaSet {

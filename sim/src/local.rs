@@ -178,6 +178,7 @@ fn serve(
                 socket: Socket::Std(founder.socket),
                 tls: certificates.of_node(id, founder.address.ip())?,
                 wall: Box::new(system_time),
+                suspended: dunlin_node::time_suspended,
                 seed: random.next_u64(),
                 data: DataId(u128::from(random.next_u64()) << 1 | 1),
                 writer: WriterPlace::Thread,

@@ -78,7 +78,7 @@ pub use key::KeyRef;
 pub use log::frame::MAX_VALUE_LEN;
 pub use options::{Options, Sync};
 pub use place::{Place, Position, SegmentId};
-pub use recovery::files::engine_files;
+pub use recovery::files::{empty_folder, engine_files};
 pub use recovery::report::Recovery;
 pub use stats::Stats;
 pub use suspects::Suspects;

@@ -16,7 +16,8 @@
 //! - the number of tables (4), and for each its id (8) and level (1), in level 0 the older ones
 //!   first;
 //! - whether all partitions are suspect (1), the number of those that are suspect by name, or that
-//!   are not suspect in the first case (4), and these (2 each);
+//!   are not suspect in the first case (4), and these (2 each). A partition that is suspect by name
+//!   is listed twice if something of it was dropped, which releases before 0.1.1 ignore;
 //! - how often something was discarded (8), and how often when live bytes were last counted anew
 //!   (8); the number of discarded pairs (4), and for each its partition (2), its keyspace (4), the
 //!   id above those of all tables that may have something of it, and the position up to which the
@@ -28,7 +29,7 @@
 //! stamp. Version 2 had no file of digests. Version 1 had no tables either: the number of segments
 //! (4), for each its id, base, capacity, cut and synced_upto (8 each), and the suspects.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_protocol::PartitionId;
 
@@ -68,6 +69,8 @@ pub(crate) struct Manifest {
     pub(crate) tables: Vec<(TableId, u8)>,
     pub(crate) segments: BTreeMap<SegmentId, Listing>,
     pub(crate) suspects: Suspects,
+    /// The suspects of which something was dropped. No check can find that, so none clears them.
+    pub(crate) lost: Suspects,
     pub(crate) discards: Discards,
 }
 
@@ -136,7 +139,8 @@ impl Manifest {
             out.push(*level);
         }
         out.push(self.suspects.is_all().into());
-        let listed = self.suspects.listed();
+        let lost = self.suspects.named().filter(|it| self.lost.contains(*it));
+        let listed: Vec<_> = self.suspects.listed().iter().copied().chain(lost).collect();
         out.extend_from_slice(&(listed.len() as u32).to_le_bytes());
         for partition in listed {
             out.extend_from_slice(&partition.0.to_le_bytes());
@@ -245,7 +249,13 @@ impl Manifest {
         let partitions = partitions.map(|id| PartitionId(u16::from_le_bytes(*id)));
         // Earlier versions kept names that meant nothing if all partitions were suspect.
         let means_something = !is_all || version >= DISCARDS_VERSION;
+        let mut seen = BTreeSet::new();
+        let repeated = partitions.clone().filter(|it| !seen.insert(*it));
         manifest.suspects = Suspects::restore(is_all, partitions.filter(|_| means_something));
+        manifest.lost = match is_all {
+            true => manifest.suspects.clone(),
+            false => Suspects::restore(false, repeated),
+        };
         if version >= DISCARDS_VERSION {
             manifest.discards = fields.discards()?;
         }
@@ -340,6 +350,7 @@ mod tests {
             .suspects
             .add(Affected::Partition(PartitionId(65535)));
         manifest.suspects.add(Affected::Partition(PartitionId(0)));
+        manifest.lost.add(Affected::Partition(PartitionId(0)));
         let until = Until {
             table: 98,
             position: 1 << 39,
@@ -355,6 +366,7 @@ mod tests {
         );
         manifest.suspects.add(Affected::Everything);
         manifest.suspects.remove(PartitionId(7));
+        manifest.lost = manifest.suspects.clone();
         manifest.store(&disk).expect("stores");
         assert_eq!(Manifest::load(&disk).expect("loads"), Some(Ok(manifest)));
     }

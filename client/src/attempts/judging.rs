@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use dunlin_protocol::{Counts, Outcome, Status, Tick};
+use dunlin_protocol::message::{ClientReply, ReplyBody};
+use dunlin_protocol::{Counts, Outcome, Status, Tick, Times};
 
 use super::{Attempts, Drawn, Kind, Refresh};
 
@@ -44,6 +45,17 @@ impl Attempts {
         self.failures = 0;
         self.unavailable = false;
         self.pause_until = now + length / 2 + length.mul_f64(self.jitter.next() / 2.0);
+    }
+
+    /// Returns whether a reply confirms a plain write whose stamp is far older than the operation.
+    /// A client draws such a stamp after its machine was paused, and only a first attempt is
+    /// refused for it.
+    pub(super) fn has_stale_stamp(&self, now: Tick, reply: &ClientReply) -> bool {
+        let id = self.operation.op_id;
+        let elapsed = self.timeout.saturating_sub(self.deadline.since(now));
+        self.kind == Kind::Write(Drawn::Here)
+            && matches!(&reply.body, ReplyBody::Outcome(it) if it.status == Status::Ok && it.version == id)
+            && reply.now > id.wall() + elapsed + Times::default().max_clock_skew
     }
 
     pub(super) fn judge(&mut self, now: Tick, outcome: Outcome) {

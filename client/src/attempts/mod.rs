@@ -373,6 +373,13 @@ impl Attempts {
         if self.done.is_some() {
             return;
         }
+        if let Event::Reply(reply) = &event
+            && self.has_stale_stamp(now, reply)
+        {
+            let why = "a clock stood still or jumped, so the write may have lost to an earlier one: write again";
+            self.done = Some(Outcome::because(Status::OutcomeUnknown, why));
+            return;
+        }
         match (event, current) {
             (
                 Event::Reply(ClientReply {

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-use dunlin_protocol::message::{ClientRequest, ReplyBody};
+use dunlin_protocol::message::{ClientRequest, Hello, ReplyBody};
 use dunlin_protocol::{Epoch, NodeId, Status, Tick, Topology};
 
 use super::{ANSWER_TIMEOUT, Core, Names, decode_topology};
@@ -84,7 +84,7 @@ impl Core {
         let body = match asked {
             Ok(reply) => reply.body,
             Err(error) => self
-                .ask_contact_points(&request, present.cluster, deadline)
+                .ask_contact_points(&request, &present, deadline)
                 .await
                 .ok_or(error)?,
         };
@@ -108,18 +108,22 @@ impl Core {
     async fn ask_contact_points(
         &self,
         request: &ClientRequest,
-        cluster: dunlin_protocol::ClusterId,
+        present: &Topology,
         deadline: Tick,
     ) -> Option<ReplyBody> {
         for address in &self.options.contact_points {
             let left = deadline.since(self.ticks.now());
             let within = left.min(self.options.connect_timeout);
             let asked = async {
-                let connection = self
-                    .dialer
-                    .dial(address, None, Some(cluster), within)
-                    .await
-                    .ok()?;
+                let hello = Hello::new(Some(present.cluster), None);
+                let first = self.dialer.dial(address, None, &hello, within).await.ok()?;
+                let Some(member) = present.member(first.node) else {
+                    return Some(first.ask(request).ok()?.await.ok()?.body);
+                };
+                // Operations need a connection on which the node has confirmed its directory.
+                let hello = hello.with_callee(member.id, member.data);
+                let dialed = self.dialer.dial(address, Some(member.id), &hello, within);
+                let connection = dialed.await.ok()?;
                 let reply = connection.ask(request).ok()?.await.ok()?;
                 self.pool.add(Arc::new(connection));
                 Some(reply.body)
@@ -134,7 +138,10 @@ impl Core {
     pub(super) fn adopt(&self, newer: Names) -> Arc<Topology> {
         let mut names = self.names.lock().unwrap_or_else(PoisonError::into_inner);
         let topology = newer.topology.clone();
-        if topology.cluster == names.topology.cluster && topology.epoch > names.topology.epoch {
+        if topology.cluster == names.topology.cluster
+            && topology.epoch > names.topology.epoch
+            && !topology.is_foreign_to(&names.topology)
+        {
             *names = Arc::new(newer);
             self.pool.retain(|node| topology.member(node).is_some());
             self.bulk.retain(|node| topology.member(node).is_some());

@@ -8,6 +8,7 @@ mod names;
 mod nearness;
 mod own;
 mod polling;
+mod rollback;
 mod transfer;
 
 pub(crate) use names::{Names, decode_topology};
@@ -329,7 +330,7 @@ impl Core {
         };
 
         let turn = self.next_turn();
-        let topology = self.topology();
+        let (keyspace, topology) = (operation.keyspace, self.topology());
         let (nodes, near) = self.route((&operation, terms), &topology, turn);
         // Otherwise it is the epoch in which the name of the keyspace was resolved.
         if operation.epoch == Epoch(0) {
@@ -345,7 +346,10 @@ impl Core {
             let now = self.ticks.now();
             let step = attempts.poll(now, &mut self.session());
             match step {
-                Step::Done(outcome) => {
+                Step::Done(mut outcome) => {
+                    if outcome.status == Status::Connect {
+                        outcome.message = self.pool.mismatch().unwrap_or(outcome.message);
+                    }
                     let receipt = flights
                         .receipt
                         .filter(|it| Some(it.receipt) == outcome.receipt);
@@ -356,6 +360,13 @@ impl Core {
                         receipt,
                         refused_with: attempts.refused_with(),
                     };
+                }
+                Step::Send { attempt, .. }
+                    if !rollback::agree_on(keyspace, &topology, &self.topology()) =>
+                {
+                    self.report(&mut attempts, attempt, Event::NotSent);
+                    let why = "it was renamed or dropped";
+                    attempts.displace(Outcome::because(Status::UnknownKeyspace, why));
                 }
                 Step::Send { node, attempt } => {
                     self.send((&mut attempts, terms), &mut flights, node, attempt)
@@ -395,6 +406,12 @@ impl Core {
         attempt: u32,
     ) {
         if let Some(connection) = self.pool.live(node) {
+            let keyspace = attempts.operation().keyspace;
+            if !self.trusts(&connection, keyspace) {
+                let confirming = self.clone().confirm(connection, keyspace);
+                flights.connecting = Some((attempt, Box::pin(confirming)));
+                return;
+            }
             let consistency = terms.and_then(|it| it.consistency);
             let has_terms = connection.version >= Version::REGIONS;
             if consistency.is_some() && !has_terms {
@@ -446,7 +463,7 @@ impl Core {
         node: NodeId,
     ) -> Option<impl Future<Output = Dialed> + Send + 'static + use<>> {
         let topology = self.topology();
-        let dialing = pool.dial(node, &topology.member(node)?.address, topology.cluster);
+        let dialing = pool.dial(topology.member(node)?, topology.cluster);
         Some(dialing.dialed())
     }
 

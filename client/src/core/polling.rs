@@ -45,7 +45,11 @@ impl Core {
     }
 
     /// Returns the topology of one member, if it is newer than an epoch.
-    async fn topology_of(&self, node: NodeId, epoch: Epoch) -> Result<Option<Names>, Error> {
+    pub(super) async fn topology_of(
+        &self,
+        node: NodeId,
+        epoch: Epoch,
+    ) -> Result<Option<Names>, Error> {
         let request = ClientRequest::Topology { epoch };
         let bad = |error: ProtocolError| Error::refused(Status::BadFrame, error.to_string());
         match self.ask(&request, vec![node], self.timeout()).await?.body {
@@ -79,6 +83,9 @@ impl Core {
             let Ok(Ok(Some(found))) = answer else {
                 continue;
             };
+            if found.topology.is_foreign_to(&own) {
+                continue;
+            }
             if found.topology.epoch > own.epoch || found.topology == own {
                 self.adopt(found);
                 return Ok(());

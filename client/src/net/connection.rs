@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
@@ -15,7 +15,7 @@ use bytes::{Bytes, BytesMut};
 use dunlin_protocol::Terms;
 use dunlin_protocol::frame::{Frame, FrameError, read_frame};
 use dunlin_protocol::message::{ClientReply, ClientRequest, Hello, Opcode, Welcome};
-use dunlin_protocol::{ClusterId, NodeId, Operation, Outgoing, Status, Version};
+use dunlin_protocol::{NodeId, Operation, Outgoing, Status, Version};
 use quinn::{RecvStream, SendStream, VarInt};
 use rustls::pki_types::CertificateDer;
 use tokio::sync::{Notify, oneshot};
@@ -37,6 +37,10 @@ pub(crate) struct Connection {
     pub(crate) version: Version,
     /// Maximum length in bytes of a value that the node takes.
     pub(crate) max_value_len: u64,
+    /// Whether it was made after another one was lost, and the topologies may differ.
+    pub(crate) is_unconfirmed: AtomicBool,
+    /// The node's topology, once it has been fetched for that comparison.
+    pub(crate) topology: Box<tokio::sync::OnceCell<Arc<dunlin_protocol::Topology>>>,
     next_id: AtomicU64,
     carrier: Carrier,
 }
@@ -61,17 +65,13 @@ pub(crate) enum GreetError {
 
 impl Connection {
     /// Opens the two streams of a new connection, and exchanges greetings on them.
-    pub(crate) async fn greet(
-        quic: quinn::Connection,
-        cluster: Option<ClusterId>,
-    ) -> Result<Self, GreetError> {
+    pub(crate) async fn greet(quic: quinn::Connection, hello: &Hello) -> Result<Self, GreetError> {
         let lost = |_| {
             GreetError::Lost(
                 quic.close_reason()
                     .unwrap_or(quinn::ConnectionError::LocallyClosed),
             )
         };
-        let hello = Hello::new(cluster, None);
         let mut streams = Vec::with_capacity(2);
         for _ in 0..2 {
             let (mut send, recv) = quic.open_bi().await.map_err(GreetError::Lost)?;
@@ -115,6 +115,8 @@ impl Connection {
             node: welcome.node,
             version: welcome.version,
             max_value_len: welcome.max_value_len,
+            is_unconfirmed: AtomicBool::new(false),
+            topology: Default::default(),
             next_id: AtomicU64::new(1),
             carrier,
         }

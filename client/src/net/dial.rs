@@ -5,7 +5,8 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use dunlin_protocol::{ClusterId, NodeId, Status};
+use dunlin_protocol::message::Hello;
+use dunlin_protocol::{NodeId, Status};
 use quinn::{
     ClientConfig, ConnectionError, Endpoint, EndpointConfig, MtuDiscoveryConfig, TokioRuntime,
     TransportConfig, VarInt,
@@ -82,17 +83,17 @@ impl Dialer {
         self: &Arc<Self>,
         address: &str,
         node: Option<NodeId>,
-        cluster: Option<ClusterId>,
+        hello: &Hello,
         within: Duration,
     ) -> Result<Connection, ConnectError> {
         if let Some(node) = node.filter(|node| self.doors.has(*node))
-            && let Some(link) = self.knock(address, node, cluster, end_of(within)).await?
+            && let Some(link) = self.knock(address, node, hello, end_of(within)).await?
         {
             return Ok(link);
         }
         race(address, within, |target, end| {
-            let (dialer, address) = (self.clone(), address.to_owned());
-            async move { dialer.dial_at(&address, target, node, cluster, end).await }
+            let (dialer, address, hello) = (self.clone(), address.to_owned(), hello.clone());
+            async move { dialer.dial_at(&address, target, node, &hello, end).await }
         })
         .await
     }
@@ -102,10 +103,10 @@ impl Dialer {
         &self,
         address: &str,
         node: NodeId,
-        cluster: Option<ClusterId>,
+        hello: &Hello,
         end: Instant,
     ) -> Result<Option<Connection>, ConnectError> {
-        let answered = timeout_at(end, self.doors.knock(node, cluster)).await;
+        let answered = timeout_at(end, self.doors.knock(node, hello)).await;
         answered.map_err(|_| ConnectError::Unreachable {
             address: address.to_owned(),
             reason: "it runs in this process, and has not answered in time".to_owned(),
@@ -118,7 +119,7 @@ impl Dialer {
         address: &str,
         target: SocketAddr,
         node: Option<NodeId>,
-        cluster: Option<ClusterId>,
+        hello: &Hello,
         end: Instant,
     ) -> Result<Connection, ConnectError> {
         let within = end.saturating_duration_since(Instant::now());
@@ -140,7 +141,7 @@ impl Dialer {
         let quic = quic.map_err(|e| lost(address, &e))?;
         // The node is there, and has shown how far away it is.
         let end = end.max(Instant::now() + quic.min_rtt().min(within) * GREETING_TRIPS);
-        let greeted = timeout_at(end, Connection::greet(quic, cluster)).await;
+        let greeted = timeout_at(end, Connection::greet(quic, hello)).await;
         let connection = greeted.map_err(silent)?.map_err(|error| match error {
             GreetError::Lost(error) => lost(address, &error),
             GreetError::Protocol(source) => ConnectError::Protocol {
@@ -155,7 +156,7 @@ impl Dialer {
             Some(_) => Ok(connection),
             None => {
                 // The contact point may turn out to be a node of this process.
-                let link = self.knock(address, connection.node, cluster, end).await?;
+                let link = self.knock(address, connection.node, hello, end).await?;
                 Ok(link.unwrap_or(connection))
             }
         }

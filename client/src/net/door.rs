@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use dunlin_protocol::NodeId;
 use dunlin_protocol::message::{Hello, Welcome};
-use dunlin_protocol::{ClusterId, NodeId};
 use tokio::sync::{mpsc, oneshot};
 
 use super::connection::Connection;
@@ -48,16 +48,12 @@ impl Doors {
     }
 
     /// Asks a node for a link. Returns `None` if it is not in this process, or admits nobody.
-    pub(super) async fn knock(
-        &self,
-        node: NodeId,
-        cluster: Option<ClusterId>,
-    ) -> Option<Connection> {
+    pub(super) async fn knock(&self, node: NodeId, hello: &Hello) -> Option<Connection> {
         let door = self.0.get(&node)?;
         let (link, guest) = DirectLink::pair();
         let (answer, answered) = oneshot::channel();
         let knock = Knock {
-            hello: Hello::new(cluster, None),
+            hello: hello.clone(),
             guest,
             answer,
         };

@@ -1,10 +1,12 @@
 //! `Pool`: one connection per node, made when it is first needed.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use dunlin_protocol::{ClusterId, NodeId, Version};
+use dunlin_protocol::message::Hello;
+use dunlin_protocol::{ClusterId, Member, NodeId, Status, Version};
 use tokio::time::Instant;
 
 use super::connection::Connection;
@@ -27,8 +29,24 @@ pub(crate) struct Pool {
 struct Slot {
     live: Option<Arc<Connection>>,
     dialing: Option<Arc<Dialing>>,
+    /// How many connections there have been.
+    connections: u64,
     failed: u32,
     failed_at: Option<Instant>,
+    /// The refusal of the last dial, if that reached another cluster or bootstrap.
+    mismatch: Option<String>,
+}
+
+/// Makes a connection the live one of its node.
+fn insert(slots: &mut BTreeMap<NodeId, Slot>, connection: Arc<Connection>) {
+    let is_open = |slot: &Slot| slot.live.as_ref().is_some_and(|it| !it.is_closed());
+    let has_lost = |slot: &Slot| slot.connections > u64::from(is_open(slot));
+    if slots.values().any(has_lost) {
+        connection.is_unconfirmed.store(true, Ordering::Release);
+    }
+    let slot = slots.entry(connection.node).or_default();
+    (slot.failed, slot.live) = (0, Some(connection));
+    slot.connections += 1;
 }
 
 impl Pool {
@@ -42,10 +60,7 @@ impl Pool {
 
     /// Adds a connection that was made elsewhere.
     pub(crate) fn add(&self, connection: Arc<Connection>) {
-        let mut slots = self.slots();
-        let slot = slots.entry(connection.node).or_default();
-        slot.failed = 0;
-        slot.live = Some(connection);
+        insert(&mut self.slots(), connection);
     }
 
     /// Returns the connection to a node, if there is one.
@@ -63,6 +78,11 @@ impl Pool {
         slot.is_some_and(|slot| {
             slot.dialing.is_some() || slot.failed_at.is_some_and(|at| at.elapsed() < REST)
         })
+    }
+
+    /// Returns the refusal of a node that belongs to another cluster or bootstrap, if any does.
+    pub(crate) fn mismatch(&self) -> Option<String> {
+        self.slots().values().find_map(|slot| slot.mismatch.clone())
     }
 
     /// Returns the maximum length of a value that all connected nodes take.
@@ -101,12 +121,8 @@ impl Pool {
     }
 
     /// Starts to connect to a node, or joins the dial that is under way.
-    pub(crate) fn dial(
-        self: &Arc<Self>,
-        node: NodeId,
-        address: &str,
-        cluster: ClusterId,
-    ) -> Arc<Dialing> {
+    pub(crate) fn dial(self: &Arc<Self>, member: &Member, cluster: ClusterId) -> Arc<Dialing> {
+        let (node, address) = (member.id, &member.address);
         let mut slots = self.slots();
         let slot = slots.entry(node).or_default();
         if let Some(dialing) = &slot.dialing {
@@ -119,21 +135,23 @@ impl Pool {
             .saturating_mul(1 << slot.failed.min(2))
             .min(LONGEST_DIAL.max(self.connect_timeout));
         let (pool, address, ending) = (self.clone(), address.to_owned(), dialing.clone().ending());
+        let hello = Hello::new(Some(cluster), None).with_callee(node, member.data);
         // The dial has its own task. So the connection is made even if the request that needed it
         // gives up.
         tokio::spawn(async move {
-            let dialed = pool
-                .dialer
-                .dial(&address, Some(node), Some(cluster), within)
-                .await;
+            let dialed = pool.dialer.dial(&address, Some(node), &hello, within).await;
             let mut slots = pool.slots();
             let slot = slots.entry(node).or_default();
             slot.dialing = None;
+            let mismatch = dialed
+                .as_ref()
+                .err()
+                .filter(|it| it.status() == Status::ClusterMismatch);
+            slot.mismatch = mismatch.map(ToString::to_string);
             let dialed = match dialed {
                 Ok(connection) => {
                     let connection = Arc::new(connection);
-                    slot.failed = 0;
-                    slot.live = Some(connection.clone());
+                    insert(&mut slots, connection.clone());
                     Ok(connection)
                 }
                 Err(error) => {

@@ -87,7 +87,8 @@ impl Call<'_> {
     async fn learns_newer(self, than: &Topology) -> bool {
         let core = &self.draft.client.core;
         core.catch_up(self.left()).await;
-        core.topology().epoch > than.epoch
+        // After a rollback, the newer topology may have a lower epoch.
+        *core.topology() != *than
     }
 
     fn left(self) -> Duration {

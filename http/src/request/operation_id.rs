@@ -1,8 +1,11 @@
 //! The header `Idempotency-Key` as the id of an operation (docs/protocol.md 2.1).
 
-use axum::http::HeaderMap;
+use std::time::{Duration, UNIX_EPOCH};
+
+use axum::http::{HeaderMap, HeaderValue};
 use dunlin_client::{Millis, OpId, Status};
 use dunlin_protocol::{Times, parse_idempotency_key};
+use rustls::pki_types::UnixTime;
 
 use super::Query;
 use crate::problem::Problem;
@@ -49,9 +52,30 @@ pub(crate) fn asked(query: &mut Query) -> Result<Option<OpId>, Problem> {
     parse_idempotency_key(text).map(Some).map_err(wrong)
 }
 
+/// Returns whether the cluster's time is farther from this machine's clock than skew explains.
+pub(crate) fn deviates(now: Millis) -> bool {
+    let seconds = (now.0 / 1_000).abs_diff(UnixTime::now().as_secs());
+    Duration::from_secs(seconds) > Times::default().max_clock_skew / 2
+}
+
+/// Returns the header `Date` for the cluster's time, or else for the machine's. Clients whose ids
+/// are refused take the time from there. hyper's own header stands still after a step back.
+pub(crate) fn date(now: Option<Millis>) -> Option<HeaderValue> {
+    /// The format ends with the year 9999.
+    const LAST: u64 = 253_402_300_799;
+    let seconds = now.map_or_else(|| UnixTime::now().as_secs(), |now| now.0 / 1_000);
+    let time = UNIX_EPOCH + Duration::from_secs(seconds.min(LAST));
+    httpdate::fmt_http_date(time).try_into().ok()
+}
+
 /// Fails if nodes refuse the id at this time of the cluster.
 pub(crate) fn check(id: OpId, now: Millis) -> Result<(), Problem> {
     let refuse = |status| match status {
+        status if deviates(now) => {
+            let message = "the cluster's time differs from the clock of this node's machine: take the \
+                           time for new operation ids from the header Date";
+            Problem::of(status, message)
+        }
         Status::ClockSkew => {
             let ahead = id.wall().since(now).as_secs();
             let message = format!(
@@ -62,12 +86,30 @@ pub(crate) fn check(id: OpId, now: Millis) -> Result<(), Problem> {
         }
         status => Problem::of(status, ""),
     };
+    // The cluster's time may be running slowly. A client that has learned it gets ever further
+    // ahead, and must learn it again instead of waiting ever longer.
+    if id.wall() > now + Times::default().redraw_window && deviates(now) {
+        return Err(refuse(Status::ClockSkew));
+    }
     Times::default().check_chosen(id, now).map_err(refuse)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn clients_are_told_a_time_that_is_not_the_machines() {
+        let right = Millis(UnixTime::now().as_secs() * 1_000);
+        let wrong = Millis(4_102_444_800_000);
+        assert!(deviates(wrong) && !deviates(right));
+        assert_eq!(
+            date(Some(wrong)).expect("set"),
+            "Fri, 01 Jan 2100 00:00:00 GMT"
+        );
+        let early = |now| check(OpId::new(now + Duration::from_secs(2), 0, 1), now);
+        assert!(early(right).is_ok() && early(wrong).is_err());
+    }
 
     #[test]
     fn the_header_names_one_key_with_or_without_quotes() {

@@ -4,16 +4,23 @@
 //! request.
 
 use axum::extract::{Request, State};
+use axum::http::header::DATE;
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 
 use super::access::Pass;
 use super::{App, access, session, unheeded};
 use crate::keyspace_id::Naming;
+use crate::request::operation_id;
 
 /// Checks a request, gives it its rights and its session, and counts its answer.
 pub(super) async fn pass(State(app): State<App>, mut request: Request, next: Next) -> Response {
     let method = request.method().clone();
+    let deviates = app.link.time().is_some_and(operation_id::deviates);
+    // Tokens and operation ids are judged by this time. Probes must not wait for a node.
+    if deviates && request.uri().path().starts_with("/v1/") {
+        app.link.refresh_time().await;
+    }
     let admitted = async {
         access::check(&app.access, &mut request).await?;
         let body = std::mem::take(request.body_mut());
@@ -34,7 +41,10 @@ pub(super) async fn pass(State(app): State<App>, mut request: Request, next: Nex
         // The handler only knows that the body of the request has failed.
         false => pass.abort(),
     };
-    let response = refusal.map_or(response, IntoResponse::into_response);
+    let mut response = refusal.map_or(response, IntoResponse::into_response);
+    if let Some(date) = operation_id::date(deviates.then(|| app.link.time()).flatten()) {
+        response.headers_mut().insert(DATE, date);
+    }
     app.metrics.answered(&method, response.status());
     response
 }

@@ -282,7 +282,7 @@ pub(super) async fn create(
         }
         Ok(())
     };
-    let ended = change.await;
+    let ended = Box::pin(change).await;
     entry.end(ended)
 }
 
@@ -336,7 +336,7 @@ pub(super) async fn alter(
         }
         Ok(())
     };
-    let ended = change.await;
+    let ended = Box::pin(change).await;
     entry.end(ended)
 }
 
@@ -364,6 +364,6 @@ pub(super) async fn drop(
         change_within(limit, app.link.pinned(&name)?.drop_keyspace(&name)).await??;
         Ok(())
     };
-    let ended = change.await;
+    let ended = Box::pin(change).await;
     entry.end(ended)
 }

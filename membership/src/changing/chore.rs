@@ -23,7 +23,7 @@ pub enum Chore {
         partitions: Vec<Moving>,
     },
     /// An operator gives up damaged replicas that cannot heal. A replica that began after the
-    /// number is a new one already.
+    /// number is a new one already. Deprecated: nodes salvage such replicas instead.
     GiveUpDamaged(Vec<(NodeId, Moving)>),
 }
 

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::AdminError;
 use super::record::change;
+use crate::shell::system_time;
 use crate::shell::transport::tls::{
     CertifiedKey, ClusterCa, NodeTls, draw_key, hosts_of, public_key,
 };
@@ -36,9 +37,11 @@ pub async fn install(client: &Client, root: &ClusterCa) -> Result<ClusterCa, Adm
     let next = rmp_serde::to_vec(&next).map_err(AdminError::local)?;
     change(client, ISSUER, |present| {
         let kept = present.filter(|present| {
-            // A damaged record is replaced, too.
-            let present = read(present).and_then(|issuer| Ok(issuer.authority()?));
-            present.is_ok_and(|present| root.authority().is_ok_and(|own| own == present))
+            // A damaged record is replaced, too, and so is an issuer from a clock far ahead.
+            read(present).is_ok_and(|issuer| {
+                let authorities = issuer.authority().ok().zip(root.authority().ok());
+                authorities.is_some_and(|(theirs, own)| theirs == own) && issuer.has_begun()
+            })
         });
         Ok(((), kept.unwrap_or(&next).to_vec()))
     })
@@ -66,8 +69,8 @@ pub async fn renew(
     let Some(issuer) = find(client).await? else {
         return Ok(None);
     };
-    let now = client.cluster_time().ok_or(AdminError::NoTime)?;
-    if !issuer.should_renew(&present.cert_pem, now)? {
+    // TLS goes by the machine's clock, however far the cluster's time is from it.
+    if !issuer.should_renew(&present.cert_pem, system_time())? {
         return Ok(None);
     }
     let key_pem = draw_key()?;

@@ -4,6 +4,7 @@
 //! file, and it fails with an [`AdminError`]. A change that needs consent has two functions: one
 //! checks it against a [`Plan`], and the other makes it.
 
+pub mod chunks;
 pub mod drain;
 pub mod enrolment;
 mod error;

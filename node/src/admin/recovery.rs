@@ -2,13 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
-use dunlin_client::{Client, NodeId};
+use dunlin_client::{Client, NodeId, RepairStatus};
 use dunlin_protocol::{Change, Epoch, Status, Topology, Version};
 use tokio::time::{Instant, sleep};
 
 use super::members::{CHANGE_TIMEOUT, POLL_INTERVAL};
 use super::{AdminError, Statuses};
+
+/// Time after which all members know that a replica is salvaged, and have compared theirs with it.
+const SPREAD: Duration = Duration::from_secs(5);
 
 /// What is wrong with a cluster.
 #[derive(Debug)]
@@ -69,15 +73,50 @@ pub async fn assess(client: &Client, statuses: &Statuses) -> Result<Damage, Admi
     })
 }
 
-/// Gives up the members that are down and the replicas that cannot heal, with all that only they
-/// had.
+/// Gives up the members that are down with all that only they had, and the unreadable records of
+/// replicas that cannot heal.
 pub async fn accept_loss(client: &Client, damage: &Damage) -> Result<(), AdminError> {
     let epoch = match damage.gone.is_empty() {
         true => damage.topology.epoch,
         false => give_up_nodes(client, damage, &damage.gone).await?.epoch,
     };
-    for node in damage.damaged.keys() {
+    let (mut current, mut old) = (Vec::new(), Vec::new());
+    for node in damage.damaged.keys().copied() {
+        match client.member_version(node).await?.newest >= Version::SURVIVORS.0 {
+            true => current.push(node),
+            false => old.push(node),
+        }
+    }
+    for node in &current {
         give_up_damage(client, *node, epoch).await?;
+    }
+    for node in &current {
+        await_salvage(client, *node).await?;
+    }
+    if !current.is_empty() {
+        sleep(SPREAD).await;
+    }
+    // These come last, because they erase all replicas that they know to be damaged.
+    for node in old {
+        give_up_damage(client, node, epoch).await?;
+    }
+    Ok(())
+}
+
+async fn await_salvage(client: &Client, node: NodeId) -> Result<(), AdminError> {
+    let until = Instant::now() + CHANGE_TIMEOUT;
+    while client
+        .repair_status_of(node, CHANGE_TIMEOUT)
+        .await?
+        .tasks(RepairStatus::SALVAGE)
+        > 0
+    {
+        if Instant::now() >= until {
+            return Err(AdminError::Unfinished(format!(
+                "node {node} is still reading its damaged replicas: `dunlin status` shows when it is ready"
+            )));
+        }
+        sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }

@@ -225,6 +225,7 @@ Examples:
     Repair(super::replicas::RawRepair),
     Recover(super::members::Recover),
     Upgrade(super::upgrade::Upgrade),
+    Clock(super::clock::Clock),
     Keyspace(super::keyspace::RawKeyspace),
     Backup(super::backup::RawBackup),
     Restore(super::backup::RawRestore),

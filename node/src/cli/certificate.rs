@@ -354,9 +354,8 @@ pub(crate) async fn warn_of_ends(
     client: &Client,
     nodes: impl Iterator<Item = NodeId>,
 ) -> Result<(), Failure> {
-    let Some(now) = client.cluster_time() else {
-        return Ok(());
-    };
+    // TLS goes by the machines' clocks, not by the cluster's time.
+    let now = dunlin_node::system_time();
     // A context that came through a pipe cannot be read a second time.
     let file = Some(find(common.context.as_deref())?).filter(|file| file.is_file());
     let context = file.map(Context::load).transpose()?;

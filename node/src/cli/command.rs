@@ -82,6 +82,7 @@ pub(crate) enum Request {
     Bench(super::bench::Bench),
     Token(super::token::Token),
     Upgrade(super::upgrade::Upgrade),
+    Clock(super::clock::Clock),
     Status,
     Top(super::top::Top),
     /// Waits for the repair of this keyspace, or of all.
@@ -226,6 +227,7 @@ impl TryFrom<Args> for Command {
             RawTask::Bench(raw) => Task::Request(Request::Bench(raw.try_into()?)),
             RawTask::Token(raw) => Task::Request(Request::Token(raw.try_into()?)),
             RawTask::Upgrade(task) => Task::Request(Request::Upgrade(task)),
+            RawTask::Clock(task) => Task::Request(Request::Clock(task)),
             RawTask::Status => Task::Request(Request::Status),
             RawTask::Top(raw) => Task::Request(Request::Top(super::top::Top::new(raw, named)?)),
             RawTask::Ring(raw) => Task::Request(Request::Ring(raw.try_into()?)),

@@ -117,6 +117,7 @@ fn ignored(typed: &RawCommon, task: &Task) -> Vec<(&'static str, &'static str)> 
             | Request::Region(_)
             | Request::Recover(_)
             | Request::Upgrade(_)
+            | Request::Clock(_)
             | Request::Delegate(_),
         ) => note(
             has_keyspace,

@@ -9,6 +9,7 @@ mod backup;
 mod batch;
 mod bench;
 mod certificate;
+mod clock;
 mod cluster;
 mod command;
 #[cfg(test)]
@@ -152,6 +153,7 @@ async fn send(common: &Common, request: Request, output: &mut Output) -> Result<
         Request::Delegate(delegate) => certificate::delegate(common, &delegate, output).await,
         Request::Recover(recover) => members::recover(common, recover, output).await,
         Request::Upgrade(task) => upgrade::run(common, task, output).await,
+        Request::Clock(task) => clock::run(common, task, output).await,
         Request::Keyspace(task) => keyspace::run(common, task, output).await,
         Request::Backup(task) => Box::pin(backup::run(common, task, output)).await,
         Request::Restore(task) => Box::pin(backup::restore(common, task, output)).await,

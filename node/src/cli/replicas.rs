@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use dunlin_client::{Comparison, Difference, RepairProgress};
 use dunlin_membership::abridge;
+use dunlin_node::admin::chunks;
 use dunlin_protocol::{NodeList, Status};
 use serde_json::{Map, Value};
 
@@ -22,7 +23,8 @@ const NOTE_EVERY: Duration = Duration::from_secs(10);
 /// Replicas catch up by themselves, so nothing has to be scheduled. This command waits for them, in
 /// all keyspaces or in that of --keyspace, for as long as it takes or until --timeout.
 ///
-/// The exit code is 5 if a replica is away or the time is over. The message names the node.
+/// The exit code is 5 if a replica is away or the time is over. The message names the node. It is
+/// 8 if chunks of large values are damaged or missing, and no replica sends them.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
@@ -87,21 +89,37 @@ pub(crate) async fn compare(
         );
     };
     let found = with_client(common, async |client| {
-        Ok(client.compare_replicas(keyspace.as_deref(), report).await?)
+        let found = client.compare_replicas(keyspace.as_deref(), report).await?;
+        let missing = chunks::missing(client, &found.keyspaces, common.timeout).await?;
+        Ok((found, missing))
     });
     let found = found.await;
     progress.finish();
-    let found = found?;
-    let verdict = match found.difference_count {
-        0 => "all replicas are equal".to_owned(),
-        count => format!("the replicas differ in {}", counted(count, "key")),
+    let (found, missing) = found?;
+    let missing_chunks: u64 = missing.values().sum();
+    let mut faults = Vec::new();
+    if found.difference_count > 0 {
+        faults.push(format!(
+            "the replicas differ in {}",
+            counted(found.difference_count, "key")
+        ));
+    }
+    for (node, count) in missing {
+        faults.push(format!(
+            "node {node} has {}",
+            counted(count, "damaged or missing chunk")
+        ));
+    }
+    let verdict = match faults.is_empty() {
+        true => "all replicas are equal".to_owned(),
+        false => faults.join("; "),
     };
     let line = format!(
         "compared {} (keyspaces: {}): {verdict}",
         counted(found.keys, "key"),
         abridge(found.keyspaces.iter().cloned())
     );
-    let failure = (found.difference_count > 0).then(|| {
+    let failure = (!faults.is_empty()).then(|| {
         let advice = "Run `dunlin repair`, and compare again";
         Failure::new(Status::Corruption, verdict)
             .advice(advice)
@@ -113,6 +131,7 @@ pub(crate) async fn compare(
             ("keyspaces", found.keyspaces.into()),
             ("partitions", found.partitions.into()),
             ("keys", found.keys.into()),
+            ("missing_chunks", missing_chunks.into()),
             ("difference_count", found.difference_count.into()),
             (
                 "differences",

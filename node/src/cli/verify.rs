@@ -71,7 +71,7 @@ pub(crate) fn run(command: &Verify, output: &mut Output) -> Result<(), Failure> 
         0 => Ok(()),
         count => {
             let message = format!(
-                "{dir}: {}. When the node finds the damage, it no longer answers for the partitions concerned",
+                "{dir}: {}. When the node finds the damage, it repairs it from other replicas, or `dunlin status` says why it cannot",
                 places(*count)
             );
             Err(Failure::new(Status::Corruption, message).told())

@@ -10,8 +10,8 @@ use dunlin_protocol::{DataId, Member, NodeId, Partitioning, Times};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Config, ConfigProblem, HttpSection, Ids, LogFormat, NetworkSection, StorageSection,
-    ValuesSection, WanSection, host_of, in_range, loopback,
+    BootstrapSettings, Config, ConfigProblem, HttpSection, Ids, LogFormat, NetworkSection,
+    StorageSection, ValuesSection, WanSection, host_of, in_range, loopback,
 };
 use crate::config::TracingSection;
 use crate::config::ids::path_of;
@@ -44,6 +44,11 @@ pub struct ConfigFile {
     #[serde(default, skip_serializing_if = "LogFormat::is_default")]
     #[serde(deserialize_with = "field::word")]
     pub log_format: LogFormat,
+    /// Whether the node accepts every step of the machine's clock at once, as if `dunlin clock
+    /// accept` were run. For virtual machines on laptops: a wrong step then expires values for
+    /// good. Default: `false`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub trust_clock_steps: bool,
     /// The cluster and its founders.
     pub cluster: ClusterSection,
     /// The certificates.
@@ -88,6 +93,11 @@ pub struct ClusterSection {
         deserialize_with = "field::integer::<_, u8, _>"
     )]
     pub replication: u8,
+    /// Whether a founder with an empty data directory may bootstrap the cluster. Set it to `false`
+    /// once the cluster runs, so that a missing volume never starts a second one. Default: true.
+    #[serde(default = "default_bootstrap", skip_serializing_if = "Clone::clone")]
+    #[serde(deserialize_with = "field::boolean")]
+    pub bootstrap: bool,
     /// The nodes that found the cluster.
     pub founders: Vec<FounderSection>,
 }
@@ -135,6 +145,10 @@ pub struct TlsSection {
 
 fn default_partition_bits() -> u8 {
     12
+}
+
+fn default_bootstrap() -> bool {
+    true
 }
 
 fn default_replication() -> u8 {
@@ -224,6 +238,11 @@ impl ConfigFile {
             data: path(&self.data, "data")?,
             listen,
             founders: founders.clone(),
+            bootstrap: BootstrapSettings {
+                is_forbidden: !self.cluster.bootstrap,
+                config_folder: folder.to_owned(),
+                ..BootstrapSettings::default()
+            },
             replication: self.cluster.replication,
             tls: TlsSection {
                 ca: folder.join(&self.tls.ca),
@@ -238,6 +257,7 @@ impl ConfigFile {
             shutdown: Duration::from_millis(self.network.shutdown_millis),
             coordinator,
             replica,
+            trust_clock_steps: self.trust_clock_steps,
             times: Times::default(),
         })
     }

@@ -5,6 +5,7 @@
 //! the names that the node listens on.
 
 mod address;
+mod bootstrap;
 mod error;
 mod file;
 mod http;
@@ -25,6 +26,7 @@ mod wan;
 pub(crate) use self::tracing::TRACES_PATH;
 pub use self::tracing::{Tracing, TracingSection, traces_url};
 pub use address::{check_public_address, host_of, ip_of, listen_address, wildcard_for};
+pub use bootstrap::BootstrapSettings;
 pub use error::{ConfigError, ConfigProblem};
 pub use file::{ClusterSection, ConfigFile, FounderSection, TlsSection};
 pub use http::HttpSection;
@@ -60,6 +62,8 @@ pub struct Config {
     pub listen: SocketAddr,
     /// The founders of the cluster. This node is one of them, or joined later.
     pub founders: Founders,
+    /// What a founder does with an empty data directory.
+    pub bootstrap: BootstrapSettings,
     /// Replicas of each key.
     pub replication: u8,
     /// The files of the certificates.
@@ -77,6 +81,8 @@ pub struct Config {
     pub tracing: Tracing,
     /// How long a stopping node waits for requests that are under way.
     pub shutdown: Duration,
+    /// Whether every step of the machine's clock is accepted at once.
+    pub trust_clock_steps: bool,
     /// Limits of what the node does for clients. Only simulations change them.
     pub coordinator: CoordinatorConfig,
     /// Limits of what the node does for coordinators. Only simulations change them.

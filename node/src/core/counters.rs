@@ -44,6 +44,7 @@ impl RequestKind {
             | ClientRequest::Change { .. }
             | ClientRequest::Join(_)
             | ClientRequest::Upgrade(_)
+            | ClientRequest::AcceptClock
             | ClientRequest::Drain(_) => None,
         }
     }

@@ -281,6 +281,16 @@ impl Holdings {
         next
     }
 
+    /// Removes the mark of a damaged replica, which was salvaged.
+    pub(crate) fn clear_damage(&mut self, keyspace: KeyspaceId, partition: PartitionId) {
+        let share = self
+            .share_of(keyspace)
+            .and_then(|it| self.shares.get_mut(usize::from(it)));
+        if let Some(holding) = share.and_then(|it| it.get_mut(usize::from(partition.0))) {
+            holding.is_damaged = false;
+        }
+    }
+
     /// Returns the keyspace id under which the engine keeps a partition's data.
     pub(crate) fn stored(&self, keyspace: KeyspaceId, partition: PartitionId) -> KeyspaceId {
         keyspace.in_generation(self.holding(keyspace, partition).generation)

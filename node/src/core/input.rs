@@ -52,7 +52,8 @@ pub enum Input {
     Disowned {
         /// The peer.
         by: NodeId,
-        /// [`Status::OldCopy`], [`Status::AlreadyRunning`] or [`Status::LeftCluster`].
+        /// [`Status::OldCopy`], [`Status::AlreadyRunning`], [`Status::LeftCluster`], or
+        /// [`Status::ClusterMismatch`] for an earlier bootstrap.
         status: Status,
         /// The peer's reason.
         why: String,

@@ -12,6 +12,7 @@ use dunlin_protocol::{Millis, NodeId, Tick};
 use serde::{Deserialize, Serialize};
 
 use crate::core::ancestry::Ancestry;
+use crate::core::timekeeper::ClockNote;
 
 /// Shortest time between two stores that only raise marks. A new life is stored at once.
 const KEEP_EVERY: Duration = Duration::from_secs(10);
@@ -27,6 +28,12 @@ pub struct Lives {
     /// This node's own lives. Earlier releases ignore and drop the field.
     #[serde(default)]
     own: Ancestry,
+    /// When this directory was first used. Earlier releases ignore and drop the field.
+    #[serde(default)]
+    created: Millis,
+    /// How this node treats its wall clock. Earlier releases ignore and drop this field, too.
+    #[serde(default)]
+    clock: ClockNote,
     /// The life of each member before the one in `seen`.
     #[serde(skip)]
     earlier: BTreeMap<NodeId, Life>,
@@ -59,6 +66,16 @@ impl Lives {
     /// This node's own lives.
     pub(crate) fn own(&self) -> &Ancestry {
         &self.own
+    }
+
+    /// Returns when this directory was first used, or [`Millis::NONE`] if that is not known.
+    pub(crate) fn created(&self) -> Millis {
+        self.created
+    }
+
+    /// Notes the time of a start on a directory that has never served.
+    pub(crate) fn create(&mut self, now: Millis) {
+        (self.created, self.unkept) = (now, Unkept::Life);
     }
 
     /// Notes the start of this node, which found its log to end at a position.
@@ -111,6 +128,17 @@ impl Lives {
             && let Some(earlier) = self.earlier.remove(&node)
         {
             *seen = earlier;
+            self.unkept = Unkept::Life;
+        }
+    }
+
+    /// How this node last treated its wall clock.
+    pub(crate) fn clock(&self) -> ClockNote {
+        self.clock
+    }
+
+    pub(crate) fn set_clock(&mut self, note: ClockNote) {
+        if std::mem::replace(&mut self.clock, note) != note {
             self.unkept = Unkept::Life;
         }
     }

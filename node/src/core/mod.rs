@@ -38,7 +38,7 @@ pub use lives::Lives;
 pub use node::{Node, NodeConfig, NodeMetrics, PeerMetrics};
 pub use outbox::Outbox;
 pub use repair::LISTED_KEY_BYTES;
-pub(crate) use replica::{CURSORS, DROPPED};
+pub(crate) use replica::{CHUNKS, CURSORS, DROPPED};
 pub use replica::{ColdRead, CollectorConfig, ReadDone, ReplicaConfig};
 pub use reply_to::ReplyTo;
 pub use tracer::{Ending, Span, SpanKind, Subject, TracerConfig, TracerCounts};

@@ -22,6 +22,8 @@ const REPLY_COUNTS: Duration = Duration::from_secs(2);
 pub(crate) struct Peers {
     me: NodeId,
     pub(crate) avoidance: Avoidance,
+    /// When a peer's clock last showed that this machine may have been paused.
+    pub(crate) overtaken_at: Option<Tick>,
     connected: BTreeMap<NodeId, BootNumber>,
     /// Nodes that the failure detector says are down. That may be a rumour.
     down: BTreeSet<NodeId>,
@@ -48,6 +50,7 @@ impl Peers {
         Self {
             me,
             avoidance: Avoidance::new(me),
+            overtaken_at: None,
             connected: BTreeMap::new(),
             down: BTreeSet::new(),
             replied: BTreeMap::new(),
@@ -161,6 +164,11 @@ impl Peers {
     /// Whether something has come from a node since this time.
     pub(crate) fn is_heard_since(&self, node: NodeId, since: Tick) -> bool {
         self.heard.get(&node).is_some_and(|heard| *heard >= since)
+    }
+
+    /// Whether a peer still counts as alive, although nothing has come from it since this time.
+    pub(crate) fn is_silent_since(&self, node: NodeId, since: Tick) -> bool {
+        node != self.me && self.is_alive(node) && !self.is_heard_since(node, since)
     }
 
     /// Suspects a node that stayed silent, until it is heard again. The failure detector takes

@@ -10,6 +10,7 @@ mod descriptors;
 mod error;
 mod http;
 mod joining;
+mod marker;
 mod metrics;
 mod node;
 mod nodes;

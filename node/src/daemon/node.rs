@@ -11,7 +11,7 @@ use tokio::time::sleep;
 
 use super::nodes::{Node, Running};
 use super::traces::SpanQueue;
-use super::{DaemonError, Reloader, cache, joining, renewal};
+use super::{DaemonError, Reloader, cache, joining, marker, renewal};
 use crate::config::Config;
 use crate::{Environment, Server, follow_certificates};
 
@@ -19,6 +19,8 @@ use crate::{Environment, Server, follow_certificates};
 const CERTIFICATE_PERIOD: Duration = Duration::from_secs(10);
 /// How often it looks whether its certificate has to be renewed.
 const RENEWAL_PERIOD: Duration = Duration::from_secs(600);
+/// Longest time for which a founder waits for a call before it bootstraps.
+const MAX_BOOTSTRAP_DELAY: Duration = Duration::from_secs(10);
 
 /// What connects a node to the others of its process.
 pub(super) struct Orders {
@@ -51,7 +53,7 @@ pub(super) fn run(config: Config, orders: Orders) -> Result<(), DaemonError> {
     served
 }
 
-async fn serve(config: Config, orders: Orders) -> Result<(), DaemonError> {
+async fn serve(mut config: Config, orders: Orders) -> Result<(), DaemonError> {
     let Orders {
         file,
         spans,
@@ -62,10 +64,25 @@ async fn serve(config: Config, orders: Orders) -> Result<(), DaemonError> {
         door,
     } = orders;
     let (mut reading, mut renewing) = (reloader.0.subscribe(), reloader.0.subscribe());
+    let outdated = marker::check_empty(&config)?;
+    if !config.bootstrap.is_dev {
+        // Peers notice a restart at their next keep-alive, or have been dialling all along.
+        let network = &config.network;
+        config.bootstrap.delay =
+            (network.keep_alive + network.connect_attempt * 2).min(MAX_BOOTSTRAP_DELAY);
+    }
     // The socket needs the runtime, so the server is opened inside it.
     let environment = Environment::of_machine(&config)?;
     let expiry = environment.tls.expiry();
     let server = Server::open(&config, environment)?;
+    if let Some(origin) = server.probe().origin() {
+        marker::check_origin(&config, origin)?;
+    }
+    for file in outdated {
+        // One that stays is named if it refuses a later start.
+        let _ = fs::remove_file(file);
+    }
+    let marking = marker::keep(&config, server.probe());
     let address = server.local_addr().map_err(DaemonError::local)?;
     let (cluster, transport) = (server.cluster(), server.transport());
     let (version, commit) = (env!("CARGO_PKG_VERSION"), option_env!("DUNLIN_COMMIT"));
@@ -107,6 +124,7 @@ async fn serve(config: Config, orders: Orders) -> Result<(), DaemonError> {
     tokio::select! {
         biased;
         served = server.run(stop) => served?,
+        never = marking => match never {},
         never = follow_certificates(&config, &transport, expiry, wake) => match never {},
         never = renewal::renew(&config, cluster, address, due) => match never {},
         never = cache::follow_memory(probe, config.storage.cache_bytes) => match never {},

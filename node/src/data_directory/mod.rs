@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 use dunlin_storage::{Damage, Disk, FileDisk, FileError, engine_files, load_blob};
 
-use crate::core::{CURSORS, DROPPED};
+use crate::core::{CHUNKS, CURSORS, DROPPED};
 
 pub use clock_file::ClockFile;
 pub use identity::Identity;
@@ -38,6 +38,7 @@ pub fn own_files(folder: &Path) -> io::Result<Vec<PathBuf>> {
         SCRUB,
         CURSORS,
         DROPPED,
+        CHUNKS,
     ];
     let small = small
         .iter()
@@ -66,7 +67,7 @@ pub fn verify(disk: &dyn Disk) -> Result<Vec<Damage>, FileError> {
         checked => checked,
     };
     note(Identity::load(disk).map(drop))?;
-    for name in [TOPOLOGY, LIVES, SCRUB, CURSORS, DROPPED] {
+    for name in [TOPOLOGY, LIVES, SCRUB, CURSORS, DROPPED, CHUNKS] {
         note(load_blob(disk, name).map(drop))?;
     }
     damaged.extend(ClockFile::damaged(disk)?);

@@ -133,8 +133,9 @@ pub async fn follow_certificates(
                     transport.use_tls(&tls).map_err(ServeError::System)?;
                     Ok(Some(tls.expiry()))
                 });
-                is_first = seen.is_none();
-                seen = Some(texts);
+                is_first = seen.is_none() && failure.is_empty();
+                // Files that were refused are tried again, because the clock may have been wrong.
+                seen = used.is_ok().then_some(texts);
                 used
             }
             Err(error) => Err(error),

@@ -23,6 +23,6 @@ pub use server::{
 };
 #[cfg(feature = "daemon")]
 pub(crate) use wall_clock::since_epoch;
-pub use wall_clock::system_time;
+pub use wall_clock::{system_time, time_suspended};
 #[cfg(feature = "daemon")]
 pub(crate) use {certificate_files::Texts, server::inspect};

@@ -100,6 +100,7 @@ impl Cluster {
             weight: 64,
         };
         let file = ConfigFile {
+            trust_clock_steps: false,
             id: Ids::One(index as u64 + 1),
             data: "unused".into(),
             listen: Some(self.addresses[index]),
@@ -108,6 +109,7 @@ impl Cluster {
                 name: "test".to_owned(),
                 partition_bits: 6,
                 replication: 3,
+                bootstrap: true,
                 founders: self.addresses.iter().enumerate().map(founder).collect(),
             },
             tls: TlsSection {
@@ -151,6 +153,7 @@ impl Cluster {
             socket,
             tls: NodeTls::new(config.id, self.ca.cert_pem(), &cert).expect("usable"),
             wall: wall_clock(),
+            suspended: Duration::default,
             seed: index as u64,
             data: DataId(self.data[index].0 | self.starts << 64),
             writer: if index == 0 {

@@ -112,6 +112,9 @@ pub enum ClientRequest {
     /// Serve no clients from now on, because the node is about to be stopped, or serve them again.
     /// The outcome's number says how many requests are still under way.
     Drain(bool),
+    /// Take the machine's clock for right. The outcome's number says by how many milliseconds it
+    /// was ahead of the node's clock.
+    AcceptClock,
     /// Take a step of an upgrade.
     Upgrade(Upgrade),
     /// Tell how far the node is with catch-up and collection.
@@ -182,6 +185,7 @@ impl ClientRequest {
             // The node checks each keyspace that it would show.
             Self::Hot(_) => None,
             Self::Drain(_)
+            | Self::AcceptClock
             | Self::Upgrade(_)
             | Self::ReplicaScan(_)
             | Self::EditKeyspace(..)
@@ -216,8 +220,8 @@ pub struct NodeSummary {
 pub enum Health {
     /// The node serves all its partitions.
     Ready,
-    /// The disk does not keep up with the writes, or the node does not have the newest topology
-    /// yet.
+    /// The disk does not keep up with the writes, the node does not have the newest topology yet,
+    /// or its machine's clock differs from the cluster's time.
     Lagging,
     /// The cluster is not founded, or no majority has confirmed the node's clock.
     Starting,

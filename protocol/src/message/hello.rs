@@ -32,7 +32,7 @@ pub struct Hello {
     pub node: Option<NodeId>,
     /// The present life of a node's data directory. All zero for a client.
     pub life: Life,
-    /// The program and its version, for logs.
+    /// The program and its version, for logs. Tokens such as the [origin](Self::origin) may follow.
     pub agent: String,
 }
 

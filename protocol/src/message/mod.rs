@@ -16,6 +16,7 @@ mod gather;
 mod hello;
 mod hot;
 mod joining;
+mod origin;
 mod peer;
 mod repair;
 mod upgrade;
@@ -30,6 +31,7 @@ pub use gather::{Counted, Direction, Gather, GatherTask, Gathered, Share, Tally}
 pub use hello::{Hello, Life, Welcome};
 pub use hot::{AskHot, HotReport, KeyName, Usage};
 pub use joining::{Admission, Joining};
+pub use origin::Origin;
 pub use peer::{
     PageDigest, PageEntry, Partitions, PeerReply, PeerReplyBody, PeerRequest, RegisterCall, Relay,
     ReplicaPage, ReplicaScan,
@@ -83,12 +85,13 @@ pub enum Opcode {
     ClientScanSorted = 0x50,
     ClientCount = 0x51,
     ClientHot = 0x52,
+    ClientAcceptClock = 0x56,
     ClientFollow = 0x58,
     ClientActivity = 0x5c,
 }
 
 impl Opcode {
-    const ALL: [Self; 37] = [
+    const ALL: [Self; 38] = [
         Self::Hello,
         Self::Welcome,
         Self::Trace,
@@ -112,6 +115,7 @@ impl Opcode {
         Self::ClientChange,
         Self::ClientJoin,
         Self::ClientDrain,
+        Self::ClientAcceptClock,
         Self::ClientUpgrade,
         Self::ClientRepair,
         Self::ClientActivity,
@@ -167,6 +171,7 @@ impl Opcode {
             | Self::ClientFeed
             | Self::ClientEditKeyspace
             | Self::ClientReplicaScan => Version(2),
+            Self::ClientAcceptClock => Version::ACCEPT_CLOCK,
             Self::ClientFollow => Version::WITNESSES,
         }
     }

@@ -173,6 +173,30 @@ pub struct RepairStatus {
     pub avoided: Vec<NodeId>,
 }
 
+impl RepairStatus {
+    /// The job that runs until a node knows which chunks of large values it lacks.
+    pub const CHUNK_AUDIT: &str = "chunk-audit";
+    /// The job that keeps what is readable of damaged replicas, after `dunlin recover`.
+    pub const SALVAGE: &str = "salvage";
+
+    /// The name of the job whose waiting tasks are the [missing chunks](Self::missing_chunks) of a
+    /// keyspace.
+    pub fn chunk_repair(keyspace: KeyspaceId) -> String {
+        format!("chunk-repair-{}", keyspace.0)
+    }
+
+    /// Returns how many tasks of a job run or wait.
+    pub fn tasks(&self, job: &str) -> u64 {
+        let found = self.jobs.iter().find(|(name, ..)| name == job);
+        found.map_or(0, |(_, running, waiting)| running.saturating_add(*waiting))
+    }
+
+    /// Returns how many chunks of a keyspace's values are damaged or missing on the node.
+    pub fn missing_chunks(&self, keyspace: KeyspaceId) -> u64 {
+        self.tasks(&Self::chunk_repair(keyspace))
+    }
+}
+
 /// How far a node's replicas of one keyspace are. Each lag is that of the worst partition.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[non_exhaustive]

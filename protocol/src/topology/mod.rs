@@ -135,6 +135,14 @@ impl Topology {
         self.epoch > Epoch(0)
     }
 
+    /// Returns whether two topologies come from different bootstraps: they have node ids in common,
+    /// but give each of them another data directory.
+    pub fn is_foreign_to(&self, other: &Self) -> bool {
+        let agrees = |it: &Member| Some(other.member(it.id)?.data == it.data);
+        let any_agrees = self.members.iter().filter_map(agrees).max();
+        self.is_founded() && other.is_founded() && any_agrees == Some(false)
+    }
+
     /// Checks that the topology does not contradict itself. Call this first for a topology that
     /// came from outside, since the other methods rely on it.
     pub fn validate(&self) -> Result<(), InvalidTopology> {

@@ -104,12 +104,18 @@ struct Earlier {
 /// Returns whether a node serves everything that it can, and sees all other nodes.
 pub(crate) fn sees_all(node: &Probe) -> bool {
     let Some(ReplyBody::Status {
-        members, health, ..
+        members,
+        health,
+        reason,
+        ..
     }) = node.status()
     else {
         return false;
     };
-    matches!(health, Health::Ready | Health::Suspect) && members.iter().all(|m| m.alive)
+    // A wrong time that was adopted outlasts its fault, and the node serves by it.
+    let has_offset = health == Health::Lagging && reason.contains("`dunlin clock accept`");
+    (has_offset || matches!(health, Health::Ready | Health::Suspect))
+        && members.iter().all(|m| m.alive)
 }
 
 impl Machine {
@@ -392,6 +398,7 @@ impl Machine {
                 let hardware = clock.hardware();
                 hardware.clock.read(time.now())
             }),
+            suspended: Duration::default,
             seed,
             data: DataId(u128::from(data) << 1 | 1),
             writer: WriterPlace::Task {

@@ -51,10 +51,12 @@ impl Settings {
     /// everything from their environment.
     pub(crate) fn config(&self, node: usize, listen: SocketAddr, founders: Founders) -> Config {
         Config {
+            trust_clock_steps: false,
             id: NodeId(node as u64),
             data: PathBuf::new(),
             listen,
             founders,
+            bootstrap: Default::default(),
             replication: self.replicas,
             tls: TlsSection {
                 ca: PathBuf::new(),

@@ -30,6 +30,8 @@ mod tombstones;
 mod upgrade;
 mod user;
 pub(crate) mod verdict;
+#[cfg(test)]
+mod volumes;
 
 use std::cell::RefCell;
 use std::rc::Rc;

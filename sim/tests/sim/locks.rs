@@ -135,7 +135,11 @@ async fn lock_outlasts_a_jump(net: Net, margin: Option<Duration>) -> Result {
         .fold(request, |it, by| it.clock_margin(by)))
     .await?;
     cut_off(&net, 1, 60 * SECOND);
-    (1..=3).for_each(|node| net.inject(Fault::clock(node, 9_500).lasting(60 * SECOND)));
+    // The nodes would ignore one large step.
+    for millis in [4_750, 9_500] {
+        (1..=3).for_each(|node| net.inject(Fault::clock(node, millis).lasting(60 * SECOND)));
+        net.sleep(2 * SECOND).await;
+    }
     let second = other.lock("a").await?;
     assert!(lock.is_lost(), "two hold the lock");
     assert!(second.token() > lock.token());

@@ -92,6 +92,27 @@ fn a_cluster_heals_from_everything_at_once() {
 }
 
 #[test]
+fn a_running_client_outlasts_a_boot_with_wrong_clocks() {
+    Cluster::new(3).seeds(0..2).run(async |net| {
+        let client = net.client().await?;
+        for node in 1..=3 {
+            net.inject(Fault::crash(node).lasting(2 * SECOND));
+            let wrong = Fault::clock(node, 86_400_000);
+            net.inject(wrong.at(SECOND).lasting(12 * SECOND));
+        }
+        for value in ["ahead", "corrected"] {
+            net.sleep(9 * SECOND).await;
+            client.put("key", value).await?;
+            assert_eq!(client.get("key").await?.ok_or("lost")?.value, value);
+        }
+        let node = client.contacted_node();
+        assert!(client.accept_clock(node, SECOND).await? < -86_000_000);
+        net.healed().await;
+        Ok(())
+    });
+}
+
+#[test]
 fn a_fault_may_last_for_ever() {
     let faults = Faults::schedule([Fault::crash(1).at(SECOND).lasting(Duration::MAX)]);
     Cluster::new(3).seeds(0..1).faults(faults).run(async |net| {

@@ -242,3 +242,32 @@ fn a_repeated_upload_is_not_denied_while_the_name_has_no_keyspace() {
         Ok(())
     });
 }
+
+/// The new history has a lower, the same or a higher epoch than the client knows.
+#[test]
+fn a_running_client_notices_that_a_rollback_has_undone_a_swap() {
+    for later_changes in [0, 4, 6] {
+        cluster().run(async |net| {
+            let admin = prepare(&net).await?;
+            net.sleep(2 * SECOND).await;
+            let snapshots = [1, 2, 3].map(|node| (node, net.files(node)));
+            swap(&admin).await?;
+            let live = connect(&net).await?;
+            live.put("n", "1").await?;
+            (1..=3).for_each(|node| net.crash(node));
+            net.sleep(15 * SECOND).await;
+            for (node, files) in &snapshots {
+                net.replace_files(*node, files);
+                net.restart(*node);
+            }
+            net.healed().await;
+            let fresh = connect(&net).await?;
+            for number in 0..later_changes {
+                fresh.create_keyspace(&format!("k{number}"), &[]).await?;
+            }
+            live.put("n", "2").await?;
+            assert_eq!(fresh.get("n").number().await?, Some(2));
+            Ok(())
+        });
+    }
+}

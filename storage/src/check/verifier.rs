@@ -13,7 +13,7 @@ use std::io;
 use std::sync::Arc;
 
 use crate::check::checker::Checker;
-use crate::disk::{Disk, DiskFile, open, read_all};
+use crate::disk::{Disk, DiskFile, evict, open, read_all};
 use crate::error::{Affected, Damage, DamageKind, FileError, OpenError};
 use crate::findings::Findings;
 use crate::index::digest_file::DigestsId;
@@ -251,6 +251,7 @@ impl Verifier<'_> {
         file: Listed,
         opened: Option<&Arc<dyn DiskFile>>,
     ) -> Result<bool, OpenError> {
+        let mut is_reread = false;
         loop {
             let mut check = Checker::new(self.disk, &self.manifest, self.synced_upto);
             match (file, opened) {
@@ -275,6 +276,12 @@ impl Verifier<'_> {
                 } else if !file.is_in(&self.manifest) {
                     return Ok(false);
                 } else if !file.is_unchanged(&older, &self.manifest) {
+                    continue;
+                } else if !std::mem::replace(&mut is_reread, true) {
+                    findings
+                        .damaged
+                        .iter()
+                        .for_each(|it| evict(self.disk, &it.file));
                     continue;
                 }
             }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use rustix::io::Errno;
 
 use super::{Disk, DiskFile, Wait};
+use crate::error::ReadError;
 
 /// If a read fails, pieces of these lengths are read instead, so that as little as possible is
 /// lost.
@@ -47,6 +48,33 @@ pub(crate) fn open(disk: &dyn Disk, name: &str) -> io::Result<Arc<dyn DiskFile>>
     })
 }
 
+/// Drops a whole file from the page cache, if it can be opened.
+pub(crate) fn evict(disk: &dyn Disk, name: &str) {
+    if let Ok(file) = disk.open(name)
+        && let Ok(len) = file.len()
+    {
+        file.evict(0, len);
+    }
+}
+
+/// Calls `read`, which reads and checks `len` bytes at `offset`. Damage counts only if a second
+/// read from the device finds it, too.
+pub(crate) fn read_twice<T>(
+    file: &dyn DiskFile,
+    wait: Wait,
+    (offset, len): (u64, u64),
+    read: impl Fn() -> Result<T, ReadError>,
+) -> Result<T, ReadError> {
+    match read() {
+        Err(ReadError::Damaged(_)) if wait == Wait::Never => Err(ReadError::WouldBlock),
+        Err(ReadError::Damaged(_)) => {
+            file.evict(offset, len);
+            read()
+        }
+        first => first,
+    }
+}
+
 /// Like [`read_past_damage`], but with [`Wait::Never`] it returns `None` instead of waiting for the
 /// disk.
 pub(crate) fn read_at(
@@ -73,10 +101,8 @@ pub fn read_past_damage(file: &dyn DiskFile, offset: u64, buffer: &mut [u8]) -> 
 
 /// Like [`read_past_damage`], and adds the ranges that cannot be read to `unreadable`.
 ///
-/// An I/O error may be temporary, for example while a path to the disk is switched or a controller
-/// is reset. So it counts as damage only after three reads of the same bytes have failed. If a
-/// temporary error lasts longer, partitions become suspect without need, and are rebuilt from other
-/// replicas. The opposite mistake would end all compactions because of one broken sector.
+/// An I/O error may be transient. A running node gets here only with one that has lasted (see
+/// [`failed_read`](super::failed_read)), and an opening reads everything again before it judges.
 fn read_around(
     file: &dyn DiskFile,
     offset: u64,

@@ -15,14 +15,17 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
-use crate::disk::{Disk, DiskFile, is_lost, read_all, write_all};
+use crate::disk::{Disk, DiskFile, evict, is_lost, read_all, write_all};
 use crate::error::{Affected, Damage, DamageKind, FileError};
 
 const MAGIC: &[u8; 8] = b"DUNLBLOB";
 const VERSION: u32 = 1;
 const HEADER_LEN: usize = 16;
 const MAX_LEN: u64 = 1 << 30;
+/// Backoffs before a blob that seems damaged is read again.
+const BACKOFFS: [Duration; 2] = [Duration::from_millis(200), Duration::from_secs(1)];
 
 /// Stores a small file durably, and replaces the one that had the name. Two threads must not store
 /// the same name at the same time.
@@ -110,8 +113,40 @@ impl BlobWriter {
 /// Loads what [`store_blob`] has stored. Returns `None` if there is no such file.
 ///
 /// # Errors
-/// [`FileError::Damaged`] if the checksum is wrong.
+/// [`FileError::Damaged`] if the checksum is wrong in several reads.
 pub fn load_blob(disk: &dyn Disk, name: &str) -> Result<Option<Vec<u8>>, FileError> {
+    for backoff in BACKOFFS {
+        match load_once(disk, name) {
+            Err(FileError::Damaged(_)) => {
+                disk.back_off(backoff);
+                evict(disk, name);
+            }
+            loaded => return loaded,
+        }
+    }
+    let loaded = load_once(disk, name);
+    let error_of = |name: &str| disk.open(name).ok()?.read_at(0, &mut [0]).err();
+    if loaded.is_err()
+        && let Some(error) = error_of(name)
+    {
+        // If no small file can be read, the disk is at fault and not this one.
+        let names = disk.list("").map_err(FileError::io(name))?;
+        let is_readable = |name: &String| {
+            disk.open(name).is_ok_and(|file| {
+                file.evict(0, 1);
+                matches!(file.read_at(0, &mut [0]), Ok(1))
+            })
+        };
+        let mut others = names.iter().filter(|other| *other != name);
+        if others.any(|other| error_of(other).is_some()) && !names.iter().any(is_readable) {
+            return Err(FileError::io(name)(error));
+        }
+    }
+    loaded
+}
+
+/// Like [`load_blob`], with a single read.
+pub(crate) fn load_once(disk: &dyn Disk, name: &str) -> Result<Option<Vec<u8>>, FileError> {
     let file = match disk.open(name) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),

@@ -7,14 +7,19 @@ use std::io::IoSliceMut;
 use std::num::NonZeroU64;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use rustix::fs::{Advice, FallocateFlags};
+use rustix::io::Errno;
 
+use super::syscalls::{fill, retry};
 use super::{Disk, DiskFile};
 use crate::error::OpenError;
 use crate::place::{SEGMENTS_DIR, TABLES_DIR};
-use crate::sync::atomic::{AtomicBool, Ordering};
+
+/// A multiple of every page size. The kernel evicts only whole pages.
+const PAGES: u64 = 2 << 20;
 
 /// A directory of the file system. While this value exists, it holds a lock (`flock`) on the file
 /// LOCK, unless it was opened only for reading.
@@ -116,6 +121,11 @@ fn private_options() -> OpenOptions {
 }
 
 impl Disk for FileDisk {
+    fn back_off(&self, time: Duration) -> bool {
+        std::thread::sleep(time);
+        true
+    }
+
     fn free_bytes(&self) -> Option<u64> {
         let counted = rustix::fs::statvfs(&self.dir).ok()?;
         // Some file systems report no size at all.
@@ -123,18 +133,22 @@ impl Disk for FileDisk {
     }
 
     fn create(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
-        let file = private_options()
-            .truncate(true)
-            .open(self.writable()?.join(name))?;
+        let file = retry(|| {
+            private_options()
+                .truncate(true)
+                .open(self.writable()?.join(name))
+        })?;
         Ok(Arc::new(OpenFile::new(file)))
     }
 
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
         let is_writable = self.lock.is_some();
-        let file = OpenOptions::new()
-            .read(true)
-            .write(is_writable)
-            .open(self.dir.join(name))?;
+        let file = retry(|| {
+            OpenOptions::new()
+                .read(true)
+                .write(is_writable)
+                .open(self.dir.join(name))
+        })?;
         if !is_writable {
             // This is a hint. Not every file system and kernel takes it.
             let _ = rustix::fs::fadvise(&file, 0, None, Advice::NoReuse);
@@ -143,7 +157,7 @@ impl Disk for FileDisk {
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        std::fs::rename(self.writable()?.join(from), self.dir.join(to))
+        retry(|| std::fs::rename(self.writable()?.join(from), self.dir.join(to)))
     }
 
     fn link(&self, from: &str, to: &str) -> io::Result<()> {
@@ -155,12 +169,12 @@ impl Disk for FileDisk {
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        std::fs::remove_file(self.writable()?.join(name))
+        retry(|| std::fs::remove_file(self.writable()?.join(name)))
     }
 
     fn list(&self, dir: &str) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
-        for entry in std::fs::read_dir(self.dir.join(dir))? {
+        for entry in retry(|| std::fs::read_dir(self.dir.join(dir)))? {
             let entry = entry?;
             // Some file systems tell the type only on request, when the file may be gone.
             let is_file = match entry.file_type() {
@@ -177,70 +191,72 @@ impl Disk for FileDisk {
     }
 
     fn sync_dir(&self, dir: &str) -> io::Result<()> {
-        File::open(self.writable()?.join(dir))?.sync_all()
+        retry(|| File::open(self.writable()?.join(dir)))?.sync_all()
     }
 }
 
 struct OpenFile {
     file: File,
-    /// The system cannot tell for this file whether a read would wait.
-    cannot_try: AtomicBool,
+    /// Set once `RWF_NOWAIT` was refused: whether the file system keeps all data in memory.
+    is_in_memory: OnceLock<bool>,
 }
 
 impl OpenFile {
     fn new(file: File) -> Self {
         Self {
             file,
-            cannot_try: AtomicBool::new(false),
+            is_in_memory: OnceLock::new(),
         }
+    }
+
+    /// Reads once without waiting for a device, or fails.
+    #[cfg(target_os = "linux")]
+    fn read_cached(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
+        use rustix::io::{ReadWriteFlags, preadv2};
+        const TMPFS_MAGIC: rustix::fs::FsWord = 0x0102_1994;
+        if self.is_in_memory.get().is_none() {
+            let slices = &mut [IoSliceMut::new(buffer)];
+            match preadv2(&self.file, slices, offset, ReadWriteFlags::NOWAIT) {
+                Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL | Errno::PERM) => {}
+                read => return Ok(read?),
+            }
+        }
+        // NFS, FUSE and ZFS may refuse the flag, too, and a read there can take seconds.
+        let is_tmpfs = || rustix::fs::fstatfs(&self.file).is_ok_and(|it| it.f_type == TMPFS_MAGIC);
+        match self.is_in_memory.get_or_init(is_tmpfs) {
+            true => self.file.read_at(buffer, offset),
+            false => Err(Errno::AGAIN.into()),
+        }
+    }
+
+    #[cfg(not(target_os = "linux"))]
+    fn read_cached(&self, _: u64, _: &mut [u8]) -> io::Result<usize> {
+        Err(Errno::AGAIN.into())
     }
 }
 
 impl DiskFile for OpenFile {
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
-        let mut read = 0;
-        while read < buffer.len() {
-            match self.file.read_at(&mut buffer[read..], offset + read as u64) {
-                Ok(0) => break,
-                Ok(n) => read += n,
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => return Err(error),
+        let read = |at, rest: &mut [u8]| retry(|| self.file.read_at(rest, at));
+        // The file may have grown just after a read has found its end.
+        for _ in 0..3 {
+            if let Some(len) = fill(offset, buffer, read, || self.len())? {
+                return Ok(len);
             }
         }
-        Ok(read)
+        Err(Errno::IO.into())
     }
 
-    #[cfg(target_os = "linux")]
     fn try_read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<Option<usize>> {
-        use rustix::io::{Errno, ReadWriteFlags, preadv2};
-        let mut read = 0;
-        while read < buffer.len() && !self.cannot_try.load(Ordering::Relaxed) {
-            let rest = &mut [IoSliceMut::new(&mut buffer[read..])];
-            match preadv2(
-                &self.file,
-                rest,
-                offset + read as u64,
-                ReadWriteFlags::NOWAIT,
-            ) {
-                // Linux 5.9 and 5.10 may return 0 before the end of the file: see readv(2).
-                Ok(0) => return Ok((offset + read as u64 >= self.len()?).then_some(read)),
-                Ok(n) => read += n,
-                Err(Errno::INTR) => {}
-                Err(Errno::AGAIN) => return Ok(None),
-                // Most file systems without this call keep everything in memory.
-                Err(Errno::OPNOTSUPP | Errno::NOSYS) => {
-                    self.cannot_try.store(true, Ordering::Relaxed)
-                }
-                Err(error) => return Err(error.into()),
-            }
-        }
-        let rest = self.read_at(offset + read as u64, &mut buffer[read..])?;
-        Ok(Some(read + rest))
+        let read = |at, rest: &mut [u8]| self.read_cached(at, rest);
+        // A read that may wait finds out what an error means.
+        Ok(fill(offset, buffer, read, || Ok(self.file.metadata()?.len())).unwrap_or(None))
     }
 
-    #[cfg(not(target_os = "linux"))]
-    fn try_read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<Option<usize>> {
-        self.read_at(offset, buffer).map(Some)
+    fn evict(&self, offset: u64, len: u64) {
+        let len = NonZeroU64::new((offset % PAGES + len).next_multiple_of(PAGES));
+        // This is a hint. Pages with unsynced writes stay.
+        let _ = rustix::fs::fadvise(&self.file, offset - offset % PAGES, len, Advice::DontNeed);
     }
 
     fn prefetch(&self, offset: u64, len: u64) {
@@ -249,7 +265,7 @@ impl DiskFile for OpenFile {
     }
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<usize> {
-        self.file.write_at(bytes, offset)
+        retry(|| self.file.write_at(bytes, offset))
     }
 
     fn sync(&self) -> io::Result<()> {
@@ -257,22 +273,19 @@ impl DiskFile for OpenFile {
     }
 
     fn len(&self) -> io::Result<u64> {
-        Ok(self.file.metadata()?.len())
+        Ok(retry(|| self.file.metadata())?.len())
     }
 
     fn truncate(&self, len: u64) -> io::Result<()> {
-        self.file.set_len(len)
+        retry(|| self.file.set_len(len))
     }
 
     fn preallocate(&self, offset: u64, len: u64) -> io::Result<()> {
         let allocate = || rustix::fs::fallocate(&self.file, FallocateFlags::empty(), offset, len);
-        match rustix::io::retry_on_intr(allocate) {
-            Ok(()) => Ok(()),
-            Err(rustix::io::Errno::OPNOTSUPP | rustix::io::Errno::NOSYS) => {
-                Err(io::ErrorKind::Unsupported.into())
-            }
-            Err(error) => Err(error.into()),
-        }
+        retry(|| match allocate() {
+            Err(Errno::OPNOTSUPP | Errno::NOSYS) => Err(io::ErrorKind::Unsupported.into()),
+            allocated => Ok(allocated?),
+        })
     }
 }
 
@@ -297,14 +310,18 @@ mod tests {
         let mut buffer = [1; 8];
         assert_eq!(file.read_at(0, &mut buffer).expect("reads"), 8);
         assert_eq!(&buffer, b"hello\0\0\0");
-        // What was just written is in memory.
-        assert_eq!(
-            file.try_read_at(0, &mut buffer[..5]).expect("reads"),
-            Some(5)
-        );
+        // What was just written is in memory, but not every file system can tell.
+        let cached = file.try_read_at(0, &mut buffer[..5]).expect("reads");
+        assert!(cached.is_none_or(|len| len == 5));
         file.truncate(3).expect("truncates");
-        assert_eq!(file.try_read_at(0, &mut buffer).expect("reads"), Some(3));
-        assert_eq!(file.try_read_at(9, &mut buffer).expect("reads"), Some(0));
+        assert_eq!(
+            file.try_read_at(0, &mut buffer).expect("reads"),
+            cached.and(Some(3))
+        );
+        assert_eq!(
+            file.try_read_at(9, &mut buffer).expect("reads"),
+            cached.and(Some(0))
+        );
         assert_eq!(file.read_at(0, &mut buffer).expect("reads"), 3);
         disk.remove("a").expect("removes");
         assert_eq!(file.read_at(0, &mut buffer).expect("reads what is open"), 3);
@@ -312,6 +329,13 @@ mod tests {
             disk.open("a").err().map(|e| e.kind()),
             Some(io::ErrorKind::NotFound)
         );
+    }
+
+    #[test]
+    fn a_file_system_without_nowait_is_not_taken_for_memory() {
+        let file = OpenFile::new(File::open("/proc/self/cmdline").expect("opens"));
+        assert_eq!(file.try_read_at(0, &mut [0]).expect("reads"), None);
+        assert_eq!(file.read_at(0, &mut [0]).expect("reads"), 1);
     }
 
     #[test]

@@ -333,6 +333,15 @@ fn dir_of(name: &str) -> String {
 }
 
 impl Disk for MemoryDisk {
+    fn back_off(&self, _: std::time::Duration) -> bool {
+        let helps = self.lock().habits.recovers_after.is_some();
+        if is_due(&mut self.lock().habits.recovers_after) {
+            self.heal();
+            self.set_descriptors(None);
+        }
+        helps
+    }
+
     fn free_bytes(&self) -> Option<u64> {
         let state = self.lock();
         Some(state.capacity?.saturating_sub(state.used()))

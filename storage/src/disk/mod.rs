@@ -5,16 +5,19 @@
 
 mod access;
 pub(crate) mod blob;
+mod failed_read;
 mod file;
 mod memory;
 mod open_files;
 pub(crate) mod reserve;
+mod syscalls;
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 pub(crate) use access::{
-    WholeFile, grow, is_lost, open, read_all, read_at, read_into, write_zeros,
+    WholeFile, evict, grow, is_lost, open, read_all, read_at, read_into, read_twice, write_zeros,
 };
 pub use access::{read_past_damage, write_all};
 pub use file::FileDisk;
@@ -48,6 +51,11 @@ pub trait Disk: Send + Sync {
     fn free_bytes(&self) -> Option<u64> {
         None
     }
+    /// Waits before a failed call is retried. Returns `false` if waiting cannot help, as on a disk
+    /// whose time is simulated.
+    fn back_off(&self, _time: Duration) -> bool {
+        false
+    }
 }
 
 /// An open file. Writes are durable after [`sync`](Self::sync).
@@ -60,6 +68,8 @@ pub trait DiskFile: Send + Sync {
     /// Says that these bytes will be read soon, and does not wait for them. The disk can then fetch
     /// many at once.
     fn prefetch(&self, _offset: u64, _len: u64) {}
+    /// Drops these bytes from the page cache, so that the next read asks the device.
+    fn evict(&self, _offset: u64, _len: u64) {}
     /// Writes bytes, and lets the file grow if necessary. Returns fewer than `bytes` has if the
     /// write was short.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<usize>;

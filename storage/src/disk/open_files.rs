@@ -14,13 +14,18 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use rustix::io::Errno;
 
+use super::failed_read::FailedRead;
 use super::{Disk, DiskFile};
 use crate::place::{SEGMENTS_DIR, TABLES_DIR};
 use crate::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use crate::sync::{Mutex, MutexGuard, RwLock};
+
+/// Backoff while there is no file descriptor.
+const BACKOFF: Duration = Duration::from_millis(20);
 
 /// A disk that keeps a limited number of its segments and tables open. Other files are few, and
 /// stay open while they are held.
@@ -30,6 +35,10 @@ struct Shared {
     disk: Arc<dyn Disk>,
     /// Maximum number of files that are kept open.
     most: usize,
+    /// Whether the owner calls [`OpenFiles::retry_reads`]. Otherwise EIO is permanent at once.
+    has_retries: AtomicBool,
+    /// Number of reads that failed with EIO.
+    read_errors: AtomicU64,
     /// Never held across I/O.
     state: Mutex<State>,
 }
@@ -41,6 +50,8 @@ struct State {
     open: VecDeque<Arc<File>>,
     /// Removed files that are no longer held, and wait to be deleted.
     gone: Vec<String>,
+    /// Held files of which a read has failed.
+    failed: BTreeMap<String, FailedRead>,
 }
 
 /// A file with at least one [`Holder`].
@@ -72,8 +83,52 @@ impl OpenFiles {
         Self(Arc::new(Shared {
             disk,
             most,
+            has_retries: AtomicBool::new(false),
+            read_errors: AtomicU64::new(0),
             state: Mutex::default(),
         }))
+    }
+
+    pub(crate) fn expect_retries(&self) {
+        self.0.has_retries.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn has_retries(&self) -> bool {
+        self.0.has_retries.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn read_errors(&self) -> u64 {
+        self.0.read_errors.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn has_failed_reads(&self) -> bool {
+        !self.0.lock().failed.is_empty()
+    }
+
+    /// Returns a file whose reads fail repeatedly, and that does not count as damaged.
+    pub(crate) fn failing(&self) -> Option<String> {
+        let state = self.0.lock();
+        let mut failed = state.failed.iter();
+        let found = failed.find(|(_, read)| read.is_repeated && !read.is_permanent());
+        found.map(|(name, _)| name.clone())
+    }
+
+    /// Retries the failed reads. Returns the files whose error has just become permanent.
+    pub(crate) fn retry_reads(&self, is_disk_readable: bool) -> Vec<String> {
+        let (failed, mut permanent) = (self.0.lock().failed.clone(), Vec::new());
+        for (name, read) in failed {
+            let file = self.0.disk.open(&name);
+            let retried = file.and_then(|file| file.read_at(read.offset, &mut vec![0; read.len]));
+            let mut state = self.0.lock();
+            if !retried.is_err_and(|error| is_eio(&error)) {
+                state.failed.remove(&name);
+            } else if let Some(read) = state.failed.get_mut(&name)
+                && read.fail_again(is_disk_readable)
+            {
+                permanent.push(name);
+            }
+        }
+        permanent
     }
 
     /// Deletes removed files that are no longer held. An error names the file that could not be
@@ -106,6 +161,23 @@ impl Shared {
                 act()
             }
             done => done,
+        }
+    }
+
+    /// Calls `act` until it gets a file descriptor. This is for changes, whose failure would poison
+    /// the engine. Reads fail instead, and so does an opening.
+    fn await_descriptor<T>(&self, act: impl Fn() -> io::Result<T>) -> io::Result<T> {
+        loop {
+            match act() {
+                Err(error)
+                    if is_out_of_descriptors(&error)
+                        && self.has_retries.load(Ordering::Relaxed)
+                        && self.disk.back_off(BACKOFF) =>
+                {
+                    self.close_all_but(0)
+                }
+                done => return done,
+            }
         }
     }
 
@@ -187,6 +259,10 @@ impl Shared {
     }
 }
 
+fn is_eio(error: &io::Error) -> bool {
+    Errno::from_io_error(error) == Some(Errno::IO)
+}
+
 /// Whether the process or the system has too many files open.
 fn is_out_of_descriptors(error: &io::Error) -> bool {
     matches!(
@@ -242,6 +318,27 @@ impl Holder {
         Ok(open)
     }
 
+    fn open_to_change(&self) -> io::Result<Arc<dyn DiskFile>> {
+        self.shared.await_descriptor(|| self.open())
+    }
+
+    /// Notes a failed read. Unless EIO is permanent, it is wrapped, and so not taken for damage.
+    fn read_failed(&self, error: io::Error, read: FailedRead) -> io::Error {
+        if !is_eio(&error) {
+            return error;
+        }
+        self.shared.read_errors.fetch_add(1, Ordering::Relaxed);
+        if !self.shared.has_retries.load(Ordering::Relaxed) {
+            return error;
+        }
+        let mut state = self.shared.lock();
+        let first = state.failed.entry(self.file.name.clone()).or_insert(read);
+        match first.is_permanent() {
+            true => error,
+            false => io::Error::other(error),
+        }
+    }
+
     /// Notes that the file was opened. Others may have to be closed.
     fn note_open(&self) {
         self.shared.lock().open.push_back(self.file.clone());
@@ -265,17 +362,23 @@ impl Drop for Holder {
             state.gone.push(name.clone());
         }
         state.held.remove(name);
+        state.failed.remove(name);
         state.open.retain(|file| !Arc::ptr_eq(file, &self.file));
     }
 }
 
 impl Disk for OpenFiles {
+    fn back_off(&self, time: Duration) -> bool {
+        self.0.disk.back_off(time)
+    }
+
     fn free_bytes(&self) -> Option<u64> {
         self.0.disk.free_bytes()
     }
 
     fn create(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
-        self.0.open(name, |disk| disk.create(name))
+        self.0
+            .await_descriptor(|| self.0.open(name, |disk| disk.create(name)))
     }
 
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
@@ -307,13 +410,21 @@ impl Disk for OpenFiles {
     }
 
     fn sync_dir(&self, dir: &str) -> io::Result<()> {
-        self.0.with_descriptor(|| self.0.disk.sync_dir(dir))
+        self.0
+            .await_descriptor(|| self.0.with_descriptor(|| self.0.disk.sync_dir(dir)))
     }
 }
 
 impl DiskFile for Holder {
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
-        self.open()?.read_at(offset, buffer)
+        let read = self.open().and_then(|file| file.read_at(offset, buffer));
+        read.map_err(|error| self.read_failed(error, FailedRead::new(offset, buffer.len())))
+    }
+
+    fn evict(&self, offset: u64, len: u64) {
+        if let Ok(file) = self.open() {
+            file.evict(offset, len);
+        }
     }
 
     fn try_read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<Option<usize>> {
@@ -339,11 +450,11 @@ impl DiskFile for Holder {
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<usize> {
         self.file.unsynced_from.fetch_min(offset, Ordering::AcqRel);
-        self.open()?.write_at(offset, bytes)
+        self.open_to_change()?.write_at(offset, bytes)
     }
 
     fn sync(&self) -> io::Result<()> {
-        let file = self.open()?;
+        let file = self.open_to_change()?;
         let unsynced_from = self.file.unsynced_from.swap(ALL_SYNCED, Ordering::AcqRel);
         file.sync().inspect_err(|_| {
             self.file
@@ -353,11 +464,11 @@ impl DiskFile for Holder {
     }
 
     fn len(&self) -> io::Result<u64> {
-        self.open()?.len()
+        self.open_to_change()?.len()
     }
 
     fn truncate(&self, len: u64) -> io::Result<()> {
-        self.open()?.truncate(len)?;
+        self.open_to_change()?.truncate(len)?;
         // Unsynced writes beyond the new end are gone.
         if self.file.unsynced_from.load(Ordering::Acquire) >= len {
             self.file.unsynced_from.store(ALL_SYNCED, Ordering::Release);
@@ -366,6 +477,6 @@ impl DiskFile for Holder {
     }
 
     fn preallocate(&self, offset: u64, len: u64) -> io::Result<()> {
-        self.open()?.preallocate(offset, len)
+        self.open_to_change()?.preallocate(offset, len)
     }
 }

@@ -3,6 +3,7 @@
 use crate::disk::blob::{load_blob, store_blob};
 use crate::engine::Engine;
 use crate::error::{FileError, WriteError};
+use crate::recovery::attempts::outage;
 
 impl Engine {
     /// Syncs what the log has written, and then stores a small file as [`store_blob`] does. So
@@ -32,6 +33,11 @@ impl Engine {
     /// # Errors
     /// [`FileError::Damaged`] if the checksum is wrong.
     pub fn load_blob(&self, name: &str) -> Result<Option<Vec<u8>>, FileError> {
-        load_blob(&*self.disk, name)
+        match load_blob(&*self.disk, name) {
+            Err(FileError::Damaged(_)) if !self.is_disk_readable() => {
+                Err(FileError::io(name)(outage()))
+            }
+            loaded => loaded,
+        }
     }
 }

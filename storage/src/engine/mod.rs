@@ -10,6 +10,7 @@
 mod blobs;
 mod cache;
 pub(crate) mod counters;
+mod damage;
 mod fail;
 mod publish;
 mod report;
@@ -26,6 +27,7 @@ use std::sync::Arc;
 
 use crate::disk::{Disk, OpenFiles};
 use crate::engine::counters::Counters;
+use crate::engine::damage::rot::Rot;
 use crate::engine::expiry::search::SearchPlace;
 use crate::engine::maintenance::backlog::Backlog;
 use crate::engine::maintenance::scrub_place::ScrubPlace;
@@ -123,6 +125,7 @@ pub struct Engine {
 
     backlog: Backlog,
     suspicion: Suspicion,
+    rot: Rot,
     counters: Counters,
     /// What sorted scans know of the tables. Never held across I/O or another lock.
     gaps: Mutex<KnownGaps>,
@@ -148,7 +151,7 @@ impl Engine {
             end,
             next_base,
             recovery,
-        } = Opened::open(&*disk, &options)?;
+        } = Opened::open(&open_files, &options)?;
         let forgotten = memtable.forgotten();
         let engine = Self {
             disk,
@@ -175,10 +178,16 @@ impl Engine {
             suspicion: Suspicion::new(manifest.suspects.clone()),
             counters: Counters::new(options.shards),
             gaps: Mutex::default(),
+            rot: Rot::default(),
             manifest: Mutex::new(manifest),
             log: LogTail::new(tail, end),
         };
         engine.change_view(|_| {});
+        for damage in &recovery.damaged {
+            if let Some(segment) = engine.segment_named(&damage.file) {
+                engine.note_rotten(&segment);
+            }
+        }
         {
             let mut writer = engine.writer.lock().expect("nobody else has it yet");
             // After damage, the log may end before the position that the file has.

@@ -18,15 +18,15 @@ impl Engine {
         self.suspicion.suspects()
     }
 
-    /// Marks a partition suspect, durably.
+    /// Marks a partition as having lost something, durably. No check clears it.
     ///
     /// # Errors
     /// The mark holds while the engine is open, but it is not durable. If the disk is full
     /// ([`WriteError::DiskFull`]), maintenance tries again. Otherwise the engine is poisoned now.
     pub fn mark_suspect(&self, partition: PartitionId) -> Result<(), WriteError> {
-        self.suspicion
-            .add(|suspects| suspects.add(Affected::Partition(partition)));
-        self.mark_noted()
+        let mut lost = Suspects::default();
+        lost.add(Affected::Partition(partition));
+        self.mark(&lost)
     }
 
     /// Marks the partitions suspect that damage affects, durably. For [`ReadError::Damaged`].
@@ -95,12 +95,21 @@ impl Engine {
 
     /// Adds to the manifest the suspects that it lacks.
     pub(super) fn mark_noted(&self) -> Result<(), WriteError> {
+        self.mark(&Suspects::default())
+    }
+
+    /// Like [`mark_noted`](Self::mark_noted), and adds partitions that have lost something.
+    pub(super) fn mark(&self, lost: &Suspects) -> Result<(), WriteError> {
         let mut manifest = self.lock_manifest();
+        if !lost.is_empty() {
+            self.suspicion.add(|suspects| suspects.add_all(lost));
+            manifest.lost.add_all(lost);
+        }
         // The flag only calls for maintenance. A thread that has added suspects may not have set it
         // yet.
         self.suspicion.clear_unmarked();
         let suspects = self.suspect_partitions();
-        if *suspects == manifest.suspects {
+        if *suspects == manifest.suspects && lost.is_empty() {
             return Ok(());
         }
         let changed = Manifest {

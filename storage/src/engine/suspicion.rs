@@ -6,12 +6,14 @@ use dunlin_protocol::PartitionId;
 
 use crate::suspects::Suspects;
 use crate::sync::RwLock;
-use crate::sync::atomic::{AtomicBool, Ordering};
+use crate::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// The suspect partitions, and whether the manifest lacks some of them.
 pub(crate) struct Suspicion {
     suspects: RwLock<Arc<Suspects>>,
     is_unmarked: AtomicBool,
+    /// Number of rounds of retries on a readable disk since the last new suspect.
+    pub(crate) rounds: AtomicU64,
 }
 
 impl Suspicion {
@@ -19,6 +21,7 @@ impl Suspicion {
         Self {
             suspects: RwLock::new(Arc::new(suspects)),
             is_unmarked: AtomicBool::new(false),
+            rounds: AtomicU64::new(0),
         }
     }
 
@@ -39,12 +42,13 @@ impl Suspicion {
         let mut changed = (**suspects).clone();
         let is_new = add(&mut changed);
         if is_new {
+            self.rounds.store(0, Ordering::Relaxed);
             *suspects = Arc::new(changed);
         }
         is_new
     }
 
-    /// Removes partitions that were discarded.
+    /// Removes partitions that were discarded, or found intact.
     pub(crate) fn remove(&self, partitions: &[PartitionId]) {
         let mut suspects = self
             .suspects

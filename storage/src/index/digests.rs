@@ -31,6 +31,20 @@ pub(crate) struct Summary {
 }
 
 impl Summary {
+    /// Returns this summary with `actual` in the place of its part `claimed`.
+    pub(crate) fn corrected(self, claimed: Self, actual: Self) -> Self {
+        let count = |of: fn(&Self) -> u64| (of(&self) + of(&actual)).saturating_sub(of(&claimed));
+        Self {
+            root: self.root ^ claimed.root ^ actual.root,
+            keys: count(|it| it.keys),
+            records: count(|it| it.records),
+            values: count(|it| it.values),
+            bytes: count(|it| it.bytes),
+            unsettled: count(|it| it.unsettled),
+            pendings: count(|it| it.pendings),
+        }
+    }
+
     pub(crate) fn size(&self) -> Size {
         Size {
             keys: self.values,

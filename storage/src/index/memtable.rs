@@ -9,7 +9,7 @@ use std::sync::Arc;
 use dunlin_protocol::{KeyspaceId, PartitionId, Size};
 
 use crate::discards::Discards;
-use crate::index::digests::{Captured, DIGEST_LEN, DigestChange, Digests};
+use crate::index::digests::{Captured, DIGEST_LEN, DigestChange, Digests, Summary};
 use crate::index::entry_cache::EntryCache;
 use crate::index::frozen::{Frozen, Moment};
 use crate::index::pin::Pin;
@@ -133,6 +133,22 @@ impl Memtable {
         };
         self.digest_bytes.fetch_sub(DIGEST_LEN, Ordering::Relaxed);
         summary.keys
+    }
+
+    /// Corrects a digest that was `claimed` when the index really had `actual`. Later changes stay.
+    pub(crate) fn correct_digest(&self, pair: Prefix, claimed: Summary, actual: Summary) {
+        let [p0, p1, ..] = pair;
+        let mut shard = self.lock(PartitionId(u16::from_be_bytes([p0, p1])));
+        self.digests(&mut shard);
+        let present = shard.digests.remove(&pair);
+        if present.is_some() {
+            self.digest_bytes.fetch_sub(DIGEST_LEN, Ordering::Relaxed);
+        }
+        let corrected = present.unwrap_or_default().corrected(claimed, actual);
+        if !corrected.is_empty() {
+            shard.digests.insert(pair, corrected);
+            self.digest_bytes.fetch_add(DIGEST_LEN, Ordering::Relaxed);
+        }
     }
 
     /// Removes the cached entries of what was discarded. No lock is held for long.

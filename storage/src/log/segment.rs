@@ -29,7 +29,7 @@ use crate::disk::{Disk, DiskFile, read_past_damage, write_all};
 use crate::log::frame::{HEAD_LEN, MAX_FRAME_LEN, check};
 use crate::log::listing::Listing;
 use crate::place::{Position, SegmentId};
-use crate::sync::atomic::{AtomicU64, Ordering};
+use crate::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 pub(crate) const SEGMENT_HEADER_LEN: usize = 64;
 pub(crate) const SEGMENT_VERSION: u32 = 1;
@@ -140,6 +140,8 @@ pub(crate) struct Segment {
     named_upto: AtomicU64,
     /// The round of reclaiming in which its first value expired, or 0.
     expiring_since: AtomicU64,
+    /// Whether damage was found in it. It is then collected, however little of it is dead.
+    pub(crate) is_rotten: AtomicBool,
 }
 
 /// Keeps a segment from being removed, whatever the index refers to. The segment is being appended
@@ -202,6 +204,7 @@ impl Segment {
             holds: AtomicU64::new(0),
             named_upto: AtomicU64::new(0),
             expiring_since: AtomicU64::new(0),
+            is_rotten: AtomicBool::new(false),
         }
     }
 

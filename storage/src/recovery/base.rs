@@ -59,12 +59,14 @@ impl Base<'_> {
         }
     }
 
-    /// Applies a frame's change to the memtable. `place` is where the frame is.
+    /// Applies a frame's change to the memtable. `place` is where the frame is. With
+    /// `is_entry_lost`, the key counts as absent from the tables.
     pub(super) fn apply(
         &mut self,
         frame: &Frame<'_>,
         full: &FullKey,
         place: Place,
+        is_entry_lost: bool,
     ) -> Result<(), Unfit> {
         let Base {
             options,
@@ -82,6 +84,7 @@ impl Base<'_> {
         let slot = shard.find(full.hash, full.bytes());
         let below = match slot {
             Some(_) => None,
+            None if is_entry_lost => None,
             // No other thread uses the memtable yet, so the lock may be held meanwhile.
             None => view
                 .find(full.bytes(), full.hash, blocks)

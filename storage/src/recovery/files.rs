@@ -5,10 +5,10 @@ use std::io;
 use super::leftovers::SUFFIX;
 use crate::disk::reserve::RESERVE;
 use crate::disk::{Disk, FileDisk, blob};
-use crate::error::OpenError;
+use crate::error::{FileError, OpenError};
 use crate::index::digest_file::DigestsId;
 use crate::log::synced::SYNCED;
-use crate::manifest::MANIFEST;
+use crate::manifest::{MANIFEST, Manifest};
 use crate::place::{SEGMENTS_DIR, SegmentId, TABLES_DIR};
 use crate::table::TableId;
 
@@ -85,4 +85,27 @@ pub fn engine_files(disk: &dyn Disk) -> io::Result<Vec<String>> {
         names.extend(own.map(|name| format!("{dir}/{name}")));
     }
     Ok(names)
+}
+
+/// Returns a folder that has no file although the manifest lists some, as when its volume is not
+/// mounted. Opening the engine would give these files up for good. Writes nothing.
+///
+/// # Errors
+/// The manifest or a folder of the engine cannot be read.
+pub fn empty_folder(disk: &dyn Disk) -> Result<Option<&'static str>, OpenError> {
+    let manifest = match Manifest::load(disk) {
+        Ok(Some(Ok(manifest))) => manifest,
+        Ok(_) | Err(FileError::Damaged(_)) => return Ok(None),
+        Err(error) => return Err(error.into()),
+    };
+    let files = engine_files(disk).map_err(OpenError::io(""))?;
+    let listed = [
+        (SEGMENTS_DIR, manifest.segments.len()),
+        (TABLES_DIR, manifest.tables.len()),
+    ];
+    let is_empty = |dir: &str| !files.iter().any(|name| name.starts_with(dir));
+    let found = listed
+        .into_iter()
+        .find(|(dir, count)| *count > 0 && is_empty(dir));
+    Ok(found.map(|(dir, _)| dir))
 }

@@ -4,6 +4,7 @@
 //! tells torn writes from bit rot. It reports damage and marks partitions suspect. It never repairs
 //! data, and never guesses what was lost.
 
+pub(crate) mod attempts;
 pub(crate) mod base;
 pub(crate) mod contents;
 pub(crate) mod files;

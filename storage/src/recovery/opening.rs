@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::disk::reserve::remove_reserve;
-use crate::disk::{Disk, DiskFile, WholeFile, read_into, write_all};
+use crate::disk::{Disk, DiskFile, OpenFiles, WholeFile, read_into, write_all};
 use crate::error::{Affected, Damage, DamageKind, OpenError};
 use crate::findings::Findings;
 use crate::index::digest_file;
@@ -29,6 +29,7 @@ use crate::log::tail::SegmentTail;
 use crate::manifest::Manifest;
 use crate::options::Options;
 use crate::place::{Position, SEGMENTS_DIR, SegmentId, TABLES_DIR};
+use crate::recovery::attempts::Attempts;
 use crate::recovery::base::Base;
 use crate::recovery::contents::Contents;
 use crate::recovery::files::Files;
@@ -76,9 +77,23 @@ struct ReplayedLog {
 }
 
 impl Opened {
-    pub(crate) fn open(disk: &dyn Disk, options: &Options) -> Result<Self, OpenError> {
-        let mut findings = Findings::default();
+    pub(crate) fn open(disk: &OpenFiles, options: &Options) -> Result<Self, OpenError> {
         remove_reserve(disk)?;
+        let mut attempts = Attempts::default();
+        loop {
+            if let Some(opened) = Self::attempt(disk, options, &mut attempts)? {
+                return Ok(opened);
+            }
+        }
+    }
+
+    /// Returns `None`, with all files unchanged, if they have to be read again.
+    fn attempt(
+        disk: &OpenFiles,
+        options: &Options,
+        attempts: &mut Attempts,
+    ) -> Result<Option<Self>, OpenError> {
+        let mut findings = Findings::default();
         let files = Files::list(disk)?;
         let (mut manifest, is_new) = load_manifest(disk, &files, &mut findings)?;
         findings.discards = manifest.discards.clone();
@@ -139,6 +154,9 @@ impl Opened {
         }
 
         check_staged(&found, &log.staged_upto, &mut findings)?;
+        if !attempts.confirm(disk, &findings, log.end, log.torn_bytes > 0)? {
+            return Ok(None);
+        }
         // If there is damage, nothing is removed but unused room.
         let is_whole = findings.count == 0;
         cut_torn(&found, &log, is_whole)?;
@@ -164,6 +182,7 @@ impl Opened {
         manifest.segments.insert(tail.segment.id, listing);
         manifest.next_segment = tail.segment.id.0 + 1;
         manifest.suspects.add_all(&findings.suspects);
+        manifest.lost.add_all(&findings.suspects);
         manifest.discards.end_log(end);
         // Lost files are no longer listed. Their partitions are suspect, so they need not be missed
         // again, and they must not come back over newer data.
@@ -202,7 +221,7 @@ impl Opened {
         };
         segments.insert(tail.segment.id, tail.segment.clone());
         view.discards = Arc::new(manifest.discards.clone());
-        Ok(Self {
+        Ok(Some(Self {
             segments: Segments::new(segments, manifest.next_segment),
             manifest,
             memtable,
@@ -212,7 +231,7 @@ impl Opened {
             tail,
             end,
             recovery,
-        })
+        }))
     }
 }
 

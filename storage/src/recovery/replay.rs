@@ -323,7 +323,19 @@ impl<'a> Replay<'a> {
                 ..place
             };
         }
-        match self.base.apply(frame, full, place) {
+        let mut applied = self.base.apply(frame, full, place, false);
+        if let Err(Unfit::Unreadable(ReadError::Damaged(damage))) = applied {
+            self.findings.add(Damage {
+                affected: Affected::Partition(frame.key.partition),
+                ..damage
+            });
+            if frame.record.is_none() {
+                return false;
+            }
+            // The record itself is intact, and may be the last copy.
+            applied = self.base.apply(frame, full, place, true);
+        }
+        match applied {
             Ok(()) => {}
             Err(Unfit::MissingPending(expected, found)) => {
                 let affected = Affected::Partition(frame.key.partition);
@@ -334,13 +346,6 @@ impl<'a> Replay<'a> {
                     (expected, found),
                     affected,
                 );
-                return false;
-            }
-            Err(Unfit::Unreadable(ReadError::Damaged(damage))) => {
-                self.findings.add(Damage {
-                    affected: Affected::Partition(frame.key.partition),
-                    ..damage
-                });
                 return false;
             }
             Err(Unfit::Unreadable(error)) => {

@@ -276,6 +276,12 @@ impl Table {
         }))
     }
 
+    /// Whether the block at this offset can be read and has a correct checksum.
+    pub(crate) fn is_intact_at(&self, offset: u64) -> bool {
+        let number = (0..self.blocks()).find(|number| self.index.offset(*number) == offset);
+        number.is_some_and(|number| self.read_block(number, Wait::Allowed).is_ok())
+    }
+
     /// Has the disk fetch a block that will be read soon.
     pub(crate) fn prefetch(&self, number: usize) {
         (self.file).prefetch(self.index.offset(number), self.stored_len(number));
@@ -284,8 +290,8 @@ impl Table {
     /// Reads and checks a block.
     pub(crate) fn read_block(&self, number: usize, wait: Wait) -> Result<Block, ReadError> {
         let (offset, end) = (self.index.offset(number), self.index.offset(number + 1));
-        let bytes = self.read(offset, end, wait)?;
-        self.check_block(number, bytes)
+        let read = || self.check_block(number, self.read(offset, end, wait)?);
+        disk::read_twice(&*self.file, wait, (offset, end - offset), read)
     }
 
     fn check_block(&self, number: usize, bytes: Bytes) -> Result<Block, ReadError> {
@@ -512,6 +518,7 @@ impl RunCursor {
         }
         let start = (offset - self.ahead_at) as usize;
         let end = ((end - self.ahead_at) as usize).min(self.ahead.len());
-        table.check_block(self.number, self.ahead.slice(start.min(end)..end))
+        let checked = table.check_block(self.number, self.ahead.slice(start.min(end)..end));
+        checked.or_else(|_| table.read_block(self.number, self.wait))
     }
 }

@@ -26,7 +26,7 @@ const FLOORS: &[(&str, &[&str])] = &[
     (
         "membership/src",
         &[
-            "changing first_format founding keyspaces push_pull replication roll_call",
+            "bootstrap changing first_format founding keyspaces push_pull replication roll_call",
             "placement proposal swim topology_codec",
         ],
     ),

@@ -215,3 +215,19 @@ fn the_topology_is_fetched_first_if_no_time_is_known() {
     run.attempts.refreshed(run.now, Epoch(1), vec![A, B, C]);
     assert_eq!(run.sent().2.op_id.wall(), Millis(START));
 }
+
+#[test]
+fn a_retry_with_an_id_from_before_a_pause_is_no_success() {
+    for (pause, status) in [(9_000, Status::Ok), (35_000, Status::OutcomeUnknown)] {
+        let mut run = Run::new(put());
+        run.sent();
+        run.report(1, Event::Lost);
+        let (_, attempt, operation) = run.sent();
+        let written = Outcome {
+            version: operation.op_id,
+            ..Outcome::of(Status::Ok)
+        };
+        run.report(attempt, reply_at(START + pause, written));
+        assert!(matches!(run.poll(), Step::Done(it) if it.status == status));
+    }
+}

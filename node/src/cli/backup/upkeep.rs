@@ -95,6 +95,7 @@ impl RawPrune {
         retention.last = self.keep_last.unwrap_or_default();
         retention.hourly = self.keep_hourly.unwrap_or_default();
         retention.daily = self.keep_daily.unwrap_or_default();
+        retention.now = Some(dunlin_node::system_time());
         retention.is_dry_run = self.dry_run;
         retention.check()?;
         Ok((self.target, Task::Prune(retention)))

@@ -33,6 +33,7 @@ pub(crate) async fn status(common: &Common, output: &mut Output) -> Result<(), F
         let answering = answers.iter().filter(|(_, answer)| answer.is_ok());
         let answering: Vec<_> = answering.map(|(node, _)| *node).collect();
         warn_of_ends(common, client, answering.iter().copied()).await?;
+        super::clock::warn_of_difference(client);
         let (lags, ages) = tokio::join!(
             biased;
             Lags::ask(client, answering, common.timeout),
@@ -133,7 +134,7 @@ pub(crate) async fn status(common: &Common, output: &mut Output) -> Result<(), F
         .members
         .iter()
         .zip(&states)
-        .filter(|(_, state)| !state.is_ready())
+        .filter(|(_, state)| !state.is_ready() || !state.reason.is_empty())
     {
         output.line(format!(
             "node {} is {}: {}",

@@ -27,7 +27,7 @@ struct Silence {
 /// The state of a node, as one word and a reason.
 pub(super) struct State {
     pub(super) word: &'static str,
-    /// Empty if the node is ready.
+    /// Empty if the node is ready, and has nothing to note.
     pub(super) reason: String,
 }
 

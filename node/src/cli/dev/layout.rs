@@ -111,6 +111,7 @@ impl Layout {
             name: begun.name.clone(),
             partition_bits: begun.partition_bits.unwrap_or(PARTITION_BITS),
             replication: REPLICATION,
+            bootstrap: true,
             founders: founders.collect(),
         };
         let mut id = None;
@@ -319,6 +320,7 @@ impl Node {
             data: "data".into(),
             listen: Some(listen),
             log_format: dev.log_format,
+            trust_clock_steps: true,
             cluster: cluster.clone(),
             tls: TlsSection {
                 ca: "../ca.pem".into(),

@@ -292,6 +292,7 @@ fn settings(entered: &Entered) -> Result<ConfigFile, Failure> {
     let nodes: Vec<_> = entered.nodes.iter().map(|(node, _)| *node).collect();
     let id = Ids::from(nodes.as_slice());
     Ok(ConfigFile {
+        trust_clock_steps: false,
         data: id.own_path("data"),
         listen: Some(SocketAddr::new(ip(like.listen.ip()), port)),
         tls: TlsSection {

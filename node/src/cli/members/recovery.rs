@@ -26,15 +26,15 @@ const CONFIRMATION: &str = "lose data";
 /// has two replicas or more, use `dunlin node replace` instead.
 ///
 /// The nodes that are down are given up for good. If one of them can still be started with its data
-/// directory, do that instead. Damaged replicas are given up only if they cannot heal.
+/// directory, do that instead. Damaged replicas that cannot heal keep all that is still readable.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
   dunlin recover                  Say what is lost
   dunlin recover --accept-loss    Go on with what is left")]
 pub(crate) struct Recover {
-    /// Give up the nodes that are down and the replicas that cannot heal, with all that only they
-    /// had
+    /// Give up the nodes that are down with all that only they had, and the unreadable records of
+    /// replicas that cannot heal
     #[arg(long)]
     accept_loss: bool,
     /// Do not ask
@@ -78,7 +78,7 @@ pub(crate) async fn recover(
             confirm_loss()?;
         }
         accept_loss(client, &found).await?;
-        let mut line = "the cluster goes on without the damaged replicas that could not heal";
+        let mut line = "the damaged replicas that could not heal go on with all that is still readable";
         if !found.gone.is_empty() {
             line = "the cluster goes on without them. Never start these nodes again: delete their data directories";
         }
@@ -112,7 +112,7 @@ fn report(
     }
     if !found.damaged.is_empty() {
         lines.push(
-            "A partition whose damaged replicas cannot heal would go on with its sound ones, and may lose acknowledged writes. If it has none, all its keys are lost"
+            "Damaged replicas that cannot heal would keep every record that they can still read. A key that no replica can read is lost, or returns to an older value. Nodes of releases before 0.1.1 erase such replicas instead, so upgrade those first"
                 .to_owned(),
         );
     }

@@ -37,6 +37,9 @@ pub(crate) fn run(serve: &Serve, output: &mut Output) -> Result<(), Failure> {
         };
         config.data.clone_from(data);
     }
+    for config in &mut configs {
+        config.bootstrap.is_dev = serve.stop_with_stdin;
+    }
     if serve.only_checks {
         return check::run(serve, &configs, output);
     }

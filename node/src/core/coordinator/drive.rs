@@ -207,6 +207,14 @@ impl Coordinator {
             {
                 self.go_serial(number, false, cx);
             }
+            // A stamp from before a pause loses to writes that were acknowledged long ago.
+            Ending::Write(WriteEnding::Written { .. })
+                if cx.peers.overtaken_at >= Some(flight.since)
+                    && matches!(&flight.machine, Machine::Write(it) if it.is_superseded()) =>
+            {
+                let why = "the node's clock may have stood still, and the write has lost to another one: write again";
+                self.answer(number, Outcome::because(Status::OutcomeUnknown, why), cx);
+            }
             Ending::Write(ending) => {
                 let outcome = reply::of_write(ending);
                 self.answer(number, outcome, cx);

@@ -3,6 +3,7 @@
 //! It tells the coordinator which nodes are alive, and gives it a new placement for each epoch. It
 //! never touches records.
 
+mod clocks;
 mod encoded;
 mod spreading;
 
@@ -17,7 +18,7 @@ use dunlin_membership::{
 use dunlin_protocol::message::{Life, PeerReply, PeerReplyBody, PeerRequest};
 use dunlin_protocol::{
     DataId, Epoch, Extended, Extension, Keyspace, KeyspaceId, Millis, NodeId, Now, PartitionId,
-    Status, Tick, Times, Version,
+    Status, Tick, Version,
 };
 
 use self::encoded::Encoded;
@@ -52,7 +53,7 @@ pub(crate) struct Gossip {
     /// Conflicts among the founders that are already logged.
     told: Vec<RollConflict>,
     swim: Swim,
-    timekeeper: Timekeeper,
+    pub(crate) timekeeper: Timekeeper,
     placement: Arc<Placement>,
     /// The present topology, encoded for peers and clients.
     encoded: Encoded,
@@ -96,7 +97,7 @@ impl Gossip {
         life: Life,
         lives: Lives,
         standing: Standing,
-        times: &Times,
+        timekeeper: Timekeeper,
         seed: u64,
     ) -> Self {
         let Standing {
@@ -115,8 +116,6 @@ impl Gossip {
         let members = members(&placement);
         let mut swim = Swim::new(me, life.boot, seed, SwimConfig::default());
         swim.set_members(&members);
-        let mut timekeeper = Timekeeper::new(clocks(me, &placement).len(), times);
-        timekeeper.set_region(near_clocks(me, &placement));
         let mut gossip = Self {
             me,
             data,
@@ -144,6 +143,7 @@ impl Gossip {
             asked: BTreeMap::new(),
             newest: 0,
         };
+        gossip.count_clocks();
         gossip.advance_roll();
         gossip
     }
@@ -219,6 +219,7 @@ impl Gossip {
     /// Notes a new mark of the clock's reserve, which is durable.
     pub(crate) fn reserved(&mut self, mark: Millis) {
         self.marks = (self.marks.1, mark.max(self.marks.1));
+        self.timekeeper.reserved(mark);
     }
 
     pub(crate) fn placement(&self) -> &Arc<Placement> {
@@ -257,7 +258,7 @@ impl Gossip {
             *is_taken = true;
             out.store_topology(standing.encode());
         }
-        if self.is_founded()
+        if (self.is_founded() || self.lives.refusal().is_some())
             && let Some(lives) = self.lives.take_unkept(now)
         {
             out.store_lives(lives);
@@ -315,10 +316,7 @@ impl Gossip {
         let members = members(&self.placement);
         self.swim.set_members(&members);
         self.swim.announce_epoch(self.placement.epoch());
-        self.timekeeper
-            .set_members(&clocks(self.me, &self.placement));
-        self.timekeeper
-            .set_region(near_clocks(self.me, &self.placement));
+        self.count_clocks();
     }
 
     /// Takes the next step of the founding, if it is due.
@@ -348,15 +346,6 @@ impl Gossip {
             },
             false,
         ));
-    }
-
-    pub(crate) fn timekeeper(&self) -> &Timekeeper {
-        &self.timekeeper
-    }
-
-    /// Compares both clocks with their last readings. Returns `true` if the physical one jumped.
-    pub(crate) fn check_jump(&mut self, now: Now) -> bool {
-        self.timekeeper.check_jump(now)
     }
 
     /// When [`handle_timeout`](Self::handle_timeout) is next due.
@@ -406,6 +395,7 @@ impl Gossip {
     pub(crate) fn handle_timeout(&mut self, now: Now, peers: &mut Peers, out: &mut dyn Outbox) {
         self.swim.handle_timeout(now.tick);
         if now.tick >= self.next_round {
+            self.timekeeper.expire();
             self.warn_of_delay(now);
             let settled = self.timekeeper.confirmed() && self.is_founded();
             let is_eager = !settled || self.is_behind() || !self.is_whole();
@@ -428,7 +418,9 @@ impl Gossip {
             // The answers also say how much keyspaces with a quota hold.
             let mut keyspaces = self.placement.topology().keyspaces.iter();
             let wants_sizes = !self.is_behind() && keyspaces.any(Keyspace::has_size_quota);
-            let count = match has_news || wants_sizes {
+            // A clock that does not follow its wall clock is steered by the samples.
+            let is_steered = self.timekeeper.offset() != 0;
+            let count = match has_news || wants_sizes || is_steered {
                 _ if !settled => others.len(),
                 true => TOLD.min(others.len()),
                 // One is asked for a later topology already.
@@ -508,9 +500,7 @@ impl Gossip {
         let round_trip = now.tick.since(sent_at);
         peers.observe(from, round_trip);
         peers.avoidance.note_distance(from, round_trip);
-        if clocks(self.me, &self.placement).contains(&from) {
-            self.timekeeper.sample(from, reply.now, round_trip, now);
-        }
+        self.timekeeper.sample(from, reply.now, sent_at);
         if let PeerReplyBody::Topology { topology, sizes } = &reply.body {
             peers.set_sizes(from, sizes.clone(), self.placement.topology());
             self.learn(from, reply.epoch, topology, out);
@@ -573,20 +563,6 @@ impl Gossip {
 fn topology_reply(topology: Bytes) -> PeerReplyBody {
     let sizes = Vec::new();
     PeerReplyBody::Topology { topology, sizes }
-}
-
-/// The members whose clocks count for this node's. Others may never run, or never again.
-fn clocks(me: NodeId, placement: &Placement) -> Vec<NodeId> {
-    let staying = placement.topology().staying().map(|member| member.id);
-    let others = staying.filter(|node| *node != me);
-    others.chain([me]).collect()
-}
-
-/// The others of these in this node's region, or `None` if all are there.
-fn near_clocks(me: NodeId, placement: &Placement) -> Option<Vec<NodeId>> {
-    let others = clocks(me, placement).into_iter().filter(|node| *node != me);
-    let (near, far): (Vec<_>, Vec<_>) = others.partition(|node| placement.share_region(*node, me));
-    (!far.is_empty()).then_some(near)
 }
 
 fn members(placement: &Placement) -> Vec<NodeId> {

@@ -70,6 +70,7 @@ impl Gossip {
         out: &mut dyn Outbox,
     ) -> PeerReplyBody {
         self.lives.raise(from, mark);
+        self.timekeeper.hear_mark(from, mark);
         self.learn(from, epoch, topology, out);
         self.hear_epoch(from, epoch, now, out);
         let topology = match self.placement.epoch() > epoch {

@@ -23,6 +23,8 @@ pub struct NodeMetrics {
     pub epoch: Epoch,
     /// The cluster's time, as the node knows it.
     pub time: Millis,
+    /// Its machine's wall clock minus the clock that it goes by, in milliseconds.
+    pub clock_deviation: i64,
     /// Its worst problem.
     pub health: Health,
     /// What it has counted since it was started.
@@ -73,6 +75,7 @@ impl Node {
     pub fn jobs(&self) -> Vec<JobStatus> {
         let mut jobs = self.machines.jobs.statuses();
         jobs.push(self.healing.status());
+        jobs.extend(self.damage_jobs());
         jobs
     }
 
@@ -80,7 +83,7 @@ impl Node {
     pub fn metrics(&self, now: Now) -> NodeMetrics {
         let topology = self.gossip.placement().topology();
         let others = topology.members.iter().map(|member| member.id);
-        let offsets = self.gossip.timekeeper().offsets();
+        let offsets = self.gossip.timekeeper.offsets();
         let peers = others
             .filter(|node| *node != self.id)
             .map(|node| PeerMetrics {
@@ -98,6 +101,7 @@ impl Node {
             cluster: topology.cluster,
             epoch: topology.epoch,
             time: self.time(now),
+            clock_deviation: -self.gossip.timekeeper.offset(),
             health: self.health(now).0,
             counters: self.counters.clone(),
             requests: self.machines.coordinator.in_flight(),

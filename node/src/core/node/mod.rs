@@ -1,6 +1,7 @@
 //! [`Node`]: a node without its disk, its network and its clocks.
 
 mod activity;
+mod damage;
 mod feed;
 mod hot;
 mod machines;
@@ -9,6 +10,7 @@ mod repair;
 mod replica_scan;
 mod requests;
 mod status;
+mod time;
 mod upgrade;
 mod visibility;
 
@@ -36,6 +38,7 @@ use crate::core::outbox::Outbox;
 use crate::core::peers::Peers;
 use crate::core::repair::Healing;
 use crate::core::replica::{Parked, Replica, ReplicaConfig, Store};
+use crate::core::timekeeper::Timekeeper;
 use crate::core::tracer::{Tracer, TracerConfig};
 
 use feed::Feed;
@@ -124,14 +127,17 @@ impl Node {
             replica,
             seed,
         } = config;
+        engine.expect_retries();
         let store = Store {
             engine,
             holdings: standing.holdings.clone(),
             dropped: Arc::default(),
         };
-        let gossip = Gossip::new(node, data, life, lives, standing, &times, seed);
+        let timekeeper = Timekeeper::new(reserve, lives.clock(), &times);
+        let gossip = Gossip::new(node, data, life, lives, standing, timekeeper, seed);
         let mut replica = Replica::new(node, replica, store, times, reserve);
         replica.recall_pendings(gossip.placement());
+        let healing = Healing::new(node, &replica);
         Self {
             id: node,
             format,
@@ -151,7 +157,7 @@ impl Node {
             is_stopping: false,
             is_drained: false,
             backlog: Backlog::default(),
-            healing: Healing::new(node),
+            healing,
             tracer: Tracer::new(seed ^ life.id),
             feed: Feed::default(),
         }
@@ -222,7 +228,7 @@ impl Node {
 
     /// The cluster's time, as this node knows it. Clients draw the ids of their operations from it.
     pub fn time(&self, now: Now) -> Millis {
-        self.gossip.timekeeper().time(now)
+        self.gossip.timekeeper.time(now)
     }
 
     /// The time at which the node next needs [`Input::Timeout`]. Any input may change it.
@@ -252,7 +258,9 @@ impl Node {
             let topology = self.gossip.placement().topology();
             self.tracer.see(now.tick, &input, topology);
         }
+        let now = self.gossip.timekeeper.read(now);
         self.route(now, input, out);
+        self.gossip.serve_timekeeper(now, out);
         if self.replica.lacks_chunks() || self.machines.jobs.chunks.is_wanted() {
             let wall = self.time(now);
             while self.with_jobs(Now { wall, ..now }, out, |jobs, cx| {
@@ -315,9 +323,6 @@ impl Node {
 
     /// Hands an event to the part that it concerns.
     fn route(&mut self, now: Now, input: Input, out: &mut dyn Outbox) {
-        if self.gossip.check_jump(now) {
-            tracing::warn!(wall = %now.wall, "the physical clock jumped; waiting for a majority to confirm it");
-        }
         self.confirm_clock(now);
         if self.is_ready() != self.was_ready {
             self.was_ready = self.is_ready();
@@ -353,6 +358,9 @@ impl Node {
                         .handle_reply(from, request_id, &reply, now, &mut self.peers, out);
                     self.confirm_clock(now);
                 } else {
+                    if self.gossip.timekeeper.check_reply(from, reply.now) {
+                        self.confirm_clock(now);
+                    }
                     self.with_machines(judging, out, |machines, cx| {
                         machines.take_reply(from, id, reply.body, cx);
                     });
@@ -427,6 +435,7 @@ impl Node {
                 if self.next_round() <= now.tick {
                     self.with_machines(judging, out, Machines::handle_round);
                     self.heal(judging, out);
+                    self.inspect(judging);
                 }
                 // Nothing is removed by a time that no majority has confirmed.
                 if self.clock.is_confirmed() {
@@ -464,28 +473,6 @@ impl Node {
         self.with_machines(judging, out, Machines::handle_placement);
         for Parked { from, to, request } in self.replica.unpark() {
             self.serve_peer(now, judging, from, to, request, out);
-        }
-    }
-
-    /// Tells the hybrid clock whether the physical clock can be trusted.
-    fn confirm_clock(&mut self, now: Now) {
-        let time = self.time(now);
-        let confirmed = self.gossip.timekeeper().confirmed() && !self.clock.is_resuming(time);
-        self.clock.confirm(confirmed);
-        let in_region = !confirmed
-            && self.gossip.timekeeper().confirmed_in_region(now.tick)
-            && !self.clock.is_resuming(time);
-        self.clock.confirm_in_region(in_region);
-        self.replica.set_time(now.tick, confirmed);
-    }
-
-    /// Takes the next step with damaged and forgotten partitions.
-    fn heal(&mut self, now: Now, out: &mut dyn Outbox) {
-        let damaged = self.healing.step(&mut self.gossip, &mut self.replica);
-        if !damaged.is_empty() {
-            self.with_jobs(now, out, |jobs, cx| {
-                jobs.topology.report_damage(damaged, cx)
-            });
         }
     }
 

@@ -21,7 +21,8 @@ impl Node {
         let mut status = RepairStatus::default();
         status.is_on = repairs(placement);
         status.is_catching_up = self.peers.is_behind(self.id);
-        status.keyspaces = jobs.catch_up.keyspaces(now.tick, own, holds_back);
+        let pauses = self.gossip.timekeeper.pauses();
+        status.keyspaces = jobs.catch_up.keyspaces(now.tick, pauses, own, holds_back);
         status.down = down
             .map(|(node, at)| (node, now.tick.since(at).as_millis() as u64))
             .collect();
@@ -29,6 +30,11 @@ impl Node {
         status.jobs = listed
             .map(|it| (it.name.to_owned(), it.running as u64, it.waiting as u64))
             .collect();
+        for (keyspace, count) in self.replica.audit.missing() {
+            status
+                .jobs
+                .push((RepairStatus::chunk_repair(keyspace), 0, count));
+        }
         status
     }
 
@@ -53,6 +59,8 @@ impl Node {
         // A node that has left forgets its data and stops, and tells its jobs nothing any more.
         let is_member = self.placement().topology().member(self.id).is_some();
         let watermarks = self.machines.jobs.catch_up.watermarks(unit);
-        watermarks.filter(|_| is_member).unwrap_or_default()
+        let (fresh, complete) = watermarks.filter(|_| is_member).unwrap_or_default();
+        let backdate = |time| self.gossip.timekeeper.pauses().backdate(time);
+        (fresh.and_then(backdate), complete.and_then(backdate))
     }
 }

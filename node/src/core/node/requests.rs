@@ -267,6 +267,10 @@ impl Node {
                 None => self.ask_feed(now, (to, rights), asked, true, out),
             },
             ClientRequest::Upgrade(step) => self.upgrade(now, to, step, out),
+            ClientRequest::AcceptClock => {
+                let outcome = self.accept_clock(now);
+                self.reply_client(now, to, ReplyBody::Outcome(outcome), out);
+            }
             ClientRequest::Drain(is_drained) => {
                 self.is_drained = is_drained;
                 let left = self.machines.coordinator.serving();
@@ -426,6 +430,7 @@ impl Node {
                 cx.dispatch.push_reply(RequestId(id), Reply::Read(read));
             }),
             Done::Feed { id, read } => self.feed_read(now, (id, read), out),
+            Done::Inspected(found) => self.inspected(found),
             Done::Discarded(is_done) => self.healing.discarded(is_done),
             Done::Synced(is_synced) => {
                 self.with_machines(now, out, |it, cx| it.handle_synced(is_synced, cx));

@@ -8,8 +8,10 @@ use dunlin_protocol::message::{Health, NodeSummary, ReplyBody};
 use dunlin_protocol::{KeyspaceId, NodeList, Now, Replicas, Tick};
 
 use super::Node;
+use super::time::explain;
 use crate::core::coordinator::own_sizes;
 use crate::core::repair::Healing;
+use crate::core::timekeeper::Deviation;
 use crate::core::topology::Prospect;
 
 /// A node is lagging if its log has made no progress for this long while replies wait for it.
@@ -183,8 +185,7 @@ impl Node {
             return (Health::Starting, why);
         }
         if !self.is_ready() {
-            let reason = "no majority has confirmed its clock yet: if this lasts, check the nodes' clocks (NTP) and connections";
-            return (Health::Starting, reason.to_owned());
+            return (Health::Starting, self.unconfirmed_clock());
         }
         if self.is_drained {
             let reason = format!(
@@ -207,6 +208,9 @@ impl Node {
                 return (Health::Suspect, reason);
             }
         }
+        if let Some(trouble) = self.unreadable_data() {
+            return trouble;
+        }
         if !self.clock.is_confirmed() {
             let reason = "only its own region has confirmed its clock, so it decides no serial operations: check the connections to the other regions";
             return (Health::Lagging, reason.to_owned());
@@ -219,7 +223,11 @@ impl Node {
                 );
                 (Health::Lagging, reason)
             }
-            _ => (Health::Ready, String::new()),
+            _ => match self.gossip.timekeeper.deviation() {
+                Some(slewing @ Deviation::Slewing { .. }) => (Health::Ready, explain(slewing)),
+                Some(deviation) => (Health::Lagging, explain(deviation)),
+                None => (Health::Ready, String::new()),
+            },
         }
     }
 }

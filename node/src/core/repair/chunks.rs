@@ -82,8 +82,8 @@ impl ChunkFetcher {
     }
 
     /// Begins to fetch the next chunk that this node's replica lacks. Returns `false` if there is
-    /// none, or no room. A chunk that no replica sends is forgotten: whoever sends its manifest
-    /// again has it fetched again.
+    /// none, or no room. A chunk that no replica sends is forgotten, until the audit or its
+    /// manifest asks for it again.
     pub(crate) fn fetch_next(&mut self, cx: &mut JobContext<'_, '_>) -> bool {
         let distances = self.fetches.values().filter_map(|fetch| fetch.distance);
         let factor = distances.map(Distance::factor).max().unwrap_or(1);
@@ -160,7 +160,8 @@ impl ChunkFetcher {
             .partition(|node| cx.is_remote(*node));
         let distance = (!far.is_empty()).then(|| cx.distance(far.iter().copied()));
         // The chunk may have come since it was missed, and shall not cross an ocean for nothing.
-        near.extend(distance.map(|_| cx.me));
+        let is_damaged = cx.replica.store().is_damaged_chunk(keyspace, &chunk);
+        near.extend(distance.filter(|_| !is_damaged).map(|_| cx.me));
         let fetch = Fetch {
             keyspace,
             chunk,

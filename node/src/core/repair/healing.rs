@@ -3,11 +3,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use dunlin_protocol::message::Unit;
 use dunlin_protocol::{Epoch, KeyspaceId, Mark, Moving, NodeId, PartitionId};
 
+use super::rechecks::Rechecks;
+use super::salvage::Salvage;
 use crate::core::gossip::Gossip;
 use crate::core::job::JobStatus;
-use crate::core::replica::{Replica, Work};
+use crate::core::replica::{Rechecked, Replica, Work};
 
 /// The damaged partitions of this node, and the data that its engine is giving up. It sends no
 /// request itself: the topology's job passes its reports on.
@@ -20,6 +23,8 @@ pub(crate) struct Healing {
     discarding: Option<Discarding>,
     /// What it was told to give up. Its files may still have some of it.
     given_up: BTreeSet<(PartitionId, KeyspaceId)>,
+    rechecks: Rechecks,
+    pub(crate) salvage: Salvage,
 }
 
 /// What the node has forgotten, as the engine names it, and the damaged partitions.
@@ -29,12 +34,45 @@ struct Discarding {
 }
 
 impl Healing {
-    pub(crate) fn new(me: NodeId) -> Self {
+    pub(crate) fn new(me: NodeId, replica: &Replica) -> Self {
         Self {
             me,
             damaged: BTreeMap::new(),
             discarding: None,
+            rechecks: Rechecks::new(replica.engine().suspect_partitions()),
+            salvage: Salvage::default(),
             given_up: BTreeSet::new(),
+        }
+    }
+
+    /// Checks suspect partitions again. `stuck` are this node's replicas that cannot heal.
+    pub(crate) fn recheck(&mut self, stuck: &[Moving], replica: &mut Replica) {
+        let stuck = stuck.iter().map(|it| it.partition).collect();
+        self.rechecks
+            .handle_round(self.damaged.keys().copied(), &stuck, replica);
+    }
+
+    pub(crate) fn rechecked(&mut self, found: &Rechecked) {
+        self.rechecks.take(found);
+        self.damaged
+            .retain(|partition, _| !found.intact.contains(partition));
+    }
+
+    /// Begins to salvage replicas. They are no longer reported, so nobody makes them forget.
+    pub(crate) fn accept(&mut self, accepted: &BTreeSet<Moving>, gossip: &Gossip) {
+        for &Moving {
+            assignment,
+            partition,
+            ..
+        } in accepted
+        {
+            let keyspaces = gossip.placement().topology().live_keyspaces();
+            for keyspace in keyspaces.filter(|it| it.assignment == assignment) {
+                self.salvage.add(Unit {
+                    keyspace: keyspace.id,
+                    partition,
+                });
+            }
         }
     }
 
@@ -135,7 +173,11 @@ impl Healing {
                             partition,
                             number: noticed.or(is_marked.then_some(since))?,
                         };
-                        Some((keyspace, moving))
+                        let is_salvaged = self.salvage.has(Unit {
+                            keyspace,
+                            partition,
+                        });
+                        (!is_salvaged).then_some((keyspace, moving))
                     },
                 )
             })
@@ -144,19 +186,27 @@ impl Healing {
     /// Returns the partitions that the engine need not suspect any more.
     ///
     /// The engine suspects a partition in all keyspaces. If only some of them have begun anew, the
-    /// others are first marked as damaged in the holdings. So each keyspace heals by itself.
+    /// others are first marked as damaged in the holdings. So each keyspace heals by itself. Only
+    /// a salvage removes that mark, so it waits until checks have confirmed the damage.
     fn end_suspicions(&mut self, gossip: &mut Gossip, replica: &mut Replica) -> Vec<PartitionId> {
         let holdings = gossip.holdings().clone();
-        let (mut whole, mut mixed) = (Vec::new(), Vec::new());
+        let (mut whole, mut mixed, mut unconfirmed) = (Vec::new(), Vec::new(), Vec::new());
         for (partition, noticed) in &self.damaged {
-            let (mut has_new, mut has_unmarked) = (false, false);
+            let (mut has_new, mut has_unmarked, mut is_salvaged) = (false, false, false);
             for (keyspace, _, since) in self.replicas_in(*partition, gossip) {
                 has_new |= since > *noticed;
+                is_salvaged |= self.salvage.has(Unit {
+                    keyspace,
+                    partition: *partition,
+                });
                 has_unmarked |= since <= *noticed && !holdings.is_damaged(keyspace, *partition);
             }
             match (has_unmarked, has_new) {
                 (false, _) => whole.push(*partition),
-                (true, true) => mixed.push((*partition, *noticed)),
+                _ if is_salvaged || has_new && self.rechecks.is_confirmed(*partition) => {
+                    mixed.push((*partition, *noticed))
+                }
+                (true, true) => unconfirmed.push(*partition),
                 (true, false) => {}
             }
         }
@@ -167,7 +217,7 @@ impl Healing {
             }
         }
         let renewed = mixed.iter().map(|(partition, _)| partition).chain(&whole);
-        replica.renew(renewed.copied().collect());
+        replica.renew(renewed.copied().chain(unconfirmed).collect());
         whole
     }
 

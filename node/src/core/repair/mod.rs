@@ -8,7 +8,7 @@
 //! | [`Transfers`] | copies the partitions that this node gets when the members change |
 //! | [`ChunkFetcher`] | brings the chunks of large values that this node lacks |
 //! | [`Relays`] | sends a chunk to each other region once, where it is passed on |
-//! | [`Healing`] | reports damaged partitions, and gives back the space of forgotten ones |
+//! | [`Healing`] | checks, reports and salvages damaged partitions, and frees the space of forgotten ones |
 //!
 //! Catch-up, transfers and sweeps share one [`Throttle`](crate::core::throttle::Throttle). Fetches
 //! of chunks and settling reads are bounded by their number alone, since clients may wait for them.
@@ -17,8 +17,10 @@ mod catch_up;
 mod chunks;
 mod healing;
 mod neighbours;
+mod rechecks;
 mod relay;
 mod requests;
+mod salvage;
 mod settling;
 mod tombstones;
 mod transfer;

@@ -2,7 +2,7 @@
 
 use dunlin_membership::Placement;
 use dunlin_protocol::message::{PeerReplyBody, RegisterCall, ReplicaScan, Unit};
-use dunlin_protocol::register::{Register, RegisterReply, RegisterRequest};
+use dunlin_protocol::register::{Change, Register, RegisterReply, RegisterRequest};
 use dunlin_protocol::{Epoch, HybridClock, KeyspaceId, Mark, Millis, PartitionId, Stamp, Status};
 use dunlin_storage::{Place, Position, ReadError, Wait, WriteError};
 
@@ -113,6 +113,7 @@ impl Replica {
         }
         let record_in = |it: &Register<Place>| it.record.map(|held| (it.ballot, held.head.stamp));
         let mut before = None;
+        let replaces = record.is_some() && self.store.is_damaged(key);
         let updated = self.store.try_update(
             key,
             prepared,
@@ -125,7 +126,10 @@ impl Replica {
                 {
                     // The key has the hash of its chunk, so this is the same one.
                     let stamp = held.head.stamp.max(record.stamp);
-                    return (RegisterReply::Written { stamp }, None);
+                    let store = Change::Store {
+                        ballot: Stamp::ZERO,
+                    };
+                    return (RegisterReply::Written { stamp }, replaces.then_some(store));
                 }
                 let decision = register.decide(request, wall, &self.times);
                 (decision.reply, decision.change)
@@ -148,6 +152,15 @@ impl Replica {
             (Err(error), _) => return Err(refuse(error.status(), error.to_string()).into()),
         };
         let (entry, reply) = (updated.entry, updated.reply);
+        if replaces {
+            self.engine().clear_damaged_chunk(self.store.stored(key));
+        }
+        if matches!(request, RegisterRequest::Read { want } if want.value_upto > 0)
+            && before.is_none()
+            && let Some(upload) = Upload::of_chunk(call.keyspace, key.key)
+        {
+            self.audit.doubt(upload);
+        }
         if record_in(&entry.register).is_some_and(|after| Some(after) != before)
             && !call.keyspace.is_chunks()
         {

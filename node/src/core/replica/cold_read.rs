@@ -6,6 +6,7 @@ use dunlin_protocol::{Key, KeyspaceId, Millis, PartitionId, Record, Tick, Times}
 use dunlin_storage::{Entry, Found, KeyRef, Position, Prepared, Wait};
 
 use super::Asker;
+use super::damage::{Inspected, Inspection};
 use super::expiry::{Limits, Step};
 use super::feed::{FeedRead, FeedWork};
 use super::gather::{Checked, GatherRead};
@@ -96,6 +97,8 @@ pub(crate) enum Work {
     ForJob { id: u64, work: JobWork },
     /// Reads a page of the change feed for the poll with this id.
     Feed { id: u64, work: FeedWork },
+    /// Looks at data that may be damaged or missing.
+    Inspect(Inspection),
     /// Syncs what the log has written.
     Sync,
 }
@@ -112,8 +115,6 @@ pub(crate) enum Done {
         asker: Asker,
         call: RegisterCall,
         shown: Result<(PeerReplyBody, Position), PeerReplyBody>,
-        /// The chunk that was to be shown is damaged, and forgotten now.
-        lost_chunk: bool,
     },
     Page {
         asker: Asker,
@@ -144,6 +145,7 @@ pub(crate) enum Done {
         read: Result<FeedRead, PeerReplyBody>,
     },
     Swept(Sweep),
+    Inspected(Inspected),
     Removed,
     Expired(Step),
     /// Whether the engine has given up what it was told to.
@@ -206,7 +208,6 @@ impl ColdRead {
                 });
                 Done::Shown {
                     asker,
-                    lost_chunk: shown.is_err() && reading.forget_damaged(&call),
                     shown: shown.map_err(|unread| unread.into_refusal()),
                     call,
                 }
@@ -223,7 +224,6 @@ impl ColdRead {
                     asker,
                     shown: shown.map_err(|unread| unread.into_refusal()),
                     call,
-                    lost_chunk: false,
                 }
             }
             Work::Page { asker, scan } => {
@@ -297,6 +297,7 @@ impl ColdRead {
                 id,
                 read: reading.feed(&work),
             },
+            Work::Inspect(work) => Done::Inspected(reading.inspect(work)),
             Work::Sync => {
                 let synced = self.store.engine.sync_written();
                 if let Err(error) = &synced {

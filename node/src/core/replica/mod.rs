@@ -9,6 +9,7 @@ mod carry_out;
 mod cold_read;
 mod collector;
 mod cuts;
+mod damage;
 mod disk_queue;
 mod dropped;
 mod empty;
@@ -29,6 +30,7 @@ pub use cold_read::{ColdRead, ReadDone};
 pub(crate) use cold_read::{Done, Work};
 pub use collector::CollectorConfig;
 pub(crate) use cuts::MAX_SPANS;
+pub(crate) use damage::{CHUNKS, Inspected, Inspection, Rechecked};
 pub(crate) use dropped::DROPPED;
 pub(crate) use feed::{FeedRead, FeedWork};
 pub(crate) use listing::{CURSORS, JobRead, JobWork, Nominated};
@@ -55,6 +57,7 @@ use crate::core::shares::{Amount, Charge, Claim, Shares};
 use carry_out::{Stop, too_many_answers};
 use collector::ChunkCollector;
 use cuts::Cuts;
+use damage::ChunkAudit;
 use disk_queue::DiskQueue;
 use expiry::Expiry;
 use gather::Gathers;
@@ -99,6 +102,7 @@ pub(crate) struct Replica {
     reading: usize,
     reading_bytes: usize,
     collector: ChunkCollector,
+    pub(crate) audit: ChunkAudit,
     expiry: Expiry,
     parked: ParkedCalls,
     gathers: Gathers,
@@ -171,6 +175,7 @@ impl Replica {
             reading_bytes: 0,
             collector: ChunkCollector::new(config.collector),
             expiry: Expiry::default(),
+            audit: ChunkAudit::default(),
             missing: BTreeSet::new(),
             parked: ParkedCalls::default(),
             gathers: Gathers::default(),
@@ -325,13 +330,12 @@ impl Replica {
                 ready: Err(refusal),
                 ..
             } => (asker, Err(Stop::Refused(refusal))),
-            Done::Shown {
-                asker,
-                call,
-                shown,
-                lost_chunk,
-            } => {
-                if lost_chunk && let Some(chunk) = ChunkKey::from_bytes(call.key.as_bytes()) {
+            Done::Shown { asker, call, shown } => {
+                if self.store.is_damaged(cold_read::key_of(&call))
+                    && let Some(chunk) = ChunkKey::from_bytes(call.key.as_bytes())
+                    && !matches!(asker, Asker::Peer(_))
+                {
+                    // Peers wait for the audit, or damaged replicas would ask each other in a loop.
                     self.miss(call.keyspace.owner(), chunk);
                 }
                 let shown =
@@ -363,6 +367,7 @@ impl Replica {
             | Done::Removed
             | Done::Expired(_)
             | Done::Discarded(_)
+            | Done::Inspected(_)
             | Done::Synced(_) => {
                 return None;
             }

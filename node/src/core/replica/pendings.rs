@@ -69,7 +69,7 @@ impl Pendings {
     }
 
     /// Notes that a unit may have pendings that are not tracked.
-    pub(super) fn doubt(&mut self, unit: Unit) {
+    pub(crate) fn doubt(&mut self, unit: Unit) {
         *self.unknown.entry(unit).or_default() += 1;
     }
 

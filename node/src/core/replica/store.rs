@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use dunlin_protocol::register::{Change, Held, Register};
-use dunlin_protocol::{Millis, PartitionId, Record};
+use dunlin_protocol::{ChunkKey, KeyspaceId, Millis, PartitionId, Record};
 use dunlin_storage::{
     Engine, Entry, Found, KeyRef, Place, Prepared, ReadError, ScanRange, Staged, Stored, Updated,
     Wait, WriteError,
@@ -30,11 +30,32 @@ impl fmt::Debug for Store {
 
 impl Store {
     /// The key as the engine knows it.
-    fn stored<'a>(&self, key: KeyRef<'a>) -> KeyRef<'a> {
+    pub(super) fn stored<'a>(&self, key: KeyRef<'a>) -> KeyRef<'a> {
         KeyRef {
             keyspace: self.holdings.stored(key.keyspace, key.partition),
             ..key
         }
+    }
+
+    /// Whether a key names a chunk whose stored bytes are damaged.
+    pub(super) fn is_damaged(&self, key: KeyRef<'_>) -> bool {
+        key.keyspace.is_chunks() && self.engine.is_damaged_chunk(self.stored(key))
+    }
+
+    /// The same for a chunk of a value in this keyspace.
+    pub(crate) fn is_damaged_chunk(&self, keyspace: KeyspaceId, chunk: &ChunkKey) -> bool {
+        self.engine.has_damaged_chunks()
+            && self.is_damaged(KeyRef {
+                partition: chunk.partition,
+                keyspace: keyspace.chunks(),
+                key: chunk.to_key().as_bytes(),
+            })
+    }
+
+    /// Whether a replica may have lost records, so that the absence of one says nothing.
+    pub(super) fn is_suspect(&self, keyspace: KeyspaceId, partition: PartitionId) -> bool {
+        self.engine.suspect_partitions().contains(partition)
+            || self.holdings.is_damaged(keyspace, partition)
     }
 
     pub(crate) fn should_stage(&self, key: KeyRef<'_>, record: &Record) -> bool {

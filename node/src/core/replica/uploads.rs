@@ -49,6 +49,15 @@ impl Upload {
         }
     }
 
+    /// The key of its value, as the engine names it.
+    pub(crate) fn at_owner<'a>(&self, key: &'a [u8]) -> KeyRef<'a> {
+        KeyRef {
+            partition: self.partition,
+            keyspace: self.keyspace,
+            key,
+        }
+    }
+
     /// Returns the upload that a chunk belongs to, or `None` if the key names no chunk.
     pub(crate) fn of_chunk(keyspace: KeyspaceId, key: &[u8]) -> Option<Self> {
         if !keyspace.is_chunks() {
@@ -114,7 +123,7 @@ pub(crate) fn is_long_expired(head: &RecordHead, wall: Millis) -> bool {
 }
 
 impl Reading<'_> {
-    /// Returns whether the replica holds a chunk already. Refuses one whose bytes do not fit the
+    /// Returns whether the replica holds a chunk intact. Refuses one whose bytes do not fit the
     /// hash in its key.
     pub(super) fn has_chunk(&self, call: &RegisterCall) -> Result<bool, PeerReplyBody> {
         let fits = |record: &Record| {
@@ -127,7 +136,7 @@ impl Reading<'_> {
         }
         let entry = self.store.entry(key_of(call));
         let entry = entry.map_err(|error| self.unread(&error).into_refusal())?;
-        Ok(entry.register.record.is_some())
+        Ok(entry.register.record.is_some() && !self.store.is_damaged(key_of(call)))
     }
 
     /// Looks up the chunks that the call's manifest names. Returns `None` if it has no manifest.
@@ -137,13 +146,33 @@ impl Reading<'_> {
             return Ok(None);
         };
         let upload = Upload::of(call, manifest);
+        let missing = self
+            .missing_of(&upload, manifest)
+            .map_err(|error| self.unread(&error).into_refusal())?;
+        let owner = self
+            .owner_of(&upload)
+            .map_err(|error| self.unread(&error).into_refusal())?;
+        let entry = ChunkKey::owner(upload.partition, upload.id).to_key();
+        Ok(Some(HeldChunks {
+            missing,
+            owner,
+            owner_entry: self.find(upload.at_chunk(&entry))?,
+        }))
+    }
+
+    /// Returns the chunks of a manifest that are absent, or known to be damaged.
+    pub(super) fn missing_of(
+        &self,
+        upload: &Upload,
+        manifest: &Manifest,
+    ) -> Result<Vec<ChunkKey>, ReadError> {
         let mut is_here = vec![false; manifest.chunk_count() as usize];
-        let all = self.for_chunks(&upload, &mut |chunk, len| {
+        self.for_chunks(upload, &mut |chunk, len| {
             if manifest.chunk(chunk.index) == Some((chunk.hash, len)) {
-                is_here[chunk.index as usize] = true;
+                is_here[chunk.index as usize] =
+                    !self.store.is_damaged_chunk(upload.keyspace, &chunk);
             }
-        });
-        all.map_err(|error| self.unread(&error).into_refusal())?;
+        })?;
         let missing = (0u32..).zip(is_here).filter(|(_, is_here)| !is_here);
         let missing = missing.filter_map(|(index, _)| {
             Some(ChunkKey {
@@ -153,19 +182,11 @@ impl Reading<'_> {
                 hash: manifest.chunk(index)?.0,
             })
         });
-        let owner = self
-            .owner_of(&upload)
-            .map_err(|error| self.unread(&error).into_refusal())?;
-        let entry = ChunkKey::owner(upload.partition, upload.id).to_key();
-        Ok(Some(HeldChunks {
-            missing: missing.collect(),
-            owner,
-            owner_entry: self.find(upload.at_chunk(&entry))?,
-        }))
+        Ok(missing.collect())
     }
 
     /// Returns the key that first named an upload here, or `None` if none did.
-    fn owner_of(&self, upload: &Upload) -> Result<Option<Bytes>, ReadError> {
+    pub(super) fn owner_of(&self, upload: &Upload) -> Result<Option<Bytes>, ReadError> {
         let entry = ChunkKey::owner(upload.partition, upload.id).to_key();
         let entry = upload.at_chunk(&entry);
         loop {
@@ -205,7 +226,27 @@ impl Reading<'_> {
     }
 
     /// Goes through the next uploads of a keyspace, up to partition `last`.
-    pub(super) fn sweep(&self, mut place: SweepPlace, last: PartitionId, wall: Millis) -> Sweep {
+    pub(super) fn sweep(&self, place: SweepPlace, last: PartitionId, wall: Millis) -> Sweep {
+        let (uploads, next) = self.uploads(place, last);
+        let with_use = |upload| {
+            // What cannot be read may name it.
+            let found = self.use_of(&upload, wall).inspect_err(
+                |error| tracing::error!(%error, "the owner of an upload cannot be read"),
+            );
+            Some((upload, found.ok()?))
+        };
+        Sweep {
+            uploads: uploads.into_iter().filter_map(with_use).collect(),
+            next,
+        }
+    }
+
+    /// Lists the next uploads of a keyspace, and where to continue.
+    pub(super) fn uploads(
+        &self,
+        mut place: SweepPlace,
+        last: PartitionId,
+    ) -> (Vec<Upload>, Option<SweepPlace>) {
         let mut uploads = Vec::new();
         let end = PartitionId(last.0.min(place.partition.0.saturating_add(PARTITIONS - 1)));
         for _ in 0..UPLOADS {
@@ -238,19 +279,12 @@ impl Reading<'_> {
                     after: None,
                     ..place
                 });
-                return Sweep { uploads, next };
+                return (uploads, next);
             };
-            match self.use_of(&upload, wall) {
-                Ok(found) => uploads.push((upload, found)),
-                // What cannot be read may name it.
-                Err(error) => tracing::error!(%error, "the owner of an upload cannot be read"),
-            }
+            uploads.push(upload);
             (place.partition, place.after) = (upload.partition, Some(upload.id));
         }
-        Sweep {
-            uploads,
-            next: Some(place),
-        }
+        (uploads, Some(place))
     }
 
     /// Looks up whether a key of this replica names an upload.
@@ -260,36 +294,44 @@ impl Reading<'_> {
             self.for_chunks(upload, &mut |_, len| bytes += u64::from(len))?;
             return Ok(Use::Unfinished(bytes));
         };
+        let key = upload.at_owner(&owner);
+        if self
+            .manifests(key, wall)?
+            .iter()
+            .any(|it| it.upload() == upload.id)
+        {
+            return Ok(Use::Named);
+        }
+        Ok(match self.store.entry(key)?.register.head().is_stub() {
+            true => Use::Expired,
+            false => Use::Replaced,
+        })
+    }
+
+    /// Returns the manifests in the record and the pending of a key that still need their chunks.
+    pub(super) fn manifests(
+        &self,
+        key: KeyRef<'_>,
+        wall: Millis,
+    ) -> Result<Vec<Manifest>, ReadError> {
         loop {
-            match self.use_by(upload, &owner, wall) {
+            let register = self.store.entry(key)?.register;
+            let all = register
+                .record
+                .into_iter()
+                .chain(register.pending.map(|(_, held)| held));
+            let needed =
+                all.filter(|it| it.head.chunked_len.is_some() && !is_long_expired(&it.head, wall));
+            let load = |held| {
+                self.store
+                    .load(key, &held)
+                    .map(|it| it.content.manifest().cloned())
+            };
+            match needed.map(load).filter_map(Result::transpose).collect() {
                 Err(ReadError::Superseded) => {}
                 found => return found,
             }
         }
-    }
-
-    /// Looks up whether the record or the pending of a key names an upload.
-    fn use_by(&self, upload: &Upload, key: &[u8], wall: Millis) -> Result<Use, ReadError> {
-        let key = KeyRef {
-            partition: upload.partition,
-            keyspace: upload.keyspace,
-            key,
-        };
-        let register = self.store.entry(key)?.register;
-        let pending = register.pending.map(|(_, held)| held);
-        for held in register.record.into_iter().chain(pending) {
-            if held.head.chunked_len.is_none() || is_long_expired(&held.head, wall) {
-                continue;
-            }
-            let content = self.store.load(key, &held)?.content;
-            if content.manifest().map(Manifest::upload) == Some(upload.id) {
-                return Ok(Use::Named);
-            }
-        }
-        Ok(match register.head().is_stub() {
-            true => Use::Expired,
-            false => Use::Replaced,
-        })
     }
 
     /// Removes the uploads that still nobody names. The owner entry goes last, so that the
@@ -304,53 +346,19 @@ impl Reading<'_> {
     }
 
     fn remove_one(&self, upload: &Upload, wall: Millis) -> Result<(), WriteError> {
-        if self.use_of(upload, wall)? == Use::Named {
+        // Damage may hide the manifest or the owner entry.
+        if self.use_of(upload, wall)? == Use::Named
+            || self.store.is_suspect(upload.keyspace, upload.partition)
+        {
             return Ok(());
         }
         let mut chunks = Vec::new();
         self.for_chunks(upload, &mut |chunk, _| chunks.push(chunk))?;
         for chunk in chunks {
-            self.forget(upload, &chunk, None)?;
+            let rule = |it: &Register<Place>| ((), (!it.is_absent()).then_some(Change::Forget));
+            self.store
+                .update(upload.at_chunk(&chunk.to_key()), None, Millis::NONE, rule)?;
         }
         Ok(())
-    }
-
-    /// Forgets a chunk, or only the record of it that has this head.
-    fn forget(
-        &self,
-        upload: &Upload,
-        chunk: &ChunkKey,
-        only: Option<RecordHead>,
-    ) -> Result<(), WriteError> {
-        let key = chunk.to_key();
-        let rule = |register: &Register<Place>| {
-            let is_meant = only.is_none_or(|head| head == register.head());
-            let forgets = is_meant && !register.is_absent();
-            ((), forgets.then_some(Change::Forget))
-        };
-        self.store
-            .update(upload.at_chunk(&key), None, Millis::NONE, rule)
-            .map(|_| ())
-    }
-
-    /// Forgets a chunk if its bytes are damaged, so that the replica lacks it from now on and
-    /// fetches it from another one. Returns whether it was damaged.
-    pub(super) fn forget_damaged(&self, call: &RegisterCall) -> bool {
-        let key = call.key.as_bytes();
-        let upload = Upload::of_chunk(call.keyspace, key);
-        let Some((upload, chunk)) = upload.zip(ChunkKey::from_bytes(key)) else {
-            return false;
-        };
-        let entry = self.store.entry(key_of(call));
-        let Some(held) = entry.ok().and_then(|entry| entry.register.record) else {
-            return false;
-        };
-        let loaded = self.store.load(key_of(call), &held);
-        let is_damaged = matches!(loaded, Err(ReadError::Damaged(_)));
-        if is_damaged && let Err(error) = self.forget(&upload, &chunk, Some(held.head)) {
-            tracing::error!(%error, "a damaged chunk stays");
-            return false;
-        }
-        is_damaged
     }
 }

@@ -82,6 +82,8 @@ pub(crate) struct Reconfigurer {
     /// The members that have copied each partition.
     copied: BTreeMap<Moving, BTreeSet<NodeId>>,
     soundness: Soundness,
+    /// This node's damaged replicas whose loss an operator has just accepted.
+    pub(crate) accepted: BTreeSet<Moving>,
     /// The clients that wait for the end of a drop or a rename.
     drops: Vec<DropWaiter>,
     /// When the next round of reports is due.
@@ -145,13 +147,7 @@ impl Reconfigurer {
             return answer(to, outcome, cx);
         }
 
-        let task = match change {
-            Change::Recover { gone, .. } if gone.is_empty() => {
-                let damaged = self.soundness().stuck(cx.me, cx.placement.topology());
-                Task::Chore(Chore::GiveUpDamaged(damaged))
-            }
-            change => Task::Change(change, RegionSettings::default()),
-        };
+        let task = Task::Change(change, RegionSettings::default());
         self.want(task, to, cx);
     }
 

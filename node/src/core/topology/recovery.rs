@@ -1,11 +1,16 @@
 //! Goes on after members were lost for good, and a majority with them (docs/protocol.md 2.5).
 
-use dunlin_membership::{Losses, give_up_damaged, impose};
-use dunlin_protocol::{Epoch, NodeId, Outcome, Status, Topology};
+use dunlin_membership::{Losses, impose};
+use dunlin_protocol::message::PeerRequest;
+use dunlin_protocol::{Change, Epoch, NodeId, Outcome, Status, Topology};
 
 use super::Reconfigurer;
 use crate::core::context::Context;
 use crate::core::job::JobContext;
+
+/// The epoch of a recovery that a member passes on. No topology has it, so releases that would
+/// erase their damaged replicas refuse it.
+const PASSED_ON: Epoch = Epoch(u64::MAX);
 
 /// Returns why these members cannot be given up now. The request names the epoch in which somebody
 /// has looked at what is lost with them.
@@ -26,7 +31,7 @@ pub(super) fn refuse_recovery(
 }
 
 impl Reconfigurer {
-    /// Gives members up, or without any, the damaged replicas that cannot heal. Returns `None` if
+    /// Gives members up, or without any, what damaged replicas cannot read. Returns `None` if
     /// the keepers of the topology can decide that like every other change. If they cannot, this
     /// node imposes the next topology.
     pub(super) fn recover(
@@ -37,14 +42,30 @@ impl Reconfigurer {
     ) -> Option<Outcome> {
         let refuse = |message| Some(Outcome::because(Status::PreconditionFailed, message));
         let topology = cx.placement.topology();
+        let accepted = || Outcome::because(Status::Ok, "replicas that cannot heal are salvaged");
+        if gone.is_empty() && epoch == PASSED_ON {
+            self.accepted.extend(self.soundness.stuck(cx.me, topology));
+            return Some(accepted());
+        }
         if let Some(refusal) = refuse_recovery(topology, gone, epoch, cx) {
             return Some(refusal);
         }
+        if gone.is_empty() {
+            self.accepted.extend(self.soundness.stuck(cx.me, topology));
+            // All begin at once. The last one would otherwise heal, and forget what only it has.
+            let request = PeerRequest::Change(Change::Recover {
+                gone: Vec::new(),
+                epoch: PASSED_ON,
+            });
+            let me = cx.me;
+            for member in topology.members.iter().filter(|it| it.id != me) {
+                cx.tell(member.id, &request);
+            }
+        }
         let losses = Losses::with_only(topology, |node| cx.peers.is_alive(node));
-        let damaged = self.soundness().stuck(cx.me, topology);
         let lacks_keepers = losses.keepers || self.soundness().lacks_keepers(topology, cx.peers);
         if !lacks_keepers && (cx.clock.is_confirmed() || !losses.clocks) {
-            return None;
+            return gone.is_empty().then(accepted);
         }
         let extension = match super::extending::own_extension(cx.placement) {
             Ok(extension) => extension,
@@ -65,10 +86,7 @@ impl Reconfigurer {
             ));
         }
         Some(match impose(topology, gone, cx.coordinator.draw_seed()) {
-            Ok(mut next) => {
-                if gone.is_empty() {
-                    give_up_damaged(&mut next, &damaged);
-                }
+            Ok(next) => {
                 let epoch = next.epoch;
                 tracing::warn!(?gone, %epoch, "members are given up, and what only they had");
                 let message = format!("the topology of epoch {} holds", next.epoch);

@@ -67,7 +67,11 @@ impl Soundness {
         };
         self.members = topology.members.iter().map(|m| state(m.id)).collect();
         self.damaged.retain(|_, of| {
-            of.retain(|_, report| now.since(report.last) < REPORTED_WITHIN);
+            // Silence withdraws no report: a member that hangs counts as alive for some seconds.
+            of.retain(|node, report| {
+                let due = report.last + REPORTED_WITHIN;
+                now < due || peers.is_silent_since(*node, due)
+            });
             !of.is_empty()
         });
     }
@@ -129,7 +133,10 @@ impl Soundness {
         let mut renewable = BTreeMap::<_, Vec<Moving>>::new();
         for (node, report) in self.damaged.values().flatten() {
             let prospect = self.prospect(*node, report.moving, topology, is_alive);
-            if prospect == Prospect::Heals && now.since(report.first) >= REPORTED_WITHIN {
+            // A member stops reporting when a check has cleared its replica.
+            let is_current = now.since(report.last) < REPORTED_WITHIN / 2;
+            let has_lasted = is_current && now.since(report.first) >= REPORTED_WITHIN;
+            if prospect == Prospect::Heals && has_lasted {
                 renewable.entry(*node).or_default().push(report.moving);
             }
         }
@@ -147,14 +154,14 @@ impl Soundness {
         !keepers.has_quorum(|node| peers.is_alive(node) && !self.is_damaged(node, moving, keepers))
     }
 
-    /// All damaged replicas of the partitions in which that of `node` cannot heal.
-    pub(super) fn stuck(&self, node: NodeId, topology: &Topology) -> Vec<(NodeId, Moving)> {
-        let is_stuck = |of: &&BTreeMap<NodeId, Report>| {
-            let prospect = |own: &Report| self.prospect(node, own.moving, topology, |_| true);
-            of.get(&node).map(prospect) == Some(Prospect::Stuck)
-        };
-        let reports = self.damaged.values().filter(is_stuck).flatten();
-        reports.map(|(node, it)| (*node, it.moving)).collect()
+    /// The damaged replicas of a member that cannot heal.
+    pub(crate) fn stuck(&self, node: NodeId, topology: &Topology) -> Vec<Moving> {
+        let own = self
+            .damaged
+            .values()
+            .filter_map(|of| Some(of.get(&node)?.moving));
+        own.filter(|it| self.prospect(node, *it, topology, |_| true) == Prospect::Stuck)
+            .collect()
     }
 
     /// Returns the chore that gives partitions a quorum again which lack it only because members

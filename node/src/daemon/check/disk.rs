@@ -13,6 +13,7 @@ use tokio::time::Instant;
 
 use super::{Report, Verdict};
 use crate::config::Config;
+use crate::daemon::marker;
 use crate::data_directory::own_files;
 use crate::shell::inspect;
 
@@ -117,7 +118,8 @@ fn lock(data: &Path, may_run: bool, report: &mut Report) -> bool {
 }
 
 fn format(config: &Config, report: &mut Report) {
-    match inspect(config, &FileDisk::open_to_read(&config.data)) {
+    let disk = FileDisk::open_to_read(&config.data);
+    match marker::check_empty(config).and_then(|_| inspect(config, &disk)) {
         Ok(Some(identity)) if identity.cluster.is_some() => {
             let format = identity.format;
             let message = format!("the data are this node's, and have format {format}");

@@ -7,6 +7,15 @@ use crate::NodeMetrics;
 
 pub(super) fn write(page: &mut Page, node: &NodeMetrics) {
     write_keyspaces(page, node);
+    let missing = node
+        .keyspaces
+        .iter()
+        .map(|(id, _)| node.repair.missing_chunks(*id));
+    page.gauge(
+        "dunlin_missing_chunks",
+        "Chunks of large values that are damaged or missing here, until they are repaired",
+        missing.sum::<u64>() as f64,
+    );
     page.gauge(
         "dunlin_catching_up",
         "1 if the node may lack older writes that live replicas can give it, 0 if not",

@@ -194,6 +194,11 @@ fn write_peers(page: &mut Page, node: &NodeMetrics) {
         "Clock of the peer minus that of this node",
         offsets.map(|(labels, millis)| (labels, millis as f64 / 1e3)),
     );
+    page.gauge(
+        "dunlin_clock_deviation_seconds",
+        "Clock of the machine minus the clock by which the node serves",
+        node.clock_deviation as f64 / 1e3,
+    );
 }
 
 /// Writes the number of keys and of chunks of large values.

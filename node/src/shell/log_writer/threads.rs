@@ -66,7 +66,8 @@ pub(super) fn run_maintenance(engine: &Engine, folder: &Path, shared: &Shared) {
     let lock = folder.join(FileDisk::LOCK);
     let mut is_there = lock.exists();
     loop {
-        if is_there && !lock.exists() {
+        // An error says nothing about the directory.
+        if is_there && matches!(lock.try_exists(), Ok(false)) {
             is_there = false;
             tracing::error!(
                 folder = %folder.display(),

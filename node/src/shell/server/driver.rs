@@ -1,13 +1,15 @@
 //! [`Driver`]: runs a node: gives it its inputs, and carries out what it wants done.
 
 use std::cell::{Cell, OnceCell, RefCell};
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dunlin_protocol::message::{ClientReply, Joining, Life, PeerReply, PeerRequest};
+use dunlin_protocol::message::{ClientReply, Hello, Joining, Life, PeerReply, PeerRequest};
 use dunlin_protocol::{
-    Epoch, KeyspaceId, Member, Millis, NodeId, Now, Status, Tick, TraceParent, Version,
+    DataId, Epoch, KeyspaceId, Member, Millis, NodeId, Now, Status, Tick, Times, TraceParent,
+    Version,
 };
 use dunlin_storage::Engine;
 use tokio::sync::{Notify, mpsc};
@@ -36,9 +38,21 @@ pub(super) struct Driver {
     pub(super) transport: Transport,
     /// The founders, with the addresses that the configuration names.
     pub(super) founders: Vec<Member>,
+    /// The id of the data directory.
+    pub(super) data: DataId,
+    /// When the directory was first used, if that is known.
+    pub(super) created: Millis,
+    /// Until when a founder holds its pledge back, while it does.
+    pub(super) pledge_at: Cell<Option<Instant>>,
+    pub(super) held_pledge: Cell<Option<Bytes>>,
+    /// Notified at the start, and whenever the node has adopted a topology.
+    pub(super) adopted: Rc<Notify>,
     pub(super) writer: LogWriter,
     pub(super) readers: Readers,
     pub(super) wall: Box<dyn Fn() -> Millis>,
+    pub(super) suspended: fn() -> Duration,
+    /// What `suspended` returned last.
+    pub(super) was_suspended: Cell<Duration>,
     pub(super) watch: Option<Box<dyn Fn(bool)>>,
     pub(super) start: Instant,
     /// Takes the spans of traced requests, if the program exports them.
@@ -119,6 +133,7 @@ impl Driver {
             () = self.report_progress() => {}
             () = self.report_reads() => {}
             () = self.end_turns() => {}
+            () = self.release_pledge() => {}
             () = self.answer_meters() => {}
             () = self.readers.run_task() => {}
             () = self.writer.run_task() => {}
@@ -193,6 +208,10 @@ impl Receiver for Driver {
         let now = self.now();
         let watch = |is_busy| self.watch.as_ref().map_or((), |watch| watch(is_busy));
         let mut node = self.node.borrow_mut();
+        if node.sees_clock_step(now) {
+            let total = (self.suspended)();
+            node.note_suspend(total.saturating_sub(self.was_suspended.replace(total)));
+        }
         watch(true);
         node.handle(now, input, &mut &*self);
         watch(false);
@@ -212,6 +231,14 @@ impl Receiver for Driver {
         self.node.borrow().time(self.now())
     }
 
+    fn ignored_step(&self) -> Duration {
+        let lead = (self.wall)().since(self.time());
+        match lead > Times::default().max_clock_skew {
+            true => lead,
+            false => Duration::ZERO,
+        }
+    }
+
     fn membership(&self, node: NodeId) -> Membership {
         let own = self.node.borrow();
         let topology = own.placement().topology();
@@ -225,6 +252,14 @@ impl Receiver for Driver {
 
     fn judge(&self, node: NodeId, life: &Life) -> Result<(), String> {
         self.node.borrow().judge(node, life)
+    }
+
+    fn introduce(&self, hello: Hello, to: NodeId) -> Hello {
+        self.add_bootstrap(hello, to)
+    }
+
+    fn meet(&self, hello: &Hello) -> Result<(), (Status, String)> {
+        self.check_bootstrap(hello)
     }
 
     fn keyspace_name(&self, keyspace: KeyspaceId) -> Option<String> {
@@ -279,6 +314,7 @@ impl Outbox for &Driver {
         let wanted: Vec<_> = members.iter().map(addresses).collect();
         self.transport.set_regions(members);
         self.transport.want_peers(&wanted);
+        self.adopted.notify_one();
     }
 
     fn require(&mut self, version: Version) {
@@ -294,7 +330,10 @@ impl Outbox for &Driver {
     }
 
     fn store_topology(&mut self, topology: Bytes) {
-        self.writer.store_topology(topology);
+        match self.pledge_at.get() {
+            Some(_) => self.held_pledge.set(Some(topology)),
+            None => self.writer.store_topology(topology),
+        }
     }
 
     fn store_lives(&mut self, lives: Bytes) {

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use dunlin_protocol::{DataId, Millis};
 use dunlin_storage::{Disk, FileDisk};
@@ -14,7 +15,7 @@ use crate::shell::certificate_files::Texts;
 use crate::shell::log_writer::WriterPlace;
 use crate::shell::transport::Socket;
 use crate::shell::transport::tls::NodeTls;
-use crate::shell::wall_clock::system_time;
+use crate::shell::wall_clock::{system_time, time_suspended};
 
 /// Everything that a server gets from the machine.
 pub struct Environment {
@@ -26,6 +27,8 @@ pub struct Environment {
     pub tls: NodeTls,
     /// The physical clock.
     pub wall: Box<dyn Fn() -> Millis>,
+    /// Returns the total time for which the machine was suspended.
+    pub suspended: fn() -> Duration,
     /// Seed of all random choices.
     pub seed: u64,
     /// A random number. It becomes the id of the data directory if that is new, and tells this life
@@ -51,6 +54,7 @@ impl Environment {
             socket,
             tls,
             wall: Box::new(system_time),
+            suspended: time_suspended,
             // Only spreads the retries of nodes. It does not have to be secret.
             seed: system_time().0.rotate_left(32) ^ config.id.0,
             data: random_id()?,

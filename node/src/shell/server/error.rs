@@ -29,7 +29,7 @@ pub enum ServeError {
     },
     /// The data directory lost a file. Without it the node could break its promises.
     #[error(
-        "the data directory of node {node} has lost its {what}, and without it could break what it promised. Put back the very files that it had \
+        "the data directory of node {node} has lost its {what}, and without it could break what it promised. Check that its volumes are mounted. Put back the very files that it had \
          when the node last ran; no copy of an earlier time"
     )]
     Lost {
@@ -38,9 +38,38 @@ pub enum ServeError {
         /// The missing part.
         what: &'static str,
     },
+    /// A folder of the data directory has none of its files.
+    #[error(
+        "the folder {folder}/ in the data directory of node {node} is empty: check that its volume is mounted. Nothing was changed. If the files are \
+         lost, replace the node with `dunlin node replace {node}`, or delete the file MANIFEST to start with the rest, as damaged replicas"
+    )]
+    EmptyFolder {
+        /// The node.
+        node: NodeId,
+        /// The folder's name.
+        folder: &'static str,
+    },
+    /// The data directory is empty, and the configuration forbids a bootstrap.
+    #[error(
+        "the data directory of node {0} is empty, and `cluster.bootstrap` is false: check that its volume is mounted. If the volume is lost, \
+         replace the node with `dunlin node replace {0}`. To create a new cluster, remove the setting"
+    )]
+    BootstrapForbidden(NodeId),
+    /// A marker says that the node has run on another data directory.
+    #[error(
+        "node {node} has run on another data directory before, and this one is empty or a second bootstrap: check that its volume is mounted. If \
+         the volume is lost, replace the node with `dunlin node replace {node}`. To give up the old cluster and create a new one, delete {}",
+        marker.display()
+    )]
+    Bootstrapped {
+        /// The node.
+        node: NodeId,
+        /// The marker's file.
+        marker: PathBuf,
+    },
     /// The data directory is an old copy, or a new one that replaces a lost one.
     #[error(
-        "this data directory of node {node} lacks what the node acknowledged and promised, so the node must not run on it: {why}. Put back the very \
+        "this data directory of node {node} lacks what the node acknowledged and promised, so the node must not run on it: {why}. Check that its volume is mounted. Put back the very \
          directory that the node last ran on, not a copy of an earlier time. If it is lost, replace the node with `dunlin node replace {node}`. If the whole cluster was restored from copies, delete the file LIVES \
          from every node's data directory before you start it"
     )]
@@ -66,7 +95,7 @@ pub enum ServeError {
     Left(NodeId),
     /// The node is no founder, and its data directory is not that of a member.
     #[error(
-        "node {0} is not in cluster.founders, and its data directory is not that of a member: `dunlin node join` creates one"
+        "node {0} is not in cluster.founders, and its data directory is not that of a member: check that its volume is mounted. For a new node, `dunlin node join` creates one"
     )]
     NoMember(NodeId),
     /// The data directory cannot become that of a new member.
@@ -120,10 +149,12 @@ impl ServeError {
             Self::File(error) => error.status(),
             Self::Identity { .. } | Self::Joining { .. } => Status::IdentityMismatch,
             Self::Left(_) => Status::LeftCluster,
-            Self::Disowned { .. } => Status::OldCopy,
+            Self::Disowned { .. } | Self::BootstrapForbidden(_) | Self::Bootstrapped { .. } => {
+                Status::OldCopy
+            }
             Self::AlreadyRunning { .. } => Status::AlreadyRunning,
             Self::Topology(error) => error.status(),
-            Self::Lost { .. } => Status::Corruption,
+            Self::Lost { .. } | Self::EmptyFolder { .. } => Status::Corruption,
             Self::Founding(_) | Self::NoMember(_) | Self::ReadTls { .. } | Self::Tls { .. } => {
                 Status::InvalidConfig
             }

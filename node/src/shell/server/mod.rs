@@ -3,6 +3,7 @@
 //! It opens the data directory ([`opened`]), drives the node from its disk, clock and connections
 //! ([`driver`]), and shuts it down.
 
+mod bootstrap;
 mod driver;
 mod environment;
 mod error;
@@ -29,9 +30,10 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
 
-use dunlin_protocol::message::{ClientRequest, RepairStatus, ReplyBody, Unit};
+use dunlin_protocol::message::{ClientRequest, Origin, RepairStatus, ReplyBody, Unit};
 use dunlin_protocol::{
-    Change, ClusterId, KeyspaceId, NodeId, PartitionId, Rights, Status, Tick, Topology, Version,
+    Change, ClusterId, DataId, KeyspaceId, NodeId, PartitionId, Rights, Status, Tick, Topology,
+    Version,
 };
 use dunlin_storage::Engine;
 use tokio::sync::Notify;
@@ -61,6 +63,7 @@ impl Server {
             socket,
             tls,
             wall,
+            suspended,
             seed,
             data,
             writer,
@@ -71,13 +74,23 @@ impl Server {
             format,
             standing,
             life,
-            lives,
+            mut lives,
             engine,
             clock,
         } = Opened::open(config, &disk, data)?;
         if format >= Version::COMPRESSION {
             engine.allow_compression();
         }
+        if !standing.topology.is_founded() || !life.mark.is_some() {
+            lives.create(wall());
+        }
+        let (created, delay) = (lives.created(), config.bootstrap.delay);
+        let is_unpledged = standing
+            .topology
+            .members
+            .iter()
+            .any(|it| it.data == DataId::UNKNOWN);
+        let pledge_at = (is_unpledged && !delay.is_zero()).then(|| Instant::now() + delay);
         let engine = Arc::new(engine);
         let local = Local {
             cluster: standing.topology.cluster,
@@ -100,6 +113,9 @@ impl Server {
         };
         let mut node = Node::new(node, engine.clone());
         node.configure_tracer(config.tracing.tracer);
+        if config.trust_clock_steps {
+            node.trust_clock_steps();
+        }
         let transport = Transport::open(socket, &tls, local, config.network.clone())
             .map_err(ServeError::System)?;
         let readers = Readers::start(&writer).map_err(ServeError::System)?;
@@ -118,9 +134,16 @@ impl Server {
             engine,
             transport,
             founders: config.founders.members.clone(),
+            data,
+            created,
+            pledge_at: Cell::new(pledge_at),
+            held_pledge: Cell::new(None),
+            adopted: Rc::default(),
             writer,
             readers,
             wall,
+            suspended,
+            was_suspended: Cell::new(suspended()),
             watch,
             start: Instant::now(),
             spans: OnceCell::new(),
@@ -249,6 +272,19 @@ impl Probe {
         let driver = self.driver.upgrade()?;
         let topology = driver.node.borrow().placement().topology().clone();
         Some(topology)
+    }
+
+    /// Returns the origin of the data directory, once the cluster is bootstrapped.
+    pub fn origin(&self) -> Option<Origin> {
+        let topology = self.topology().filter(|it| it.is_founded())?;
+        Some(self.driver.upgrade()?.origin(&topology))
+    }
+
+    /// Waits until the node has started, or adopted a topology since the last call. Only one task
+    /// may call this.
+    pub async fn adopted(&self) {
+        let adopted = self.driver.upgrade().map(|it| it.adopted.clone());
+        adopted.unwrap_or_default().notified().await;
     }
 
     /// The cluster's version in that topology. Returns `None` if the node does not know it yet.

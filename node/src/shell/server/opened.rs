@@ -1,11 +1,14 @@
 //! [`Opened`]: a data directory, recovered and checked.
 
+use std::io;
 use std::sync::Arc;
 
 use dunlin_membership::{RollCall, TopologyError, decode_first_format};
 use dunlin_protocol::message::Life;
 use dunlin_protocol::{DataId, Epoch, Extension, NodeId, Version};
-use dunlin_storage::{Disk, Engine, FileError, OpenError, Recovery, load_blob, store_blob};
+use dunlin_storage::{
+    Disk, Engine, FileError, OpenError, Recovery, empty_folder, engine_files, load_blob, store_blob,
+};
 
 use super::ServeError;
 use crate::config::Config;
@@ -14,6 +17,9 @@ use crate::data_directory::{ClockFile, Identity, LIVES, TOPOLOGY};
 
 /// Name of the clock file.
 const CLOCK: &str = "CLOCK";
+
+/// Name of the engine's manifest.
+const MANIFEST: &str = "MANIFEST";
 
 /// What a node finds in its data directory.
 pub(super) struct Opened {
@@ -46,22 +52,13 @@ impl Opened {
         let identity = Identity::load_upto(&**disk, newest)?;
         let format = identity.map_or(Identity::FIRST_FORMAT, |identity| identity.format);
         check_owner(config, identity)?;
+        check_parts(config, &**disk, identity)?;
         let is_founded = identity.is_some_and(|identity| identity.cluster.is_some());
         let mut lives = load_lives(&**disk, is_founded && format > Identity::FIRST_FORMAT)?;
         if let Some(why) = lives.refusal() {
             return Err(ServeError::Disowned {
                 node,
                 why: why.to_owned(),
-            });
-        }
-        let files = disk.list("").map_err(|source| OpenError::Io {
-            file: String::new(),
-            source,
-        })?;
-        if identity.is_some() && !files.iter().any(|name| name == CLOCK) {
-            return Err(ServeError::Lost {
-                node,
-                what: "clock file",
             });
         }
         let (engine, recovery) = Engine::open(disk.clone(), config.storage)?;
@@ -190,6 +187,46 @@ fn check_owner(config: &Config, identity: Option<Identity>) -> Result<(), ServeE
     Ok(())
 }
 
+/// Checks that no part of the directory is missing. This comes before the first write, because the
+/// engine would replace a part that is only not mounted.
+fn check_parts(
+    config: &Config,
+    disk: &dyn Disk,
+    identity: Option<Identity>,
+) -> Result<(), ServeError> {
+    let node = config.id;
+    let unreadable = |source| OpenError::Io {
+        file: String::new(),
+        source,
+    };
+    let mut files = engine_files(disk).map_err(unreadable)?;
+    match disk.list("") {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+        listed => files.extend(listed.map_err(unreadable)?),
+    }
+    let has = |name: &str| files.iter().any(|it| it == name);
+    let has_data = files
+        .iter()
+        .any(|it| it.contains('/') && !it.ends_with(".damaged"));
+    let lost = |what| Err(ServeError::Lost { node, what });
+    match identity {
+        // A first start stores the manifest before a segment, and the identity before a topology.
+        None if has(TOPOLOGY) || has_data && !has(MANIFEST) => lost("identity"),
+        Some(_) if !has(CLOCK) => lost("clock file"),
+        Some(_) if !has(MANIFEST) && !has_data => lost("log"),
+        Some(Identity {
+            cluster: Some(_), ..
+        }) if !has(TOPOLOGY) => lost("topology"),
+        _ if config.bootstrap.is_forbidden && !has(TOPOLOGY) => {
+            Err(ServeError::BootstrapForbidden(node))
+        }
+        _ => match empty_folder(disk)? {
+            Some(folder) => Err(ServeError::EmptyFolder { node, folder }),
+            None => Ok(()),
+        },
+    }
+}
+
 /// Looks for what would make [`Opened::open`] fail, as far as the node's small files tell. Writes
 /// nothing, and the node may run meanwhile. Returns `None` if the directory is new.
 #[cfg(feature = "daemon")]
@@ -197,24 +234,18 @@ pub(crate) fn inspect(config: &Config, disk: &dyn Disk) -> Result<Option<Identit
     let node = config.id;
     let identity = Identity::load_upto(disk, config.network.newest_version)?;
     check_owner(config, identity)?;
+    check_parts(config, disk, identity)?;
     let lives = load_blob(disk, LIVES).ok().flatten();
     let lives = lives.and_then(|bytes| Lives::decode(&bytes).ok());
     if let Some(why) = lives.as_ref().and_then(Lives::refusal) {
         let why = why.to_owned();
         return Err(ServeError::Disowned { node, why });
     }
-    let files = dunlin_storage::engine_files(disk).map_err(ServeError::System)?;
-    let has_log = files
-        .iter()
-        .any(|name| name == "MANIFEST" || name.ends_with(".seg"));
     let stored = load_blob(disk, TOPOLOGY)?;
     let stored = stored.map(|bytes| decode_standing(config, &bytes));
     let topology = stored.transpose()?.map(|standing| standing.topology);
     let topology = topology.filter(|topology| topology.is_founded());
     let what = match (identity, topology) {
-        (None, Some(_)) => "identity",
-        (Some(_), _) if disk.open(CLOCK).is_err() => "clock file",
-        (Some(_), _) if !has_log => "log",
         (Some(identity), None) if identity.cluster.is_some() => "topology",
         (_, Some(topology)) if topology.member(node).is_none() => {
             return Err(ServeError::Left(node));

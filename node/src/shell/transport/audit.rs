@@ -256,6 +256,7 @@ fn of_request(request: &ClientRequest, name: &dyn Fn(KeyspaceId) -> String) -> O
             Entry::new("invitation.use", "", "")
         }
         ClientRequest::Join(joining) => Entry::new("invitation.use", &joining.address, ""),
+        ClientRequest::AcceptClock => Entry::new("clock.accept", "", ""),
         ClientRequest::Drain(true) => Entry::new("member.drain", "", ""),
         ClientRequest::Drain(false) => Entry::new("member.undrain", "", ""),
         ClientRequest::Upgrade(Upgrade::Lock(version)) => Entry::new("upgrade.lock", version, ""),

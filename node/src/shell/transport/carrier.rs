@@ -95,7 +95,7 @@ impl Transport {
         settings: TransportSettings,
     ) -> io::Result<Self> {
         let emulation = settings.wan.map(|wan| Emulation::new(wan, local.node));
-        let endpoint = endpoint::open(socket, tls, local.life.boot, &settings, emulation.as_ref())?;
+        let endpoint = endpoint::open(socket, tls, local.life, &settings, emulation.as_ref())?;
         let dial_config = endpoint::dial_config(tls, &settings)?;
         let limits = Rc::new(ConnectionLimits::new(&settings));
         let shared = Shared {
@@ -349,18 +349,20 @@ impl Shared {
         }
     }
 
-    pub(super) fn hello(&self) -> Hello {
+    pub(super) fn hello(&self, to: NodeId) -> Hello {
         let node = Some((self.local.node, self.local.life));
         let hello = Hello::new(Some(self.local.cluster), node);
         let versions = self.peer_versions();
-        Hello { versions, ..hello }
+        let hello = Hello { versions, ..hello };
+        match self.receiver() {
+            Some(receiver) => receiver.introduce(hello, to),
+            None => hello,
+        }
     }
 
     /// Checks a hello and returns the answer. If the other side is refused, returns the status and
     /// reason to close the connection with.
     pub(super) fn welcome(&self, hello: &Hello) -> Result<Welcome, (Status, String)> {
-        let version = self.negotiate(hello);
-        let version = version.map_err(|why| (Status::VersionMismatch, why))?;
         if let Some(theirs) = hello.cluster.filter(|theirs| *theirs != self.local.cluster) {
             let what = match hello.node {
                 Some(_) => peer::other_cluster(self.local.cluster, theirs),
@@ -371,6 +373,12 @@ impl Shared {
         let receiver = self
             .receiver()
             .ok_or((Status::ShuttingDown, "the node is gone".to_owned()))?;
+        // A second bootstrap may have a newer version than the members that call it.
+        if self.settings.newest_version >= Version::ORIGINS {
+            receiver.meet(hello)?;
+        }
+        let version = self.negotiate(hello);
+        let version = version.map_err(|why| (Status::VersionMismatch, why))?;
         let Local {
             cluster,
             node,

@@ -109,7 +109,7 @@ pub(super) async fn serve(shared: Rc<Shared>, connection: quinn::Connection) {
     if rights.are_none() {
         end = end.later_by(INVITED_GRACE);
     }
-    let mut ending = pin!(end.watch(&connection));
+    let mut ending = pin!(end.watch(&connection, &shared));
     loop {
         tokio::select! {
             biased;
@@ -206,7 +206,12 @@ async fn greet(
     let Some(frame) = frames.next_hello().await? else {
         return Ok(None);
     };
-    match shared.welcome(&Hello::read(&frame)?) {
+    // A client has proven no node id.
+    let hello = Hello {
+        node: None,
+        ..Hello::read(&frame)?
+    };
+    match shared.welcome(&hello) {
         Ok(welcome) => {
             stream
                 .queue
@@ -253,7 +258,7 @@ async fn read_requests(
             None => return Ok(()),
         };
         // The timer is late if the wall clock has jumped.
-        if stream.end.closes(&stream.client.connection) {
+        if stream.end.closes(&stream.client.connection, shared) {
             return Ok(());
         }
         let request = ClientRequest::read(&frame)?;

@@ -6,12 +6,15 @@ use dunlin_protocol::{Millis, Status};
 use quinn::{Connection, ConnectionError};
 use tokio::time::sleep;
 
+use super::carrier::Shared;
 use super::frames::close;
 use super::tls;
 use crate::shell::wall_clock::system_time;
 
 /// Longest time between two looks at the wall clock, which may jump.
 const LOOK_AGAIN: Duration = Duration::from_secs(3_600);
+/// Shortest time between two looks.
+const SHORTEST_WAIT: Duration = Duration::from_millis(250);
 
 /// The moment at which the certificate on the other side of a connection ends. TLS checks it only
 /// in the handshake, and connections can live for years.
@@ -29,8 +32,14 @@ impl CertificateEnd {
     }
 
     /// Closes the connection if the certificate has ended. Returns whether it did.
-    pub(super) fn closes(self, connection: &Connection) -> bool {
-        let has_ended = system_time() >= self.0;
+    pub(super) fn closes(self, connection: &Connection, shared: &Shared) -> bool {
+        let ignored = || {
+            shared
+                .receiver()
+                .map_or(Duration::ZERO, |it| it.ignored_step())
+        };
+        // The clock is read again, because the step may have ended in between.
+        let has_ended = system_time() >= self.0 && self.0 + ignored() <= system_time();
         if has_ended {
             let remote = connection.remote_address();
             tracing::info!(%remote, "closing a connection whose certificate has expired");
@@ -42,9 +51,14 @@ impl CertificateEnd {
 
     /// Closes the connection when the certificate ends. Never returns, because those who read the
     /// connection notice its end.
-    pub(super) async fn watch(self, connection: &Connection) -> std::convert::Infallible {
-        while !self.closes(connection) {
-            sleep(self.0.since(system_time()).min(LOOK_AGAIN)).await;
+    pub(super) async fn watch(
+        self,
+        connection: &Connection,
+        shared: &Shared,
+    ) -> std::convert::Infallible {
+        while !self.closes(connection, shared) {
+            let left = self.0.since(system_time());
+            sleep(left.clamp(SHORTEST_WAIT, LOOK_AGAIN)).await;
         }
         std::future::pending().await
     }

@@ -8,7 +8,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use dunlin_protocol::BootNumber;
+use dunlin_protocol::message::Life;
 use quinn::crypto::{CryptoError, HmacKey};
 use quinn::{
     AsyncTimer, AsyncUdpSocket, ConnectionId, ConnectionIdGenerator, Endpoint, EndpointConfig,
@@ -43,7 +43,7 @@ pub(super) const MAX_STREAMS: u32 = 8;
 pub(super) fn open(
     socket: Socket,
     tls: &NodeTls,
-    boot: BootNumber,
+    life: Life,
     settings: &TransportSettings,
     emulation: Option<&Emulation>,
 ) -> io::Result<Endpoint> {
@@ -53,7 +53,7 @@ pub(super) fn open(
     ))));
     let ids = ConnectionIds {
         key: blake3::derive_key("dunlin connection ids", &tls.secret),
-        boot,
+        life,
         drawn: 0,
     };
     config.cid_generator(move || Box::new(ids.clone()));
@@ -249,7 +249,7 @@ impl HmacKey for ResetKey {
 #[derive(Clone)]
 struct ConnectionIds {
     key: [u8; 32],
-    boot: BootNumber,
+    life: Life,
     drawn: u64,
 }
 
@@ -259,9 +259,11 @@ impl ConnectionIds {
 
 impl ConnectionIdGenerator for ConnectionIds {
     fn generate_cid(&mut self) -> ConnectionId {
-        let mut seed = [0; 16];
-        seed[..8].copy_from_slice(&self.boot.0.to_le_bytes());
-        seed[8..].copy_from_slice(&self.drawn.to_le_bytes());
+        let mut seed = [0; 24];
+        seed[..8].copy_from_slice(&self.life.boot.0.to_le_bytes());
+        // An empty directory counts its starts from the beginning.
+        seed[8..16].copy_from_slice(&self.life.id.to_le_bytes());
+        seed[16..].copy_from_slice(&self.drawn.to_le_bytes());
         self.drawn += 1;
         ConnectionId::new(&blake3::keyed_hash(&self.key, &seed).as_bytes()[..Self::LEN])
     }

@@ -1,7 +1,9 @@
 //! [`Receiver`]: the node, as the transport sees it.
 
-use dunlin_protocol::message::Life;
-use dunlin_protocol::{Epoch, KeyspaceId, Millis, NodeId};
+use std::time::Duration;
+
+use dunlin_protocol::message::{Hello, Life};
+use dunlin_protocol::{Epoch, KeyspaceId, Millis, NodeId, Status};
 
 use crate::core::Input;
 
@@ -14,11 +16,25 @@ pub trait Receiver {
     fn epoch(&self) -> Epoch;
     /// The cluster's time as the node knows it, for `Welcome`.
     fn time(&self) -> Millis;
+
+    /// How far the machine's clock has stepped ahead without the node following it.
+    fn ignored_step(&self) -> Duration {
+        Duration::ZERO
+    }
     /// Returns whether a node belongs to the cluster. Others are refused, even if the cluster's
     /// authority has certified them.
     fn membership(&self, node: NodeId) -> Membership;
     /// Returns the reason if a peer runs on an old copy of its data directory and must be refused.
     fn judge(&self, node: NodeId, life: &Life) -> Result<(), String>;
+    /// Adds to the hello for a peer what identifies this node's bootstrap.
+    fn introduce(&self, hello: Hello, _to: NodeId) -> Hello {
+        hello
+    }
+    /// Returns the refusal of a caller that belongs to another bootstrap. If the hello names a
+    /// node, its certificate has proven that. This node may stop as a result.
+    fn meet(&self, _hello: &Hello) -> Result<(), (Status, String)> {
+        Ok(())
+    }
     /// Returns the name of a keyspace, for the log.
     fn keyspace_name(&self, _keyspace: KeyspaceId) -> Option<String> {
         None

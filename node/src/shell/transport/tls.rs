@@ -85,7 +85,7 @@ pub enum TlsError {
     #[error("cannot create a certificate: {0}")]
     Issue(#[from] rcgen::Error),
     /// The certificate is from another authority, has expired, or names another node.
-    #[error("the certificate cannot serve node {node} ({}) under this CA: {source}", node_name(*node))]
+    #[error("the certificate cannot serve node {node} ({}) under this CA: {source}{}", node_name(*node), advice(*node, source))]
     NotOurs {
         /// The node that it should name.
         node: NodeId,
@@ -95,6 +95,20 @@ pub enum TlsError {
     /// The certificate or key is not supported.
     #[error("cannot use the certificate or key: {0}")]
     Unusable(#[from] rustls::Error),
+}
+
+/// Returns the way out if a node's certificate is not valid at this time.
+fn advice(node: NodeId, error: &rustls::Error) -> String {
+    use rustls::CertificateError::{Expired, ExpiredContext, NotValidYet, NotValidYetContext};
+    match error {
+        rustls::Error::InvalidCertificate(
+            Expired | ExpiredContext { .. } | NotValidYet | NotValidYetContext { .. },
+        ) => format!(
+            ". Check this machine's clock. If it is right, get a new certificate with `dunlin node renew {node}`, or with `dunlin \
+             certificate node {node} --out new` if the cluster is down"
+        ),
+        _ => String::new(),
+    }
 }
 
 /// The TLS settings of a node, for connections that it accepts and those that it dials. Cheap to

@@ -8,7 +8,7 @@ use serde_json::Value;
 use dunlin_node::transport::tls::{ANY_NODE, node_name};
 use dunlin_protocol::NodeId;
 
-use super::{Dev, Home};
+use super::{Dev, Home, LOOKS};
 
 impl Home {
     fn read(&self, name: &str) -> String {
@@ -119,4 +119,45 @@ fn certificates_are_renewed_before_they_end_and_under_a_new_authority() {
     drop(node.stdin.take());
     assert!(node.wait().expect("it ends").success());
     dev.stop();
+}
+
+/// The steps of docs/clocks.md.
+#[test]
+fn a_cluster_whose_certificates_expired_while_it_was_off_starts_again() {
+    let home = Home::new();
+    let dev = home.dev(1);
+    home.dunlin("put a 1").expect(0);
+    dev.stop();
+    let authority = KeyPair::from_pem(&home.read("d/ca-key.pem")).expect("a key");
+    let issuer = Issuer::from_ca_cert_pem(&home.read("d/ca.pem"), &authority).expect("its own");
+    let mut params = CertificateParams::new([node_name(NodeId(1))]).expect("a name");
+    params.not_after = rcgen::date_time_ymd(2001, 1, 1);
+    let key = KeyPair::from_pem(&home.read("d/n1/key.pem")).expect("a key");
+    let expired = params.signed_by(&key, &issuer).expect("signed").pem();
+    fs::write(home.path("d/n1/cert.pem"), expired).expect("written");
+    let refused = home.serve_until_it_ends("d/n1/config.toml").err;
+    assert!(refused.contains("certificate node 1 --out"), "{refused}");
+
+    for whose in ["node 1", "client"] {
+        let line = format!("certificate {whose} --out new --authority d");
+        home.dunlin(&line).expect(0);
+    }
+    for (from, to) in [
+        ("new/node-1.pem", "d/n1/cert.pem"),
+        ("new/node-1-key.pem", "d/n1/key.pem"),
+        ("new/client.pem", "d/client.pem"),
+        ("new/client-key.pem", "d/client-key.pem"),
+    ] {
+        fs::copy(home.path(from), home.path(to)).expect("copied");
+    }
+    let mut node = home.restart(0);
+    let ask = |line| home.dunlin(&format!("{line} --context d/context.toml --timeout 30s"));
+    let found = (0..LOOKS)
+        .map(|_| ask("get a"))
+        .find(|it| it.code == Some(0));
+    assert_eq!(found.expect("it serves").text().trim(), "1");
+    let accepted = ask("clock accept --json").expect(0).json();
+    assert_eq!(accepted["members"][0]["clock_ahead_millis"], 0);
+    drop(node.stdin.take());
+    assert!(node.wait().expect("it ends").success());
 }

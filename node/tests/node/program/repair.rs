@@ -1,6 +1,7 @@
 //! What operators see of catch-up: `status`, `repair` and `verify --cluster`.
 
 use std::fs;
+use std::os::unix::fs::FileExt;
 use std::process::Child;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -166,4 +167,35 @@ fn differences_are_named_and_stay_until_the_upgrade_is_finished() {
     home.dunlin("repair").expect(0);
     home.dunlin("verify --cluster").expect(0);
     stop(third, dev);
+}
+
+#[test]
+fn damaged_chunk_counts_until_no_value_needs_it() {
+    let home = Home::new();
+    let dev = home.dev(1);
+    home.pipe(&"film".repeat(100_000), "put film").expect(0);
+    for entry in fs::read_dir(home.path("d/n1/data/segments")).expect("there") {
+        let path = entry.expect("readable").path();
+        let file = fs::File::options()
+            .read(true)
+            .write(true)
+            .open(path)
+            .expect("opens");
+        let mut byte = [0];
+        if file.read_at(&mut byte, 200_000).is_ok() && b"film".contains(&byte[0]) {
+            file.write_all_at(b"?", 200_000).expect("written");
+        }
+    }
+    assert!(!home.dunlin("get film --timeout 1s").err.is_empty());
+    home.await_line("1 of its chunks");
+    home.dunlin("status").expect(5);
+    home.dunlin("repair --timeout 1s").expect(5);
+    assert_eq!(
+        home.dunlin("verify --cluster --json").expect(8).json()["missing_chunks"],
+        1
+    );
+    assert!(scrape(&home, 0).contains("dunlin_missing_chunks{node=\"1\"} 1"));
+    home.dunlin("put film other").expect(0);
+    home.dunlin("repair").expect(0);
+    dev.stop();
 }

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::net::TcpStream;
 use std::os::unix::fs::symlink;
+use std::process::Stdio;
 
 use dunlin_node::data_directory::own_files;
 
@@ -91,4 +93,31 @@ fn files_of_others_are_not_counted_not_checked_and_not_deleted() {
     let made = files.filter(|file| file.is_file() && !strangers.contains(file));
     let own = own_files(&data).expect("readable");
     assert_eq!(made.collect::<BTreeSet<_>>(), own.into_iter().collect());
+}
+
+#[test]
+fn connections_leave_descriptors_for_the_engine() {
+    let home = Home::new();
+    home.dev(1).stop();
+    let script = "ulimit -n 100; exec \"$0\" serve --stop-with-stdin --config d/n1/config.toml";
+    let mut command = home.command("sh");
+    command.args(["-c", script, env!("CARGO_BIN_EXE_dunlin")]);
+    let mut node = command
+        .stdin(Stdio::piped())
+        .stderr(Stdio::null())
+        .spawn()
+        .expect("it starts");
+    assert!(
+        (0..super::LOOKS).any(|_| home.dunlin("put a 1 --context d/context.toml").code == Some(0))
+    );
+    let context = dunlin_client::Context::load(home.path("d/context.toml")).expect("valid");
+    let address = context.http[0].trim_start_matches("http://");
+    let connections: Vec<_> = (0..100)
+        .map(|_| TcpStream::connect(address).expect("connects"))
+        .collect();
+    // The first large value needs a new file.
+    home.pipe(&"x".repeat(100_000), "put b --context d/context.toml")
+        .expect(0);
+    drop((connections, node.stdin.take()));
+    assert!(node.wait().expect("it ends").success());
 }

@@ -21,7 +21,7 @@ const CHUNK_LEN: u32 = 1024;
 pub(super) struct Upload {
     key: &'static str,
     partition: PartitionId,
-    value: Vec<u8>,
+    pub(super) value: Vec<u8>,
     manifest: Manifest,
 }
 
@@ -42,7 +42,7 @@ impl Upload {
         }
     }
 
-    fn chunk_key(&self, index: u32) -> ChunkKey {
+    pub(super) fn chunk_key(&self, index: u32) -> ChunkKey {
         let (hash, _) = self.manifest.chunk(index).expect("there");
         ChunkKey {
             partition: self.partition,

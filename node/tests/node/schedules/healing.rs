@@ -38,7 +38,7 @@ fn key_of(net: &Net, keyspace: KeyspaceId, node: u64) -> (String, PartitionId) {
     keys.find_map(place).expect("a key")
 }
 
-fn accept_damage(net: &mut Net, node: usize) {
+pub(super) fn accept_damage(net: &mut Net, node: usize) {
     let (gone, epoch) = (Vec::new(), net.nodes[node].placement().epoch());
     net.decide(node, Change::Recover { gone, epoch });
     net.pass_seconds(10);
@@ -75,13 +75,8 @@ fn damage_heals_beside_a_keyspace_with_one_replica() {
 
     accept_damage(&mut net, 1);
     assert_eq!(net.health(1).0, Health::Ready);
-    let topology = net.nodes[0].placement().topology().clone();
     for key in &keys {
-        let expected = match topology.partition_of(single, key.as_bytes()) == partition {
-            true => Status::NotFound,
-            false => Status::Ok,
-        };
-        assert_eq!(status_of(&mut net, single, key, Level::Serial), expected);
+        assert_eq!(status_of(&mut net, single, key, Level::Serial), Status::Ok);
     }
 }
 

@@ -2,22 +2,20 @@
 //! messages back. It must not duplicate them: a request arrives at most once over QUIC, and
 //! definite refusals rely on that (docs/protocol.md 2.1).
 
+mod calls;
 mod changes;
 mod operations;
 
 pub(crate) use changes::{joining, newcomer};
 pub(crate) use operations::{increment, operation, put, put_for, read, swap, value};
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use dunlin_membership::{Founders, Placement};
 use dunlin_node::{ColdRead, Input, Lives, Node, NodeConfig, Outbox, ReplyTo, Standing};
-use dunlin_protocol::message::{
-    ClientReply, ClientRequest, PeerReply, PeerReplyBody, PeerRequest, RegisterCall, ReplyBody,
-};
+use dunlin_protocol::message::{ClientReply, ClientRequest, PeerReply, PeerRequest, ReplyBody};
 use dunlin_protocol::register::RegisterRequest;
 use dunlin_protocol::{
     DataId, Key, KeyspaceId, Member, Millis, NodeId, Now, Operation, Outcome, PartitionId,
@@ -62,6 +60,7 @@ struct Out {
     stored: Vec<Input>,
     reads: Vec<ColdRead>,
     standing: Option<Standing>,
+    lives: Option<Lives>,
     is_stopped: bool,
 }
 
@@ -104,7 +103,9 @@ impl Outbox for Out {
         self.stored.push(Input::TopologyStored);
     }
 
-    fn store_lives(&mut self, _: Bytes) {}
+    fn store_lives(&mut self, lives: Bytes) {
+        self.lives = Lives::decode(&lives).ok();
+    }
 
     fn read(&mut self, read: ColdRead) {
         self.reads.push(read);
@@ -124,6 +125,8 @@ pub(crate) struct Net {
     pub(crate) engines: Vec<Arc<Engine>>,
     /// By how many milliseconds each node's physical clock is ahead. Negative if it is behind.
     pub(crate) skew: Vec<i64>,
+    /// For how many milliseconds both clocks of a node have stood still.
+    pub(crate) missed: BTreeMap<usize, u64>,
     /// Nodes whose log writer hangs, so that nothing becomes durable.
     pub(crate) stalled: Vec<bool>,
     /// Nodes whose disk does not store how far their clocks may go.
@@ -227,6 +230,7 @@ impl Net {
             configs,
             engines,
             skew: vec![0; count],
+            missed: BTreeMap::new(),
             stalled: vec![false; count],
             unreserved: vec![false; count],
             disks,
@@ -283,6 +287,7 @@ impl Net {
     pub(crate) fn restart(&mut self, node: usize) {
         let config = &mut self.configs[node];
         config.life = life(config.life.boot.0 + 1);
+        config.life.mark = config.reserve;
         let config = config.clone();
         let is_other = |message: &Message| message.from != node && message.to != node;
         self.queue.retain(is_other);
@@ -305,9 +310,10 @@ impl Net {
     /// Returns the time as a node sees it.
     pub(crate) fn now(&self, node: usize) -> Now {
         let wall = self.wall().0.saturating_add_signed(self.skew[node]);
+        let missed = self.missed.get(&node).unwrap_or(&0);
         Now {
-            tick: Tick(self.millis * 1_000_000),
-            wall: Millis(wall),
+            tick: Tick((self.millis - missed) * 1_000_000),
+            wall: Millis(wall - missed),
         }
     }
 
@@ -342,6 +348,9 @@ impl Net {
         let mut inputs = std::mem::take(&mut out.stored);
         if let Some(standing) = out.standing.take() {
             self.configs[node].standing = standing;
+        }
+        if let Some(lives) = out.lives.take() {
+            self.configs[node].lives = lives;
         }
         if self.unreserved[node] {
             inputs.retain(|input| !matches!(input, Input::Reserved { .. }));
@@ -527,62 +536,6 @@ impl Net {
         (0..self.nodes.len())
             .find(|node| !replicas.contains(node))
             .expect("more nodes than replicas")
-    }
-
-    /// Sends a request to a replica as if it came from another node's coordinator, and returns the
-    /// reply.
-    pub(crate) fn call(
-        &mut self,
-        replica: usize,
-        key: &str,
-        request: RegisterRequest,
-    ) -> Option<PeerReplyBody> {
-        self.call_until(
-            self.wall() + Duration::from_secs(100),
-            replica,
-            key,
-            request,
-        )
-    }
-
-    /// Like [`call`](Self::call), with a deadline.
-    pub(crate) fn call_until(
-        &mut self,
-        deadline: Millis,
-        replica: usize,
-        key: &str,
-        request: RegisterRequest,
-    ) -> Option<PeerReplyBody> {
-        let key = key_of(key);
-        let placement = self.nodes[replica].placement();
-        let partition = placement.partition_of(KeyspaceId::DEFAULT, &key);
-        let list = placement.preference_list(KeyspaceId::DEFAULT, partition);
-        let call = RegisterCall {
-            keyspace: KeyspaceId::DEFAULT,
-            partition,
-            key,
-            number: list.expect("placed").number,
-            deadline,
-            request,
-        };
-        let from = NodeId((replica as u64 + 1) % self.nodes.len() as u64 + 1);
-        let reply_to = ReplyTo {
-            stream: CLIENTS,
-            request_id: 0,
-        };
-        let input = Input::PeerRequest {
-            from,
-            reply_to,
-            request: PeerRequest::Register(call),
-        };
-        let now = self.now(replica);
-        let out = &mut self.left[replica];
-        self.nodes[replica].handle(now, input, out);
-        let (_, body) = out.peers.pop()?;
-        match body {
-            Body::Reply(_, reply) => Some(reply.body),
-            Body::Request(..) => None,
-        }
     }
 }
 

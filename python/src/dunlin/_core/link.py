@@ -135,6 +135,13 @@ class Link:
             if not only_later or time > self.cluster_time():
                 self._clock_error, self._last_id = self.io.wall() - time, 0
 
+    def review_time(self, headers: Mapping[str, str]) -> None:
+        """Drops a correction that is outdated, because the clocks agree again."""
+        if abs(self._clock_error) > 3:
+            with suppress(KeyError, ValueError):
+                if 0 <= self.io.wall() - parsedate_to_datetime(headers["date"]).timestamp() < 2:
+                    self._clock_error, self._last_id = 0.0, 0
+
     def draw_id(self) -> str:
         """Returns an idempotency key. They rise, since some keyspaces order writes by them."""
         with self._drawing.get():
@@ -304,6 +311,7 @@ class Attempts:
             pin.observe(keyspace_id)
         if is_success:
             pin.fix(keyspace_id)
+            self._link.review_time(stream.headers)
             self._link.is_current = keyspace_id is not None and self._link.is_current is not False
         if is_success and request.is_stream:
             return Answer(stream, b"", self._node)

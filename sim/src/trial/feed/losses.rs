@@ -168,15 +168,20 @@ fn readers_notice_a_second_bootstrap() {
         // It gets the id that `first` had.
         other.create_keyspace("second", &[]).await?;
         other.in_keyspace("second").put("k", 1).await?;
-        readers.check(&net).await?;
-        assert_eq!(client.topology(), other.topology());
-        let mut mirror = Mirror::default();
-        let ended = mirror.follow(&mut watch, 25 * SECOND).await.err();
-        assert_eq!(
-            (ended.map(|it| it.status()), mirror.changes),
-            (Some(Status::UnknownKeyspace), 0)
-        );
-        Ok(())
+        // Running clients stay with their bootstrap.
+        for watch in [&mut watch, &mut readers.running] {
+            let mut mirror = Mirror::default();
+            let ended = mirror.follow(watch, 25 * SECOND).await.err();
+            assert_eq!(
+                (ended.map(|it| it.status()), mirror.changes),
+                (Some(Status::ClusterMismatch), 0)
+            );
+        }
+        // Their tokens reset the readers of a new client.
+        let token = Some(readers.running.token());
+        readers.running = other.watch_prefix("").initial().resume(token).await?;
+        readers.client = other;
+        readers.check(&net).await.map(drop)
     });
 }
 

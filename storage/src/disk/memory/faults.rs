@@ -35,6 +35,12 @@ pub(super) struct Habits {
     pub(super) descriptors: Option<u64>,
     /// Ranges that cannot be read, each with its file's number.
     pub(super) unreadable: Vec<(u64, Range<u64>)>,
+    /// Number of further reads that fail (EIO).
+    pub(super) failing_reads: u64,
+    /// Number of further reads that return wrong bytes.
+    pub(super) garbled_reads: u64,
+    /// Number of backoffs after which reads work and descriptors are available again.
+    pub(super) recovers_after: Option<u64>,
 }
 
 pub(super) fn failed(what: &str) -> io::Error {
@@ -90,7 +96,25 @@ impl MemoryDisk {
 
     /// Makes everything readable again.
     pub fn heal(&self) {
-        self.lock().habits.unreadable.clear();
+        let habits = &mut self.lock().habits;
+        habits.unreadable.clear();
+        (habits.failing_reads, habits.garbled_reads) = (0, 0);
+    }
+
+    /// Makes the next `count` reads of any file fail (EIO), or all until [`heal`](Self::heal).
+    pub fn fail_reads(&self, count: u64) {
+        self.lock().habits.failing_reads = count;
+    }
+
+    /// Makes the next `count` reads return wrong bytes. No file changes.
+    pub fn garble_reads(&self, count: u64) {
+        self.lock().habits.garbled_reads = count;
+    }
+
+    /// Ends the faults of reads and the limit on descriptors with the `n`th
+    /// [backoff](crate::Disk::back_off) from now on.
+    pub fn recover_after(&self, n: u64) {
+        self.lock().habits.recovers_after = Some(n);
     }
 
     /// Makes the `n`th sync from now on fail, 1 being the next. No later sync makes durable what

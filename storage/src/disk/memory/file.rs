@@ -26,6 +26,10 @@ impl MemoryFile {
     fn read(&self, state: &mut State, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
         state.check()?;
         state.reads += 1;
+        if state.habits.failing_reads > 0 {
+            state.habits.failing_reads -= 1;
+            return Err(unreadable());
+        }
         if is_due(&mut state.faults.read)
             || state.is_broken(self.file, &(offset..offset + buffer.len() as u64))
         {
@@ -35,6 +39,10 @@ impl MemoryFile {
         let rest = inode.bytes.get(offset as usize..).unwrap_or_default();
         let len = rest.len().min(buffer.len());
         buffer[..len].copy_from_slice(&rest[..len]);
+        if state.habits.garbled_reads > 0 {
+            state.habits.garbled_reads -= 1;
+            buffer[..len].iter_mut().for_each(|byte| *byte ^= 0x55);
+        }
         Ok(len)
     }
 

@@ -82,6 +82,7 @@ impl Engine {
             let segment = stage.segment();
             let (dead, percent) = (segment.dead(), u64::from(self.options.garbage_percent));
             dead >= least && dead * 100 > segment.written() * percent
+                || segment.is_rotten.load(Ordering::Relaxed)
         };
         // A segment that is being written to fills up soon.
         let stage = self.stage.try_lock();

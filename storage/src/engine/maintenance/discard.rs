@@ -76,14 +76,16 @@ impl Engine {
             position: self.log.end().0,
         };
         changed.discards.add(pairs, whole, until);
-        whole
-            .iter()
-            .for_each(|partition| changed.suspects.remove(*partition));
+        for partition in whole {
+            changed.suspects.remove(*partition);
+            changed.lost.remove(*partition);
+        }
         self.replace_manifest(&mut manifest, changed)?;
         let discards = Arc::new(manifest.discards.clone());
         // Old damage that a reader finds from here on makes nothing suspect again.
         self.change_view(|view| view.discards = discards);
         self.suspicion.remove(whole);
+        self.rot.note_repair();
         Ok(())
     }
 

@@ -74,6 +74,9 @@ impl Engine {
         slice_bytes: u64,
     ) -> Result<bool, WriteError> {
         self.mark_noted()?;
+        if self.rot.take_news() {
+            maintenance.collection.reconsider();
+        }
         if self.backlog.has_new_stage.swap(false, Ordering::Relaxed) {
             // The inventory does not know that segment yet.
             maintenance.collection.inventory.forget();

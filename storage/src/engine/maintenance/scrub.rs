@@ -7,11 +7,9 @@ use crate::engine::Engine;
 use crate::engine::counters::count;
 use crate::engine::maintenance::scrub_place::{ScrubPlace, Scrubbed};
 use crate::error::{OpenError, ReadError};
-use crate::index::indexed::Indexed;
-use crate::key::split_key;
 use crate::log::segment::SEGMENT_HEADER_LEN;
 use crate::place::SegmentId;
-use crate::table::{BLOCK_LEN, PassedOver};
+use crate::table::BLOCK_LEN;
 
 impl Engine {
     /// The scrubber's step: reads and checks the next part, about `slice_bytes` bytes, of the files
@@ -138,12 +136,21 @@ impl Engine {
             return Ok(false);
         };
         let end = segment.written();
+        let limit = start.saturating_add(slice);
+        let mut first = Checker::new(&*self.disk, check.manifest, position);
+        let mut stopped = first.frames(&*segment.file, id, start..end, limit)?;
         let found = check.findings.count;
-        let stopped = check.frames(&*segment.file, id, start..end, start.saturating_add(slice))?;
-        let is_damaged = check.findings.count > found && segment.live() > 0;
-        if is_damaged && place.searched != Some(id) {
+        if first.findings.count == 0 {
+            check.bytes += first.bytes;
+        } else {
+            segment.file.evict(start, stopped.saturating_sub(start));
+            stopped = check.frames(&*segment.file, id, start..end, limit)?;
+        }
+        if check.findings.count > found && place.searched != Some(id) {
             place.searched = Some(id);
-            self.find_losses(check, id)?;
+            for damage in self.find_losses(&segment)? {
+                check.findings.add(damage);
+            }
         }
         if stopped < end {
             *place = ScrubPlace {
@@ -153,30 +160,5 @@ impl Engine {
             };
         }
         Ok(false)
-    }
-
-    /// Finds the partitions that lost something in a damaged segment: those whose entries refer to
-    /// bytes with a wrong checksum. Reads all tables, but ignores what was replaced since the last
-    /// flush. Damage of a record that only the memtable refers to is found when the record is read.
-    fn find_losses(&self, check: &mut Checker<'_>, id: SegmentId) -> Result<(), OpenError> {
-        // Damaged tables are reported when the scrubber reads them.
-        let mut merging = self
-            .view()
-            .sources(&[], Some(&PassedOver::default()), Wait::Allowed)?;
-        while let Some(full) = merging.key() {
-            if check.findings.discards.has_key(full) {
-                // Nobody reads it any more.
-            } else if let (Some(key), Ok(indexed)) =
-                (split_key(full), Indexed::decode(merging.body()))
-            {
-                for (held, _) in indexed.held().filter(|(held, _)| held.place.segment == id) {
-                    if self.refers(key, &held.place)? {
-                        check.reference(key, &held.place)?;
-                    }
-                }
-            }
-            merging.advance()?;
-        }
-        Ok(())
     }
 }

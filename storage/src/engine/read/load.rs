@@ -4,7 +4,7 @@ use bytes::Bytes;
 use dunlin_protocol::RecordHead;
 use dunlin_protocol::register::Held;
 
-use crate::disk::{Wait, read_at};
+use crate::disk::{Wait, read_at, read_twice};
 use crate::engine::Engine;
 use crate::entry::Stored;
 use crate::error::{Damage, DamageKind, ReadError};
@@ -72,9 +72,12 @@ impl Engine {
             Some(Ok(stored)) => Ok(stored),
             // The record was not moved. Its segment is missing, which was reported when the engine
             // was opened.
-            Some(Err(place)) if place == held.place && !place.is_inline() => Err(ReadError::Gone {
-                segment: place.segment,
-            }),
+            Some(Err(place)) if place == held.place && !place.is_inline() => {
+                self.note_damaged_chunk(key);
+                Err(ReadError::Gone {
+                    segment: place.segment,
+                })
+            }
             Some(Err(place)) if !place.is_inline() => self
                 .load_frame(pin, key, &place, wait)
                 .inspect_err(|error| self.note_read_error(error)),
@@ -84,7 +87,7 @@ impl Engine {
 
     /// Reads the record that a key refers to. Damage there affects nothing else, whatever the frame
     /// says.
-    fn load_frame(
+    pub(in crate::engine) fn load_frame(
         &self,
         pin: Option<&Pin>,
         key: KeyRef<'_>,
@@ -96,7 +99,27 @@ impl Engine {
         let segment = segment.ok_or(ReadError::Gone {
             segment: place.segment,
         })?;
-        let item = Bytes::from(self.read_frame(&segment, place, wait)?);
+        let read = || self.read_record(&segment, key, place, wait);
+        let loaded = read_twice(&*segment.file, wait, (place.offset, place.len.into()), read);
+        match &loaded {
+            Ok(_) => self.clear_damaged_chunk(key),
+            Err(ReadError::Damaged(_)) => {
+                self.note_damaged_chunk(key);
+                self.note_rotten(&segment);
+            }
+            Err(_) => {}
+        }
+        loaded
+    }
+
+    fn read_record(
+        &self,
+        segment: &Segment,
+        key: KeyRef<'_>,
+        place: &Place,
+        wait: Wait,
+    ) -> Result<Stored, ReadError> {
+        let item = Bytes::from(self.read_frame(segment, place, wait)?);
         let damaged = |kind, expected: u32, found: u32| {
             ReadError::Damaged(Damage {
                 file: place.segment.file_name(),

@@ -39,6 +39,7 @@ impl Engine {
         let forgotten = self.backlog.forgotten.load(Ordering::Relaxed);
         if self.freed_by_flush() + self.wasted_by_spare() >= self.least_waste()
             || self.are_worth_dropping(forgotten, &view.levels)
+            || self.rot.take_in_log()
         {
             return Ok(self.leave_segment()? && self.freeze_even_empty());
         }

@@ -6,4 +6,5 @@ mod last_write;
 mod losses;
 mod outside;
 mod rot;
+mod transient;
 mod verify;

@@ -203,6 +203,17 @@ impl CatchUp {
         Duration::from_secs(2 * (self.period() as u64 - 1))
     }
 
+    /// Compares all pages of a unit again, because this node has lost some of its records.
+    pub(crate) fn start_over(&mut self, unit: Unit) {
+        if let Some(state) = self.cursors.units.get_mut(&unit) {
+            (state.fresh, state.complete) = (None, None);
+            for cursor in &mut state.peers {
+                self.cursors.has_changed |= cursor.cut.take().is_some();
+                (cursor.covered, cursor.moved_at) = (None, None);
+            }
+        }
+    }
+
     /// Notes that somebody has asked for the watermarks.
     pub(crate) fn hurry(&mut self) {
         self.is_hurried = true;

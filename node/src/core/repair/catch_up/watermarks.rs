@@ -11,6 +11,7 @@ use super::CatchUp;
 use super::cursors::UnitState;
 use crate::core::context::Context;
 use crate::core::replica::Replica;
+use crate::core::timekeeper::Pauses;
 
 /// A node is catching up while `fresh` is older than this in a unit that has a quorum. A pending
 /// that has to be settled holds it back for less.
@@ -132,11 +133,15 @@ impl CatchUp {
     pub(crate) fn keyspaces(
         &self,
         now: Tick,
+        pauses: &Pauses,
         (me, replica, placement): (NodeId, &Replica, &Placement),
         holds_back: impl Fn(Unit, &[NodeId]) -> Option<NodeId>,
     ) -> Vec<KeyspaceRepair> {
         let units: Vec<_> = self.cursors.units.iter().collect();
-        let lag = |time: Option<Tick>| Some(now.since(time?).as_micros().div_ceil(1000) as u64);
+        let lag = |time: Option<Tick>| {
+            let age = now.since(pauses.backdate(time?)?);
+            Some(age.as_micros().div_ceil(1000) as u64)
+        };
         let of_keyspace = |units: &[(&Unit, &UnitState)]| {
             let mut repair = KeyspaceRepair::default();
             let (unit, worst) = units.iter().min_by_key(|(_, state)| state.complete)?;

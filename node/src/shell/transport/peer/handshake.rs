@@ -150,8 +150,8 @@ async fn greet(
     node: NodeId,
     connection: &Connection,
 ) -> Result<Connected, HandshakeError> {
-    let small = open_lane(shared, connection).await?;
-    let bulk = open_lane(shared, connection).await?;
+    let small = open_lane(shared, node, connection).await?;
+    let bulk = open_lane(shared, node, connection).await?;
     prefer(&small.0)?;
     let (small, Welcome { life, version, .. }) = hear_welcome(shared, node, small).await?;
     let (bulk, _) = hear_welcome(shared, node, bulk).await?;
@@ -169,11 +169,12 @@ async fn greet(
 /// Opens one stream and says hello on it.
 async fn open_lane(
     shared: &Shared,
+    node: NodeId,
     connection: &Connection,
 ) -> Result<(SendStream, RecvStream), HandshakeError> {
     let (mut send, recv) = connection.open_bi().await?;
     let mut out = Outgoing::default();
-    shared.hello().write(&mut out, 0)?;
+    shared.hello(node).write(&mut out, 0)?;
     send.write_all(&out.to_vec()).await?;
     Ok((send, recv))
 }

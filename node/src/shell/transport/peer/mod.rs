@@ -221,7 +221,7 @@ pub(super) async fn serve(shared: Rc<Shared>, link: Rc<PeerLink>, lanes: [Lane; 
         });
     }
     // A peer that has a newer certificate connects again at once.
-    let mut ending = pin!(CertificateEnd::of(&link.connection).watch(&link.connection));
+    let mut ending = pin!(CertificateEnd::of(&link.connection).watch(&link.connection, &shared));
     let reason = loop {
         let datagram = tokio::select! {
             biased;

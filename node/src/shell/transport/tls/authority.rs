@@ -146,16 +146,22 @@ impl ClusterCa {
         self.expiry.warning(system_time()).is_some()
     }
 
-    /// Returns whether it issued this certificate, and the certificate does not expire soon.
+    /// Returns whether its own certificate is valid already.
+    pub fn has_begun(&self) -> bool {
+        let now = (system_time().0 / 1_000) as i64;
+        Fields::of_first(&self.cert_pem).is_ok_and(|own| own.begin.unix_timestamp() <= now)
+    }
+
+    /// Returns whether it issued this certificate, which is valid now and does not expire soon.
     pub fn vouches_for(&self, cert_pem: &str) -> bool {
         let check = || {
             let chain = certificates(cert_pem, "certificate")?;
             let verifier = client_verifier(Arc::new(roots(&self.cert_pem)?))?;
-            let later = UnixTime::since_unix_epoch(Duration::from_millis(
-                (system_time() + Expiry::WARNING).0,
-            ));
             let (own, between) = chain.split_first().ok_or(TlsError::NoCertificate)?;
-            verifier.verify_client_cert(own, between, later)?;
+            for time in [system_time(), system_time() + Expiry::WARNING] {
+                let time = UnixTime::since_unix_epoch(Duration::from_millis(time.0));
+                verifier.verify_client_cert(own, between, time)?;
+            }
             Ok::<_, TlsError>(())
         };
         check().is_ok()
@@ -169,12 +175,16 @@ impl ClusterCa {
             Fields::of_first(&self.cert_pem)?,
         );
         let last = chain.last().ok_or(TlsError::NoCertificate)?;
-        let own = Fields::of_der(&chain[0])?;
+        let mut own = Fields::of_der(&chain[0])?;
         if Fields::of_der(last)?.issuer != issuer.issuer {
             // An issuer of the old authority must not undo what the operator did by hand. Only then
             // does the operator's clock tell both times.
             let is_by_hand = chain.len() == 1;
             return Ok(!is_by_hand || issuer.begin > own.begin);
+        }
+        if chain.len() > 1 && own.begin == issuer.begin {
+            // It was backdated.
+            own.begin = own.begin.max(own.end - self.lasting - DAY);
         }
         // A new certificate may end together with the issuer, and would not last longer.
         Ok(own.is_old(now) && own.end < issuer.end)
@@ -291,6 +301,12 @@ impl ClusterCa {
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = usages;
         set_validity(&mut params, end.min(self.expiry.at()));
+        if self.is_delegate {
+            // Nobody watches a renewal. If this machine's clock is far ahead, the node must still
+            // start once it is corrected.
+            let earliest = Fields::of_first(&self.cert_pem)?.begin;
+            params.not_before = params.not_before.min(earliest);
+        }
         let issuer = Issuer::new(authority_params(&self.name, 0)?, &self.key);
         let mut chain = params.signed_by(key, &issuer)?.pem();
         if self.is_delegate {

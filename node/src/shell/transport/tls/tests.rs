@@ -188,6 +188,30 @@ fn what_the_issuer_certifies_fits_and_is_renewed_in_time() {
 }
 
 #[test]
+fn a_renewed_certificate_is_valid_as_early_as_its_issuer() {
+    const DAY: u64 = 86_400_000;
+    let ca = ClusterCa::create().expect("made");
+    let name = fields::Fields::of_first(ca.cert_pem()).expect("read").name;
+    let issuer_since = |year| {
+        let mut params = rcgen::CertificateParams::default();
+        (params.distinguished_name).push(rcgen::DnType::CommonName, &name);
+        params.not_before = rcgen::date_time_ymd(year, 1, 1);
+        let key = rcgen::KeyPair::from_pem(&ca.key_pem()).expect("a key");
+        let cert = params.self_signed(&key).expect("signed");
+        ClusterCa::load_delegate(&cert.pem(), &ca.key_pem()).expect("loaded")
+    };
+    let issuer = issuer_since(2001);
+    assert!(issuer.has_begun() && !issuer_since(3001).has_begun());
+    let made = issuer.issue_node(NodeId(7), &[]).expect("issued").cert_pem;
+    let begin = fields::Fields::of_first(&made).expect("read").begin;
+    assert_eq!(begin.year(), 2001);
+    for (days, is_due) in [(0, false), (240, false), (246, true)] {
+        let due = issuer.should_renew(&made, Millis(system_time().0 + days * DAY));
+        assert_eq!(due.expect("readable"), is_due, "{days}");
+    }
+}
+
+#[test]
 fn certificates_of_another_authority_are_renewed_unless_made_by_hand() {
     let [old, new] = [(); 2].map(|()| ClusterCa::create().expect("made"));
     let [old_issuer, new_issuer] = [&old, &new].map(|ca| ca.delegate().expect("made"));

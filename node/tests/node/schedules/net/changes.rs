@@ -43,6 +43,7 @@ impl Net {
             data: DataId(7 + new as u128),
             life: life(1),
             reserve: Millis(0),
+            lives: Default::default(),
             standing: Standing::new(id, Topology::clone(topology)),
             seed: new as u64,
             ..self.configs[0].clone()

@@ -119,13 +119,6 @@ impl Engine {
         }
     }
 
-    /// Marks partitions suspect, durably, before tables without the lost entries replace the
-    /// damaged ones.
-    fn mark_lost(&self, lost: &PassedOver) -> Result<(), WriteError> {
-        self.note_damage(&lost.damaged());
-        self.mark_noted()
-    }
-
     /// Whether tables have to be merged, or rewritten without discarded data.
     pub(crate) fn is_compaction_due(&self, view: &View) -> bool {
         view.discards.is_pending() || self.next_compaction(view).is_some()

@@ -18,7 +18,7 @@ use crate::engine::Engine;
 use crate::engine::counters::count;
 use crate::engine::maintenance::garbage::collection::{Cold, GarbageCollection, Moved, Victim};
 use crate::engine::write::replace::Replacement;
-use crate::error::{Affected, Damage, DamageKind, ReadError, WriteError};
+use crate::error::{ReadError, WriteError};
 use crate::index::indexed::Indexed;
 use crate::key::{FullKey, KeyRef, encode_key, split_key};
 use crate::log::frame::{self, Frame, HEAD_LEN, MAX_FRAME_LEN, change_place};
@@ -59,7 +59,9 @@ impl Engine {
             }
             Err(error) => {
                 match error {
-                    WriteError::Read(_) => drop(collection.done.insert(victim.segment.id)),
+                    WriteError::Read(ReadError::Damaged(_)) => {
+                        collection.postpone(victim.segment.id)
+                    }
                     // Copies that nothing refers to must not take room.
                     WriteError::DiskFull => self.cut_written(victim.cold.segment()),
                     _ => {}
@@ -84,6 +86,8 @@ impl Engine {
             cold,
             skipped_len: (!has_small).then_some(self.options.inline_bytes),
             moved: Vec::new(),
+            references: None,
+            is_incomplete: false,
         })
     }
 
@@ -97,6 +101,7 @@ impl Engine {
         let id = victim.segment.id;
         let is_referred = victim.segment.live() > 0;
         match moved {
+            Ok(()) if victim.is_incomplete => collection.postpone(id),
             Ok(()) if is_referred && victim.skipped_len.is_some() => {
                 collection.with_small.insert(id);
             }
@@ -108,7 +113,7 @@ impl Engine {
                 collection.done.insert(id);
                 count(&self.counters.collected, 1);
             }
-            Err(WriteError::Read(_)) => drop(collection.done.insert(id)),
+            Err(WriteError::Read(ReadError::Damaged(_))) => collection.postpone(id),
             Err(_) => {}
         }
     }
@@ -149,26 +154,9 @@ impl Engine {
             let offset = victim.at + at as u64;
             let head = match frame::check(&bytes[at..], id, offset) {
                 Ok(head) => head,
-                // The frame continues in the next part.
-                Err(_)
-                    if at > 0
-                        && bytes.len() - at < MAX_FRAME_LEN
-                        && victim.at + (bytes.len() as u64) < end =>
-                {
-                    break;
-                }
-                Err(bad) => {
-                    return Err(ReadError::Damaged(Damage {
-                        file: id.file_name(),
-                        offset,
-                        kind: DamageKind::Checksum,
-                        expected: bad.expected.into(),
-                        found: bad.found.into(),
-                        // This may be garbage. A read or the scrubber finds out whether it matters.
-                        affected: Affected::Nothing,
-                    })
-                    .into());
-                }
+                // The frame continues in the next part, or is read again there.
+                Err(_) if at > 0 => break,
+                Err(_) => return Ok(self.skip_damage(victim)?),
             };
             let item = &bytes[at..at + head.len as usize];
             at += item.len();
@@ -198,7 +186,34 @@ impl Engine {
         victim.cold_end += out.len() as u64;
         victim.at += at as u64;
         let rest = end.saturating_sub(victim.at);
-        Ok(rest < HEAD_LEN as u64 || at == 0)
+        if at == 0 && rest >= HEAD_LEN as u64 {
+            // The file ends early.
+            return Ok(self.skip_damage(victim)?);
+        }
+        Ok(rest < HEAD_LEN as u64)
+    }
+
+    /// Continues after a damaged frame, at the next record that the index refers to. Returns
+    /// whether there is none.
+    fn skip_damage(&self, victim: &mut Victim) -> Result<bool, ReadError> {
+        let references = match &mut victim.references {
+            Some(known) => known,
+            unknown => unknown.insert(self.references(victim.segment.id)?),
+        };
+        victim.is_incomplete |= !references.is_complete;
+        if let Some((key, place)) = references.records.get(&victim.at)
+            && let Some(key) = split_key(key)
+            && self.refers(key, place)?
+        {
+            victim.is_incomplete = true;
+            match self.damage_at(key, place)? {
+                Some(damage) => self.note_damage(&[damage]),
+                None => self.rot.note_repair(),
+            }
+        }
+        let next = references.records.range(victim.at + 1..).next();
+        victim.at = next.map_or(victim.segment.written(), |(offset, _)| *offset);
+        Ok(next.is_none())
     }
 
     /// Returns the key of a frame whose record the index refers to.
@@ -221,7 +236,7 @@ impl Engine {
     }
 
     /// Whether the index refers to a place for a key.
-    pub(in crate::engine::maintenance) fn refers(
+    pub(in crate::engine) fn refers(
         &self,
         key: KeyRef<'_>,
         place: &Place,

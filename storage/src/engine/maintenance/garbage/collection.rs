@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use crate::engine::damage::locate::References;
 use crate::engine::maintenance::garbage::inventory::Inventory;
 use crate::log::segment::{Hold, Segment};
 use crate::place::{Place, SegmentId};
@@ -16,6 +17,8 @@ pub(crate) struct GarbageCollection {
     pub(crate) cold: Option<Cold>,
     /// Segments that were emptied, or that cannot be read.
     pub(crate) done: BTreeSet<SegmentId>,
+    /// Those of them that damage keeps from being emptied.
+    damaged: BTreeSet<SegmentId>,
     /// Segments that still had live bytes after their large records were moved. They were written
     /// when [`inline_bytes`](crate::Options::inline_bytes) was smaller, so all their records are
     /// looked up.
@@ -35,6 +38,10 @@ pub(crate) struct Victim {
     /// Records up to this length are not looked up, because they are part of the index.
     pub(crate) skipped_len: Option<usize>,
     pub(crate) moved: Vec<Moved>,
+    /// The live records by offset, once a damaged frame has hidden where the next one begins.
+    pub(crate) references: Option<References>,
+    /// Whether a record stays behind that may be live.
+    pub(crate) is_incomplete: bool,
 }
 
 /// A frame that was copied to a cold segment.
@@ -51,6 +58,20 @@ pub(crate) struct Cold {
 }
 
 impl GarbageCollection {
+    /// Leaves a segment alone until some damage is found or repaired.
+    pub(crate) fn postpone(&mut self, id: SegmentId) {
+        self.done.insert(id);
+        self.damaged.insert(id);
+    }
+
+    /// Looks at all segments again, also at postponed ones.
+    pub(crate) fn reconsider(&mut self) {
+        for id in std::mem::take(&mut self.damaged) {
+            self.done.remove(&id);
+        }
+        self.inventory.forget();
+    }
+
     pub(crate) fn is_at_work(&self) -> bool {
         self.victim.is_some()
     }

@@ -122,6 +122,7 @@ impl Engine {
             && !segment.is_held()
             && !self.is_spared(segment)
             && (live == PERHAPS_DEAD
+                || segment.is_rotten.load(Ordering::Relaxed)
                 || dead * 100 > written * u64::from(self.options.garbage_percent))
     }
 

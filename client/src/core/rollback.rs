@@ -1,0 +1,62 @@
+//! Keeps operations from using a keyspace id that a rollback to disk snapshots has undone.
+//!
+//! Epochs cannot show a rollback, since the new history reuses them. But it breaks all connections.
+//! So on a later connection, the client compares topologies before it sends an operation.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use dunlin_protocol::{Epoch, KeyspaceId, Topology, Version};
+
+use super::Core;
+use crate::net::connection::Connection;
+use crate::net::dialing::Dialed;
+
+/// Whether an id has the same name in both topologies.
+pub(super) fn agree_on(keyspace: KeyspaceId, one: &Topology, other: &Topology) -> bool {
+    let [one, other] = [one, other].map(|it| it.keyspace(keyspace).map(|it| &it.name));
+    one == other
+}
+
+impl Core {
+    /// Whether an operation on this keyspace can use a connection without a comparison.
+    pub(super) fn trusts(&self, connection: &Connection, keyspace: KeyspaceId) -> bool {
+        let agrees = |theirs: &Arc<Topology>| agree_on(keyspace, theirs, &self.topology());
+        // Older nodes also welcome the clients of another bootstrap.
+        let is_same_bootstrap = connection.version >= Version::ORIGINS;
+        !connection.is_unconfirmed.load(Ordering::Acquire)
+            || is_same_bootstrap && [KeyspaceId::SYSTEM, KeyspaceId::DEFAULT].contains(&keyspace)
+            || connection.topology.get().is_some_and(agrees)
+    }
+
+    /// Compares topologies with a node. If it disagrees on the keyspace, it may only lag, so a
+    /// majority decides.
+    pub(super) async fn confirm(
+        self: Arc<Self>,
+        connection: Arc<Connection>,
+        keyspace: KeyspaceId,
+    ) -> Dialed {
+        let fetch = || async {
+            let found = self.topology_of(connection.node, Epoch(0)).await;
+            let found = found.ok().flatten().ok_or(())?;
+            let theirs = found.topology.clone();
+            if theirs.is_foreign_to(&self.topology()) {
+                connection.close();
+                return Err(());
+            }
+            if self.adopt(found) == theirs {
+                connection.is_unconfirmed.store(false, Ordering::Release);
+                // Shares the client's copy, instead of keeping one for each node.
+                return Ok(self.topology());
+            }
+            Ok(theirs)
+        };
+        let fetched = connection.topology.get_or_try_init(fetch).await;
+        fetched.map_err(|()| None)?;
+        if !self.trusts(&connection, keyspace) {
+            self.reload_topology().await.map_err(|_| None)?;
+            connection.is_unconfirmed.store(false, Ordering::Release);
+        }
+        Ok(connection)
+    }
+}

@@ -1,0 +1,77 @@
+//! The steps of a node that deal with damaged and missing data.
+
+use dunlin_protocol::Now;
+use dunlin_protocol::message::{Health, RepairStatus};
+
+use super::Node;
+use crate::core::job::JobStatus;
+use crate::core::outbox::Outbox;
+use crate::core::replica::Inspected;
+
+impl Node {
+    /// Takes the next step with damaged and forgotten partitions.
+    pub(super) fn heal(&mut self, now: Now, out: &mut dyn Outbox) {
+        let accepted = std::mem::take(&mut self.machines.jobs.topology.accepted);
+        self.healing.accept(&accepted, &self.gossip);
+        let damaged = self.healing.step(&mut self.gossip, &mut self.replica);
+        if !damaged.is_empty() {
+            self.with_jobs(now, out, |jobs, cx| {
+                jobs.topology.report_damage(damaged, cx)
+            });
+        }
+    }
+
+    /// Begins the checks, salvages and audits that are due. Call it every round.
+    pub(super) fn inspect(&mut self, now: Now) {
+        let (jobs, topology) = (&mut self.machines.jobs, self.gossip.placement().topology());
+        let stuck = jobs.topology.soundness().stuck(self.id, topology);
+        self.healing.recheck(&stuck, &mut self.replica);
+        self.replica.audit_chunks(now, topology);
+        let salvage = &mut self.healing.salvage;
+        salvage
+            .units()
+            .for_each(|unit| jobs.catch_up.start_over(unit));
+        // A salvage raises a durable mark to this time.
+        if self.clock.is_confirmed() {
+            salvage.handle_round(now.wall, &mut self.gossip, &mut self.replica);
+        }
+    }
+
+    pub(super) fn inspected(&mut self, found: Inspected) {
+        match found {
+            Inspected::Rechecked(found) => self.healing.rechecked(&found),
+            Inspected::Salvaged(units) => self.healing.salvage.take(units),
+            Inspected::Audited(found) => self.replica.take_audit(found),
+        }
+    }
+
+    pub(super) fn damage_jobs(&self) -> [JobStatus; 2] {
+        [
+            JobStatus {
+                name: RepairStatus::SALVAGE,
+                running: self.healing.salvage.units().len(),
+                waiting: self.machines.jobs.topology.accepted.len(),
+            },
+            JobStatus {
+                name: RepairStatus::CHUNK_AUDIT,
+                running: self.replica.audit.is_counting().into(),
+                waiting: 0,
+            },
+        ]
+    }
+
+    /// Explains failing reads, or else missing chunks, if there are any.
+    pub(super) fn unreadable_data(&self) -> Option<(Health, String)> {
+        if let Some(file) = self.replica.engine().failing_file() {
+            let reason = format!(
+                "its disk fails to read {file}, and it keeps trying: check the device, and replace the node if this lasts"
+            );
+            return Some((Health::Lagging, reason));
+        }
+        let count: u64 = self.replica.audit.missing().values().sum();
+        (count > 0).then(|| {
+            let reason = format!("{count} of its chunks of large values are damaged or missing, and it fetches them from other replicas. If this lasts while all nodes are up, no replica has them: its log names the keys, which you can store again or delete");
+            (Health::Suspect, reason)
+        })
+    }
+}

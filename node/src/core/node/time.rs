@@ -1,0 +1,101 @@
+//! The steps of a node that keep its time, and explain what is wrong with it.
+
+use std::time::Duration;
+
+use dunlin_protocol::{Now, Outcome, Status};
+
+use super::Node;
+use crate::core::timekeeper::Deviation;
+
+impl Node {
+    /// Lets the node accept every step of the wall clock at once.
+    pub fn trust_clock_steps(&mut self) {
+        self.gossip.timekeeper.trust_steps();
+    }
+
+    /// Returns whether the wall clock has stepped since the last input.
+    pub fn sees_clock_step(&self, now: Now) -> bool {
+        self.gossip.timekeeper.sees_step(now)
+    }
+
+    /// Notes that the machine was suspended since the last input. The monotonic clock has not
+    /// counted that time, so it would look like a step of the wall clock.
+    pub fn note_suspend(&mut self, length: Duration) {
+        self.gossip.timekeeper.note_suspend(length);
+    }
+
+    /// Tells the other parts whether the physical clock can be trusted.
+    pub(super) fn confirm_clock(&mut self, now: Now) {
+        let keeper = &self.gossip.timekeeper;
+        let is_resuming = self.clock.is_resuming(keeper.time(now));
+        let confirmed = keeper.confirmed() && !is_resuming;
+        self.clock.confirm(confirmed);
+        let in_region = !confirmed && keeper.confirmed_in_region(now.tick) && !is_resuming;
+        self.clock.confirm_in_region(in_region);
+        self.replica.set_time(now.tick, confirmed);
+        self.peers.overtaken_at = keeper.overtaken_at();
+    }
+
+    /// Takes the wall clock for right. The outcome's number says by how many milliseconds it was
+    /// ahead of the node's clock.
+    pub(super) fn accept_clock(&mut self, now: Now) -> Outcome {
+        let ahead = -self.gossip.timekeeper.offset();
+        self.gossip.timekeeper.accept();
+        self.confirm_clock(now);
+        Outcome {
+            number: Some(ahead),
+            ..Outcome::of(Status::Ok)
+        }
+    }
+
+    /// Explains why the clock is not confirmed.
+    pub(super) fn unconfirmed_clock(&self) -> String {
+        let keeper = &self.gossip.timekeeper;
+        let mut reason = "no majority has confirmed its clock yet: if this lasts, check the nodes' clocks (NTP) and connections".to_owned();
+        let offsets = keeper.offsets().into_iter();
+        let farthest = offsets.max_by_key(|(_, offset)| offset.abs());
+        if let Some((peer, offset)) = farthest.filter(|_| keeper.is_contradicted()) {
+            let by = roughly(Duration::from_millis(offset.unsigned_abs()));
+            let way = if offset < 0 { "ahead of" } else { "behind" };
+            reason += &format!(". It is {by} {way} node {peer}");
+            if offset < 0 && keeper.offset() > 0 {
+                reason += &format!(
+                    ", because it has used that time before: wait until the others reach it, or run `dunlin node replace {}`",
+                    self.id
+                );
+            }
+        }
+        reason
+    }
+}
+
+/// Explains a wall clock that the node does not follow.
+pub(super) fn explain(deviation: Deviation) -> String {
+    match deviation {
+        Deviation::Ahead { by, left } => format!(
+            "its machine's clock has stepped {} ahead. It serves by the time from before, and adopts the step in {}. If the clock is \
+             wrong, correct it (NTP). Only if it is right, run `dunlin clock accept`",
+            roughly(by),
+            roughly(left)
+        ),
+        Deviation::Behind { by } => format!(
+            "its machine's clock is {} behind the cluster's time, by which it serves. If the clock is wrong, correct it (NTP). If it \
+             is right, the cluster has adopted a wrong time: run `dunlin clock accept`",
+            roughly(by)
+        ),
+        Deviation::Slewing { by, left } => format!(
+            "its machine's clock is {} behind the cluster's time. If most clocks are, that time runs slowly and meets them in {}",
+            roughly(by),
+            roughly(left)
+        ),
+    }
+}
+
+fn roughly(time: Duration) -> String {
+    match time.as_secs() {
+        seconds @ ..120 => format!("{seconds} s"),
+        seconds @ ..7_200 => format!("{} minutes", (seconds + 30) / 60),
+        seconds @ ..172_800 => format!("{} hours", (seconds + 1_800) / 3_600),
+        seconds => format!("{} days", (seconds + 43_200) / 86_400),
+    }
+}

@@ -1,0 +1,129 @@
+//! [`ChunkAudit`]: finds the chunks that this replica's values lack, and asks for them until they
+//! are there.
+//!
+//! It compares all manifests with the index at the start and then every hour. In between it looks
+//! at the uploads in which a read, the scrubber or a collection has met a bad chunk.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use dunlin_protocol::{KeyspaceId, Now, PartitionId, Tick, Topology};
+
+use super::Inspection;
+use super::auditing::{AuditStep, Audited, Progress, in_turn};
+use crate::core::replica::uploads::{SweepPlace, Upload};
+use crate::core::replica::{Replica, Work};
+
+/// Time between the beginnings of two passes.
+const PERIOD: Duration = Duration::from_secs(60 * 60);
+/// Maximum number of uploads that are remembered. The next pass finds the others.
+const MAX_UPLOADS: usize = 65_536;
+/// Maximum number of them that one step looks at again.
+const REVISITS: usize = 64;
+
+/// The state of the audit. Other threads read.
+#[derive(Default)]
+pub(crate) struct ChunkAudit {
+    /// How many chunks each upload lacks, or 0 if that is not known yet.
+    uploads: BTreeMap<Upload, u64>,
+    progress: Progress,
+    /// When the next pass is due, or `None` if the counts mean nothing without one.
+    pass_at: Option<Tick>,
+    has_counted: bool,
+    is_running: bool,
+}
+
+impl ChunkAudit {
+    /// Notes that an upload may lack a chunk.
+    pub(in crate::core::replica) fn doubt(&mut self, upload: Upload) {
+        if self.uploads.len() < MAX_UPLOADS {
+            self.uploads.entry(upload).or_default();
+        }
+    }
+
+    /// Notes that any upload may lack chunks.
+    pub(crate) fn start_over(&mut self) {
+        (self.pass_at, self.has_counted) = (None, false);
+    }
+
+    /// Whether [`missing`](Self::missing) may be incomplete, because the first pass is not over.
+    pub(crate) fn is_counting(&self) -> bool {
+        !self.has_counted
+    }
+
+    /// The number of damaged and missing chunks in each keyspace that has any.
+    pub(crate) fn missing(&self) -> BTreeMap<KeyspaceId, u64> {
+        let mut counts = BTreeMap::new();
+        for (upload, count) in self.uploads.iter().filter(|(_, count)| **count > 0) {
+            *counts.entry(upload.keyspace).or_default() += count;
+        }
+        counts
+    }
+}
+
+impl Replica {
+    /// Begins the next step of the audit, if there is something to look at. Call it every round.
+    pub(crate) fn audit_chunks(&mut self, now: Now, topology: &Topology) {
+        let (audit, engine) = (&mut self.audit, &self.store.engine);
+        if audit.is_running {
+            return;
+        }
+        let progress = &mut audit.progress;
+        if audit
+            .pass_at
+            .is_none_or(|at| at <= now.tick && progress.places.is_empty())
+        {
+            audit.pass_at = Some(now.tick + PERIOD);
+            let stored = engine.sizes().into_keys().filter(|id| id.is_chunks());
+            let keyspaces: BTreeSet<_> = stored.map(|id| id.without_generation().owner()).collect();
+            let start = |keyspace| SweepPlace {
+                keyspace,
+                ..SweepPlace::default()
+            };
+            progress.places = keyspaces.into_iter().map(start).collect();
+        }
+        progress
+            .places
+            .retain(|it| topology.keyspace(it.keyspace).is_some());
+        audit
+            .uploads
+            .retain(|it, _| topology.keyspace(it.keyspace).is_some());
+        audit.has_counted |= progress.places.is_empty();
+        let had_marks = progress
+            .marks
+            .as_ref()
+            .map_or(progress.steps > 0, |it| !it.is_empty());
+        let has_marks = had_marks || progress.is_unstored || engine.has_damaged_chunks();
+        if has_marks || !progress.places.is_empty() || !audit.uploads.is_empty() {
+            let step = AuditStep {
+                uploads: in_turn(audit.uploads.keys().copied(), REVISITS, progress.steps).collect(),
+                progress: progress.clone(),
+                last: PartitionId((topology.partitioning.count() - 1) as u16),
+                wall: now.wall,
+            };
+            self.audit.is_running = self.defer(Work::Inspect(Inspection::Audit(step))).is_ok();
+        }
+    }
+
+    /// Takes the result of a step, and has the missing chunks fetched.
+    pub(crate) fn take_audit(&mut self, found: Audited) {
+        (self.audit.progress, self.audit.is_running) = (found.progress, false);
+        let has_room = !self.engine().is_disk_full() && !self.engine().is_poisoned();
+        for (upload, lack) in found.uploads {
+            self.audit.doubt(upload);
+            let Ok((key, missing)) = lack else { continue };
+            let count = missing.len() as u64;
+            if count == 0 {
+                self.audit.uploads.remove(&upload);
+            } else if let Some(known) = self.audit.uploads.get_mut(&upload)
+                && std::mem::replace(known, count) == 0
+            {
+                let (keyspace, key) = (upload.keyspace.0, key.escape_ascii());
+                tracing::warn!(keyspace, %key, count, "chunks are damaged or missing; fetching them");
+            }
+            for chunk in missing.into_iter().filter(|_| has_room) {
+                self.miss(upload.keyspace, chunk);
+            }
+        }
+    }
+}

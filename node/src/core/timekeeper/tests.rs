@@ -1,0 +1,49 @@
+use super::*;
+
+fn at(millis: u64, wall: u64) -> Now {
+    Now {
+        tick: Tick(millis * 1_000_000),
+        wall: Millis(wall),
+    }
+}
+
+fn keeper(members: u64, now: Now) -> Timekeeper {
+    let mut keeper = Timekeeper::new(Millis::NONE, ClockNote::default(), &Times::default());
+    keeper.set_members((1..=members).map(NodeId).collect(), None);
+    keeper.read(now);
+    keeper
+}
+
+#[test]
+fn a_majority_confirms_the_clock_until_it_jumps() {
+    let mut keeper = keeper(3, at(0, 100_000));
+    assert!(!keeper.confirmed());
+    keeper.sample(NodeId(2), Millis(120_000), Tick(0));
+    assert!(!keeper.confirmed(), "twenty seconds off");
+    keeper.read(at(2, 100_002));
+    keeper.sample(NodeId(3), Millis(100_003), Tick(0));
+    assert!(keeper.confirmed());
+    keeper.read(at(1_000, 101_100));
+    assert!(keeper.confirmed(), "a tenth of a second is drift");
+    keeper.read(at(1_100, 104_200));
+    assert!(!keeper.confirmed(), "a small step is followed");
+    assert_eq!(keeper.time(at(1_200, 104_300)), Millis(101_301));
+}
+
+#[test]
+fn a_clock_that_is_ahead_goes_by_the_others() {
+    let now = at(0, 104_000);
+    let mut keeper = keeper(5, now);
+    assert_eq!(keeper.time(now), Millis(104_000), "nobody was heard yet");
+    for (peer, wall) in [(4, 900_000), (2, 100_010), (3, 99_990), (5, 100_000)] {
+        keeper.sample(NodeId(peer), Millis(wall), now.tick);
+    }
+    assert!(keeper.confirmed());
+    // Of -4,010, -4,000, -3,990 and 0 the two in the middle count.
+    assert_eq!(keeper.time(now), Millis(100_005));
+}
+
+#[test]
+fn a_single_node_trusts_itself() {
+    assert!(keeper(1, at(0, 5)).confirmed());
+}

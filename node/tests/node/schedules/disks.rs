@@ -1,0 +1,273 @@
+//! Disks that fail for a moment or rot, on one replica or on all at once.
+
+use dunlin_protocol::message::Health;
+use dunlin_protocol::register::Change;
+use dunlin_protocol::{KeyspaceId, Level, Millis, Status};
+use dunlin_storage::{KeyRef, MemoryDisk};
+
+use super::catch_up::{rejoin, write};
+use super::chunks::{Upload, tidy_net};
+use super::expiry::upgrade;
+use super::healing::accept_damage;
+use super::keyspaces::within;
+use super::net::{Net, put, read, value};
+
+fn cluster() -> Net {
+    let mut net = Net::on_disks(3, 3, 64 << 10, |_| {});
+    upgrade(&mut net);
+    net
+}
+
+/// A value that is too long for the index.
+fn text(key: &str) -> String {
+    format!("<{key}>").repeat(300)
+}
+
+fn uploaded(net: &mut Net) -> Upload {
+    let upload = Upload::new(net, "film", 1, 2048);
+    net.upload(&upload);
+    write(net, 0, upload.finish(Level::All));
+    upload
+}
+
+/// Returns the file and the offset of these bytes.
+fn find(disk: &MemoryDisk, bytes: &[u8]) -> (String, u64) {
+    let found = disk.names().into_iter().find_map(|name| {
+        let at = disk
+            .contents(&name)?
+            .windows(bytes.len())
+            .position(|it| it == bytes)?;
+        Some((name, at as u64))
+    });
+    found.expect("they are on the disk")
+}
+
+fn rot(disk: &MemoryDisk, bytes: &[u8]) {
+    let (name, at) = find(disk, bytes);
+    disk.flip_bit(&name, 8 * at);
+}
+
+#[track_caller]
+fn fail_to_read(net: &Net, node: usize, key: &str) {
+    let key = KeyRef {
+        partition: net.partition(key),
+        keyspace: KeyspaceId::DEFAULT,
+        key: key.as_bytes(),
+    };
+    assert!(net.engines[node].get(key).is_err());
+}
+
+fn tidy(net: &Net, node: usize) {
+    let engine = &net.engines[node];
+    while engine.maintain(1 << 20).expect("maintains") || engine.rest().expect("rests") {}
+}
+
+fn missing(net: &Net, node: usize) -> u64 {
+    net.nodes[node]
+        .repair_status(net.now(node))
+        .missing_chunks(KeyspaceId::DEFAULT)
+}
+
+#[track_caller]
+fn assert_ready(net: &mut Net) {
+    for node in 0..3 {
+        assert_eq!(net.health(node), (Health::Ready, String::new()));
+    }
+}
+
+#[track_caller]
+fn assert_has(net: &mut Net, keyspace: KeyspaceId, key: &str) {
+    let found = net.operate(0, within(keyspace, read(key, Level::All)));
+    assert_eq!(
+        value(&found),
+        Some(text(key).as_bytes()),
+        "{key}: {}",
+        found.message
+    );
+}
+
+#[test]
+fn an_outage_of_all_disks_leaves_nothing_behind() {
+    for fault in [MemoryDisk::fail_reads, MemoryDisk::garble_reads] {
+        let mut net = cluster();
+        let keyspaces = [KeyspaceId::DEFAULT, net.create_keyspace("single", 1)];
+        let upload = uploaded(&mut net);
+        for keyspace in keyspaces {
+            write(
+                &mut net,
+                0,
+                within(keyspace, put("k", &text("k"), Level::All)),
+            );
+        }
+        net.disks.iter().for_each(|disk| fault(disk, u64::MAX));
+        for node in 0..3 {
+            let reads = keyspaces.map(|it| within(it, read("k", Level::One)));
+            for read in reads.into_iter().chain([upload.read_chunk(0)]) {
+                assert_ne!(net.operate(node, read).status, Status::Ok);
+            }
+        }
+        net.pass_seconds(25);
+        assert_ne!(net.health(0).0, Health::Ready);
+        net.disks.iter().for_each(|disk| disk.heal());
+        net.lose_power(0);
+        net.pass_seconds(15);
+        assert_ready(&mut net);
+        for keyspace in keyspaces {
+            assert_has(&mut net, keyspace, "k");
+        }
+        assert_eq!(
+            value(&net.operate(0, upload.read_chunk(0))),
+            Some(&upload.value[..1024])
+        );
+    }
+}
+
+#[test]
+fn a_replica_that_a_check_has_cleared_forgets_nothing() {
+    let mut net = cluster();
+    write(&mut net, 0, put("k", &text("k"), Level::All));
+    let epoch = net.nodes[0].placement().epoch();
+    for _ in 0..3 {
+        net.disks[0].garble_reads(u64::MAX);
+        fail_to_read(&net, 0, "k");
+        net.pass_seconds(1);
+        assert_eq!(net.health(0).0, Health::Suspect);
+        net.disks[0].heal();
+        net.pass_seconds(6);
+        assert_ready(&mut net);
+    }
+    assert_eq!(net.nodes[0].placement().epoch(), epoch);
+}
+
+#[test]
+fn a_broken_sector_heals() {
+    let mut net = cluster();
+    write(&mut net, 0, put("k", &text("k"), Level::All));
+    let (name, at) = find(&net.disks[0], text("k").as_bytes());
+    net.disks[0].break_range(&name, at..at + 1);
+    fail_to_read(&net, 0, "k");
+    assert_eq!(net.operate(0, read("k", Level::Quorum)).status, Status::Ok);
+    let epoch = net.nodes[0].placement().epoch();
+    net.pass_seconds(40);
+    assert!(net.nodes[0].placement().epoch() > epoch);
+    assert_ready(&mut net);
+    assert_has(&mut net, KeyspaceId::DEFAULT, "k");
+}
+
+/// Each key is damaged on another subset of the replicas.
+#[test]
+fn recovery_keeps_every_record_that_some_replica_can_read() {
+    let mut net = cluster();
+    let partition = net.partition("film");
+    let keys = (0..)
+        .map(|n| format!("k{n}"))
+        .filter(|key| net.partition(key) == partition);
+    let keys: Vec<_> = keys.take(16).collect();
+    let upload = uploaded(&mut net);
+    for (n, key) in keys.iter().enumerate() {
+        write(
+            &mut net,
+            0,
+            put(key, &text(key), [Level::All, Level::Serial][n / 8]),
+        );
+    }
+    net.pass_seconds(5);
+    for (n, key) in keys.iter().enumerate() {
+        for node in (0..3).filter(|node| n >> node & 1 == 1) {
+            rot(&net.disks[node], text(key).as_bytes());
+            fail_to_read(&net, node, key);
+        }
+    }
+    net.pass_seconds(3);
+    accept_damage(&mut net, 1);
+    (0..3).for_each(|node| net.lose_power(node));
+    net.pass_seconds(10);
+    assert_ready(&mut net);
+    for (n, key) in keys.iter().enumerate() {
+        for node in 0..3 {
+            let (found, text) = (net.operate(node, read(key, Level::One)), text(key));
+            assert_eq!(
+                value(&found),
+                (n % 8 < 7).then_some(text.as_bytes()),
+                "{n} at {node}"
+            );
+        }
+        write(&mut net, 0, put(key, "new", Level::Serial));
+    }
+    assert_eq!(net.held_of(0, &upload), 3);
+}
+
+#[test]
+fn a_chunk_that_the_scrubber_finds_counts_until_it_is_replaced() {
+    let mut net = cluster();
+    let upload = uploaded(&mut net);
+    // The scrubber reads only segments that the log has left.
+    for _ in 0..50 {
+        write(&mut net, 0, put("k", &text("k"), Level::All));
+    }
+    tidy(&net, 0);
+    net.cut(&[0]);
+    rot(&net.disks[0], &upload.value[..1024]);
+    while !net.engines[0].scrub(1 << 20).expect("reads").ended {}
+    net.pass_seconds(2);
+    assert_eq!((net.health(0).0, missing(&net, 0)), (Health::Suspect, 1));
+    net.lose_power(0);
+    net.pass_seconds(2);
+    assert_eq!((net.held_of(0, &upload), missing(&net, 0)), (3, 1));
+    rejoin(&mut net);
+    net.pass_seconds(15);
+    assert_ready(&mut net);
+    tidy(&net, 0);
+    assert_eq!(
+        dunlin_storage::verify(&*net.disks[0])
+            .expect("reads")
+            .damaged,
+        []
+    );
+}
+
+fn forget(net: &Net, node: usize, keyspace: KeyspaceId, key: &[u8]) {
+    let key = KeyRef {
+        partition: net.partition("film"),
+        keyspace,
+        key,
+    };
+    let rule = |_: &_| ((), Some(Change::Forget));
+    net.engines[node]
+        .update(key, None, Millis::NONE, rule)
+        .expect("forgets");
+}
+
+#[test]
+fn a_missing_chunk_is_fetched_or_counts_while_a_value_needs_it() {
+    let mut net = cluster();
+    let upload = uploaded(&mut net);
+    for (node, index) in [(0, 0), (0, 1), (1, 1), (2, 1)] {
+        forget(
+            &net,
+            node,
+            KeyspaceId::DEFAULT.chunks(),
+            upload.chunk_key(index).to_key().as_bytes(),
+        );
+    }
+    net.restart(0);
+    net.pass_seconds(10);
+    assert_eq!(net.held_of(0, &upload), 2);
+    assert_eq!([0, 1, 2].map(|node| missing(&net, node)), [1; 3]);
+    write(&mut net, 1, put("film", "small", Level::All));
+    net.pass_seconds(2);
+    assert_ready(&mut net);
+}
+
+#[test]
+fn chunks_stay_while_damage_may_hide_their_manifest() {
+    let mut net = tidy_net();
+    let upload = uploaded(&mut net);
+    let node = net.replicas("film")[0];
+    net.engines[node]
+        .mark_suspect(net.partition("film"))
+        .expect("marked");
+    forget(&net, node, KeyspaceId::DEFAULT, b"film");
+    net.collect(500);
+    assert_eq!(net.held_of(node, &upload), 3);
+}

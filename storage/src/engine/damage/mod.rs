@@ -1,0 +1,8 @@
+//! What follows a failed or wrong read: confirming the damage, locating it, and getting over it.
+//!
+//! Nothing here drops a record that can be read.
+
+mod confirm;
+pub(super) mod locate;
+mod recheck;
+pub(super) mod rot;

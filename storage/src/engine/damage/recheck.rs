@@ -1,0 +1,213 @@
+//! Reading suspect partitions in full: to clear them, or to keep what is left of them.
+
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use dunlin_protocol::register::Register;
+use dunlin_protocol::{Ballot, KeyspaceId, Millis, PartitionId};
+
+use crate::discards::{Discards, Until};
+use crate::disk::Wait;
+use crate::engine::Engine;
+use crate::engine::counters::count;
+use crate::engine::write::replace::Replacement;
+use crate::error::{ReadError, WriteError};
+use crate::index::digests::{DigestChange, Digests, Summary};
+use crate::index::indexed::Indexed;
+use crate::index::view::View;
+use crate::key::{KeyRef, Prefix, encode_key, prefix, split_key};
+use crate::log::segment::subtract;
+use crate::place::Place;
+use crate::suspects::Suspects;
+
+/// Bytes of one step of the maintenance that a salvage waits for.
+const SLICE_BYTES: u64 = 1 << 20;
+
+impl Engine {
+    /// The suspect partitions of which something was dropped. No [`recheck`](Self::recheck) clears
+    /// them. This may wait for the disk.
+    pub fn lost_partitions(&self) -> Suspects {
+        self.lock_manifest().lost.clone()
+    }
+
+    /// Reads all entries and records of suspect partitions. Those that are intact and match their
+    /// digests are no longer suspect, durably. Returns them. This waits for the disk.
+    ///
+    /// # Errors
+    /// Nothing has changed, and nothing is known about the partitions.
+    pub fn recheck(&self, partitions: &[PartitionId]) -> Result<Vec<PartitionId>, WriteError> {
+        let lost = self.lost_partitions();
+        let (mut view, mut intact) = (None, Vec::new());
+        for &partition in partitions.iter().filter(|it| !lost.contains(**it)) {
+            match self.is_intact(view.get_or_insert_with(|| self.frozen_view()), partition) {
+                Ok(true) => intact.push(partition),
+                Ok(false) | Err(ReadError::Damaged(_)) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        let mut manifest = self.lock_manifest();
+        // A compaction may have dropped something meanwhile.
+        intact.retain(|it| !manifest.lost.contains(*it));
+        if !intact.is_empty() {
+            let mut changed = manifest.clone();
+            intact.iter().for_each(|it| changed.suspects.remove(*it));
+            match self.replace_manifest(&mut manifest, changed) {
+                Err(WriteError::DiskFull) => self.suspicion.set_unmarked(),
+                replaced => replaced?,
+            }
+            self.suspicion.remove(&intact);
+            self.rot.note_repair();
+        }
+        Ok(intact)
+    }
+
+    fn is_intact(&self, view: &View, partition: PartitionId) -> Result<bool, ReadError> {
+        let pairs = prefix(KeyspaceId(0), partition)..=prefix(KeyspaceId(u32::MAX), partition);
+        let actual = self.walk(view, &pairs, |key, place| match key.keyspace.is_chunks() {
+            true => Ok(()),
+            false => self
+                .damage_at(key, place)?
+                .map_or(Ok(()), |it| Err(ReadError::Damaged(it))),
+        })?;
+        let essence = |it: Summary| (it.root, it.keys, it.unsettled);
+        let claimed: Vec<_> = claimed(view, &pairs).collect();
+        Ok(claimed.len() == actual.len()
+            && claimed
+                .iter()
+                .all(|(pair, it)| actual.find(pair).map(essence) == Some(essence(*it))))
+    }
+
+    /// Drops the damaged records of these partitions and keyspaces, keeps all others, and corrects
+    /// their digests. Returns `true` once that is durable, and `false` to be called again.
+    ///
+    /// The owner has ended the suspicion with [`discard`](Self::discard), and serves nothing from
+    /// them meanwhile. This waits for the disk, and for compactions to drop damaged blocks.
+    ///
+    /// # Errors
+    /// It may be called again, unless the engine is poisoned.
+    pub fn salvage(&self, pairs: &[(PartitionId, KeyspaceId)]) -> Result<bool, WriteError> {
+        if !self.maintain_until(|view| view.discards.partitions.is_empty())? {
+            return Ok(false);
+        }
+        let pairs: Vec<_> = pairs
+            .iter()
+            .map(|(partition, id)| prefix(*id, *partition))
+            .collect();
+        let view = self.frozen_view();
+        // The cache may have entries that the tables have lost.
+        let mut uncached = Discards::default();
+        uncached.add(
+            &pairs,
+            &[],
+            Until {
+                table: 0,
+                position: 0,
+            },
+        );
+        self.memtable.forget_cached(&uncached);
+        for pair in pairs {
+            let mut damaged = Vec::new();
+            let actual = self.walk(&view, &(pair..=pair), |key, place| {
+                match self.damage_at(key, place)? {
+                    Some(_) if key.keyspace.is_chunks() => self.note_damaged_chunk(key),
+                    Some(_) => damaged.push((encode_key(key), *place)),
+                    None => {}
+                }
+                Ok(())
+            });
+            let actual = actual.inspect_err(|error| self.note_read_error(error))?;
+            let actual = actual.find(&pair).unwrap_or_default();
+            let (_, claimed) = claimed(&view, &(pair..=pair)).next().unwrap_or_default();
+            self.memtable.correct_digest(pair, claimed, actual);
+            count(&self.keys, actual.keys);
+            subtract(&self.keys, claimed.keys);
+            for (key, place) in damaged {
+                if !self.is_disk_readable() {
+                    return Ok(false);
+                }
+                if let Some(key) = split_key(&key)
+                    && self.damage_at(key, &place)?.is_some()
+                {
+                    self.drop_record(key, place)?;
+                }
+            }
+        }
+        self.rot.note_repair();
+        // The log has none of this, so only a flush makes it durable.
+        let freezes = self.frozen_view().freezes;
+        self.maintain_until(|view| view.freezes - view.frozen.len() as u64 >= freezes)
+    }
+
+    fn maintain_until(&self, is_done: impl Fn(&View) -> bool) -> Result<bool, WriteError> {
+        while !is_done(&self.view()) && self.maintain(SLICE_BYTES)? {}
+        Ok(is_done(&self.view()))
+    }
+
+    /// Removes a key's record or pending proposal. The other one stays, and so does the promise.
+    fn drop_record(&self, key: KeyRef<'_>, place: Place) -> Result<(), WriteError> {
+        self.replace_entry(key, None, Wait::Allowed, |mut indexed, position| {
+            let (old, register) = (indexed.register, &mut indexed.register);
+            register.pending.take_if(|(_, held)| held.place == place);
+            if register
+                .record
+                .take_if(|held| held.place == place)
+                .is_some()
+            {
+                (register.ballot, register.stored_at) = (Ballot::ZERO, Millis::NONE);
+            }
+            let (new, mut body) = (indexed.register, Vec::new());
+            indexed.encode(&mut body);
+            Ok((
+                (),
+                Some(Replacement {
+                    body,
+                    position,
+                    old,
+                    new,
+                }),
+            ))
+        })
+    }
+
+    /// Returns the whole index at this moment. Its newest frozen memtable has the digests.
+    fn frozen_view(&self) -> Arc<View> {
+        let _maintenance = self.maintenance.lock().expect("maintenance does not panic");
+        self.freeze_even_empty();
+        self.view()
+    }
+
+    /// Computes the digests of a part of the index, and visits its records that lie in segments.
+    fn walk(
+        &self,
+        view: &View,
+        pairs: &RangeInclusive<Prefix>,
+        mut visit: impl FnMut(KeyRef<'_>, &Place) -> Result<(), ReadError>,
+    ) -> Result<Digests, ReadError> {
+        let mut digests = Digests::default();
+        let mut merging = view.sources(pairs.start(), None, Wait::Allowed)?;
+        while let Some(full) = merging.key()
+            && let Some(key) = split_key(full).filter(|key| pairs.contains(&key.prefix()))
+        {
+            if !view.discards.has(key) {
+                let indexed =
+                    Indexed::decode(merging.body()).map_err(|bad| self.malformed(key, bad))?;
+                if let Some(change) =
+                    DigestChange::of(full, &Register::default(), &indexed.register)
+                {
+                    digests.apply(&change);
+                }
+                for (held, _) in indexed.held().filter(|(held, _)| !held.place.is_inline()) {
+                    visit(key, &held.place)?;
+                }
+            }
+            merging.advance()?;
+        }
+        Ok(digests)
+    }
+}
+
+/// The digests that the writes have added up to when a view was frozen.
+fn claimed(view: &View, pairs: &RangeInclusive<Prefix>) -> impl Iterator<Item = (Prefix, Summary)> {
+    let all = view.frozen[0].moment.digests.iter().copied();
+    all.filter(|(pair, _)| pairs.contains(pair) && !view.discards.has_key(pair))
+}
