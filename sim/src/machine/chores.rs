@@ -22,6 +22,11 @@ impl Machine {
         }
     }
 
+    /// Whether the engine has a write that its log writer has not stored yet.
+    pub(crate) fn has_pending_write(&self) -> bool {
+        self.engine().is_some_and(|it| it.durable_upto() < it.end())
+    }
+
     /// Reads all files at rest once, so that the engine finds what has rotted.
     pub(crate) fn scrub(&self) {
         let Some(engine) = self.engine() else { return };

@@ -17,6 +17,8 @@ pub(super) const COLLECTED_WITHIN_GRACES: u32 = 4;
 const LOOKS_IN_GRACE: u32 = 24;
 /// The number of bytes at the end of a key by which it is found in a file.
 const TAIL_BYTES: usize = 16;
+/// How long a healthy disk may take for the pending writes.
+const WRITTEN_WITHIN: Duration = Duration::from_secs(1);
 
 /// Lets the cluster rest until no member keeps anything of a key without a value, and all say so.
 /// Returns a violation if that takes too long.
@@ -70,10 +72,19 @@ fn left_at(world: &World, node: usize) -> Option<String> {
 
 /// Returns a violation if a member's files have anything of these keys, although its engine has
 /// come to rest. All of them must have been collected.
-pub(super) fn check_files(world: &World, keys: &[Key]) -> Option<String> {
-    let mut members = world.members().into_iter();
-    let left = members.find_map(|node| left_on_disk(world, node, keys))?;
-    Some(Invariant::BytesReturn.broken(left))
+pub(super) async fn check_files(net: &Net, keys: &[Key]) -> Option<String> {
+    let world = net.world();
+    for node in world.members() {
+        // The collection of the last key is a write, and an engine rests only after its last one.
+        let until = net.elapsed() + WRITTEN_WITHIN;
+        while world.machine(node).has_pending_write() && net.elapsed() < until {
+            net.sleep(Duration::from_millis(1)).await;
+        }
+        if let Some(left) = left_on_disk(world, node, keys) {
+            return Some(Invariant::BytesReturn.broken(left));
+        }
+    }
+    None
 }
 
 fn left_on_disk(world: &World, node: usize, keys: &[Key]) -> Option<String> {

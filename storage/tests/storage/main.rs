@@ -21,6 +21,7 @@ mod garbage;
 mod pace;
 mod pinned;
 mod purge;
+mod rest;
 mod scans;
 mod sorted;
 mod staging;

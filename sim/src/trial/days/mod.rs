@@ -156,8 +156,10 @@ async fn forget_everything(net: &Net, ledger: &Ledger, grace: Duration) -> Optio
         has_weak_writes: true,
     };
     ledger.burst(everything).await;
-    let left = tombstones::await_collection(net, grace).await;
-    let left = left.or_else(|| tombstones::check_files(net.world(), &ledger.keys()));
+    let left = match tombstones::await_collection(net, grace).await {
+        None => tombstones::check_files(net, &ledger.keys()).await,
+        left => left,
+    };
     ledger.await_equality().await;
     ledger.audit().await;
     left

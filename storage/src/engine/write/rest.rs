@@ -20,7 +20,8 @@ impl Engine {
     /// [`maintain`](Self::maintain) then does. Until something is written again, less room is kept
     /// ahead of the log, and fewer superseded entries are tolerated.
     ///
-    /// Returns `true` if there is maintenance to do. Call this again afterwards.
+    /// Returns `true` if there is maintenance to do now. Call this again afterwards. While a write
+    /// is pending, the engine is not at rest, and `false` does not mean that all space is free.
     ///
     /// # Errors
     /// As for [`write_pending`](Self::write_pending). After [`WriteError::DiskFull`] nothing has
@@ -29,8 +30,9 @@ impl Engine {
         let _maintenance = self.maintenance.lock().expect("maintenance does not panic");
         self.check_poison()?;
         let view = self.view();
-        if !view.frozen.is_empty() {
-            return Ok(true);
+        if let Some(newest) = view.frozen.first() {
+            // A flush waits for the log, and only the writer thread can end that wait.
+            return Ok(newest.moment.position <= self.durable_upto().0);
         }
         self.log.rest();
         if self.leave_stage() {
