@@ -24,8 +24,10 @@ pub struct KeyspaceLoss {
     pub loss: Loss,
     /// Why writes at a quorum may be lost although half of the replicas are left.
     pub doubt: Option<Doubt>,
-    /// The number of partitions that have no complete replica elsewhere, and lose their keys.
+    /// The number of partitions that have no complete replica elsewhere, and may lose all keys.
     pub empty: usize,
+    /// How many of them keep a replica that may be damaged or still copying.
+    pub partial: usize,
     /// The other replicas have the writes that a quorum acknowledged more than this many
     /// milliseconds ago. `None` if that is not known of every partition.
     pub fresh_millis: Option<u64>,
@@ -136,6 +138,10 @@ impl KeyspaceLoss {
             Loss::BelowQuorum
         };
         let is_empty = |it: &&&Replicas| !it.voters().any(|holder| is_left(holder.node));
+        let incomplete = hit
+            .iter()
+            .filter(|it| !complete(it).any(is_healthy))
+            .count();
         let is_down = |node: &NodeId| damage.gone.contains(node);
         let short = hit.iter().filter(|it| !it.has_quorum(|n| !is_down(&n)));
         let down = short.flat_map(|it| it.nodes().filter(|node| it.since(*node).is_some()));
@@ -144,7 +150,8 @@ impl KeyspaceLoss {
             name: keyspace.name.clone(),
             loss,
             doubt,
-            empty: hit.iter().filter(is_empty).count(),
+            empty: incomplete,
+            partial: incomplete - hit.iter().filter(is_empty).count(),
             fresh_millis: None,
             complete_millis: None,
             loses_home: false,
@@ -202,6 +209,17 @@ impl KeyspaceLoss {
         (self.id, &self.name) == (later.id, &later.name)
             && self.loss as u8 >= later.loss as u8
             && self.empty >= later.empty
+            && self.empty - self.partial >= later.empty - later.partial
             && later.new_options.iter().all(is_named)
     }
+}
+
+/// Returns the replicas that are known to have copied the partition. Until the copy after a loss
+/// has finished, the younger voters may be members of New (docs/protocol.md 2.5, H5).
+fn complete(replicas: &Replicas) -> impl Iterator<Item = NodeId> {
+    let has_lost = replicas.new.is_some() && replicas.voters().count() < replicas.old.len();
+    let oldest = replicas.voters().map(|it| it.since).min();
+    let voters = replicas.voters();
+    let complete = voters.filter(move |it| !has_lost || Some(it.since) == oldest);
+    complete.map(|it| it.node)
 }

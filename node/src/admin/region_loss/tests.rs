@@ -81,6 +81,24 @@ fn a_replica_that_still_copies_saves_no_partition() {
 }
 
 #[test]
+fn a_sole_survivor_counts_only_if_it_is_known_to_be_complete() {
+    let settled = || damage(&[1, 4, 5], &[1, 4, 5]);
+    assert_eq!(loss(&settled()).empty, 0);
+    let mut damaged = settled();
+    damaged.damaged.insert(NodeId(1), String::new());
+    // An earlier loss has silenced node 5, and has made node 1 a voter before its copy.
+    let mut copying = damage(&[1, 4, 5], &[1, 4, 6]);
+    let assignments = &mut Arc::make_mut(&mut copying.topology).assignments;
+    for replicas in assignments.iter_mut().flat_map(|it| &mut it.partitions) {
+        replicas.old[0].since.0 += 1;
+        replicas.old[2].since.0 = 0;
+    }
+    for found in [loss(&damaged), loss(&copying)] {
+        assert_eq!((found.empty, found.partial), (64, 64));
+    }
+}
+
+#[test]
 fn a_survivor_that_is_down_is_named() {
     let mut damage = half();
     damage.gone.insert(NodeId(2));

@@ -31,6 +31,10 @@ pub(crate) fn to_json(keyspaces: &[KeyspaceLoss]) -> Value {
 /// Says what a keyspace may lose, and what becomes of its settings.
 fn sentences(keyspace: &KeyspaceLoss) -> String {
     let mut all = vec![match keyspace.loss {
+        _ if keyspace.partial > 0 => format!(
+            "all keys of {} may be lost, because no other node is known to have a complete and undamaged replica. Any other partition may lose its latest writes",
+            counted(keyspace.empty as u64, "partition")
+        ),
         _ if keyspace.empty > 0 => format!(
             "all keys of {} are lost, because no other node has them. Any other partition may lose its latest writes",
             counted(keyspace.empty as u64, "partition")
