@@ -12,6 +12,7 @@ use dunlin_protocol::{Epoch, RegionSettings};
 use tokio::io::AsyncRead;
 use tokio::time::{Instant, sleep};
 
+use crate::Boxed;
 use crate::connecting::connect;
 use crate::core::Core;
 use crate::error::{ConnectError, Error};
@@ -152,17 +153,19 @@ impl Client {
         Self::over(options, Some(endpoint), Doors::default()).await
     }
 
-    async fn over(
+    fn over(
         options: Options,
         endpoint: Option<quinn::Endpoint>,
         doors: Doors,
-    ) -> Result<Self, ConnectError> {
-        let keyspace = options.keyspace.as_str().into();
-        Ok(Self {
-            core: Arc::new(connect(options, endpoint, doors).await?),
-            keyspace,
-            pin: None,
-            history: Arc::default(),
+    ) -> Boxed<'static, Result<Self, ConnectError>> {
+        Box::pin(async move {
+            let keyspace = options.keyspace.as_str().into();
+            Ok(Self {
+                core: Arc::new(connect(options, endpoint, doors).await?),
+                keyspace,
+                pin: None,
+                history: Arc::default(),
+            })
         })
     }
 

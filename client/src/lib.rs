@@ -244,3 +244,7 @@ pub use session::Session;
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]
 struct Readme;
+
+/// A large future off the hot path. An `async fn` would be compiled again into each of its callers'
+/// crates.
+type Boxed<'a, T> = std::pin::Pin<Box<dyn Future<Output = T> + Send + 'a>>;

@@ -164,7 +164,7 @@ impl Client {
                         None => Error::no_keyspace(name),
                     });
                 }
-                Box::pin(self.core.refresh(names.topology.epoch, timeout)).await?;
+                self.core.refresh(names.topology.epoch, timeout).await?;
                 continue;
             };
             let mut tentative = None;

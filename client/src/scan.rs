@@ -14,6 +14,7 @@ use dunlin_protocol::{Epoch, KeyspaceId, Level, Stamp, Status};
 use futures_core::Stream;
 use tokio::time::Instant;
 
+use crate::Boxed;
 use crate::client::Client;
 use crate::core::Core;
 use crate::count::Count;
@@ -458,67 +459,77 @@ impl Pages {
         }
     }
 
-    async fn fetch_once(&mut self, deadline: Instant, needs_name: bool) -> Result<ScanPage, Error> {
-        let core = &self.client.core;
-        core.check_region(self.regional)?;
-        let nodes = match self.kind {
-            Kind::Sorted(_) => core.route_to_sorted(&self.request, self.regional, &mut self.turn),
-            Kind::Unsorted | Kind::Count(_) => core.route_to_page(&self.request, self.regional),
-        };
-        self.request.seen = core.seen();
-        // Within this time the node sends what it has read so far.
-        let timeout = time_until(deadline);
-        let attempt_timeout = Core::attempt_timeout(timeout, nodes.len());
-        self.request.timeout_millis =
-            u32::try_from(attempt_timeout.as_millis()).unwrap_or(u32::MAX);
-        let limit = u32::try_from(self.left).unwrap_or(u32::MAX);
-        let request = ScanRequest {
-            limit: self.request.limit.min(limit),
-            ..self.request.clone()
-        };
-        let observer = core.options().observer.as_deref();
-        let number = observer.map_or(0, |observer| observer.page_began(&request));
-        let request = match (self.kind, self.regional) {
-            (Kind::Unsorted, Some(consistency)) => ClientRequest::ScanAt(request, consistency),
-            (Kind::Unsorted, None) => ClientRequest::Scan(request),
-            (Kind::Sorted(direction), at) => ClientRequest::ScanSorted(request, at, direction),
-            (Kind::Count(_), at) => ClientRequest::Count(request, at),
-        };
-        let reply = match self.kind {
-            // A count uses the time that it has, so a late answer says nothing about the node.
-            Kind::Count(_) => core.ask(&request, nodes, timeout).await,
-            Kind::Unsorted | Kind::Sorted(_) => core.ask_page(&request, nodes, timeout).await,
-        };
-        let reply = match reply {
-            Ok(reply) if needs_name => self.check_name(reply.epoch, deadline).await.map(|()| reply),
-            reply => reply,
-        };
-        let page = match reply.map(|reply| reply.body) {
-            Ok(ReplyBody::Page(page)) => Ok(page),
-            Ok(ReplyBody::Counted(counted)) if matches!(self.kind, Kind::Count(_)) => {
-                let keys = counted.keys.min(self.left);
-                self.kind = Kind::Count(self.counted() + keys);
-                self.left -= keys;
-                Ok(ScanPage {
-                    entries: Vec::new(),
-                    next: counted.next,
-                    seen: counted.seen,
-                })
+    fn fetch_once(
+        &mut self,
+        deadline: Instant,
+        needs_name: bool,
+    ) -> Boxed<'_, Result<ScanPage, Error>> {
+        Box::pin(async move {
+            let core = &self.client.core;
+            core.check_region(self.regional)?;
+            let nodes = match self.kind {
+                Kind::Sorted(_) => {
+                    core.route_to_sorted(&self.request, self.regional, &mut self.turn)
+                }
+                Kind::Unsorted | Kind::Count(_) => core.route_to_page(&self.request, self.regional),
+            };
+            self.request.seen = core.seen();
+            // Within this time the node sends what it has read so far.
+            let timeout = time_until(deadline);
+            let attempt_timeout = Core::attempt_timeout(timeout, nodes.len());
+            self.request.timeout_millis =
+                u32::try_from(attempt_timeout.as_millis()).unwrap_or(u32::MAX);
+            let limit = u32::try_from(self.left).unwrap_or(u32::MAX);
+            let request = ScanRequest {
+                limit: self.request.limit.min(limit),
+                ..self.request.clone()
+            };
+            let observer = core.options().observer.as_deref();
+            let number = observer.map_or(0, |observer| observer.page_began(&request));
+            let request = match (self.kind, self.regional) {
+                (Kind::Unsorted, Some(consistency)) => ClientRequest::ScanAt(request, consistency),
+                (Kind::Unsorted, None) => ClientRequest::Scan(request),
+                (Kind::Sorted(direction), at) => ClientRequest::ScanSorted(request, at, direction),
+                (Kind::Count(_), at) => ClientRequest::Count(request, at),
+            };
+            let reply = match self.kind {
+                // A count uses the time that it has, so a late answer says nothing about the node.
+                Kind::Count(_) => core.ask(&request, nodes, timeout).await,
+                Kind::Unsorted | Kind::Sorted(_) => core.ask_page(&request, nodes, timeout).await,
+            };
+            let reply = match reply {
+                Ok(reply) if needs_name => {
+                    self.check_name(reply.epoch, deadline).await.map(|()| reply)
+                }
+                reply => reply,
+            };
+            let page = match reply.map(|reply| reply.body) {
+                Ok(ReplyBody::Page(page)) => Ok(page),
+                Ok(ReplyBody::Counted(counted)) if matches!(self.kind, Kind::Count(_)) => {
+                    let keys = counted.keys.min(self.left);
+                    self.kind = Kind::Count(self.counted() + keys);
+                    self.left -= keys;
+                    Ok(ScanPage {
+                        entries: Vec::new(),
+                        next: counted.next,
+                        seen: counted.seen,
+                    })
+                }
+                Ok(ReplyBody::Outcome(outcome)) => Err(Error::of(outcome)),
+                Ok(_) => Err(Error::refused(Status::BadFrame, "the answer is not a page")),
+                Err(error) => Err(error),
+            };
+            if let (Ok(page), Some(Consistency::Session)) = (&page, self.regional) {
+                let mut history = self.client.history();
+                for entry in &page.entries {
+                    history.note_read((self.request.keyspace, &entry.key), entry.version);
+                }
             }
-            Ok(ReplyBody::Outcome(outcome)) => Err(Error::of(outcome)),
-            Ok(_) => Err(Error::refused(Status::BadFrame, "the answer is not a page")),
-            Err(error) => Err(error),
-        };
-        if let (Ok(page), Some(Consistency::Session)) = (&page, self.regional) {
-            let mut history = self.client.history();
-            for entry in &page.entries {
-                history.note_read((self.request.keyspace, &entry.key), entry.version);
+            if let Some(observer) = observer {
+                observer.page_ended(number, page.as_ref().map(|page| page.entries.len()));
             }
-        }
-        if let Some(observer) = observer {
-            observer.page_ended(number, page.as_ref().map(|page| page.entries.len()));
-        }
-        page
+            page
+        })
     }
 }
 

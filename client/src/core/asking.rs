@@ -13,6 +13,7 @@ use dunlin_protocol::{
 };
 
 use super::{Core, PAUSE, Shape};
+use crate::Boxed;
 use crate::error::{ConnectError, Error};
 use crate::net::connection::Connection;
 use crate::route::Route;
@@ -97,75 +98,79 @@ impl Core {
     ///
     /// If none does, the error says why there was no connection, as far as that is known. It is
     /// indefinite if a node got a change of the topology and has not answered.
-    pub(crate) async fn ask(
-        &self,
-        request: &ClientRequest,
+    pub(crate) fn ask<'a>(
+        &'a self,
+        request: &'a ClientRequest,
         nodes: Vec<NodeId>,
         timeout: Duration,
-    ) -> Result<ClientReply, Error> {
-        let deadline = self.ticks.now() + timeout;
-        let (mut refusal, mut failure) = (None, None::<Arc<ConnectError>>);
-        let is_change = matches!(
-            request,
-            ClientRequest::Change { .. }
-                | ClientRequest::ChangeRegions { .. }
-                | ClientRequest::EditKeyspace(..)
-                | ClientRequest::Upgrade(Upgrade::Finish { .. })
-        );
-        let mut is_open = false;
-        loop {
-            for node in self.in_order(&nodes) {
-                let left = deadline.since(self.ticks.now());
-                if left.is_zero() {
-                    break;
-                }
-                let near = Self::attempt_timeout(timeout, nodes.len());
-                let attempt_timeout = left.min(near + self.distance() * ANSWER_TRIPS);
-                let now = self.ticks.now();
-                self.session().tries(node, now, now + attempt_timeout);
-                let mut is_sent = false;
-                match tokio::time::timeout(
-                    attempt_timeout,
-                    self.ask_node(request, node, &mut is_sent),
-                )
-                .await
-                {
-                    Ok(Ok(reply)) => match retryable(&reply, is_change) {
-                        Some(outcome) => refusal = Some(outcome),
-                        None if is_change && is_open && !is_ok(&reply) => return Err(open_change()),
-                        None => return Ok(reply),
-                    },
-                    unanswered => {
-                        is_open |= is_sent;
-                        let now = self.ticks.now();
-                        self.session().unanswered(node, now);
-                        // An answer, even a refusal, explains more than a timeout.
-                        if let Ok(Err(Some(error))) = unanswered
-                            && (failure.is_none() || error.is_final())
-                        {
-                            failure = Some(error);
+    ) -> Boxed<'a, Result<ClientReply, Error>> {
+        Box::pin(async move {
+            let deadline = self.ticks.now() + timeout;
+            let (mut refusal, mut failure) = (None, None::<Arc<ConnectError>>);
+            let is_change = matches!(
+                request,
+                ClientRequest::Change { .. }
+                    | ClientRequest::ChangeRegions { .. }
+                    | ClientRequest::EditKeyspace(..)
+                    | ClientRequest::Upgrade(Upgrade::Finish { .. })
+            );
+            let mut is_open = false;
+            loop {
+                for node in self.in_order(&nodes) {
+                    let left = deadline.since(self.ticks.now());
+                    if left.is_zero() {
+                        break;
+                    }
+                    let near = Self::attempt_timeout(timeout, nodes.len());
+                    let attempt_timeout = left.min(near + self.distance() * ANSWER_TRIPS);
+                    let now = self.ticks.now();
+                    self.session().tries(node, now, now + attempt_timeout);
+                    let mut is_sent = false;
+                    match tokio::time::timeout(
+                        attempt_timeout,
+                        self.ask_node(request, node, &mut is_sent),
+                    )
+                    .await
+                    {
+                        Ok(Ok(reply)) => match retryable(&reply, is_change) {
+                            Some(outcome) => refusal = Some(outcome),
+                            None if is_change && is_open && !is_ok(&reply) => {
+                                return Err(open_change());
+                            }
+                            None => return Ok(reply),
+                        },
+                        unanswered => {
+                            is_open |= is_sent;
+                            let now = self.ticks.now();
+                            self.session().unanswered(node, now);
+                            // An answer, even a refusal, explains more than a timeout.
+                            if let Ok(Err(Some(error))) = unanswered
+                                && (failure.is_none() || error.is_final())
+                            {
+                                failure = Some(error);
+                            }
                         }
                     }
                 }
-            }
-            // Every node was asked and too few replicas are alive. Whether to wait is the caller's
-            // choice.
-            let unavailable = refusal
-                .as_ref()
-                .is_some_and(|outcome| outcome.status == Status::Unavailable);
-            if unavailable || deadline.since(self.ticks.now()) <= PAUSE {
-                if is_change && is_open {
-                    return Err(open_change());
+                // Every node was asked and too few replicas are alive. Whether to wait is the caller's
+                // choice.
+                let unavailable = refusal
+                    .as_ref()
+                    .is_some_and(|outcome| outcome.status == Status::Unavailable);
+                if unavailable || deadline.since(self.ticks.now()) <= PAUSE {
+                    if is_change && is_open {
+                        return Err(open_change());
+                    }
+                    let outcome = refusal.unwrap_or_else(|| match failure {
+                        Some(error) => Outcome::because(error.status(), error.to_string()),
+                        None if is_open => Outcome::of(Status::ReadTimeout),
+                        None => Outcome::of(Status::Connect),
+                    });
+                    return Err(Error::of(outcome));
                 }
-                let outcome = refusal.unwrap_or_else(|| match failure {
-                    Some(error) => Outcome::because(error.status(), error.to_string()),
-                    None if is_open => Outcome::of(Status::ReadTimeout),
-                    None => Outcome::of(Status::Connect),
-                });
-                return Err(Error::of(outcome));
+                tokio::time::sleep(PAUSE).await;
             }
-            tokio::time::sleep(PAUSE).await;
-        }
+        })
     }
 
     /// Fails with the reason if no connection can be made, and with `None` if it is lost. Sets

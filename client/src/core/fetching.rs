@@ -8,6 +8,7 @@ use dunlin_protocol::message::{ClientRequest, Hello, ReplyBody};
 use dunlin_protocol::{Epoch, NodeId, Status, Tick, Topology};
 
 use super::{ANSWER_TIMEOUT, Core, Names, decode_topology};
+use crate::Boxed;
 use crate::error::{Error, ProtocolError};
 use crate::route::Route;
 
@@ -60,47 +61,49 @@ impl Core {
 
     /// Fetches a topology newer than `epoch`. Asks the members, and the contact points if no member
     /// answers. Returns the present topology if there is no newer one.
-    pub(crate) async fn refresh(
+    pub(crate) fn refresh(
         &self,
         epoch: Epoch,
         timeout: Duration,
-    ) -> Result<Arc<Topology>, Error> {
-        let deadline = self.ticks.now() + timeout;
-        let Ok(_fetching) = tokio::time::timeout(timeout, self.fetching.lock()).await else {
-            return Ok(self.topology());
-        };
-        let present = self.topology();
-        if present.epoch > epoch {
-            return Ok(present);
-        }
-        let request = ClientRequest::Topology {
-            epoch: present.epoch,
-        };
-        let mut members: Vec<_> = present.members.iter().map(|m| m.id).collect();
-        self.avoidance.arrange(&mut members);
-        let asked = self
-            .ask(&request, members, deadline.since(self.ticks.now()) / 2)
-            .await;
-        let body = match asked {
-            Ok(reply) => reply.body,
-            Err(error) => self
-                .ask_contact_points(&request, &present, deadline)
-                .await
-                .ok_or(error)?,
-        };
-        match body {
-            ReplyBody::Topology(bytes) if bytes.is_empty() => Ok(present),
-            ReplyBody::Topology(bytes) => {
-                let bad =
-                    |error: ProtocolError| Error::refused(Status::BadFrame, error.to_string());
-                Ok(self.adopt(decode_topology(&bytes).map_err(bad)?))
+    ) -> Boxed<'_, Result<Arc<Topology>, Error>> {
+        Box::pin(async move {
+            let deadline = self.ticks.now() + timeout;
+            let Ok(_fetching) = tokio::time::timeout(timeout, self.fetching.lock()).await else {
+                return Ok(self.topology());
+            };
+            let present = self.topology();
+            if present.epoch > epoch {
+                return Ok(present);
             }
-            ReplyBody::Outcome(outcome) => Err(Error::of(outcome)),
-            _ => Err(Error::refused(
-                Status::BadFrame,
-                ProtocolError::Unexpected.to_string(),
-            )),
-        }
+            let request = ClientRequest::Topology {
+                epoch: present.epoch,
+            };
+            let mut members: Vec<_> = present.members.iter().map(|m| m.id).collect();
+            self.avoidance.arrange(&mut members);
+            let asked = self
+                .ask(&request, members, deadline.since(self.ticks.now()) / 2)
+                .await;
+            let body = match asked {
+                Ok(reply) => reply.body,
+                Err(error) => self
+                    .ask_contact_points(&request, &present, deadline)
+                    .await
+                    .ok_or(error)?,
+            };
+            match body {
+                ReplyBody::Topology(bytes) if bytes.is_empty() => Ok(present),
+                ReplyBody::Topology(bytes) => {
+                    let bad =
+                        |error: ProtocolError| Error::refused(Status::BadFrame, error.to_string());
+                    Ok(self.adopt(decode_topology(&bytes).map_err(bad)?))
+                }
+                ReplyBody::Outcome(outcome) => Err(Error::of(outcome)),
+                _ => Err(Error::refused(
+                    Status::BadFrame,
+                    ProtocolError::Unexpected.to_string(),
+                )),
+            }
+        })
     }
 
     /// Asks the contact points, because all members may have moved since this client last heard of
