@@ -154,6 +154,8 @@ impl Timekeeper {
         if is_outrun {
             clock.stand_at(self.peer_mark.0.max(self.mark));
             self.trusted = None;
+        } else if clock.is_step_confirmed_by(self.peer_mark.0) {
+            clock.accept();
         } else if is_trusted {
             if self.trusts_steps || clock.hold_left().is_zero() {
                 clock.accept();

@@ -117,6 +117,13 @@ impl SteadyClock {
         }
     }
 
+    /// Returns whether a peer's mark speaks for the forward step that is being ignored. Then the
+    /// cluster has used that time already, as when this machine was paused.
+    pub(super) fn is_step_confirmed_by(&self, mark: Millis) -> bool {
+        difference(mark, self.at(self.last.tick)) > self.tolerance
+            && difference(mark, self.last.wall).abs() < -self.offset / 2
+    }
+
     /// Returns to the wall clock, but shows `mark` while the wall clock is far behind that.
     pub(super) fn stand_at(&mut self, mark: Millis) {
         self.set(difference(mark, self.last.wall).max(0));

@@ -195,6 +195,25 @@ fn the_first_correction_after_a_boot_in_the_past_is_followed() {
 }
 
 #[test]
+fn a_paused_majority_adopts_the_step_that_a_peer_has_lived_through() {
+    let mut net = small(3);
+    net.hold(|_| true);
+    for _ in 0..40 {
+        for node in 0..2 {
+            *net.missed.entry(node).or_default() += 1_000;
+        }
+        net.pass(1_000);
+    }
+    // The hypervisor corrects the wall clocks.
+    net.skew[..2].fill(40_000);
+    net.held.clear();
+    net.let_go();
+    net.pass_seconds(5);
+    assert_eq!([0, 1, 2].map(|node| lead(&net, node)), [0; 3]);
+    serves(&mut net, Stamp::ZERO);
+}
+
+#[test]
 fn one_clock_that_stays_wrong_moves_no_other() {
     for step in [60_000, -60_000] {
         let mut net = small(3);
