@@ -45,7 +45,8 @@ pub(super) struct SteadyClock {
     since: Tick,
     /// Whether a wall clock that is behind counts as right.
     is_accepted: bool,
-    /// Whether the offset comes from a mark, which is only a lower bound of the time.
+    /// Whether the offset comes from a mark, which is only a lower bound of the time, and nobody
+    /// has accepted the wall clock.
     is_lower_bound: bool,
 }
 
@@ -110,7 +111,7 @@ impl SteadyClock {
     /// Keeps ignoring the step that was just absorbed, if the result is more than ordinary skew.
     pub(super) fn hold(&mut self, step: i64) {
         // After a boot with a clock in the past, nothing speaks against the first later time.
-        let is_first_time = self.is_lower_bound && !self.is_accepted && self.offset < 0;
+        let is_first_time = self.is_lower_bound && self.offset < 0;
         self.set(if is_first_time { 0 } else { self.offset });
         if step.abs() > self.tolerance {
             (self.since, self.is_accepted) = (self.last.tick, false);
@@ -127,7 +128,7 @@ impl SteadyClock {
     /// Returns to the wall clock, but shows `mark` while the wall clock is far behind that.
     pub(super) fn stand_at(&mut self, mark: Millis) {
         self.set(difference(mark, self.last.wall).max(0));
-        self.is_lower_bound = self.offset > 0;
+        self.is_lower_bound = self.offset > 0 && !self.is_accepted;
     }
 
     /// Moves the clock by a correction that the peers' clocks suggest.

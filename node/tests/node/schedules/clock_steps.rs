@@ -214,6 +214,22 @@ fn a_paused_majority_adopts_the_step_that_a_peer_has_lived_through() {
 }
 
 #[test]
+fn steps_are_ignored_after_a_restart_with_an_accepted_offset() {
+    let mut net = small(1);
+    for skew in [600_000, 0] {
+        boot(&mut net, 0..1, skew);
+        net.pass_seconds(3);
+    }
+    accept(&mut net);
+    restart_all(&mut net);
+    for skew in [DAY, 0, DAY, 0] {
+        net.skew[0] = skew;
+        net.pass_seconds(1);
+        assert!(lead(&net, 0) < 610, "{}", lead(&net, 0));
+    }
+}
+
+#[test]
 fn one_clock_that_stays_wrong_moves_no_other() {
     for step in [60_000, -60_000] {
         let mut net = small(3);
