@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_client::{ClusterStatus, Error, Health, NodeId};
+use dunlin_node::Node;
 use dunlin_protocol::{Epoch, NodeList, PreferenceList, Replicas, Status, Topology};
 
 /// The answer of each member, or the error if it did not answer.
@@ -55,6 +56,12 @@ impl Answer {
                 .map(|member| member.node)
                 .collect(),
         }
+    }
+
+    /// Whether the node is known to store writes in time.
+    fn takes_writes(&self) -> bool {
+        matches!(self.health, Health::Ready | Health::Drained)
+            || self.reason.starts_with(Node::CLOCK_DIFFERS)
     }
 
     /// Whether the node carries out requests. It does not while it is starting, or after its
@@ -225,7 +232,7 @@ impl States {
         };
         let surely = |node| {
             let own = self.0.get(&node).and_then(|answer| answer.as_ref().ok());
-            own.is_some_and(|own| matches!(own.health, Health::Ready | Health::Drained))
+            own.is_some_and(Answer::takes_writes)
         };
         let perhaps = |node| !matches!(self.0.get(&node), Some(Ok(own)) if matches!(own.health, Health::Full | Health::Failed));
         if lists.iter().all(|list| works(list, &surely)) {
@@ -390,6 +397,26 @@ mod tests {
             [READY, READY, silent],
             QuorumWrites::Work,
         );
+    }
+
+    #[test]
+    fn nodes_that_ignore_a_step_of_their_clocks_take_writes() {
+        for (reason, writes) in [
+            (Node::CLOCK_DIFFERS, QuorumWrites::Work),
+            ("its disk", QuorumWrites::Doubtful),
+        ] {
+            let lagging = || {
+                answer(Health::Lagging, &[1, 2, 3]).map(|it| Answer {
+                    reason: reason.to_owned(),
+                    ..it
+                })
+            };
+            check(
+                [lagging(), lagging(), lagging()],
+                [("lagging", reason); 3],
+                writes,
+            );
+        }
     }
 
     #[test]

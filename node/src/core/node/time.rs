@@ -8,6 +8,9 @@ use super::Node;
 use crate::core::timekeeper::Deviation;
 
 impl Node {
+    /// How the reason in a node's status begins if only its wall clock is wrong. It serves fully.
+    pub const CLOCK_DIFFERS: &str = "its machine's clock";
+
     /// Lets the node accept every step of the wall clock at once.
     pub fn trust_clock_steps(&mut self) {
         self.gossip.timekeeper.trust_steps();
@@ -71,20 +74,21 @@ impl Node {
 
 /// Explains a wall clock that the node does not follow.
 pub(super) fn explain(deviation: Deviation) -> String {
+    let clock = Node::CLOCK_DIFFERS;
     match deviation {
         Deviation::Ahead { by, left } => format!(
-            "its machine's clock has stepped {} ahead. It serves by the time from before, and adopts the step in {}. If the clock is \
+            "{clock} has stepped {} ahead. It serves by the time from before, and adopts the step in {}. If the clock is \
              wrong, correct it (NTP). Only if it is right, run `dunlin clock accept`",
             roughly(by),
             roughly(left)
         ),
         Deviation::Behind { by } => format!(
-            "its machine's clock is {} behind the cluster's time, by which it serves. If the clock is wrong, correct it (NTP). If it \
+            "{clock} is {} behind the cluster's time, by which it serves. If the clock is wrong, correct it (NTP). If it \
              is right, the cluster has adopted a wrong time: run `dunlin clock accept`",
             roughly(by)
         ),
         Deviation::Slewing { by, left } => format!(
-            "its machine's clock is {} behind the cluster's time. If most clocks are, that time runs slowly and meets them in {}",
+            "{clock} is {} behind the cluster's time. If most clocks are, that time runs slowly and meets them in {}",
             roughly(by),
             roughly(left)
         ),
