@@ -226,7 +226,7 @@ impl Node {
             _ => match self.gossip.timekeeper.deviation() {
                 Some(slewing @ Deviation::Slewing { .. }) => (Health::Ready, explain(slewing)),
                 Some(deviation) => (Health::Lagging, explain(deviation)),
-                None => (Health::Ready, String::new()),
+                None => (Health::Ready, self.long_gap()),
             },
         }
     }

@@ -51,6 +51,18 @@ impl Node {
         }
     }
 
+    /// Explains a start long after the last life. Returns an empty text if there was none.
+    pub(super) fn long_gap(&self) -> String {
+        let Some(gap) = self.gossip.timekeeper.long_gap() else {
+            return String::new();
+        };
+        format!(
+            "by its clock it was down for {}. If it was not, the cluster has adopted a wrong time: correct the clocks (NTP), then \
+             run `dunlin clock accept`",
+            roughly(gap)
+        )
+    }
+
     /// Explains why the clock is not confirmed.
     pub(super) fn unconfirmed_clock(&self) -> String {
         let keeper = &self.gossip.timekeeper;

@@ -26,6 +26,8 @@ const MARKS_AFTER: Duration = Duration::from_secs(2);
 const GIVE_UP_AFTER: Duration = Duration::from_secs(10);
 /// How long a sample counts, plus a second for each member, because peers are asked in turn.
 const SAMPLE_LIFETIME: Duration = Duration::from_secs(10);
+/// A start this long after the last mark is reported, and for this long.
+const LONG_GAP: Duration = Duration::from_secs(3_600);
 /// Smaller corrections are noise, and must not add up in the offset.
 const NOISE_MILLIS: i64 = 100;
 
@@ -76,6 +78,8 @@ pub(crate) struct Timekeeper {
     trusted: Option<Now>,
     /// When the clock was first read, or last jumped.
     since: Tick,
+    /// When the clock was first read, and how far it was past the mark of the last life.
+    gap: Option<(Tick, Duration)>,
     pauses: Pauses,
     /// When a peer's clock last leapt beyond the tolerance.
     overtaken_at: Option<Tick>,
@@ -104,6 +108,7 @@ impl Timekeeper {
             correction: 0,
             trusted: None,
             since: Tick(0),
+            gap: None,
             pauses: Pauses::default(),
             overtaken_at: None,
         }
@@ -128,6 +133,9 @@ impl Timekeeper {
         self.now = tick;
         if self.clock.is_none() {
             let clock = SteadyClock::start(machine, self.mark, self.note, self.tolerance);
+            if self.mark.is_some() {
+                self.gap = Some((tick, clock.at(tick).since(self.mark)));
+            }
             self.clock = Some(clock);
             self.start_over();
             // Each peer is asked when it connects.
@@ -147,6 +155,8 @@ impl Timekeeper {
                 self.pauses.note(tick, Duration::from_millis(millis));
             }
             clock.hold(millis);
+            // A large step may have corrected the time of the start.
+            self.gap = self.gap.filter(|_| millis >= -self.tolerance);
         }
         // A majority may have continued from old marks, while another node kept running.
         let is_outrun =
@@ -388,6 +398,13 @@ impl Timekeeper {
     /// Returns how the wall clock differs from the node's clock, unless that is ordinary skew.
     pub(crate) fn deviation(&self) -> Option<Deviation> {
         self.clock.as_ref()?.deviation()
+    }
+
+    /// Returns how long the node seems to have been down, if that is long and has ended recently.
+    /// A boot with a clock that is ahead looks the same.
+    pub(crate) fn long_gap(&self) -> Option<Duration> {
+        let (started, gap) = self.gap.filter(|_| !self.trusts_steps)?;
+        (gap >= LONG_GAP && self.now.since(started) < LONG_GAP).then_some(gap)
     }
 
     pub(crate) fn note(&self) -> ClockNote {

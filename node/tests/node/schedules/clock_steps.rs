@@ -230,6 +230,18 @@ fn steps_are_ignored_after_a_restart_with_an_accepted_offset() {
 }
 
 #[test]
+fn a_start_long_after_the_last_mark_is_reported() {
+    let mut net = small(1);
+    restart_all(&mut net);
+    assert_eq!(net.health(0), (Health::Ready, String::new()));
+    boot(&mut net, 0..1, DAY);
+    net.pass_seconds(1);
+    let (health, reason) = net.health(0);
+    assert_eq!(health, Health::Ready);
+    assert!(reason.contains("down for 24 hours"), "{reason}");
+}
+
+#[test]
 fn one_clock_that_stays_wrong_moves_no_other() {
     for step in [60_000, -60_000] {
         let mut net = small(3);
