@@ -12,16 +12,19 @@ use crate::place::SegmentId;
 use crate::table::BLOCK_LEN;
 
 impl Engine {
-    /// The scrubber's step: reads and checks the next part, about `slice_bytes` bytes, of the files
-    /// that are no longer written to. The owner chooses the rate, for example so that everything is
-    /// read once a week.
+    /// The scrubber's step: reads and checks the next part, about `slice_bytes` bytes, of the
+    /// tables and segments. The owner chooses the rate, for example so that everything is read once
+    /// a week.
     ///
     /// # Errors
     /// A file cannot be read. The next step continues with the next file.
     pub fn scrub(&self, slice_bytes: u64) -> Result<Scrubbed, OpenError> {
         let mut place = self.scrub.lock().expect("the scrubber does not panic");
-        let manifest = self.lock_manifest().clone();
-        let mut check = Checker::new(&*self.disk, &manifest, manifest.position);
+        // An idle log may wait for its flush indefinitely, so it is read, too. The memtable has its
+        // changes: as in any other segment, only the records that the index refers to are needed.
+        let mut manifest = self.lock_manifest().clone();
+        let covered = std::mem::replace(&mut manifest.position, u64::MAX);
+        let mut check = Checker::new(&*self.disk, &manifest, covered);
         let mut ended = false;
         let mut scrub = || {
             while check.bytes < slice_bytes && !ended {
@@ -114,9 +117,9 @@ impl Engine {
         place: &mut ScrubPlace,
         slice: u64,
     ) -> Result<bool, OpenError> {
-        let position = check.manifest.position;
-        let mut rest = check.manifest.segments.range(SegmentId(place.id)..);
-        let Some((&id, _)) = rest.find(|(_, listing)| listing.is_before(position)) else {
+        let until = *place.until.get_or_insert(self.segments.next_id());
+        let next = check.manifest.segments.range(SegmentId(place.id)..).next();
+        let Some((&id, _)) = next.filter(|(id, _)| id.0 < until) else {
             *place = ScrubPlace::default();
             return Ok(true);
         };
@@ -137,7 +140,7 @@ impl Engine {
         };
         let end = segment.written();
         let limit = start.saturating_add(slice);
-        let mut first = Checker::new(&*self.disk, check.manifest, position);
+        let mut first = Checker::new(&*self.disk, check.manifest, self.backlog.covered());
         let mut stopped = first.frames(&*segment.file, id, start..end, limit)?;
         let found = check.findings.count;
         if first.findings.count == 0 {

@@ -15,6 +15,9 @@ pub struct ScrubPlace {
     /// The segment whose losses were looked for last. That reads all tables, so more damage in the
     /// same segment does not repeat it. Not encoded.
     pub(super) searched: Option<SegmentId>,
+    /// The first segment that is too new for this round. So a round ends even if the log grows
+    /// faster than the scrubber reads. Not encoded.
+    pub(super) until: Option<u64>,
 }
 
 impl ScrubPlace {
@@ -40,6 +43,7 @@ impl ScrubPlace {
             id: long(1),
             at: long(9),
             searched: None,
+            until: None,
         }
     }
 }

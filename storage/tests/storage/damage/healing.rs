@@ -10,7 +10,7 @@ use dunlin_storage::{
     Affected, Damage, Engine, KeyRef, MemoryDisk, Options, Recovery, ScanRange, WriteError, verify,
 };
 
-use crate::support::{Random, SMALL, flush, record, store, value};
+use crate::support::{Random, SMALL, flush, look, record, store, value};
 
 const PARTITIONS: u16 = 6;
 const KEYS: u64 = 120;
@@ -153,6 +153,62 @@ fn rot_in_tables_heals() {
         assert!(!healed.is_empty());
         stays_whole(&disk, engine, &healed);
     }
+}
+
+/// The count of live bytes after a discard is the first to meet the rot.
+#[test]
+fn tables_that_were_replaced_after_rot_leave_the_disk() {
+    let disk = MemoryDisk::new();
+    let (engine, _) = open(&disk);
+    let maintain = || while engine.maintain(1 << 20).unwrap_or(true) {};
+    let discard = |partition| {
+        let pair = (PartitionId(partition), generation(0));
+        engine.discard(&[pair], &[]).expect("discards");
+        maintain();
+    };
+    let tables = || disk.names().into_iter().filter(|it| it.ends_with(".tbl"));
+    fill(&engine, 0..3 * PARTITIONS, generation(0));
+    to_table(&engine);
+    discard(0);
+    disk.flip_bit(&tables().max().expect("there are some"), 80);
+    discard(1);
+    assert!(!heal(&engine).is_empty());
+    maintain();
+    let len = |name: String| disk.contents(&name).expect("there").len() as u64;
+    assert_eq!(tables().map(len).sum::<u64>(), engine.stats().table_bytes);
+}
+
+#[test]
+fn the_scrubber_finds_rot_in_a_log_that_waits_for_its_flush() {
+    let disk = MemoryDisk::new();
+    let (engine, _) = open(&disk);
+    let key = key(2, generation(0), b"k");
+    let rotten = |version| {
+        store(&engine, key, &record(version, vec![1; 400])).expect("stores");
+        flush(&engine);
+        let place = look(&engine, key).register.record.expect("there").place;
+        let file = place.segment().expect("large").file_name();
+        disk.flip_bit(&file, (place.offset() + 200) * 8);
+    };
+    rotten(1);
+    store(&engine, key, &record(2, vec![2; 400])).expect("stores");
+    flush(&engine);
+    scrub(&engine);
+    assert!(engine.suspect_partitions().is_empty(), "nobody needs it");
+    rotten(3);
+    scrub(&engine);
+    assert_eq!(heal(&engine), BTreeSet::from([2]));
+}
+
+#[test]
+fn a_round_of_the_scrubber_ends_although_writes_outpace_it() {
+    let (engine, _) = open(&MemoryDisk::new());
+    let has_ended = |partition| {
+        fill(&engine, partition..=partition, generation(0));
+        to_table(&engine);
+        engine.scrub(8 << 10).expect("reads").ended
+    };
+    assert!((0..100).any(has_ended));
 }
 
 /// The log has the rot, and no flush has passed it yet.

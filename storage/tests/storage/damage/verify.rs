@@ -438,6 +438,5 @@ fn every_damaged_partition_is_suspect() {
     let engine = damaged();
     let found = engine.scrub(u64::MAX).expect("reads");
     assert!(found.ended && found.damaged.len() == 1000);
-    // All files except for the segment that is written to.
     assert!(is_suspect(&engine, 1050) && !engine.suspect_partitions().is_all());
 }

@@ -15,20 +15,21 @@ use crate::disk::Wait;
 use crate::engine::Engine;
 use crate::error::{ReadError, WriteError};
 use crate::index::indexed::Indexed;
-use crate::index::levels::Levels;
 use crate::index::merging::Merging;
 use crate::index::view::View;
 use crate::key::split_key;
 use crate::log::segments;
 use crate::place::SegmentId;
 use crate::sync::atomic::Ordering;
+use crate::table::TableId;
 
 /// The count in progress, if there is one.
 #[derive(Default)]
 pub(crate) struct Recounts {
     current: Option<Recount>,
-    /// The tables in which a count met damage. It is not tried again before they change.
-    damaged: Option<Arc<Levels>>,
+    /// The tables in which a count met damage. It is not tried again before they change. Only
+    /// their ids are kept, because a table that is held cannot be deleted.
+    damaged: Option<Vec<TableId>>,
 }
 
 /// A count of the live bytes of all segments.
@@ -46,14 +47,14 @@ impl Engine {
         recounts: &mut Recounts,
         slice_bytes: u64,
     ) -> Result<bool, WriteError> {
-        let levels = self.view().levels.clone();
-        let is_damaged = |damaged: &Arc<Levels>| Arc::ptr_eq(damaged, &levels);
         let current = recounts.current.take();
+        let view = self.view();
+        let tables = || Some(view.levels.tables().map(|it| it.id()).collect());
         let has_begun = current.is_some();
         let counted = match current {
             Some(current) => self.count(current, slice_bytes),
             None if !self.is_miscounted() => return Ok(false),
-            None if recounts.damaged.as_ref().is_some_and(is_damaged) => return Ok(false),
+            None if recounts.damaged == tables() => return Ok(false),
             None => self.begin_recount(),
         };
         match counted {
@@ -63,7 +64,7 @@ impl Engine {
             }
             Err(error @ ReadError::Damaged(_)) => {
                 self.note_read_error(&error);
-                recounts.damaged = Some(levels);
+                recounts.damaged = tables();
                 Ok(false)
             }
             Err(error) => Err(error.into()),
