@@ -164,6 +164,9 @@ impl Core {
                     let outcome = refusal.unwrap_or_else(|| match failure {
                         Some(error) => Outcome::because(error.status(), error.to_string()),
                         None if is_open => Outcome::of(Status::ReadTimeout),
+                        None if nodes.iter().any(|it| self.pool.live(*it).is_some()) => {
+                            unsent(timeout)
+                        }
                         None => Outcome::of(Status::Connect),
                     });
                     return Err(Error::of(outcome));
@@ -210,6 +213,13 @@ impl Core {
         self.session().replied(node, sent, now, &reply);
         Ok(reply)
     }
+}
+
+/// The outcome of a request whose timeout was too short to send it. The network is not at fault.
+pub(super) fn unsent(timeout: Duration) -> Outcome {
+    let millis = timeout.as_millis();
+    let why = format!("the timeout of {millis} ms expired before anything was sent: raise it");
+    Outcome::because(Status::ReadTimeout, why)
 }
 
 /// Stands for the reply of a node whose version lacks a request.

@@ -341,13 +341,15 @@ impl Core {
         let attempts =
             Attempts::new(operation, timeout, nodes, start, seed).with_expiry(expires_at);
         let mut attempts = attempts.with_near(near).with_crossing(crossing);
-        let mut flights = Flights::default();
+        let (mut flights, mut has_tried) = (Flights::default(), false);
         loop {
             let now = self.ticks.now();
             let step = attempts.poll(now, &mut self.session());
             match step {
                 Step::Done(mut outcome) => {
-                    if outcome.status == Status::Connect {
+                    if outcome.status == Status::Connect && !has_tried && now >= deadline {
+                        outcome = asking::unsent(timeout);
+                    } else if outcome.status == Status::Connect {
                         outcome.message = self.pool.mismatch().unwrap_or(outcome.message);
                     }
                     let receipt = flights
@@ -369,6 +371,7 @@ impl Core {
                     attempts.displace(Outcome::because(Status::UnknownKeyspace, why));
                 }
                 Step::Send { node, attempt } => {
+                    has_tried = true;
                     self.send((&mut attempts, terms), &mut flights, node, attempt)
                 }
                 Step::Wait(until) => match flights.next(self.ticks.instant(until)).await {

@@ -5,7 +5,7 @@ use std::future::IntoFuture;
 use std::rc::Rc;
 use std::time::Duration;
 
-use dunlin_client::{Client, Error, Level, Options, Settled, Write};
+use dunlin_client::{Client, Error, Level, Options, Settled, Status, Write};
 use dunlin_sim::history::Session;
 use dunlin_sim::invariants::Linearizable;
 use dunlin_sim::{Cluster, Faults, History, Net, Result};
@@ -242,4 +242,20 @@ fn few_requests_wait_for_a_node_that_is_gone() {
             Ok(())
         });
     }
+}
+
+#[test]
+fn a_timeout_that_is_too_short_does_not_blame_the_network() {
+    Cluster::new(3).seeds(0..1).run(async |net| {
+        let client = net.client().await?;
+        let mut scan = client.scan().timeout(Duration::ZERO);
+        for error in [
+            scan.next().await.and_then(|it| it.err()),
+            client.get("k").timeout(Duration::ZERO).await.err(),
+            client.put("k", "v").timeout(Duration::ZERO).await.err(),
+        ] {
+            assert_eq!(error.map(|it| it.status()), Some(Status::ReadTimeout));
+        }
+        Ok(())
+    });
 }
