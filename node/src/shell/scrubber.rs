@@ -459,7 +459,8 @@ mod tests {
         disk.flip_bit(&segment, 3_000 * 8);
         assert_eq!(round(&mut scrubber, &engine, &mut now).1, 2);
         assert!(engine.suspect_partitions().contains(PartitionId(3)) && engine.wants_upkeep());
-        engine.maintain(1 << 20).expect("maintains");
+        // The collection of the damaged segment meets the damaged table, and fails once.
+        while engine.maintain(1 << 20).unwrap_or(true) {}
         assert!(!engine.wants_upkeep());
         drop(engine);
         disk.crash(1);

@@ -129,6 +129,14 @@ pub enum Kind {
         /// Name of the region.
         region: String,
     },
+    /// Every read from a node's disk goes wrong. The files stay intact.
+    #[non_exhaustive]
+    BadReads {
+        /// Number of the node.
+        node: usize,
+        /// Whether reads return wrong bytes. Otherwise they fail with EIO.
+        is_garbled: bool,
+    },
 }
 
 impl Kind {
@@ -162,6 +170,7 @@ impl Kind {
             | Self::SlowDisk { node, .. }
             | Self::FailingDisk { node }
             | Self::FullDisk { node }
+            | Self::BadReads { node, .. }
             | Self::Rot { node } => vec![Site::Node(*node)],
         }
     }
@@ -187,6 +196,7 @@ impl Kind {
             | Self::SlowDisk { node, .. }
             | Self::FailingDisk { node }
             | Self::FullDisk { node }
+            | Self::BadReads { node, .. }
             | Self::Rot { node } => return *node = other(*node),
         };
         for site in sites {
@@ -306,6 +316,18 @@ impl Fault {
     /// A node's disk is full.
     pub fn full_disk(node: usize) -> Self {
         Self::new(Kind::FullDisk { node })
+    }
+
+    /// Every read from a node's disk fails with EIO.
+    pub fn failing_reads(node: usize) -> Self {
+        let is_garbled = false;
+        Self::new(Kind::BadReads { node, is_garbled })
+    }
+
+    /// Every read from a node's disk returns wrong bytes. The files stay intact.
+    pub fn garbled_reads(node: usize) -> Self {
+        let is_garbled = true;
+        Self::new(Kind::BadReads { node, is_garbled })
     }
 
     /// A bit flips on a node's disk.

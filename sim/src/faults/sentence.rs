@@ -89,6 +89,10 @@ impl fmt::Display for Kind {
             }
             Self::FailingDisk { node } => write!(f, "a sync of node {node}'s disk fails"),
             Self::FullDisk { node } => write!(f, "the disk of node {node} is full"),
+            Self::BadReads { node, is_garbled } => match is_garbled {
+                true => write!(f, "the disk of node {node} returns wrong bytes"),
+                false => write!(f, "reads from the disk of node {node} fail"),
+            },
             Self::Rot { node } => write!(f, "a bit flips on the disk of node {node}"),
             Self::CutOffRegion { region } => write!(f, "the region {region} is cut off"),
             Self::CutLink {

@@ -29,6 +29,8 @@ pub(crate) struct Hardware {
     slowdowns: BTreeMap<usize, Duration>,
     /// The present faults that keep the disk full.
     fillers: BTreeSet<usize>,
+    /// The present faults of reads, and whether each garbles them.
+    bad_reads: BTreeMap<usize, bool>,
 }
 
 impl Hardware {
@@ -42,6 +44,7 @@ impl Hardware {
             is_steady: false,
             slowdowns: BTreeMap::new(),
             fillers: BTreeSet::new(),
+            bad_reads: BTreeMap::new(),
             random,
         }
     }
@@ -97,10 +100,28 @@ impl Hardware {
         self.fillers.insert(fault);
     }
 
+    /// Lets all reads fail or return wrong bytes, until the fault is mended.
+    pub(crate) fn break_reads(&mut self, fault: usize, is_garbled: bool) {
+        self.bad_reads.insert(fault, is_garbled);
+        self.apply_bad_reads();
+    }
+
+    fn apply_bad_reads(&self) {
+        let count = |is_garbled| match self.bad_reads.values().any(|it| *it == is_garbled) {
+            true => u64::MAX,
+            false => 0,
+        };
+        self.disk.fail_reads(count(false));
+        self.disk.garble_reads(count(true));
+    }
+
     /// Ends a fault of the disk or the clock. Others remain.
     pub(crate) fn mend(&mut self, fault: usize) {
         self.clock.mend(fault);
         self.slowdowns.remove(&fault);
+        if self.bad_reads.remove(&fault).is_some() {
+            self.apply_bad_reads();
+        }
         if self.fillers.remove(&fault) && self.fillers.is_empty() {
             self.disk.set_capacity(None);
         }

@@ -113,7 +113,8 @@ pub(crate) fn sees_all(node: &Probe) -> bool {
         return false;
     };
     // A wrong time that was adopted outlasts its fault, and the node serves by it.
-    let has_offset = health == Health::Lagging && reason.contains("`dunlin clock accept`");
+    let has_offset =
+        health == Health::Lagging && reason.starts_with(dunlin_node::Node::CLOCK_DIFFERS);
     (has_offset || matches!(health, Health::Ready | Health::Suspect))
         && members.iter().all(|m| m.alive)
 }
@@ -173,6 +174,14 @@ impl Machine {
         self.role.get() != Role::Member || self.probe.borrow().as_ref().is_some_and(sees_all)
     }
 
+    /// Returns what a running member's status says is wrong, if anything.
+    pub(crate) fn complaint(&self) -> Option<String> {
+        match self.probe()?.status()? {
+            ReplyBody::Status { health, reason, .. } if health != Health::Ready => Some(reason),
+            _ => None,
+        }
+    }
+
     // ---- switches
 
     /// Crashes the machine. It stays down until [`start`](Self::start) is called with the same
@@ -221,6 +230,13 @@ impl Machine {
     pub(crate) fn rot(&self) -> bool {
         self.has_rotted.set(true);
         self.hardware().rot()
+    }
+
+    /// Lets all reads fail, or return wrong bytes, which looks like rot while it lasts.
+    pub(crate) fn break_reads(&self, fault: usize, is_garbled: bool) {
+        self.excuse(fault);
+        self.has_rotted.set(self.has_rotted.get() || is_garbled);
+        self.hardware().break_reads(fault, is_garbled);
     }
 
     /// Lets the machine run, whoever has stopped it.

@@ -12,6 +12,8 @@ pub(super) enum Invariant {
     TrueWatermarks,
     /// The bytes of tombstones, stubs and old promises return to zero.
     BytesReturn,
+    /// Once the faults have ended, every member becomes ready without an operator.
+    Recovers,
     /// R1, for writes at `each-quorum`.
     EveryRegionSees,
     /// R1, for writes at `local-quorum`.
@@ -31,6 +33,7 @@ impl Invariant {
             Self::BecomeEqual => "replicas do not become equal without a read",
             Self::TrueWatermarks => "a watermark lies",
             Self::BytesReturn => "the bytes of tombstones do not return to zero",
+            Self::Recovers => "a transient fault has a lasting effect",
             Self::EveryRegionSees => "a region misses a write at each-quorum (R1)",
             Self::OwnRegionSees => "a region misses its own write at local-quorum (R1)",
             Self::WritesLast => "an acknowledged write is lost (R2)",

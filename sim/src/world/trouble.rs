@@ -240,6 +240,9 @@ impl World {
                 self.machine(*node).excuse(number);
                 self.machine(*node).hardware().fill_disk(number);
             }
+            Kind::BadReads { node, is_garbled } => {
+                self.machine(*node).break_reads(number, *is_garbled);
+            }
             Kind::Rot { node } => {
                 if self.machine(*node).rot() {
                     self.network.lock().hit(number, 1);
@@ -288,6 +291,7 @@ impl World {
             Kind::Clock { node, .. }
             | Kind::Drift { node, .. }
             | Kind::SlowDisk { node, .. }
+            | Kind::BadReads { node, .. }
             | Kind::FullDisk { node } => self.machine(node).hardware().mend(number),
             Kind::Partition { .. }
             | Kind::OneWay { .. }

@@ -31,6 +31,10 @@ pub(super) enum Episode {
     /// A clock jumps by so many milliseconds, and later back.
     Jump(i64),
     Rot,
+    /// For some seconds, all disks misread. A node may restart meanwhile.
+    BadReads,
+    /// The same with a step of all clocks.
+    Step,
     /// Nothing goes wrong until all tombstones are collected, also those of earlier episodes.
     Calm,
 }
@@ -40,7 +44,14 @@ impl Episode {
     /// absence.
     pub(super) fn deck(left: Duration, grace: Duration, random: &mut Random) -> Vec<Self> {
         let (ahead, behind) = (Self::Jump(HOUR_MILLIS), Self::Jump(-HOUR_MILLIS));
-        let mut deck = vec![Self::Change, ahead, behind, Self::Rot];
+        let mut deck = vec![
+            Self::Change,
+            ahead,
+            behind,
+            Self::Rot,
+            Self::BadReads,
+            Self::Step,
+        ];
         random.shuffle(&mut deck);
         deck.insert(0, Self::Calm);
         deck.push(match left > grace * 13 {
@@ -88,6 +99,16 @@ impl Stage<'_> {
                 self.burst(0.3, 0.6, false).await;
                 self.rest(0.02, 0.2).await;
             }
+            Episode::BadReads => {
+                let faults = [Fault::failing_reads, Fault::garbled_reads];
+                let fault = faults[self.random.index(faults.len())];
+                self.hit_all(fault, node).await;
+            }
+            Episode::Step => {
+                let hours = self.random.weighted(&[(1, -24), (1, 1), (1, 24)]);
+                self.hit_all(|node| Fault::clock(node, hours * HOUR_MILLIS), node)
+                    .await;
+            }
             Episode::Calm => {
                 self.burst(0.3, 0.8, true).await;
                 if let Some(left) = await_collection(self.net, self.grace).await {
@@ -107,7 +128,42 @@ impl Stage<'_> {
         let _ = tokio::time::timeout(WHOLE_WITHIN, world.whole()).await;
         world.machines.iter().for_each(|machine| machine.scrub());
         self.ledger.await_equality().await;
+        self.await_health().await;
         self.ledger.audit().await;
+    }
+
+    async fn await_health(&self) {
+        let (world, until) = (self.net.world(), self.net.elapsed() + WHOLE_WITHIN);
+        for node in world.members() {
+            while let Some(reason) = world.machine(node).complaint() {
+                if self.net.elapsed() > until {
+                    let how = format!("node {node} says: {reason}");
+                    return self
+                        .ledger
+                        .note_violation(Invariant::Recovers, Invariant::Recovers.broken(how));
+                }
+                self.net.sleep(Duration::from_millis(500)).await;
+            }
+        }
+    }
+
+    /// Gives all members the same brief fault while they are in use, and may restart one.
+    async fn hit_all(&mut self, fault: impl Fn(usize) -> Fault, restarted: usize) {
+        let longest = self.random.weighted(&[(3, 4_000), (1, 30_000)]);
+        let length = self.random.millis(200, longest);
+        let until = self.net.elapsed() + length;
+        for node in self.net.world().members() {
+            self.net.inject(fault(node).lasting(length));
+        }
+        if self.random.chance(0.4) {
+            let restart = Fault::crash(restarted).at(self.random.duration(Duration::ZERO, length));
+            self.net
+                .inject(restart.lasting(self.random.millis(100, 2_000)));
+        }
+        self.burst(0.4, 0.5, false).await;
+        self.net
+            .sleep(until.saturating_sub(self.net.elapsed()))
+            .await;
     }
 
     /// Keeps a node away for this many grace periods, while keys are deleted and expire.
