@@ -9,6 +9,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use dunlin_protocol::DataId;
 use dunlin_protocol::message::Origin;
 use dunlin_storage::FileDisk;
 use serde::{Deserialize, Serialize};
@@ -28,6 +29,11 @@ struct Marker {
     path: PathBuf,
     /// The folder that contains the directory, unless the directory is a mount point or a link.
     parent: Option<FolderId>,
+    /// Whether this has replaced the marker of another directory.
+    #[serde(default)]
+    has_replaced: bool,
+    /// That directory, if it is known to come from a later bootstrap.
+    superseded: Option<DataId>,
 }
 
 /// The device, inode and birth time of a folder.
@@ -38,10 +44,22 @@ impl Marker {
         let path = absolute(&config.data);
         let own = fs::symlink_metadata(&path).ok().filter(|it| it.is_dir());
         let parent = parent_id(&path).filter(|it| own.is_some_and(|own| own.dev() == it.0));
+        // Nothing bootstraps while a marker exists. So the first marker names the newest directory,
+        // whatever the clocks said. But releases that record no age also ignore markers.
+        let (has_replaced, superseded) = match find(config).find_map(|(_, content)| content) {
+            Some(last) if last.origin.data == origin.data => (last.has_replaced, last.superseded),
+            Some(last) => {
+                let is_newest = last.origin.created.is_some() && !last.has_replaced;
+                (true, is_newest.then_some(last.origin.data))
+            }
+            None => (false, None),
+        };
         Self {
             origin,
             path,
             parent,
+            has_replaced,
+            superseded,
         }
     }
 
@@ -152,14 +170,16 @@ pub(super) fn check_empty(config: &Config) -> Result<Vec<PathBuf>, ServeError> {
     find(config).map(check).collect()
 }
 
-/// Refuses the directory of a second bootstrap. The original one always replaces the marker.
+/// Refuses the directory of a second bootstrap. Any other one replaces the marker.
 pub(super) fn check_origin(config: &Config, origin: Origin) -> Result<(), ServeError> {
     let refuses = |it: &Marker| {
-        let is_earlier = it.origin.created < origin.created && it.origin.outranks(&origin);
-        it.origin.data != origin.data && is_earlier && !it.is_given_up(config)
+        // No accident changes the members.
+        let is_second = !origin.is_reconfigured
+            && (it.origin.is_reconfigured || it.superseded == Some(origin.data));
+        it.origin.data != origin.data && is_second && !it.is_given_up(config)
     };
     match find(config).find(|(_, content)| content.as_ref().is_some_and(refuses)) {
-        Some((marker, _)) => Err(ServeError::Bootstrapped {
+        Some((marker, _)) => Err(ServeError::SecondBootstrap {
             node: config.id,
             marker,
         }),
@@ -188,5 +208,72 @@ pub(super) async fn keep(config: &Config, probe: Probe) -> Infallible {
             ),
             _ => {}
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dunlin_protocol::Millis;
+
+    use super::*;
+
+    const CONFIG: &str = r#"
+id = 1
+data = "data"
+listen = "127.0.0.1:7400"
+[cluster]
+name = "test"
+founders = [{ id = 1, address = "127.0.0.1:7400" }]
+[tls]
+ca = "ca.pem"
+cert = "cert.pem"
+key = "key.pem"
+"#;
+
+    /// Returns the configuration of a founder with an empty data directory.
+    fn founder(folder: &Path) -> Config {
+        fs::create_dir(folder.join("data")).expect("ours");
+        let parsed = Config::parse(CONFIG, &folder.join("node.toml"), None);
+        parsed.expect("valid").remove(0)
+    }
+
+    fn starts(config: &Config, origin: Origin) -> bool {
+        let is_accepted = check_origin(config, origin).is_ok();
+        if is_accepted {
+            Marker::of(config, origin).store(config).expect("stored");
+        }
+        is_accepted
+    }
+
+    #[test]
+    fn no_clock_decides_which_directory_is_the_original() {
+        // The first use of each directory, where 0 is unknown, and whether the original has grown.
+        for (first, second, has_grown, is_refused) in [
+            (50, 60, false, true),
+            (50, 40, false, true),
+            (0, 60, false, true),
+            (0, 0, true, true),
+            (50, 0, false, false),
+            (0, 0, false, false),
+        ] {
+            let folder = tempfile::tempdir().expect("a folder");
+            let config = founder(folder.path());
+            let first = Origin::new(DataId(1), Millis(first), has_grown);
+            let second = Origin::new(DataId(2), Millis(second), false);
+            let started = [second, first, first, second, first].map(|it| starts(&config, it));
+            let expected = [true, true, true, !is_refused, true];
+            assert_eq!(started, expected, "{first:?} {second:?}");
+        }
+    }
+
+    #[test]
+    fn a_folder_that_cannot_be_written_is_skipped() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let mut config = founder(folder.path());
+        // Root can write a read-only folder, but not a missing one.
+        config.bootstrap.config_folder = folder.path().join("missing");
+        assert!(check_empty(&config).is_ok());
+        assert!(starts(&config, Origin::new(DataId(1), Millis(50), false)));
+        assert!(check_empty(&config).is_err());
     }
 }

@@ -57,11 +57,24 @@ pub enum ServeError {
     BootstrapForbidden(NodeId),
     /// A marker says that the node has run on another data directory.
     #[error(
-        "node {node} has run on another data directory before, and this one is empty or a second bootstrap: check that its volume is mounted. If \
-         the volume is lost, replace the node with `dunlin node replace {node}`. To give up the old cluster and create a new one, delete {}",
+        "node {node} has run on another data directory before, and this one is empty: check that its volume is mounted. If \
+         the volume is lost, replace the node with `dunlin node replace {node}`. To give up the old cluster and create a new one, stop all its nodes, \
+         and delete the marker of each founder, here {}",
         marker.display()
     )]
     Bootstrapped {
+        /// The node.
+        node: NodeId,
+        /// The marker's file.
+        marker: PathBuf,
+    },
+    /// A marker says that the data directory comes from a second bootstrap.
+    #[error(
+        "node {node} last ran on another data directory, and this one seems to come from a second bootstrap: check that its volume is mounted. If \
+         this is the right directory, delete {}",
+        marker.display()
+    )]
+    SecondBootstrap {
         /// The node.
         node: NodeId,
         /// The marker's file.
@@ -149,9 +162,10 @@ impl ServeError {
             Self::File(error) => error.status(),
             Self::Identity { .. } | Self::Joining { .. } => Status::IdentityMismatch,
             Self::Left(_) => Status::LeftCluster,
-            Self::Disowned { .. } | Self::BootstrapForbidden(_) | Self::Bootstrapped { .. } => {
-                Status::OldCopy
-            }
+            Self::Disowned { .. }
+            | Self::BootstrapForbidden(_)
+            | Self::Bootstrapped { .. }
+            | Self::SecondBootstrap { .. } => Status::OldCopy,
             Self::AlreadyRunning { .. } => Status::AlreadyRunning,
             Self::Topology(error) => error.status(),
             Self::Lost { .. } | Self::EmptyFolder { .. } => Status::Corruption,
