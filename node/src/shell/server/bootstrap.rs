@@ -47,8 +47,7 @@ impl Driver {
             Encounter::Disproved => Some(Status::OldCopy),
         };
         if let Some((status, by)) = stop.zip(hello.node) {
-            let why = "the cluster exists already, and this directory is empty, a second bootstrap or an old snapshot. Its files are kept";
-            let why = why.to_owned();
+            let why = explain_stop(by, status, topology.is_founded());
             self.receive(Input::Disowned { by, status, why });
         }
         Err(match topology.is_founded() {
@@ -79,5 +78,34 @@ impl Driver {
             }
         }
         std::future::pending().await
+    }
+}
+
+/// Says why a call from `by` stops this node, and how to go on if that caller is the stray one.
+fn explain_stop(by: NodeId, status: Status, is_founded: bool) -> String {
+    let what = match is_founded {
+        true => "a second bootstrap or an old snapshot. Its files are kept",
+        false => "empty",
+    };
+    let undo = match status {
+        Status::OldCopy => ", delete the file LIVES from this directory,",
+        _ => "",
+    };
+    format!(
+        "the cluster exists already, and this directory seems to be {what}. If node {by} is the one with the wrong data, as after the cluster was created again on purpose, stop it{undo} and start this node again"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stop_names_the_way_back() {
+        for (status, is_recorded) in [(Status::OldCopy, true), (Status::ClusterMismatch, false)] {
+            let why = explain_stop(NodeId(2), status, true);
+            assert!(why.contains("If node 2 is the one"), "{why}");
+            assert_eq!(why.contains("LIVES"), is_recorded, "{why}");
+        }
     }
 }
