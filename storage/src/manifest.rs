@@ -17,7 +17,8 @@
 //!   first;
 //! - whether all partitions are suspect (1), the number of those that are suspect by name, or that
 //!   are not suspect in the first case (4), and these (2 each). A partition that is suspect by name
-//!   is listed twice if something of it was dropped, which releases before 0.1.1 ignore;
+//!   is listed twice if something of it was dropped, and three times if nothing was. Releases
+//!   before 0.1.1 ignore the repetitions, and list it once in both cases;
 //! - how often something was discarded (8), and how often when live bytes were last counted anew
 //!   (8); the number of discarded pairs (4), and for each its partition (2), its keyspace (4), the
 //!   id above those of all tables that may have something of it, and the position up to which the
@@ -29,7 +30,7 @@
 //! stamp. Version 2 had no file of digests. Version 1 had no tables either: the number of segments
 //! (4), for each its id, base, capacity, cut and synced_upto (8 each), and the suspects.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use dunlin_protocol::PartitionId;
 
@@ -139,8 +140,9 @@ impl Manifest {
             out.push(*level);
         }
         out.push(self.suspects.is_all().into());
-        let lost = self.suspects.named().filter(|it| self.lost.contains(*it));
-        let listed: Vec<_> = self.suspects.listed().iter().copied().chain(lost).collect();
+        let mut listed: Vec<_> = self.suspects.listed().iter().copied().collect();
+        listed.extend(self.suspects.named());
+        listed.extend(self.suspects.named().filter(|it| !self.lost.contains(*it)));
         out.extend_from_slice(&(listed.len() as u32).to_le_bytes());
         for partition in listed {
             out.extend_from_slice(&partition.0.to_le_bytes());
@@ -249,12 +251,11 @@ impl Manifest {
         let partitions = partitions.map(|id| PartitionId(u16::from_le_bytes(*id)));
         // Earlier versions kept names that meant nothing if all partitions were suspect.
         let means_something = !is_all || version >= DISCARDS_VERSION;
-        let mut seen = BTreeSet::new();
-        let repeated = partitions.clone().filter(|it| !seen.insert(*it));
+        let lost = lost_among(partitions.clone(), manifest.position);
         manifest.suspects = Suspects::restore(is_all, partitions.filter(|_| means_something));
         manifest.lost = match is_all {
             true => manifest.suspects.clone(),
-            false => Suspects::restore(false, repeated),
+            false => lost,
         };
         if version >= DISCARDS_VERSION {
             manifest.discards = fields.discards()?;
@@ -264,6 +265,22 @@ impl Manifest {
         }
         Some(manifest)
     }
+}
+
+/// Returns the listed suspects of which something may have been dropped. The tables cover the log
+/// up to `position`.
+fn lost_among(listed: impl Iterator<Item = PartitionId>, position: u64) -> Suspects {
+    let mut counts = BTreeMap::<PartitionId, u32>::new();
+    for partition in listed {
+        *counts.entry(partition).or_default() += 1;
+    }
+    counts.retain(|_, count| match *count {
+        // Until the first flush, every opening replays the whole log, and finds a loss again.
+        1 => position > 0,
+        2 => true,
+        _ => false,
+    });
+    Suspects::restore(false, counts.into_keys())
 }
 
 struct Fields<'a>(&'a [u8]);
@@ -369,6 +386,24 @@ mod tests {
         manifest.lost = manifest.suspects.clone();
         manifest.store(&disk).expect("stores");
         assert_eq!(Manifest::load(&disk).expect("loads"), Some(Ok(manifest)));
+    }
+
+    #[test]
+    fn suspect_of_an_earlier_release_counts_as_lost_after_a_flush() {
+        for position in [0, 5] {
+            let manifest = Manifest {
+                position,
+                ..Manifest::default()
+            };
+            let bytes = manifest.encode();
+            // The number of suspects (4) comes before the discards (24).
+            let (before, rest) = bytes.split_at(bytes.len() - 28);
+            let one_suspect: &[u8] = &[1, 0, 0, 0, 7, 0];
+            let old =
+                Manifest::decode(&[before, one_suspect, &rest[4..]].concat()).expect("decodes");
+            assert!(old.suspects.contains(PartitionId(7)));
+            assert_eq!(old.lost.contains(PartitionId(7)), position > 0);
+        }
     }
 
     #[test]

@@ -24,8 +24,7 @@ impl Node {
     /// Begins the checks, salvages and audits that are due. Call it every round.
     pub(super) fn inspect(&mut self, now: Now) {
         let (jobs, topology) = (&mut self.machines.jobs, self.gossip.placement().topology());
-        let stuck = jobs.topology.soundness().stuck(self.id, topology);
-        self.healing.recheck(&stuck, &mut self.replica);
+        self.healing.recheck(&mut self.replica);
         self.replica.audit_chunks(now, topology);
         let salvage = &mut self.healing.salvage;
         salvage

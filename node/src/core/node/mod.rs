@@ -137,7 +137,7 @@ impl Node {
         let gossip = Gossip::new(node, data, life, lives, standing, timekeeper, seed);
         let mut replica = Replica::new(node, replica, store, times, reserve);
         replica.recall_pendings(gossip.placement());
-        let healing = Healing::new(node, &replica);
+        let healing = Healing::new(node);
         Self {
             id: node,
             format,

@@ -34,22 +34,21 @@ struct Discarding {
 }
 
 impl Healing {
-    pub(crate) fn new(me: NodeId, replica: &Replica) -> Self {
+    pub(crate) fn new(me: NodeId) -> Self {
         Self {
             me,
             damaged: BTreeMap::new(),
             discarding: None,
-            rechecks: Rechecks::new(replica.engine().suspect_partitions()),
+            rechecks: Rechecks::default(),
             salvage: Salvage::default(),
             given_up: BTreeSet::new(),
         }
     }
 
-    /// Checks suspect partitions again. `stuck` are this node's replicas that cannot heal.
-    pub(crate) fn recheck(&mut self, stuck: &[Moving], replica: &mut Replica) {
-        let stuck = stuck.iter().map(|it| it.partition).collect();
+    /// Checks suspect partitions again.
+    pub(crate) fn recheck(&mut self, replica: &mut Replica) {
         self.rechecks
-            .handle_round(self.damaged.keys().copied(), &stuck, replica);
+            .handle_round(self.damaged.keys().copied(), replica);
     }
 
     pub(crate) fn rechecked(&mut self, found: &Rechecked) {

@@ -1,11 +1,9 @@
 //! [`Rechecks`]: reads again what has failed, so that a transient fault leaves nothing behind
 //! (docs/protocol.md 2.5).
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::collections::BTreeMap;
 
 use dunlin_protocol::PartitionId;
-use dunlin_storage::Suspects;
 
 use crate::core::replica::{Inspection, Rechecked, Replica, Work};
 
@@ -17,19 +15,14 @@ const CONFIRMING: u32 = 4;
 const DOUBLINGS: u32 = 10;
 
 /// The checks of suspect partitions.
+#[derive(Default)]
 pub(super) struct Rechecks {
-    /// What was suspect at the start, until the first round. An earlier release may have dropped
-    /// a part of its log without a record of that, and no check would notice.
-    inherited: Arc<Suspects>,
     partitions: BTreeMap<PartitionId, Check>,
     is_running: bool,
 }
 
 #[derive(Default)]
 struct Check {
-    is_inherited: bool,
-    /// Whether it is inherited, and can heal from other replicas.
-    is_skipped: bool,
     is_lost: bool,
     failures: u32,
     /// Rounds until the next check.
@@ -37,35 +30,23 @@ struct Check {
 }
 
 impl Rechecks {
-    pub(super) fn new(inherited: Arc<Suspects>) -> Self {
-        Self {
-            inherited,
-            partitions: BTreeMap::new(),
-            is_running: false,
-        }
-    }
-
     /// Whether no check is expected to clear a partition.
     pub(super) fn is_confirmed(&self, partition: PartitionId) -> bool {
         let check = self.partitions.get(&partition);
-        check.is_some_and(|it| it.is_lost || it.is_skipped || it.failures >= CONFIRMING)
+        check.is_some_and(|it| it.is_lost || it.failures >= CONFIRMING)
     }
 
-    /// Begins the checks that are due. `stuck` are the suspects that cannot heal.
+    /// Begins the checks that are due.
     pub(super) fn handle_round(
         &mut self,
         suspects: impl Iterator<Item = PartitionId>,
-        stuck: &BTreeSet<PartitionId>,
         replica: &mut Replica,
     ) {
-        let inherited = std::mem::take(&mut self.inherited);
         let (mut before, mut due) = (std::mem::take(&mut self.partitions), Vec::new());
         for partition in suspects {
             let mut check = before.remove(&partition).unwrap_or_default();
-            check.is_inherited |= inherited.contains(partition);
-            check.is_skipped = check.is_inherited && !stuck.contains(&partition);
             check.backoff = check.backoff.saturating_sub(1);
-            if check.backoff == 0 && !check.is_lost && !check.is_skipped && due.len() < BATCH {
+            if check.backoff == 0 && !check.is_lost && due.len() < BATCH {
                 due.push(partition);
             }
             self.partitions.insert(partition, check);
