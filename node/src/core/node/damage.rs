@@ -25,6 +25,10 @@ impl Node {
     pub(super) fn inspect(&mut self, now: Now) {
         let (jobs, topology) = (&mut self.machines.jobs, self.gossip.placement().topology());
         self.healing.recheck(&mut self.replica);
+        let sources = jobs.topology.soundness().sources(self.id, topology);
+        self.healing
+            .source_checks
+            .handle_round(&sources, &mut self.replica);
         self.replica.audit_chunks(now, topology);
         let salvage = &mut self.healing.salvage;
         salvage
@@ -39,6 +43,7 @@ impl Node {
     pub(super) fn inspected(&mut self, found: Inspected) {
         match found {
             Inspected::Rechecked(found) => self.healing.rechecked(&found),
+            Inspected::SourcesChecked => self.healing.source_checks.finish(),
             Inspected::Salvaged(units) => self.healing.salvage.take(units),
             Inspected::Audited(found) => self.replica.take_audit(found),
         }

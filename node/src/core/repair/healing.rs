@@ -8,6 +8,7 @@ use dunlin_protocol::{Epoch, KeyspaceId, Mark, Moving, NodeId, PartitionId};
 
 use super::rechecks::Rechecks;
 use super::salvage::Salvage;
+use super::source_checks::SourceChecks;
 use crate::core::gossip::Gossip;
 use crate::core::job::JobStatus;
 use crate::core::replica::{Rechecked, Replica, Work};
@@ -25,6 +26,7 @@ pub(crate) struct Healing {
     given_up: BTreeSet<(PartitionId, KeyspaceId)>,
     rechecks: Rechecks,
     pub(crate) salvage: Salvage,
+    pub(crate) source_checks: SourceChecks,
 }
 
 /// What the node has forgotten, as the engine names it, and the damaged partitions.
@@ -41,6 +43,7 @@ impl Healing {
             discarding: None,
             rechecks: Rechecks::default(),
             salvage: Salvage::default(),
+            source_checks: SourceChecks::default(),
             given_up: BTreeSet::new(),
         }
     }

@@ -22,6 +22,7 @@ mod relay;
 mod requests;
 mod salvage;
 mod settling;
+mod source_checks;
 mod tombstones;
 mod transfer;
 

@@ -8,7 +8,7 @@ use dunlin_protocol::PartitionId;
 use crate::core::replica::{Inspection, Rechecked, Replica, Work};
 
 /// Maximum number of partitions that are checked in one round.
-const BATCH: usize = 64;
+pub(super) const BATCH: usize = 64;
 /// Number of failed checks that confirm damage. They take 7 rounds.
 const CONFIRMING: u32 = 4;
 /// The backoff doubles this many times, to about 17 minutes.

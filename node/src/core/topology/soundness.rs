@@ -164,6 +164,17 @@ impl Soundness {
             .collect()
     }
 
+    /// The partitions of which `node` has a replica, and only others have reported damage.
+    pub(crate) fn sources(&self, node: NodeId, topology: &Topology) -> BTreeSet<PartitionId> {
+        let is_held = |moving: &Moving| {
+            let replicas = topology.replicas_at(*moving);
+            replicas.is_some_and(|it| it.since(node).is_some())
+        };
+        let others = self.damaged.values().filter(|of| !of.contains_key(&node));
+        let reported = others.flat_map(|of| of.values()).map(|it| it.moving);
+        reported.filter(is_held).map(|it| it.partition).collect()
+    }
+
     /// Returns the chore that gives partitions a quorum again which lack it only because members
     /// that leave are down, if there are any. Where regions confirm writes by themselves, half of
     /// the replicas may lack some, and only an operator can give members up.

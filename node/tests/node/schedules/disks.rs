@@ -154,6 +154,33 @@ fn a_broken_sector_heals() {
     assert_has(&mut net, KeyspaceId::DEFAULT, "k");
 }
 
+#[test]
+fn a_replica_does_not_forget_what_has_rotted_unnoticed_on_the_others() {
+    let mut net = cluster();
+    let mut keys = (0..).map(|n| format!("k{n}"));
+    let other = keys.find(|key| net.partition(key) == net.partition("film"));
+    let other = other.expect("a key");
+    for key in ["film", other.as_str()] {
+        write(&mut net, 0, put(key, &text(key), Level::All));
+    }
+    net.pass_seconds(5);
+    for (node, key) in ["film", other.as_str(), other.as_str()]
+        .into_iter()
+        .enumerate()
+    {
+        rot(&net.disks[node], text(key).as_bytes());
+    }
+    fail_to_read(&net, 0, "film");
+    let epoch = net.nodes[0].placement().epoch();
+    net.pass_seconds(15);
+    assert_eq!(net.nodes[0].placement().epoch(), epoch);
+    accept_damage(&mut net, 0);
+    net.pass_seconds(10);
+    for key in ["film", other.as_str()] {
+        assert_has(&mut net, KeyspaceId::DEFAULT, key);
+    }
+}
+
 /// Each key is damaged on another subset of the replicas.
 #[test]
 fn recovery_keeps_every_record_that_some_replica_can_read() {

@@ -61,6 +61,17 @@ impl Engine {
         Ok(intact)
     }
 
+    /// Reads all entries and records of partitions, except chunks. Damage makes them suspect, as in
+    /// any other read. This waits for the disk.
+    pub fn check_partitions(&self, partitions: &[PartitionId]) {
+        let view = self.frozen_view();
+        for &partition in partitions {
+            if let Err(error) = self.is_intact(&view, partition) {
+                self.note_read_error(&error);
+            }
+        }
+    }
+
     fn is_intact(&self, view: &View, partition: PartitionId) -> Result<bool, ReadError> {
         let pairs = prefix(KeyspaceId(0), partition)..=prefix(KeyspaceId(u32::MAX), partition);
         let actual = self.walk(view, &pairs, |key, place| match key.keyspace.is_chunks() {

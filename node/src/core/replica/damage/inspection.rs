@@ -12,6 +12,8 @@ use crate::core::replica::reading::Reading;
 pub(crate) enum Inspection {
     /// Retries failed reads, and checks these suspect partitions in full.
     Recheck(Vec<PartitionId>),
+    /// Looks for damage in partitions that another replica is about to copy.
+    CheckSources(Vec<PartitionId>),
     /// Drops what these replicas cannot read.
     Salvage {
         units: Vec<Unit>,
@@ -24,6 +26,7 @@ pub(crate) enum Inspection {
 #[derive(Debug)]
 pub(crate) enum Inspected {
     Rechecked(Rechecked),
+    SourcesChecked,
     /// The replicas that are done.
     Salvaged(Vec<Unit>),
     Audited(Audited),
@@ -42,6 +45,10 @@ impl Reading<'_> {
     pub(in crate::core::replica) fn inspect(&self, work: Inspection) -> Inspected {
         match work {
             Inspection::Recheck(partitions) => Inspected::Rechecked(self.recheck(partitions)),
+            Inspection::CheckSources(partitions) => {
+                self.store.engine.check_partitions(&partitions);
+                Inspected::SourcesChecked
+            }
             Inspection::Salvage { units, wall } => {
                 let is_done = self.salvage(&units, wall).unwrap_or_else(|error| {
                     tracing::warn!(%error, "damaged replicas were not salvaged; trying again");
