@@ -95,6 +95,11 @@ pub async fn accept_loss(client: &Client, damage: &Damage) -> Result<(), AdminEr
     }
     if !current.is_empty() {
         sleep(SPREAD).await;
+        // Until then a quorum may miss a record that one replica has kept. The salvage has
+        // succeeded even if a replica is away, or the catch-up takes longer.
+        let _ = client
+            .await_repair(None, Some(CHANGE_TIMEOUT), |_| {})
+            .await;
     }
     // These come last, because they erase all replicas that they know to be damaged.
     for node in old {

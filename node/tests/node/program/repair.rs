@@ -199,3 +199,26 @@ fn damaged_chunk_counts_until_no_value_needs_it() {
     home.dunlin("repair").expect(0);
     dev.stop();
 }
+
+#[test]
+fn recover_drops_only_the_record_that_cannot_be_read() {
+    let home = Home::new();
+    let dev = home.dev(1);
+    home.pipe(&"film".repeat(2_000), "put film").expect(0);
+    home.dunlin("put kept 1").expect(0);
+    for entry in fs::read_dir(home.path("d/n1/data/segments")).expect("there") {
+        let path = entry.expect("readable").path();
+        let bytes = fs::read(&path).expect("reads");
+        if let Some(at) = bytes.windows(8).position(|it| it == b"filmfilm") {
+            let file = fs::File::options().write(true).open(path).expect("opens");
+            file.write_all_at(b"?", at as u64 + 100).expect("written");
+        }
+    }
+    assert!(!home.dunlin("get film --timeout 1s").err.is_empty());
+    home.await_line("cannot heal");
+    home.dunlin("recover --accept-loss --yes").expect(0);
+    home.dunlin("status").expect(0);
+    home.dunlin("get film").expect(3);
+    home.dunlin("get kept").expect(0);
+    dev.stop();
+}
