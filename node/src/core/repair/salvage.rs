@@ -44,9 +44,12 @@ impl Salvage {
         let suspects = replica.engine().suspect_partitions();
         let (mut cleared, mut units) = (Holdings::clone(gossip.holdings()), Vec::new());
         self.units.retain(|unit, is_done| {
+            let is_marked = gossip.holdings().is_damaged(unit.keyspace, unit.partition);
             if suspects.contains(unit.partition) {
                 *is_done = false;
-            } else if !gossip.holdings().is_damaged(unit.keyspace, unit.partition) {
+                // Every read of a damaged record renews the suspicion, until the record is dropped.
+                units.extend(is_marked.then_some(*unit));
+            } else if !is_marked {
                 replica.pendings.doubt(*unit);
                 replica.audit.start_over();
                 return false;

@@ -91,7 +91,7 @@ impl Engine {
     /// Drops the damaged records of these partitions and keyspaces, keeps all others, and corrects
     /// their digests. Returns `true` once that is durable, and `false` to be called again.
     ///
-    /// The owner has ended the suspicion with [`discard`](Self::discard), and serves nothing from
+    /// The owner ends the suspicion with [`discard`](Self::discard), and serves nothing from
     /// them meanwhile. This waits for the disk, and for compactions to drop damaged blocks.
     ///
     /// # Errors

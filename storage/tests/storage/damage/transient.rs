@@ -230,6 +230,19 @@ fn a_salvage_drops_only_the_damaged_record() {
 }
 
 #[test]
+fn a_collection_does_not_renew_a_suspicion_that_the_owner_has_ended() {
+    let (disk, engine) = filled();
+    let (file, at) = place(&engine, 3);
+    disk.flip_bit(&file, 8 * at);
+    scrub(&engine);
+    maintain(&engine);
+    assert!(engine.suspect_partitions().contains(PARTITION));
+    engine.discard(&[], &[PARTITION]).expect("ends it");
+    maintain(&engine);
+    assert!(engine.suspect_partitions().is_empty());
+}
+
+#[test]
 fn rot_in_a_dead_record_goes_with_its_segment() {
     for offset in [0, 200] {
         let (disk, engine) = filled();

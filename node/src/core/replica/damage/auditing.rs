@@ -125,6 +125,14 @@ impl Reading<'_> {
 
     /// Returns what an upload lacks. That is nothing if no value needs it.
     fn lack_of(&self, upload: &Upload, wall: Millis) -> Result<Lack, WriteError> {
+        // Reading its manifests could make the partition suspect again, in all keyspaces.
+        if self
+            .store
+            .holdings
+            .is_damaged(upload.keyspace, upload.partition)
+        {
+            return Ok(Lack::default());
+        }
         let owner = match self.owner_of(upload) {
             Err(ReadError::Damaged(_)) => self.replace_owner(upload, wall)?,
             owner => owner?,

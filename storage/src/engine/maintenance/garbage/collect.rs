@@ -79,6 +79,7 @@ impl Engine {
         let cold = Hold::of(&self.cold_segment(collection, segment.id)?);
         // The count may not tell whether small records are live.
         let has_small = collection.with_small.remove(&segment.id) || self.may_miscount();
+        let is_retry = collection.postponed.contains(&segment.id);
         Ok(Victim {
             segment,
             at: SEGMENT_HEADER_LEN as u64,
@@ -88,6 +89,7 @@ impl Engine {
             moved: Vec::new(),
             references: None,
             is_incomplete: false,
+            is_retry,
         })
     }
 
@@ -207,6 +209,7 @@ impl Engine {
         {
             victim.is_incomplete = true;
             match self.damage_at(key, place)? {
+                Some(_) if victim.is_retry => {}
                 Some(damage) => self.note_damage(&[damage]),
                 None => self.rot.note_repair(),
             }

@@ -19,6 +19,8 @@ pub(crate) struct GarbageCollection {
     pub(crate) done: BTreeSet<SegmentId>,
     /// Those of them that damage keeps from being emptied.
     damaged: BTreeSet<SegmentId>,
+    /// Segments that were ever postponed.
+    pub(crate) postponed: BTreeSet<SegmentId>,
     /// Segments that still had live bytes after their large records were moved. They were written
     /// when [`inline_bytes`](crate::Options::inline_bytes) was smaller, so all their records are
     /// looked up.
@@ -42,6 +44,9 @@ pub(crate) struct Victim {
     pub(crate) references: Option<References>,
     /// Whether a record stays behind that may be live.
     pub(crate) is_incomplete: bool,
+    /// Whether it was postponed before. Its damage then makes nothing suspect again, because the
+    /// owner may have ended that suspicion while it keeps the damaged record.
+    pub(crate) is_retry: bool,
 }
 
 /// A frame that was copied to a cold segment.
@@ -62,6 +67,7 @@ impl GarbageCollection {
     pub(crate) fn postpone(&mut self, id: SegmentId) {
         self.done.insert(id);
         self.damaged.insert(id);
+        self.postponed.insert(id);
     }
 
     /// Looks at all segments again, also at postponed ones.
