@@ -64,10 +64,11 @@ impl Engine {
         place: &mut ScrubPlace,
     ) -> Result<bool, OpenError> {
         let view = self.view();
+        let until = *place.until.get_or_insert(check.manifest.next_table);
         let Some(table) = view
             .levels
             .tables()
-            .filter(|t| t.id().0 >= place.id)
+            .filter(|t| (place.id..until).contains(&t.id().0))
             .min_by_key(|t| t.id())
         else {
             *place = ScrubPlace {

@@ -15,8 +15,8 @@ pub struct ScrubPlace {
     /// The segment whose losses were looked for last. That reads all tables, so more damage in the
     /// same segment does not repeat it. Not encoded.
     pub(super) searched: Option<SegmentId>,
-    /// The first segment that is too new for this round. So a round ends even if the log grows
-    /// faster than the scrubber reads. Not encoded.
+    /// The first table or segment that is too new for this round. So a round ends even if writes
+    /// are faster than the scrubber. Not encoded.
     pub(super) until: Option<u64>,
 }
 

@@ -206,6 +206,7 @@ fn a_round_of_the_scrubber_ends_although_writes_outpace_it() {
     let has_ended = |partition| {
         fill(&engine, partition..=partition, generation(0));
         to_table(&engine);
+        while engine.maintain(1 << 20).expect("maintains") {}
         engine.scrub(8 << 10).expect("reads").ended
     };
     assert!((0..100).any(has_ended));
