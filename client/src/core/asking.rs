@@ -152,8 +152,8 @@ impl Core {
                         }
                     }
                 }
-                // Every node was asked and too few replicas are alive. Whether to wait is the caller's
-                // choice.
+                // Every node was asked and too few replicas are alive. Whether to wait is the
+                // caller's choice.
                 let unavailable = refusal
                     .as_ref()
                     .is_some_and(|outcome| outcome.status == Status::Unavailable);

@@ -90,10 +90,10 @@ pub async fn accept_loss(client: &Client, damage: &Damage) -> Result<(), AdminEr
     for node in &current {
         give_up_damage(client, *node, epoch).await?;
     }
-    for node in &current {
-        await_salvage(client, *node).await?;
-    }
     if !current.is_empty() {
+        for node in current.into_iter().chain(copying(damage)) {
+            await_salvage(client, node).await?;
+        }
         sleep(SPREAD).await;
         // Until then a quorum may miss a record that one replica has kept. The salvage has
         // succeeded even if a replica is away, or the catch-up takes longer.
@@ -108,6 +108,37 @@ pub async fn accept_loss(client: &Client, damage: &Damage) -> Result<(), AdminEr
     Ok(())
 }
 
+/// The members that answer, and copy a partition that they do not hold. They may have fallbacks.
+fn copying(damage: &Damage) -> BTreeSet<NodeId> {
+    let topology = &damage.topology;
+    let all = topology.assignments.iter().flat_map(|it| &it.partitions);
+    let nodes = all.flat_map(|it| it.nodes().filter(|node| it.is_copying(*node)));
+    nodes
+        .filter(|node| !damage.gone.contains(node) && !topology.newcomers.contains_key(node))
+        .collect()
+}
+
+/// Lets replicas that heal restore their fallbacks, before they continue without their sources.
+async fn restore_fallbacks(
+    client: &Client,
+    damage: &Damage,
+    gone: &BTreeSet<NodeId>,
+) -> Result<(), AdminError> {
+    for node in copying(damage).difference(gone).copied() {
+        if client.member_version(node).await?.newest >= Version::SURVIVORS.0 {
+            let change = Change::Recover {
+                gone: gone.iter().copied().collect(),
+                epoch: Change::ANNOUNCED,
+            };
+            client
+                .change_members_by(node, change, CHANGE_TIMEOUT)
+                .await?;
+            await_salvage(client, node).await?;
+        }
+    }
+    Ok(())
+}
+
 async fn await_salvage(client: &Client, node: NodeId) -> Result<(), AdminError> {
     let until = Instant::now() + CHANGE_TIMEOUT;
     while client
@@ -118,7 +149,7 @@ async fn await_salvage(client: &Client, node: NodeId) -> Result<(), AdminError> 
     {
         if Instant::now() >= until {
             return Err(AdminError::Unfinished(format!(
-                "node {node} is still reading its damaged replicas: `dunlin status` shows when it is ready"
+                "node {node} is still reading its damaged replicas: run this command again later"
             )));
         }
         sleep(POLL_INTERVAL).await;
@@ -132,6 +163,7 @@ pub(super) async fn give_up_nodes(
     damage: &Damage,
     gone: &BTreeSet<NodeId>,
 ) -> Result<Arc<Topology>, AdminError> {
+    restore_fallbacks(client, damage, gone).await?;
     let epoch = damage.topology.epoch;
     let change = Change::Recover {
         gone: gone.iter().copied().collect(),

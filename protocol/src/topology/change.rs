@@ -74,6 +74,13 @@ pub enum Change {
 }
 
 impl Change {
+    /// The epoch of a [`Recover`](Self::Recover) that changes no topology. It tells a member that
+    /// an operator has accepted a loss, so that the member saves what it can. No topology has this
+    /// epoch, so releases that would erase their damaged replicas refuse it.
+    pub const ANNOUNCED: Epoch = Epoch(u64::MAX);
+}
+
+impl Change {
     /// Returns the right that a client needs for this change, and where.
     pub fn needs(&self) -> (KeyspaceId, Right) {
         match self {

@@ -109,6 +109,11 @@ impl Replicas {
         holders.find(|h| h.node == node).map(|h| h.since)
     }
 
+    /// Whether a node is a new replica that began empty, and whose copy has not been finished.
+    pub fn is_copying(&self, node: NodeId) -> bool {
+        self.since(node).is_some() && self.voters().all(|it| it.node != node)
+    }
+
     /// The nodes of the [target](Self::target) that are followers.
     pub fn followers(&self) -> Vec<NodeId> {
         let followers = self.target().iter().filter(|holder| holder.is_follower);

@@ -13,6 +13,9 @@ impl Node {
     pub(super) fn heal(&mut self, now: Now, out: &mut dyn Outbox) {
         let accepted = std::mem::take(&mut self.machines.jobs.topology.accepted);
         self.healing.accept(&accepted, &self.gossip);
+        let stranded = std::mem::take(&mut self.machines.jobs.topology.stranded);
+        self.healing
+            .fall_back(&stranded, &self.gossip, &self.replica);
         let damaged = self.healing.step(&mut self.gossip, &mut self.replica);
         if !damaged.is_empty() {
             self.with_jobs(now, out, |jobs, cx| {
@@ -30,6 +33,8 @@ impl Node {
             .source_checks
             .handle_round(&sources, &mut self.replica);
         self.replica.audit_chunks(now, topology);
+        let fallbacks = &mut self.healing.fallbacks;
+        fallbacks.handle_round(now.wall, self.clock.is_confirmed(), &mut self.replica);
         let salvage = &mut self.healing.salvage;
         salvage
             .units()
@@ -45,16 +50,18 @@ impl Node {
             Inspected::Rechecked(found) => self.healing.rechecked(&found),
             Inspected::SourcesChecked => self.healing.source_checks.finish(),
             Inspected::Salvaged(units) => self.healing.salvage.take(units),
+            Inspected::Restored(state) => self.healing.fallbacks.take(state),
             Inspected::Audited(found) => self.replica.take_audit(found),
         }
     }
 
     pub(super) fn damage_jobs(&self) -> [JobStatus; 2] {
+        let topology = &self.machines.jobs.topology;
         [
             JobStatus {
                 name: RepairStatus::SALVAGE,
-                running: self.healing.salvage.units().len(),
-                waiting: self.machines.jobs.topology.accepted.len(),
+                running: self.healing.salvage.units().len() + self.healing.fallbacks.pending(),
+                waiting: topology.accepted.len() + topology.stranded.len(),
             },
             JobStatus {
                 name: RepairStatus::CHUNK_AUDIT,

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use dunlin_protocol::message::Unit;
 use dunlin_protocol::{Epoch, KeyspaceId, Mark, Moving, NodeId, PartitionId};
 
+use super::fallbacks::{Fallbacks, unit_of};
 use super::rechecks::Rechecks;
 use super::salvage::Salvage;
 use super::source_checks::SourceChecks;
@@ -26,6 +27,7 @@ pub(crate) struct Healing {
     given_up: BTreeSet<(PartitionId, KeyspaceId)>,
     rechecks: Rechecks,
     pub(crate) salvage: Salvage,
+    pub(crate) fallbacks: Fallbacks,
     pub(crate) source_checks: SourceChecks,
 }
 
@@ -43,6 +45,7 @@ impl Healing {
             discarding: None,
             rechecks: Rechecks::default(),
             salvage: Salvage::default(),
+            fallbacks: Fallbacks::default(),
             source_checks: SourceChecks::default(),
             given_up: BTreeSet::new(),
         }
@@ -62,20 +65,26 @@ impl Healing {
 
     /// Begins to salvage replicas. They are no longer reported, so nobody makes them forget.
     pub(crate) fn accept(&mut self, accepted: &BTreeSet<Moving>, gossip: &Gossip) {
-        for &Moving {
-            assignment,
-            partition,
-            ..
-        } in accepted
-        {
-            let keyspaces = gossip.placement().topology().live_keyspaces();
-            for keyspace in keyspaces.filter(|it| it.assignment == assignment) {
-                self.salvage.add(Unit {
-                    keyspace: keyspace.id,
-                    partition,
-                });
-            }
+        units_of(accepted, gossip).for_each(|unit| self.salvage.add(unit));
+    }
+
+    /// Begins to restore the fallbacks of replicas that have lost their sources.
+    pub(crate) fn fall_back(
+        &mut self,
+        stranded: &BTreeSet<Moving>,
+        gossip: &Gossip,
+        replica: &Replica,
+    ) {
+        if stranded.is_empty() {
+            return;
         }
+        let units: BTreeSet<_> = units_of(stranded, gossip).collect();
+        let mut gone = self.given_up.clone();
+        gone.extend(self.discarding.iter().flat_map(|it| &it.pairs));
+        gone.extend(replica.engine().discarded());
+        let stale = gossip.holdings().stale().iter().copied();
+        self.fallbacks
+            .want(stale.filter(|it| units.contains(&unit_of(*it)) && !gone.contains(it)));
     }
 
     pub(crate) fn status(&self) -> JobStatus {
@@ -111,7 +120,11 @@ impl Healing {
         let whole = self.end_suspicions(gossip, replica);
         self.forget_given_up(gossip, replica);
         let stale = gossip.holdings().stale().iter().copied();
-        let pairs: Vec<_> = stale.filter(|pair| !self.given_up.contains(pair)).collect();
+        let is_full = replica.engine().is_disk_full();
+        let is_kept = |pair| self.fallbacks.keeps(pair, self.me, &topology, is_full);
+        let pairs: Vec<_> = stale
+            .filter(|it| !self.given_up.contains(it) && !is_kept(*it))
+            .collect();
         let has_work = !pairs.is_empty() || !whole.is_empty();
         if has_work && self.discarding.is_none() {
             let discarding = Discarding {
@@ -243,10 +256,23 @@ impl Healing {
         let discarding = self.discarding.take();
         if let Some(discarding) = discarding.filter(|_| is_done) {
             Mark::Discards.meet();
+            self.fallbacks.discarded(&discarding.pairs);
             self.given_up.extend(discarding.pairs);
             for partition in discarding.whole {
                 self.damaged.remove(&partition);
             }
         }
     }
+}
+
+/// Returns these partitions in each keyspace of their assignments.
+fn units_of(all: &BTreeSet<Moving>, gossip: &Gossip) -> impl Iterator<Item = Unit> {
+    all.iter().flat_map(|moving| {
+        let keyspaces = gossip.placement().topology().live_keyspaces();
+        let own = keyspaces.filter(|it| it.assignment == moving.assignment);
+        own.map(|it| Unit {
+            keyspace: it.id,
+            partition: moving.partition,
+        })
+    })
 }

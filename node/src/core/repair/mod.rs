@@ -15,6 +15,7 @@
 
 mod catch_up;
 mod chunks;
+mod fallbacks;
 mod healing;
 mod neighbours;
 mod rechecks;

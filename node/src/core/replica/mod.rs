@@ -30,7 +30,7 @@ pub use cold_read::{ColdRead, ReadDone};
 pub(crate) use cold_read::{Done, Work};
 pub use collector::CollectorConfig;
 pub(crate) use cuts::MAX_SPANS;
-pub(crate) use damage::{CHUNKS, Inspected, Inspection, Rechecked};
+pub(crate) use damage::{CHUNKS, Inspected, Inspection, Rechecked, Restoration};
 pub(crate) use dropped::DROPPED;
 pub(crate) use feed::{FeedRead, FeedWork};
 pub(crate) use listing::{CURSORS, JobRead, JobWork, Nominated};

@@ -84,6 +84,8 @@ pub(crate) struct Reconfigurer {
     soundness: Soundness,
     /// This node's damaged replicas whose loss an operator has just accepted.
     pub(crate) accepted: BTreeSet<Moving>,
+    /// Its copying replicas whose sources an operator has just given up.
+    pub(crate) stranded: BTreeSet<Moving>,
     /// The clients that wait for the end of a drop or a rename.
     drops: Vec<DropWaiter>,
     /// When the next round of reports is due.

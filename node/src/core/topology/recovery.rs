@@ -8,10 +8,6 @@ use super::Reconfigurer;
 use crate::core::context::Context;
 use crate::core::job::JobContext;
 
-/// The epoch of a recovery that a member passes on. No topology has it, so releases that would
-/// erase their damaged replicas refuse it.
-const PASSED_ON: Epoch = Epoch(u64::MAX);
-
 /// Returns why these members cannot be given up now. The request names the epoch in which somebody
 /// has looked at what is lost with them.
 pub(super) fn refuse_recovery(
@@ -31,6 +27,15 @@ pub(super) fn refuse_recovery(
 }
 
 impl Reconfigurer {
+    /// Notes what this node has to save if these members are given up, or without any, the damage.
+    fn accept_loss(&mut self, me: NodeId, gone: &[NodeId], topology: &Topology) {
+        self.stranded
+            .extend(self.soundness.stranded(me, gone, topology));
+        if gone.is_empty() {
+            self.accepted.extend(self.soundness.stuck(me, topology));
+        }
+    }
+
     /// Gives members up, or without any, what damaged replicas cannot read. Returns `None` if
     /// the keepers of the topology can decide that like every other change. If they cannot, this
     /// node imposes the next topology.
@@ -43,19 +48,19 @@ impl Reconfigurer {
         let refuse = |message| Some(Outcome::because(Status::PreconditionFailed, message));
         let topology = cx.placement.topology();
         let accepted = || Outcome::because(Status::Ok, "replicas that cannot heal are salvaged");
-        if gone.is_empty() && epoch == PASSED_ON {
-            self.accepted.extend(self.soundness.stuck(cx.me, topology));
+        if epoch == Change::ANNOUNCED {
+            self.accept_loss(cx.me, gone, topology);
             return Some(accepted());
         }
         if let Some(refusal) = refuse_recovery(topology, gone, epoch, cx) {
             return Some(refusal);
         }
         if gone.is_empty() {
-            self.accepted.extend(self.soundness.stuck(cx.me, topology));
+            self.accept_loss(cx.me, gone, topology);
             // All begin at once. The last one would otherwise heal, and forget what only it has.
             let request = PeerRequest::Change(Change::Recover {
                 gone: Vec::new(),
-                epoch: PASSED_ON,
+                epoch: Change::ANNOUNCED,
             });
             let me = cx.me;
             for member in topology.members.iter().filter(|it| it.id != me) {

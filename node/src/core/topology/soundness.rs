@@ -164,6 +164,33 @@ impl Soundness {
             .collect()
     }
 
+    /// The replicas that a member is copying, and whose healthy sources may lack acknowledged
+    /// writes without the members `gone`.
+    pub(super) fn stranded(
+        &self,
+        node: NodeId,
+        gone: &[NodeId],
+        topology: &Topology,
+    ) -> Vec<Moving> {
+        let mut stranded = Vec::new();
+        for (assignment, of) in (0..).zip(&topology.assignments) {
+            for (partition, replicas) in topology.partitioning.all().zip(&of.partitions) {
+                let moving = Moving {
+                    assignment,
+                    partition,
+                    number: replicas.number,
+                };
+                let is_source = |it| {
+                    it != node && !gone.contains(&it) && !self.is_damaged(it, moving, replicas)
+                };
+                if replicas.is_copying(node) && !can_renew(topology, moving, node, is_source) {
+                    stranded.push(moving);
+                }
+            }
+        }
+        stranded
+    }
+
     /// The partitions of which `node` has a replica, and only others have reported damage.
     pub(crate) fn sources(&self, node: NodeId, topology: &Topology) -> BTreeSet<PartitionId> {
         let is_held = |moving: &Moving| {

@@ -1,8 +1,7 @@
 //! Disks that fail for a moment or rot, on one replica or on all at once.
 
-use dunlin_protocol::message::Health;
-use dunlin_protocol::register::Change;
-use dunlin_protocol::{KeyspaceId, Level, Millis, Status};
+use dunlin_protocol::message::{Health, PeerRequest};
+use dunlin_protocol::{Change, KeyspaceId, Level, Millis, NodeId, Status, register};
 use dunlin_storage::{KeyRef, MemoryDisk};
 
 use super::catch_up::{rejoin, write};
@@ -10,7 +9,7 @@ use super::chunks::{Upload, tidy_net};
 use super::expiry::upgrade;
 use super::healing::accept_damage;
 use super::keyspaces::within;
-use super::net::{Net, put, read, value};
+use super::net::{Body, Message, Net, put, read, value};
 
 fn cluster() -> Net {
     let mut net = Net::on_disks(3, 3, 64 << 10, |_| {});
@@ -154,30 +153,99 @@ fn a_broken_sector_heals() {
     assert_has(&mut net, KeyspaceId::DEFAULT, "k");
 }
 
+fn asks_for_a_copy(message: &Message) -> bool {
+    use PeerRequest::*;
+    matches!(
+        message.body,
+        Body::Request(_, Scan(_) | FindEmpty(_) | Repair(_))
+    )
+}
+
+/// The sources rot before the first replica forgets, or afterwards.
 #[test]
-fn a_replica_does_not_forget_what_has_rotted_unnoticed_on_the_others() {
-    let mut net = cluster();
-    let mut keys = (0..).map(|n| format!("k{n}"));
-    let other = keys.find(|key| net.partition(key) == net.partition("film"));
-    let other = other.expect("a key");
-    for key in ["film", other.as_str()] {
-        write(&mut net, 0, put(key, &text(key), Level::All));
+fn healing_loses_no_record_that_has_rotted_on_all_its_sources() {
+    for has_forgotten in [false, true] {
+        let mut net = cluster();
+        let mut keys = (0..).map(|n| format!("k{n}"));
+        let other = keys.find(|key| net.partition(key) == net.partition("film"));
+        let other = &*other.expect("a key");
+        for key in ["film", other] {
+            write(&mut net, 0, put(key, &text(key), Level::All));
+        }
+        net.pass_seconds(5);
+        rot(&net.disks[0], text("film").as_bytes());
+        fail_to_read(&net, 0, "film");
+        let epoch = net.nodes[0].placement().epoch();
+        if has_forgotten {
+            net.hold(asks_for_a_copy);
+            net.pass_seconds(10);
+        }
+        (1..3).for_each(|node| rot(&net.disks[node], text(other).as_bytes()));
+        net.let_go();
+        net.pass_seconds(15);
+        assert_eq!(net.nodes[0].placement().epoch() > epoch, has_forgotten);
+        accept_damage(&mut net, 1);
+        net.pass_seconds(20);
+        assert_ready(&mut net);
+        for key in ["film", other] {
+            for node in 0..3 {
+                let found = net.operate(node, read(key, Level::One));
+                assert_eq!(value(&found), Some(text(key).as_bytes()), "{key} at {node}");
+            }
+        }
     }
-    net.pass_seconds(5);
-    for (node, key) in ["film", other.as_str(), other.as_str()]
-        .into_iter()
-        .enumerate()
-    {
-        rot(&net.disks[node], text(key).as_bytes());
-    }
-    fail_to_read(&net, 0, "film");
-    let epoch = net.nodes[0].placement().epoch();
-    net.pass_seconds(15);
-    assert_eq!(net.nodes[0].placement().epoch(), epoch);
-    accept_damage(&mut net, 0);
-    net.pass_seconds(10);
-    for key in ["film", other.as_str()] {
-        assert_has(&mut net, KeyspaceId::DEFAULT, key);
+}
+
+#[test]
+fn a_healing_replica_keeps_its_records_until_it_has_copied() {
+    for loses_sources in [false, true] {
+        let mut net = cluster();
+        let (partition, upload) = (net.partition("film"), uploaded(&mut net));
+        let keys = (0..).map(|n| format!("k{n}"));
+        let keys = keys.filter(|key| net.partition(key) == partition);
+        let keys: Vec<_> = keys.take(80).collect();
+        for (n, key) in keys.iter().enumerate() {
+            write(
+                &mut net,
+                0,
+                put(key, &text(key), [Level::All, Level::Serial][n % 2]),
+            );
+        }
+        net.pass_seconds(2);
+        let count = net.engines[0].stats().keys;
+        net.hold(asks_for_a_copy);
+        rot(&net.disks[0], text(&keys[0]).as_bytes());
+        fail_to_read(&net, 0, &keys[0]);
+        net.pass_seconds(10);
+        assert!(net.moves(0));
+        net.lose_power(0);
+        tidy(&net, 0);
+        net.pass_seconds(10);
+        if loses_sources {
+            net.cut(&[1, 2]);
+            (1..3).for_each(|node| net.lose(node));
+            net.pass_seconds(10);
+            for epoch in [Change::ANNOUNCED, net.nodes[0].placement().epoch()] {
+                let gone = vec![NodeId(2), NodeId(3)];
+                net.decide(0, Change::Recover { gone, epoch });
+                net.pass_seconds(10);
+            }
+        } else {
+            net.let_go();
+            net.pass_seconds(20);
+            assert_eq!(net.engines[0].stats().keys, count, "the fallback is gone");
+        }
+        for key in &keys[usize::from(loses_sources)..] {
+            let found = net.operate(0, read(key, Level::One));
+            assert_eq!(
+                value(&found),
+                Some(text(key).as_bytes()),
+                "{key}: {}",
+                found.message
+            );
+        }
+        let chunk = net.operate(0, upload.read_chunk(1));
+        assert_eq!(value(&chunk), Some(&upload.value[1024..]));
     }
 }
 
@@ -228,7 +296,7 @@ fn recovery_keeps_every_record_that_some_replica_can_read() {
 fn a_chunk_that_the_scrubber_finds_counts_until_it_is_replaced() {
     let mut net = cluster();
     let upload = uploaded(&mut net);
-    // The scrubber reads only segments that the log has left.
+    // The log leaves the chunk's segment.
     for _ in 0..50 {
         write(&mut net, 0, put("k", &text("k"), Level::All));
     }
@@ -259,7 +327,7 @@ fn forget(net: &Net, node: usize, keyspace: KeyspaceId, key: &[u8]) {
         keyspace,
         key,
     };
-    let rule = |_: &_| ((), Some(Change::Forget));
+    let rule = |_: &_| ((), Some(register::Change::Forget));
     net.engines[node]
         .update(key, None, Millis::NONE, rule)
         .expect("forgets");

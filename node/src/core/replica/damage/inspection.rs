@@ -4,6 +4,7 @@ use dunlin_protocol::message::Unit;
 use dunlin_protocol::{Millis, PartitionId};
 use dunlin_storage::{Suspects, WriteError};
 
+use super::Restoration;
 use super::auditing::{AuditStep, Audited};
 use crate::core::replica::reading::Reading;
 
@@ -19,6 +20,8 @@ pub(crate) enum Inspection {
         units: Vec<Unit>,
         wall: Millis,
     },
+    /// Restores fallbacks, whose records count as stored at this time.
+    Restore(Restoration, Millis),
     Audit(AuditStep),
 }
 
@@ -29,6 +32,7 @@ pub(crate) enum Inspected {
     SourcesChecked,
     /// The replicas that are done.
     Salvaged(Vec<Unit>),
+    Restored(Restoration),
     Audited(Audited),
 }
 
@@ -55,6 +59,15 @@ impl Reading<'_> {
                     false
                 });
                 Inspected::Salvaged(if is_done { units } else { Vec::new() })
+            }
+            Inspection::Restore(mut state, at) => {
+                match self.restore(&mut state, at) {
+                    Ok(()) | Err(WriteError::Overloaded) => {}
+                    Err(error) => {
+                        tracing::warn!(%error, "a fallback was not restored; trying again")
+                    }
+                }
+                Inspected::Restored(state)
             }
             Inspection::Audit(step) => Inspected::Audited(self.audit(step)),
         }

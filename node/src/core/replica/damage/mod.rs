@@ -5,7 +5,9 @@
 mod audit;
 mod auditing;
 mod inspection;
+mod restoration;
 
 pub(super) use audit::ChunkAudit;
 pub(crate) use auditing::CHUNKS;
 pub(crate) use inspection::{Inspected, Inspection, Rechecked};
+pub(crate) use restoration::Restoration;
