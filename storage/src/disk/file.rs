@@ -121,6 +121,10 @@ fn private_options() -> OpenOptions {
 }
 
 impl Disk for FileDisk {
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "no event tells that a disk has recovered"
+    )]
     fn back_off(&self, time: Duration) -> bool {
         std::thread::sleep(time);
         true

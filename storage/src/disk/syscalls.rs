@@ -10,6 +10,10 @@ const BACKOFF: Duration = Duration::from_millis(10);
 
 /// Repeats a call while it is interrupted or the kernel lacks memory. Never pass a sync: a second
 /// one may succeed although the data are lost.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "no event tells that a shortage has ended"
+)]
 pub(super) fn retry<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     loop {
         let result = call();
