@@ -17,6 +17,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use crate::client::Client;
 use crate::error::Error;
 use crate::repair::{away, chosen};
+use crate::task::boxed;
 
 /// Maximum number of keys in a page.
 const PAGE_KEYS: u32 = 1024;
@@ -136,7 +137,7 @@ impl Client {
         };
         let mut under_way = JoinSet::new();
         for unit in units.by_ref().take(UNDER_WAY) {
-            under_way.spawn(compare(unit, None));
+            under_way.spawn(boxed(compare(unit, None)));
         }
         let (mut doubtful, mut count) = (Vec::new(), 0);
         while let Some(joined) = under_way.join_next().await {
@@ -145,9 +146,9 @@ impl Client {
             found.keys += u64::from(keys);
             found.partitions_done += u64::from(next.is_none());
             if next.is_some() {
-                under_way.spawn(compare(unit, next));
+                under_way.spawn(boxed(compare(unit, next)));
             } else if let Some(unit) = units.next() {
-                under_way.spawn(compare(unit, None));
+                under_way.spawn(boxed(compare(unit, None)));
             }
             count += doubts.len();
             doubtful.extend((!doubts.is_empty()).then_some((unit, doubts)));
@@ -250,7 +251,9 @@ impl Client {
             let mut asked = JoinSet::new();
             for node in replicas.voters().map(|holder| holder.node) {
                 let (client, scan) = (self.clone(), scan.clone());
-                asked.spawn(async move { Ok((node, client.ask_replica(node, scan).await?)) });
+                asked.spawn(boxed(async move {
+                    Ok((node, client.ask_replica(node, scan).await?))
+                }));
             }
             let error: Error = match asked.join_all().await.into_iter().collect() {
                 Ok(pages) => return Ok(pages),

@@ -17,6 +17,7 @@ use crate::net::race::race;
 use crate::net::tls::provider;
 use crate::options::Options;
 use crate::session::Session;
+use crate::task::boxed;
 use crate::ticks::{Ticks, end_of};
 
 /// Time between the starts of two dials to contact points.
@@ -92,7 +93,7 @@ async fn greet_any(
         let (dialer, cluster) = (dialer.clone(), options.cluster);
         let within = left.min(options.connect_timeout.max(Duration::from_secs(2)));
         let wait = STAGGER * u32::try_from(i).unwrap_or(u32::MAX);
-        dials.spawn(async move {
+        dials.spawn(boxed(async move {
             tokio::time::sleep(wait.min(left)).await;
             // A name may stand for several nodes, of which some connect but cannot answer yet.
             let greeted = race(&address, within, |target, end| {
@@ -108,7 +109,7 @@ async fn greet_any(
                 }
             });
             (i, greeted.await)
-        });
+        }));
     }
     let mut errors: Vec<(usize, ConnectError)> = Vec::new();
     while let Some(joined) = dials.join_next().await {

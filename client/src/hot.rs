@@ -11,6 +11,7 @@ use tokio::task::JoinSet;
 use crate::client::Client;
 use crate::error::Error;
 use crate::repair::chosen;
+use crate::task::boxed;
 
 /// Where the load of a cluster is. All lists have the most requests first.
 #[derive(Clone, PartialEq, Debug, Default)]
@@ -147,8 +148,9 @@ impl Client {
         let mut asked = JoinSet::new();
         for node in topology.members.iter().map(|member| member.id) {
             let (client, request) = (self.clone(), request.clone());
-            asked
-                .spawn(async move { (node, client.core.ask(&request, vec![node], timeout).await) });
+            asked.spawn(boxed(async move {
+                (node, client.core.ask(&request, vec![node], timeout).await)
+            }));
         }
         let mut replies = asked.join_all().await;
         replies.sort_by_key(|(node, _)| *node);

@@ -10,6 +10,7 @@ use tokio::task::JoinSet;
 use crate::client::Client;
 use crate::comparison::{lacks, scan_of};
 use crate::error::Error;
+use crate::task::boxed;
 use crate::value::IntoBytes;
 
 /// The replicas of a key.
@@ -102,7 +103,9 @@ impl Client {
         let mut asked = JoinSet::new();
         for (place, node) in replicas.nodes().enumerate() {
             let (client, scan) = (self.clone(), scan.clone());
-            asked.spawn(async move { (place, node, client.view_of(node, scan, timeout).await) });
+            asked.spawn(boxed(async move {
+                (place, node, client.view_of(node, scan, timeout).await)
+            }));
         }
         let mut answers = asked.join_all().await;
         answers.sort_by_key(|(place, ..)| *place);

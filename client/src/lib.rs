@@ -220,6 +220,8 @@ pub use request::{
     Updated, UploadError, Uploaded, Write, WriteMany, Written,
 };
 pub use scan::{Pages, Scan};
+#[doc(hidden)]
+pub use task::boxed;
 pub use trace::{current_trace, in_trace};
 pub use upgrade::{MemberVersion, UpgradeStatus};
 #[cfg(feature = "json")]

@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::client::Client;
 use crate::error::Error;
+use crate::task::boxed;
 
 /// Pause before the replicas are asked again.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -80,7 +81,9 @@ impl Client {
             let mut asked = JoinSet::new();
             for node in left.keys().copied() {
                 let client = self.clone();
-                asked.spawn(async move { (node, client.ask_repair(node, timeout).await) });
+                asked.spawn(boxed(async move {
+                    (node, client.ask_repair(node, timeout).await)
+                }));
             }
             let mut answers = asked.join_all().await;
             answers.sort_by_key(|(node, _)| *node);

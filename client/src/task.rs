@@ -11,7 +11,7 @@ pub(crate) struct Task<T>(JoinHandle<T>);
 
 impl<T: Send + 'static> Task<T> {
     pub(crate) fn spawn(future: impl Future<Output = T> + Send + 'static) -> Self {
-        Self(tokio::spawn(future))
+        Self(tokio::spawn(boxed(future)))
     }
 }
 
@@ -28,4 +28,11 @@ impl<T> Drop for Task<T> {
     fn drop(&mut self) {
         self.0.abort();
     }
+}
+
+/// Erases the type of a future. Tokio compiles its whole task machinery four times for each type
+/// that is spawned, so Dunlin's crates spawn only this one.
+#[doc(hidden)]
+pub fn boxed<'a, T>(future: impl Future<Output = T> + Send + 'a) -> crate::Boxed<'a, T> {
+    Box::pin(future)
 }

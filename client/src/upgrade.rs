@@ -9,6 +9,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::client::Client;
 use crate::error::Error;
+use crate::task::boxed;
 use crate::ticks::end_of;
 
 /// Pause before the members are asked again.
@@ -154,7 +155,9 @@ impl Client {
         let (topology, mut asked) = (self.topology(), JoinSet::new());
         for node in topology.members.iter().map(|member| member.id) {
             let client = self.clone();
-            asked.spawn(async move { (node, client.version_of(node, step).await) });
+            asked.spawn(boxed(
+                async move { (node, client.version_of(node, step).await) },
+            ));
         }
         let mut members = asked.join_all().await;
         members.sort_by_key(|(node, _)| *node);

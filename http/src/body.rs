@@ -11,6 +11,7 @@ use axum::body::Body;
 use axum::http::header::{CONTENT_LENGTH, EXPECT};
 use axum::http::{HeaderMap, Request, StatusCode, Version};
 use bytes::{Buf, Bytes, BytesMut};
+use dunlin_client::boxed;
 use futures_core::Stream;
 use http_body_util::BodyExt;
 use hyper::body::{Body as HttpBody, Frame, Incoming, SizeHint};
@@ -262,7 +263,7 @@ impl Drop for Upload {
         let body = self.body.take();
         if let Some(mut body) = body.filter(|body| self.is_pushed && !body.is_end_stream()) {
             // The connection ends this task if the client stalls.
-            tokio::spawn(async move {
+            tokio::spawn(boxed(async move {
                 let mut left = MAX_LEFTOVER;
                 while let Some(Ok(frame)) = body.frame().await {
                     let len = frame.data_ref().map_or(0, Bytes::len);
@@ -271,7 +272,7 @@ impl Drop for Upload {
                         None => break,
                     }
                 }
-            });
+            }));
         }
     }
 }

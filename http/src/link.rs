@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
+use dunlin_client::boxed;
 use dunlin_client::{
     Client, ClusterStatus, Credentials, Doors, Health, Millis, NodeId, Options, RepairStatus,
     Status,
@@ -239,7 +240,9 @@ impl Link {
         let mut asked = JoinSet::new();
         for node in self.nodes.iter().copied() {
             let client = client.clone();
-            asked.spawn(async move { client.status_of(node, STATUS_TIMEOUT).await });
+            asked.spawn(boxed(async move {
+                client.status_of(node, STATUS_TIMEOUT).await
+            }));
         }
         let mut other = None;
         while let Some(joined) = asked.join_next().await {

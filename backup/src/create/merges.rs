@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use dunlin_client::boxed;
 use dunlin_protocol::{KeyspaceId, Millis, Stamp};
 use object_store::path::Path;
 use tokio::task::JoinSet;
@@ -82,11 +83,11 @@ impl Merges {
         };
         let lease = Lease::take(&segments.store, segments.owner, claim, sources).await?;
         self.jobs.insert(lease.owner(), job.clone());
-        self.tasks.spawn(async move {
+        self.tasks.spawn(boxed(async move {
             let merging = merge(Writer::new(segments), &job.layers, job.is_bottom, now);
             let layer = lease.during(Box::pin(merging)).await;
             Outcome { lease, layer }
-        });
+        }));
         Ok(())
     }
 

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use dunlin_client::boxed;
 use dunlin_client::{ChangeToken, Changed, Client, Content, Key, KeyspaceId, Status};
 use dunlin_protocol::PartitionId;
 use tokio::sync::mpsc;
@@ -78,12 +79,12 @@ impl Pass {
             // Without a token that this program can read, all keys are read again.
             let since = cursor.as_ref().and_then(|text| text.parse().ok());
             let (pass, sender) = (self.clone(), sender.clone());
-            lanes.spawn(async move {
+            lanes.spawn(boxed(async move {
                 if let Err(error) = Box::pin(pass.read(lane, width, since, &sender)).await {
                     // The writer has ended if nobody listens.
                     let _ = sender.send(Told::Failed(error)).await;
                 }
-            });
+            }));
         }
         drop(sender);
         let mut written = Written {

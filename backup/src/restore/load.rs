@@ -8,6 +8,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
+use dunlin_client::boxed;
 use dunlin_client::{Client, Key, Level, Write};
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt, stream};
@@ -89,9 +90,9 @@ impl Load {
                         self.throttle.pay(len as u64).await;
                     }
                     let load = load.clone();
-                    under_way.tasks.spawn(async move {
+                    under_way.tasks.spawn(boxed(async move {
                         load.write(key, value).await.map(|()| (partition, held))
-                    });
+                    }));
                 }
                 let next = u32::from(under_way.lowest()?.unwrap_or(partition));
                 if next > entry.next && checkpointed.elapsed() >= checkpoint_period {

@@ -12,6 +12,7 @@ use dunlin_protocol::{
 
 use crate::attempts::Attempts;
 use crate::net::pool::Pool;
+use crate::task::boxed;
 use crate::ticks::Ticks;
 
 /// How long a node has for a probe.
@@ -159,11 +160,11 @@ impl Avoidance {
                 && let Some(timing) = self.time(node, shape)
             {
                 let pending = connection.operate(&probe, None, usize::MAX);
-                tokio::spawn(async move {
+                tokio::spawn(boxed(async move {
                     let reply = async { pending.ok()?.await.ok() };
                     let reply = tokio::time::timeout(PROBE_TIMEOUT, reply).await;
                     timing.end(reply.ok().flatten().as_ref());
-                });
+                }));
             }
         }
     }

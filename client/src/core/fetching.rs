@@ -11,6 +11,7 @@ use super::{ANSWER_TIMEOUT, Core, Names, decode_topology};
 use crate::Boxed;
 use crate::error::{Error, ProtocolError};
 use crate::route::Route;
+use crate::task::boxed;
 
 impl Core {
     /// Adopts the topology of the nearest node that answers soon. Nodes refuse an outdated name
@@ -168,12 +169,12 @@ impl Core {
         let present = self.topology().epoch;
         if !self.following.swap(true, Ordering::AcqRel) {
             let core = self.clone();
-            tokio::spawn(async move {
+            tokio::spawn(boxed(async move {
                 if let Err(error) = core.refresh(present, core.timeout()).await {
                     tracing::debug!(%error, "cannot fetch the newer topology");
                 }
                 core.following.store(false, Ordering::Release);
-            });
+            }));
         }
     }
 }

@@ -10,6 +10,7 @@ use tokio::task::JoinSet;
 use super::Core;
 use crate::error::Error;
 use crate::route::Route;
+use crate::task::boxed;
 
 /// A node is in the client's region for certain if its round trip is shorter. And another region
 /// is nearer only if it is so by this much.
@@ -94,7 +95,7 @@ impl Core {
                 .take(PROBED)
                 .filter_map(|it| self.dial(&self.pool, it.id))
             {
-                dials.spawn(dial);
+                dials.spawn(boxed(dial));
             }
         }
         let nearer = async {

@@ -11,6 +11,7 @@ use tokio::time::Instant;
 
 use super::{Core, Names, decode_topology};
 use crate::error::{Error, ProtocolError};
+use crate::task::boxed;
 
 /// Why a node has not answered a request of the change feed.
 #[derive(Clone, Debug)]
@@ -76,7 +77,7 @@ impl Core {
         let mut answers = JoinSet::new();
         for node in own.members.iter().map(|it| it.id) {
             let core = self.clone();
-            answers.spawn(async move { core.topology_of(node, Epoch(0)).await });
+            answers.spawn(boxed(async move { core.topology_of(node, Epoch(0)).await }));
         }
         let (mut newest, mut count) = (None::<Names>, 0);
         while let Some(answer) = answers.join_next().await {

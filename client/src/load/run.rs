@@ -19,6 +19,7 @@ use super::report::{Progress, Report};
 use super::schedule::Schedule;
 use super::store::{Failed, Request, Store};
 use super::traffic::{Issued, Traffic, payload};
+use crate::task::boxed;
 
 const SECOND: Duration = Duration::from_secs(1);
 /// Pause of a client after a failure. Without it, a store that refuses at once would be asked in a
@@ -130,7 +131,7 @@ impl<S: Store> Load<S> {
                 Vec::new(),
             );
             let (store, plan, stored) = (self.store.clone(), self.plan.clone(), stored.clone());
-            loaders.spawn(async move {
+            loaders.spawn(boxed(async move {
                 let mut versions = Vec::new();
                 for number in share(part)..share(part + 1) {
                     let version = store_key(&store, &plan, number, traffic.value()).await?;
@@ -140,7 +141,7 @@ impl<S: Store> Load<S> {
                     stored.fetch_add(1, Ordering::Relaxed);
                 }
                 Ok((share(part), versions))
-            });
+            }));
         }
         let mut seconds = seconds();
         loop {
@@ -201,10 +202,15 @@ impl<S: Store> Load<S> {
                 versions,
             );
             match &open {
-                None => drop(tasks.spawn(closed_loop(shared.clone(), traffic, client, start))),
-                Some(open) => {
-                    drop(tasks.spawn(open_loop(shared.clone(), open.clone(), traffic, client)))
+                None => {
+                    drop(tasks.spawn(boxed(closed_loop(shared.clone(), traffic, client, start))))
                 }
+                Some(open) => drop(tasks.spawn(boxed(open_loop(
+                    shared.clone(),
+                    open.clone(),
+                    traffic,
+                    client,
+                )))),
             }
         }
         if let Some(open) = open.clone() {
@@ -213,7 +219,7 @@ impl<S: Store> Load<S> {
             } else {
                 Pace::Coarse
             };
-            tasks.spawn(async move { open.release(&mut pace, end).await });
+            tasks.spawn(boxed(async move { open.release(&mut pace, end).await }));
         }
         let mut seconds = seconds();
         tokio::pin!(stop);

@@ -11,6 +11,7 @@ use super::follower::Follower;
 use super::held::Lock;
 use super::retry::{Backoff, is_lasting};
 use crate::error::{Error, InDoubt};
+use crate::task::boxed;
 
 /// An acquisition fails after this many grants in a row that came too late to be used.
 const MAX_LATE_GRANTS: u32 = 5;
@@ -93,11 +94,11 @@ impl Acquisition {
             _ => Condition::Absent,
         };
         let terms = self.terms.clone();
-        let taking = self.runtime.spawn(async move {
+        let taking = self.runtime.spawn(boxed(async move {
             let sent = Instant::now();
             let written = terms.take(condition).await?;
             Ok(Lock::granted(terms, written.version, sent))
-        });
+        }));
         taking
             .await
             .unwrap_or_else(|ended| match ended.try_into_panic() {
@@ -149,13 +150,13 @@ impl Drop for Acquisition {
             return;
         };
         let terms = self.terms.clone();
-        self.runtime.spawn(async move {
+        self.runtime.spawn(boxed(async move {
             // After this, the attempt cannot be applied any more.
             let _ = terms.client.settle(doubt).await;
             if let Err(error) = withdraw(&terms).await {
                 tracing::debug!(%error, "cannot withdraw an attempt to take a lock");
             }
-        });
+        }));
     }
 }
 

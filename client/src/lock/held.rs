@@ -16,6 +16,7 @@ use super::claim::{Claim, Terms};
 use super::retry::{Backoff, is_lasting};
 use crate::error::Error;
 use crate::task::Task;
+use crate::task::boxed;
 use crate::ticks::end_of;
 
 /// The holder gives up this part of each lease, because a waiter's monotonic clock may run faster
@@ -209,11 +210,11 @@ impl Drop for Lock {
         }
         self.renewal = None;
         let shared = self.shared.clone();
-        self.runtime.spawn(async move {
+        self.runtime.spawn(boxed(async move {
             if let Err(error) = shared.release().await {
                 tracing::debug!(%error, "cannot release a lock that was dropped");
             }
-        });
+        }));
     }
 }
 

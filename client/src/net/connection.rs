@@ -22,6 +22,7 @@ use tokio::sync::{Notify, oneshot};
 
 use super::direct::{self, DirectLink};
 use crate::error::ProtocolError;
+use crate::task::boxed;
 use crate::trace::write_traced;
 
 /// Values above this size use the second stream, so that small requests never wait behind them.
@@ -297,8 +298,8 @@ impl Lane {
             changed: Notify::new(),
         });
         let (writing, reading) = (lane.clone(), lane.clone());
-        tokio::spawn(async move { writing.write(send).await });
-        tokio::spawn(async move {
+        tokio::spawn(boxed(async move { writing.write(send).await }));
+        tokio::spawn(boxed(async move {
             let reason = reading.read(reader).await;
             if let Some(reason) = reason {
                 tracing::debug!(remote = %quic.remote_address(), reason, "a connection ends");
@@ -310,7 +311,7 @@ impl Lane {
                 quic.close(VarInt::from_u32(0), b"");
             }
             reading.end();
-        });
+        }));
         lane
     }
 

@@ -16,6 +16,7 @@ use dunlin_protocol::{Action, Mutation, Operation, Outgoing, Terms, TraceParent}
 use tokio::sync::{Notify, oneshot};
 
 use super::connection::{Closed, PendingReply, Source};
+use crate::task::boxed;
 use crate::trace::current_trace;
 
 /// What a request counts for beside its keys and values, in bytes.
@@ -111,8 +112,8 @@ impl DirectLink {
     /// Starts the tasks of a link that the node has accepted.
     pub(super) fn start(mut self, certificate: Vec<u8>) -> Self {
         self.certificate = certificate;
-        tokio::spawn(self.shared.clone().pass_on());
-        tokio::spawn(self.shared.clone().watch());
+        tokio::spawn(boxed(self.shared.clone().pass_on()));
+        tokio::spawn(boxed(self.shared.clone().watch()));
         self
     }
 

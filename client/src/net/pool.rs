@@ -12,6 +12,7 @@ use tokio::time::Instant;
 use super::connection::Connection;
 use super::dial::Dialer;
 use super::dialing::Dialing;
+use crate::task::boxed;
 
 /// Maximum time limit of a dial. The limit doubles after each failure.
 const LONGEST_DIAL: Duration = Duration::from_secs(4);
@@ -138,7 +139,7 @@ impl Pool {
         let hello = Hello::new(Some(cluster), None).with_callee(node, member.data);
         // The dial has its own task. So the connection is made even if the request that needed it
         // gives up.
-        tokio::spawn(async move {
+        tokio::spawn(boxed(async move {
             let dialed = pool.dialer.dial(&address, Some(node), &hello, within).await;
             let mut slots = pool.slots();
             let slot = slots.entry(node).or_default();
@@ -163,7 +164,7 @@ impl Pool {
             };
             drop(slots);
             ending.end(dialed);
-        });
+        }));
         dialing
     }
 

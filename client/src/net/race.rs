@@ -8,6 +8,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::error::ConnectError;
+use crate::task::boxed;
 
 /// Longest time between the starts of two attempts.
 const STAGGER: Duration = Duration::from_millis(100);
@@ -55,10 +56,10 @@ where
     let mut attempts = JoinSet::new();
     for (turn, target) in (0..).zip(targets) {
         let attempt = attempt(target, end);
-        attempts.spawn(async move {
+        attempts.spawn(boxed(async move {
             sleep(stagger * turn).await;
             attempt.await
-        });
+        }));
     }
     let mut errors = Vec::new();
     while let Some(joined) = attempts.join_next().await {

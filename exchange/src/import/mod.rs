@@ -11,6 +11,7 @@ use std::panic::resume_unwind;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use dunlin_client::boxed;
 use dunlin_client::{Client, Consistency, Error};
 use dunlin_protocol::{Key, Status};
 use tokio::runtime::Handle;
@@ -216,10 +217,10 @@ impl<F: FnMut(Event)> Import<F> {
     fn start(&mut self, pending: Pending) {
         self.busy.insert(pending.row.key.clone(), Vec::new());
         let store = self.store.clone();
-        self.writes.spawn(async move {
+        self.writes.spawn(boxed(async move {
             let stored = store.whole(&pending.row).await;
             (pending, stored)
-        });
+        }));
     }
 
     /// Waits for a write, and starts that of the latest row that waits for its key.

@@ -9,6 +9,7 @@ use axum::http::HeaderValue;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
+use dunlin_client::boxed;
 use dunlin_client::{Client, Consistency, OpId, Status};
 use http_body_util::channel::Channel;
 use serde::Deserialize;
@@ -146,7 +147,7 @@ pub(super) fn answer(
     let mut tasks: VecDeque<_> = tasks.collect::<Result<_, _>>()?;
     let (mut out, body) = Channel::<Bytes, Infallible>::new(1);
     let trace = dunlin_client::current_trace();
-    tokio::spawn(async move {
+    tokio::spawn(boxed(async move {
         let _reserved = reserved;
         let mut under_way: VecDeque<(bool, JoinHandle<Ended>)> = VecDeque::new();
         let mut is_late = false;
@@ -159,7 +160,7 @@ pub(super) fn answer(
                 let ending = carry_out(client.clone(), pass.clone(), task, op_id, terms, is_late);
                 under_way.push_back((
                     is_read,
-                    tokio::spawn(dunlin_client::in_trace(trace, ending)),
+                    tokio::spawn(boxed(dunlin_client::in_trace(trace, ending))),
                 ));
             }
             let Some((is_read, first)) = under_way.pop_front() else {
@@ -191,7 +192,7 @@ pub(super) fn answer(
         };
         // The client may have gone.
         let _ = out.send_data(end.into()).await;
-    });
+    }));
     let kind = HeaderValue::from_static("application/json");
     Ok((
         [(CONTENT_TYPE, kind)],

@@ -6,6 +6,7 @@ use std::time::Duration;
 use axum::Extension;
 use axum::extract::{Request, State};
 use axum::response::Response;
+use dunlin_client::boxed;
 use dunlin_client::{Client, Consistency, Entry, Error, Key, ScanCursor, Written};
 use dunlin_protocol::message::Direction;
 use dunlin_protocol::{Right, Rights};
@@ -198,7 +199,7 @@ impl Deletion {
             {
                 let write = self.client.delete(key.to_bytes()).consistency(self.level);
                 let write = write.timeout(self.deadline.left()).into_future();
-                under_way.push_back((key, tokio::spawn(write)));
+                under_way.push_back((key, tokio::spawn(boxed(write))));
             }
             let Some((key, write)) = under_way.pop_front() else {
                 return failure.map_or(Ok(keys.len() == 0), Err);

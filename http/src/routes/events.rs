@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use axum::body::Body;
 use bytes::Bytes;
+use dunlin_client::boxed;
 use dunlin_client::{ChangeToken, Status, Watch, WatchEvent};
 use dunlin_protocol::WHOLE_LEN;
 use serde::Serialize;
@@ -92,7 +93,7 @@ impl Events {
         let began = event("ready", Some(watch.token()), &Progress::default());
         // The queue is empty.
         let _ = out.try_send(Ok(began));
-        tokio::spawn(async move {
+        tokio::spawn(boxed(async move {
             let _place = place;
             let ended = tokio::select! {
                 biased;
@@ -106,7 +107,7 @@ impl Events {
                 // The connection ends if the client stalls.
                 let _ = out.send(Ok(event("failure", None, &problem))).await;
             }
-        });
+        }));
         Body::from_stream(Queue(queue))
     }
 

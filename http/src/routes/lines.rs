@@ -13,6 +13,7 @@ use axum::http::HeaderValue;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
+use dunlin_client::boxed;
 use dunlin_client::{Pages, Status};
 use futures_core::Stream;
 use serde::Serialize;
@@ -76,14 +77,14 @@ pub(super) async fn answer(mut lines: Lines, budget: &Budget) -> Result<Response
     }
     let (out, queue) = mpsc::channel(1);
     let trace = dunlin_client::current_trace();
-    tokio::spawn(async move {
+    tokio::spawn(boxed(async move {
         let _reserved = reserved;
         tokio::select! {
             biased;
             () = out.closed() => {}
             _ = dunlin_client::in_trace(trace, lines.send(first, began, &out)) => {}
         }
-    });
+    }));
     let kind = HeaderValue::from_static(LINES);
     Ok(([(CONTENT_TYPE, kind)], Body::from_stream(Queue(queue))).into_response())
 }

@@ -20,6 +20,7 @@ use crate::link::{Cluster, Link};
 use crate::routes::{self, Access, TokenCache};
 use crate::settings::Settings;
 use connection_limits::ConnectionLimits;
+use dunlin_client::boxed;
 use tls::Tls;
 
 /// Pause after a failed `accept`, which usually means that the process has no descriptors left.
@@ -204,9 +205,9 @@ async fn accept(
             Some(slot) => {
                 let (router, tls, settings) = (router.clone(), tls.cloned(), settings.clone());
                 let stopping = stopping.clone();
-                connections.spawn(async move {
+                connections.spawn(boxed(async move {
                     connection::serve(stream, tls, router, &settings, &slot, stopping).await;
-                });
+                }));
             }
             None if tls.is_none() => turn_away(stream).await,
             // A handshake would take more than the client may have.

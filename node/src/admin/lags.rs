@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use dunlin_client::boxed;
 use dunlin_client::{Client, Keyspace, KeyspaceRepair, NodeId, RepairStatus, Topology};
 use tokio::task::JoinSet;
 
@@ -37,9 +38,9 @@ impl Lags {
         let mut asked = JoinSet::new();
         for node in nodes {
             let client = client.clone();
-            asked.spawn(
-                async move { Some((node, client.repair_status_of(node, timeout).await.ok()?)) },
-            );
+            asked.spawn(boxed(async move {
+                Some((node, client.repair_status_of(node, timeout).await.ok()?))
+            }));
         }
         Self(asked.join_all().await.into_iter().flatten().collect())
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use dunlin_client::boxed;
 use dunlin_client::{Client, ClusterStatus, Error, NodeId};
 use tokio::task::JoinSet;
 
@@ -36,7 +37,9 @@ impl Statuses {
             let onward = Duration::from_micros(member.round_trip_micros.into());
             let timeout = timeout.min(ANSWER_TIMEOUT + (client.distance() + onward) * TRIPS);
             let (client, node) = (client.clone(), member.node);
-            asked.spawn(async move { (node, client.status_of(node, timeout).await) });
+            asked.spawn(boxed(async move {
+                (node, client.status_of(node, timeout).await)
+            }));
         }
         let mut answers = BTreeMap::new();
         while let Some(joined) = asked.join_next().await {

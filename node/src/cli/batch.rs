@@ -5,6 +5,7 @@ use std::io::{self, BufReader, Read};
 use std::panic::resume_unwind;
 use std::path::PathBuf;
 
+use dunlin_client::boxed;
 use dunlin_client::{Client, Consistency};
 use dunlin_http::BatchItem;
 use dunlin_protocol::Status;
@@ -136,7 +137,7 @@ async fn carry_out(
                         Ok(item) => {
                             let client = client.clone();
                             let task = async move { item.carry_out_at(&client, level).await };
-                            under_way.push_back(tokio::spawn(task));
+                            under_way.push_back(tokio::spawn(boxed(task)));
                         }
                         Err(why) => end = Some(Err(no_item(name, number, &line, &why))),
                     },

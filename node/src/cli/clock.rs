@@ -1,5 +1,6 @@
 //! `dunlin clock`: tells the nodes that their machines' clocks are right.
 
+use dunlin_client::boxed;
 use dunlin_client::{Client, Error};
 use dunlin_protocol::Status;
 use serde_json::json;
@@ -43,7 +44,9 @@ async fn accept(common: &Common, client: &Client, output: &mut Output) -> Result
     let mut asked = JoinSet::new();
     for member in &client.topology().members {
         let (client, node, timeout) = (client.clone(), member.id, common.timeout);
-        asked.spawn(async move { (node, client.accept_clock(node, timeout).await) });
+        asked.spawn(boxed(async move {
+            (node, client.accept_clock(node, timeout).await)
+        }));
     }
     let mut answers = asked.join_all().await;
     answers.sort_by_key(|(node, _)| *node);

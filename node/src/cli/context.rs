@@ -1,11 +1,16 @@
 //! The cluster that a command uses, and the client that connects to it.
 
 use std::path::{Path, PathBuf};
+use std::pin::Pin;
 
 use dunlin_client::{Client, Context, ContextError, Options};
 
 use super::command::Common;
 use super::failure::Failure;
+
+/// A command that is running. The type of its future is erased, because an `async` body is compiled
+/// again for each of its callers.
+pub(crate) type Running<'a, T = ()> = Pin<Box<dyn Future<Output = Result<T, Failure>> + 'a>>;
 
 /// Returns the context file to use: `named`, or else that of the running dev cluster.
 pub(crate) fn find(named: Option<&Path>) -> Result<PathBuf, Failure> {
@@ -51,10 +56,19 @@ fn place(common: &Common, client: &Client) -> Result<(), Failure> {
 /// even if `work` fails. Without that, the nodes would keep them until the idle timeout.
 ///
 /// The client is pinned, so no command crosses from one keyspace into another.
-pub(crate) async fn with_client<T>(
+pub(crate) fn with_client<'a, T: 'a>(
+    common: &'a Common,
+    work: impl AsyncFnOnce(&Client) -> Result<T, Failure> + 'a,
+) -> Running<'a, T> {
+    let work = |client| Box::pin(async move { work(&client).await }) as Running<'a, T>;
+    Box::pin(run_connected(common, Box::new(work)))
+}
+
+async fn run_connected<'a, T>(
     common: &Common,
-    work: impl AsyncFnOnce(&Client) -> Result<T, Failure>,
+    work: Box<dyn FnOnce(Client) -> Running<'a, T> + 'a>,
 ) -> Result<T, Failure> {
+    let work = async |client: &Client| work(client.clone()).await;
     let work = async |client: &Client| match &common.session {
         Some(session) => Box::pin(session.run(client, work)).await,
         None => work(client).await,

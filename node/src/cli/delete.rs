@@ -5,6 +5,7 @@ use std::hash::{DefaultHasher, Hasher};
 use std::io::{self, IsTerminal};
 use std::os::unix::ffi::OsStringExt;
 
+use dunlin_client::boxed;
 use dunlin_client::{Client, Consistency, Error, Key, Written};
 use serde_json::{Value, json};
 use tokio::task::{JoinError, JoinSet};
@@ -158,9 +159,9 @@ async fn confirm(deletion: &Deletion, prefix: &[u8]) -> Result<Option<Vec<u64>>,
             for entry in some {
                 found.push(fingerprint(&entry.key));
                 let (client, key, level) = (client.clone(), entry.key.clone(), deletion.level);
-                reads.spawn(
-                    async move { persevere(|| client.is_lock(key.as_bytes(), level)).await },
-                );
+                reads.spawn(boxed(async move {
+                    persevere(|| client.is_lock(key.as_bytes(), level)).await
+                }));
             }
             for is_lock in reads.join_all().await {
                 locks += u64::from(is_lock?);
@@ -271,7 +272,7 @@ impl Deletion {
                 break;
             }
             let (client, level) = (self.client.clone(), self.level);
-            self.tasks.spawn(async move {
+            self.tasks.spawn(boxed(async move {
                 let delete = || {
                     client
                         .delete(key.to_bytes())
@@ -280,7 +281,7 @@ impl Deletion {
                 };
                 let deleted = persevere(delete).await;
                 (key, deleted)
-            });
+            }));
         }
         Ok(())
     }

@@ -65,6 +65,7 @@ use clap::FromArgMatches;
 use clap::error::ErrorKind;
 use tokio::runtime::Runtime;
 
+use self::context::Running;
 use args::{Args, RawCommon};
 use command::{Command, Common, Request, Task};
 use failure::Failure;
@@ -109,15 +110,17 @@ fn run(command: Command) -> Result<u8, Failure> {
     let output = &mut Output::new(common.json);
     match task {
         Task::Shell(options) => return prompt::run(common, options),
-        Task::Lock(task) => return runtime()?.block_on(Box::pin(lock::run(&common, &task))),
+        Task::Lock(task) => {
+            return runtime()?.block_on(Box::pin(lock::run(&common, &task)) as Running<'_, u8>);
+        }
         Task::Request(request) => {
             let runtime = runtime()?;
-            let sent = runtime.block_on(Box::pin(send(&common, request, output)));
+            let sent = runtime.block_on(send(&common, request, output));
             // A thread may still wait for stdin.
             runtime.shutdown_background();
             sent
         }
-        Task::Dev(dev) => runtime()?.block_on(Box::pin(dev::run(&dev, output))),
+        Task::Dev(dev) => runtime()?.block_on(Box::pin(dev::run(&dev, output)) as Running<'_>),
         Task::Serve(serve) => serve::run(&serve, output),
         Task::Certificate(certificate) => certificate::run(&certificate, output),
         Task::Verify(verify) => verify::run(&verify, output),
@@ -128,35 +131,37 @@ fn run(command: Command) -> Result<u8, Failure> {
 }
 
 /// Runs a command that connects to a cluster.
-async fn send(common: &Common, request: Request, output: &mut Output) -> Result<(), Failure> {
+fn send<'a>(common: &'a Common, request: Request, output: &'a mut Output) -> Running<'a> {
     match request {
-        Request::Put(put) => data::put(common, put, output).await,
-        Request::Get(get) => data::get(common, get, output).await,
-        Request::Batch(batch) => batch::run(common, batch, output).await,
-        Request::Delete(delete) => delete::run(common, delete, output).await,
-        Request::Edit(change) => edit::run(common, change, output).await,
-        Request::Outcome(outcome) => data::outcome(common, outcome, output).await,
-        Request::Scan(scan) => scan::run(common, scan, output).await,
-        Request::Watch(task) => watch::run(common, task).await,
-        Request::Copy(copy, level) => cp::run(common, copy, level, output).await,
-        Request::Export(export) => export::run(common, export, output).await,
-        Request::Import(import) => Box::pin(import::run(common, import, output)).await,
-        Request::Bench(bench) => bench::run(common, bench, output).await,
-        Request::Token(token) => token::run(common, token, output).await,
-        Request::Status => cluster::status(common, output).await,
-        Request::Top(task) => top::run(common, task, output).await,
-        Request::Repair(keyspace) => replicas::repair(common, keyspace, output).await,
-        Request::Compare(keyspace) => replicas::compare(common, keyspace, output).await,
-        Request::Ring(ring) => cluster::ring(common, ring, output).await,
-        Request::Node(node) => members::run(common, node, output).await,
-        Request::Region(task) => region::run(common, task, output).await,
-        Request::Delegate(delegate) => certificate::delegate(common, &delegate, output).await,
-        Request::Recover(recover) => members::recover(common, recover, output).await,
-        Request::Upgrade(task) => upgrade::run(common, task, output).await,
-        Request::Clock(task) => clock::run(common, task, output).await,
-        Request::Keyspace(task) => keyspace::run(common, task, output).await,
-        Request::Backup(task) => Box::pin(backup::run(common, task, output)).await,
-        Request::Restore(task) => Box::pin(backup::restore(common, task, output)).await,
+        Request::Put(put) => Box::pin(data::put(common, put, output)),
+        Request::Get(get) => Box::pin(data::get(common, get, output)),
+        Request::Batch(batch) => Box::pin(batch::run(common, batch, output)),
+        Request::Delete(delete) => Box::pin(delete::run(common, delete, output)),
+        Request::Edit(change) => Box::pin(edit::run(common, change, output)),
+        Request::Outcome(outcome) => Box::pin(data::outcome(common, outcome, output)),
+        Request::Scan(scan) => Box::pin(scan::run(common, scan, output)),
+        Request::Watch(task) => Box::pin(watch::run(common, task)),
+        Request::Copy(copy, level) => Box::pin(cp::run(common, copy, level, output)),
+        Request::Export(export) => Box::pin(export::run(common, export, output)),
+        Request::Import(import) => Box::pin(import::run(common, import, output)),
+        Request::Bench(bench) => Box::pin(bench::run(common, bench, output)),
+        Request::Token(token) => Box::pin(token::run(common, token, output)),
+        Request::Status => Box::pin(cluster::status(common, output)),
+        Request::Top(task) => Box::pin(top::run(common, task, output)),
+        Request::Repair(keyspace) => Box::pin(replicas::repair(common, keyspace, output)),
+        Request::Compare(keyspace) => Box::pin(replicas::compare(common, keyspace, output)),
+        Request::Ring(ring) => Box::pin(cluster::ring(common, ring, output)),
+        Request::Node(node) => Box::pin(members::run(common, node, output)),
+        Request::Region(task) => Box::pin(region::run(common, task, output)),
+        Request::Delegate(delegate) => {
+            Box::pin(async move { certificate::delegate(common, &delegate, output).await })
+        }
+        Request::Recover(recover) => Box::pin(members::recover(common, recover, output)),
+        Request::Upgrade(task) => Box::pin(upgrade::run(common, task, output)),
+        Request::Clock(task) => Box::pin(clock::run(common, task, output)),
+        Request::Keyspace(task) => Box::pin(keyspace::run(common, task, output)),
+        Request::Backup(task) => Box::pin(backup::run(common, task, output)),
+        Request::Restore(task) => Box::pin(backup::restore(common, task, output)),
     }
 }
 

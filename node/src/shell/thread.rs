@@ -9,3 +9,10 @@ pub(super) fn start(name: &str, run: impl FnOnce() + Send + 'static) -> io::Resu
     let builder = Builder::new().name(name.to_owned());
     builder.spawn(move || node.in_scope(run))
 }
+
+/// Spawns a task on this thread. Its type is erased, so that all tasks share tokio's code.
+pub(crate) fn spawn_local<T: 'static>(
+    future: impl Future<Output = T> + 'static,
+) -> tokio::task::JoinHandle<T> {
+    tokio::task::spawn_local(Box::pin(future) as std::pin::Pin<Box<dyn Future<Output = T>>>)
+}

@@ -6,6 +6,7 @@ use std::time::Duration;
 use axum::Extension;
 use axum::extract::{RawQuery, State};
 use axum::response::Response;
+use dunlin_client::boxed;
 use dunlin_client::{
     Activity, Client, ClusterStatus, Error, Member, Moves, NodeId, NodeSummary, RequestActivity,
     Timings, Topology,
@@ -162,7 +163,7 @@ pub(crate) async fn nodes(
     for member in alive() {
         let onward = Duration::from_micros(member.round_trip_micros.into());
         let patience = patience(&client, onward, Some(deadline.left()));
-        asked.spawn(ask(client.clone(), member.node, patience));
+        asked.spawn(boxed(ask(client.clone(), member.node, patience)));
     }
     let mut answers: BTreeMap<_, _> = asked.join_all().await.into_iter().collect();
     let moves = Moves::of(&topology);

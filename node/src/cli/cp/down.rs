@@ -4,6 +4,7 @@ use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
+use dunlin_client::boxed;
 use dunlin_client::{Client, Download};
 use dunlin_protocol::{Key, NodeId, Status};
 use tokio::task::JoinSet;
@@ -76,7 +77,7 @@ pub(super) async fn run(
             if tasks.len() >= IN_FLIGHT {
                 join(&mut tasks, &mut tally, progress).await?;
             }
-            tasks.spawn(copy(remote.clone(), key, file, true, true));
+            tasks.spawn(boxed(copy(remote.clone(), key, file, true, true)));
             while let Some(joined) = tasks.try_join_next() {
                 joined
                     .map_err(|e| Failure::local(e.to_string()))?

@@ -7,6 +7,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use dunlin_client::boxed;
 use dunlin_client::{Counts, Error};
 use dunlin_protocol::{Key, Status, WHOLE_LEN};
 use tokio::task::JoinSet;
@@ -96,11 +97,11 @@ pub(super) async fn run(
         }
         let (remote, meter) = (remote.clone(), Meter::new(is_quiet, len));
         match len {
-            None => tasks.spawn(copy_pipe(remote, file, key, meter)),
+            None => tasks.spawn(boxed(copy_pipe(remote, file, key, meter))),
             Some(len) if len > WHOLE_LEN as u64 => {
-                tasks.spawn(copy_large(remote, file, len, key, meter))
+                tasks.spawn(boxed(copy_large(remote, file, len, key, meter)))
             }
-            Some(_) => tasks.spawn(copy(remote, file, key)),
+            Some(_) => tasks.spawn(boxed(copy(remote, file, key))),
         };
         // Count finished copies at once, so that the bar is up to date.
         while let Some(joined) = tasks.try_join_next() {

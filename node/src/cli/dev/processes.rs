@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
+use dunlin_client::boxed;
 use dunlin_node::config::LogFormat;
 use dunlin_protocol::Status;
 use rustix::process::{Pid, Signal, kill_process};
@@ -64,7 +65,7 @@ impl Processes {
                 node.pid.display()
             );
             let (node, log, pid_file) = (node.id, node.log.clone(), node.pid.clone());
-            processes.running.spawn(async move {
+            processes.running.spawn(boxed(async move {
                 let status = wait(child, killed).await;
                 Ended {
                     node,
@@ -75,7 +76,7 @@ impl Processes {
                     pid_file,
                     restart,
                 }
-            });
+            }));
         }
         Ok(processes)
     }

@@ -8,6 +8,7 @@ use std::fs;
 use std::io::{self, IsTerminal};
 use std::path::PathBuf;
 
+use dunlin_client::boxed;
 use dunlin_node::config::{Config, LogFormat};
 use dunlin_node::daemon::Daemon;
 use tokio::io::AsyncReadExt;
@@ -18,6 +19,7 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
 use super::command::Serve;
+use super::context::Running;
 use super::failure::Failure;
 use super::json_log::JsonLayer;
 use super::output::Output;
@@ -50,7 +52,7 @@ pub(crate) fn run(serve: &Serve, output: &mut Output) -> Result<(), Failure> {
         .thread_name("dunlin-node")
         .build()
         .map_err(|e| Failure::local(format!("cannot start: {e}")))?;
-    let served = runtime.block_on(run_daemon(serve, daemon));
+    let served = runtime.block_on(Box::pin(run_daemon(serve, daemon)) as Running<'_>);
     // Dropping the runtime would wait for the thread that reads stdin.
     runtime.shutdown_background();
     served
@@ -61,11 +63,11 @@ async fn run_daemon(serve: &Serve, daemon: Daemon) -> Result<(), Failure> {
     // Handle signals first, so that one during a long recovery is not lost.
     let stop = stop(serve.stop_with_stdin)?;
     let (mut hangup, reloader) = (listen(SignalKind::hangup())?, daemon.reloader());
-    tokio::spawn(async move {
+    tokio::spawn(boxed(async move {
         while hangup.recv().await.is_some() {
             reloader.reload();
         }
-    });
+    }));
     let Some(serving) = daemon.start().await? else {
         return Ok(());
     };
@@ -73,7 +75,7 @@ async fn run_daemon(serve: &Serve, daemon: Daemon) -> Result<(), Failure> {
     // pid file.
     let _pid = serve.pid_file.clone().map(PidFile::write).transpose()?;
     systemd::ready();
-    tokio::spawn(systemd::feed_watchdog(serving.liveness()));
+    tokio::spawn(boxed(systemd::feed_watchdog(serving.liveness())));
     let stop = async {
         stop.await;
         systemd::stopping();

@@ -22,6 +22,7 @@ use tokio::task::JoinSet;
 
 use super::nodes::Running;
 use crate::{Metrics, system_time};
+use dunlin_client::boxed;
 use page::Page;
 use usage::{NodeUsage, Usage};
 
@@ -54,7 +55,7 @@ impl Reader {
     pub(super) async fn read(self) -> Box<dyn Collector> {
         let mut reading = JoinSet::new();
         for node in self.running.all() {
-            reading.spawn(async move {
+            reading.spawn(boxed(async move {
                 let metrics = node.meter.read().await;
                 let backups = backups::read(node.meter.clone(), &metrics).await;
                 (
@@ -63,7 +64,7 @@ impl Reader {
                     backups,
                     blocking(move || NodeUsage::read(&node)).await,
                 )
-            });
+            }));
         }
         let (started, dropped) = (self.started, self.dropped_log_lines);
         let usage = blocking(move || Usage::read(started, dropped.map(|count| count()))).await;

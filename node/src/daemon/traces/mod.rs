@@ -19,6 +19,7 @@ use tokio::time::timeout;
 
 use super::DaemonError;
 use crate::config::Config;
+use dunlin_client::boxed;
 use sender::Sender;
 use settings::Settings;
 
@@ -55,7 +56,7 @@ impl Exporter {
                 return Ok(None);
             }
         };
-        let task = tokio::spawn(sender.run());
+        let task = tokio::spawn(boxed(sender.run()));
         Ok(Some(Self { queue, stop, task }))
     }
 

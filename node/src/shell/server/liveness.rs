@@ -7,6 +7,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::driver::Driver;
+use crate::shell::thread::spawn_local;
 
 /// Time between two heartbeats of the node's thread.
 const PERIOD: Duration = Duration::from_millis(500);
@@ -43,7 +44,7 @@ impl Liveness {
             writing: Duration::ZERO,
         })));
         let beating = liveness.clone();
-        tokio::task::spawn_local(async move {
+        spawn_local(async move {
             while let Some(writing) = driver.upgrade().map(|driver| driver.writer.busy_for()) {
                 let next = Instant::now() + PERIOD;
                 *beating.lock() = Heartbeat { next, writing };

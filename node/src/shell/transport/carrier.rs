@@ -13,7 +13,6 @@ use dunlin_protocol::{BootNumber, ClusterId, NodeId, Status};
 use quinn::crypto::rustls::HandshakeData;
 use quinn::{Endpoint, Incoming};
 use tokio::sync::Notify;
-use tokio::task::spawn_local;
 use tokio::time::timeout;
 
 use super::audit::Audit;
@@ -31,6 +30,7 @@ use super::{client, peer};
 use crate::config::TransportSettings;
 use crate::core::{Input, ReplyTo};
 use crate::shell::reminder::Reminder;
+use crate::shell::thread::spawn_local;
 
 /// Timeout of a handshake.
 pub(super) const HANDSHAKE_TIME: Duration = Duration::from_secs(5);

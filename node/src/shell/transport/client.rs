@@ -9,7 +9,6 @@ use dunlin_protocol::message::{ClientReply, ClientRequest, Hello, Opcode, ReplyB
 use dunlin_protocol::{Outcome, Rights, Status, TraceParent, Version};
 use quinn::{RecvStream, SendStream};
 use tokio::sync::Notify;
-use tokio::task::spawn_local;
 use tokio::time::timeout;
 
 use super::audit::Audit;
@@ -22,6 +21,7 @@ use super::table::{ClientStream, Stream};
 use super::tls;
 use super::unanswered::{Unanswered, is_dispensable, overloaded};
 use crate::core::{Input, ReplyTo};
+use crate::shell::thread::spawn_local;
 
 /// Maximum size in bytes of the replies that wait for a client. The node reads no request beyond
 /// it.

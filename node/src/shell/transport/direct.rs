@@ -12,7 +12,6 @@ use dunlin_protocol::frame::FrameError;
 use dunlin_protocol::message::{ClientReply, ReplyBody};
 use dunlin_protocol::{Content, Outgoing, Rights, Version};
 use tokio::sync::Notify;
-use tokio::task::spawn_local;
 use tokio::time::sleep;
 
 use super::audit::Audit;
@@ -22,6 +21,7 @@ use super::table::{ClientStream, Stream};
 use super::tls;
 use super::unanswered::{Unanswered, is_dispensable, overloaded};
 use crate::core::{Input, ReplyTo};
+use crate::shell::thread::spawn_local;
 
 /// What a reply counts for beside its value, in bytes.
 const REPLY_BYTES: usize = 256;

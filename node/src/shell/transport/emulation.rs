@@ -19,6 +19,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 
 use crate::config::{Loss, Wan};
+use crate::shell::thread::spawn_local;
 
 /// A packet takes up to this share longer than the distance demands.
 const JITTER: f64 = 0.02;
@@ -86,7 +87,7 @@ impl Emulation {
             line: Mutex::new(Line::new(self.me.0)),
             earlier: earlier.clone(),
         });
-        tokio::task::spawn_local(send_when_due(Arc::downgrade(&socket), poller, earlier));
+        spawn_local(send_when_due(Arc::downgrade(&socket), poller, earlier));
         socket
     }
 

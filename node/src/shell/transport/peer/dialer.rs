@@ -7,12 +7,13 @@ use std::time::Duration;
 use dunlin_protocol::NodeId;
 use quinn::Connection;
 use tokio::sync::Notify;
-use tokio::task::{AbortHandle, JoinSet, spawn_local};
+use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::HandshakeError;
 use super::handshake::introduce;
 use crate::shell::reminder::Reminder;
+use crate::shell::thread::spawn_local;
 use crate::shell::transport::carrier::Shared;
 use crate::shell::transport::tls;
 

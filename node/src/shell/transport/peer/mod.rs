@@ -23,7 +23,6 @@ use dunlin_protocol::message::{Life, Opcode, PeerReply, PeerReplyBody, PeerReque
 use dunlin_protocol::register::RegisterReply;
 use dunlin_protocol::{NodeId, Outgoing, Stamp, Status, TraceParent, Version};
 use quinn::Connection;
-use tokio::task::spawn_local;
 use tokio::time::timeout;
 
 use super::carrier::Shared;
@@ -31,6 +30,7 @@ use super::ending::{CertificateEnd, refusal};
 use super::endpoint::{peer_window, set_windows};
 use super::frames::{FrameReader, ReadError, SendError, SendQueue, close};
 use crate::core::{Input, ReplyTo};
+use crate::shell::thread::spawn_local;
 use handshake::Lane;
 
 /// Frames above this size in bytes go on the second stream.
