@@ -21,7 +21,7 @@ impl Nginx {
     /// installed.
     pub(crate) fn start(upstream: SocketAddr, directives: &str) -> Option<Self> {
         if !Path::new(PROGRAM).exists() {
-            eprintln!("skipped: there is no {PROGRAM}");
+            dunlin_tidy::skip(format!("a test behind nginx: there is no {PROGRAM}"));
             return None;
         }
         let folder = tempfile::tempdir().expect("there is room");

@@ -1,7 +1,6 @@
 //! Hosts with names, IPv4 and IPv6.
 
 use std::fs;
-use std::io::Write;
 
 use super::network::{Network, is_inside};
 use super::patiently;
@@ -23,7 +22,7 @@ fd00::3 db3
 fn hosts_meet_by_any_address_of_their_names_in_both_families() {
     const NAME: &str = "hosts::names::hosts_meet_by_any_address_of_their_names_in_both_families";
     if std::net::UdpSocket::bind("[::]:0").is_err() {
-        return writeln!(std::io::stderr(), "SKIPPED {NAME}: it needs IPv6").expect("writes");
+        return dunlin_tidy::skip(format!("{NAME}: it needs IPv6"));
     }
     if !is_inside(NAME) {
         return;

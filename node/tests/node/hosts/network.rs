@@ -2,7 +2,6 @@
 //!
 //! Everything is in network namespaces that the test makes. They vanish with its processes.
 
-use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 
@@ -49,12 +48,7 @@ pub(super) fn is_inside(test: &str) -> bool {
         Ok(output) => String::from_utf8_lossy(&output.stderr).trim().to_owned(),
         Err(error) => error.to_string(),
     };
-    // This goes past the test's captured output, which is not shown if the test passes.
-    writeln!(
-        std::io::stderr(),
-        "SKIPPED {test}: it needs network namespaces: {why}"
-    )
-    .expect("writes");
+    dunlin_tidy::skip(format!("{test}: it needs network namespaces: {why}"));
     false
 }
 

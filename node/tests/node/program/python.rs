@@ -49,21 +49,13 @@ fn prepare(environment: &Path, package: &Path) -> Result<(), String> {
     fs::write(stamp, wanted).map_err(|error| error.to_string())
 }
 
-/// Says what was left out. With `DUNLIN_SKIP=never`, as in CI, that is a failure.
-fn skipped(what: &str) {
-    // The harness would hide what `eprintln!` prints.
-    writeln!(std::io::stderr(), "SKIPPED {what}").expect("it is read");
-    let may_skip = !std::env::var("DUNLIN_SKIP").is_ok_and(|when| when == "never");
-    assert!(may_skip, "DUNLIN_SKIP is `never`, but it skipped {what}");
-}
-
 #[test]
 fn the_tests_in_python_pass() {
     let package = Path::new(env!("CARGO_MANIFEST_DIR")).with_file_name("python");
     let environment = Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("python");
     if let Err(why) = prepare(&environment, &package) {
         let needs = "they need Python 3.11 with venv, and packages from PyPI";
-        return skipped(&format!(
+        return dunlin_tidy::skip(format!(
             "all tests of Python and the browser: {needs}\n{why}"
         ));
     }
@@ -77,7 +69,7 @@ fn the_tests_in_python_pass() {
     let report = run(&mut pytest).unwrap_or_else(|report| panic!("{report}"));
     for line in report.lines() {
         if let Some(what) = line.strip_prefix("SKIPPED ") {
-            skipped(what);
+            dunlin_tidy::skip(what);
         }
     }
     let summary = report.lines().rfind(|line| line.contains(" passed"));

@@ -2,7 +2,6 @@
 //! says that it was skipped.
 
 use std::fs;
-use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
@@ -80,12 +79,7 @@ fn run(command: &mut Command) -> Result<(), String> {
 fn check(kind: &str, bytes: u64) {
     match Mounted::new(kind, bytes) {
         Ok(mounted) => check_in(&mounted.dir),
-        // This goes past the test's captured output, which is not shown if the test passes.
-        Err(why) => writeln!(
-            std::io::stderr(),
-            "skipped: {kind} cannot be mounted here: {why}"
-        )
-        .expect("writes"),
+        Err(why) => dunlin_tidy::skip(format!("{kind}, which cannot be mounted here: {why}")),
     }
 }
 

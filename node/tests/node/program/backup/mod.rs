@@ -72,11 +72,7 @@ fn the_runbooks_undo_a_delete_and_bring_a_lost_cluster_back_on_fewer_nodes() {
     let garage = Garage::start(&home.path("garage"), "backups");
     let proxy = garage.as_ref().map(|garage| Proxy::start(garage.address));
     if garage.is_none() {
-        // The harness would hide what `eprintln!` prints.
-        let line = "SKIPPED: S3, because Garage is not installed. The runbooks use a folder\n";
-        std::io::stderr()
-            .write_all(line.as_bytes())
-            .expect("it is read");
+        dunlin_tidy::skip("S3, because Garage is not installed. The runbooks use a folder");
     }
     let endpoint = proxy.as_ref().map(|it| format!("http://{}", it.address));
     let operator = Operator {
