@@ -101,6 +101,10 @@ pub async fn accept_loss(client: &Client, damage: &Damage) -> Result<(), AdminEr
             .await_repair(None, Some(CHANGE_TIMEOUT), |_| {})
             .await;
     }
+    if !old.is_empty() {
+        // An old release does not announce the recovery to the members that copy from it.
+        restore_fallbacks(client, damage, &BTreeSet::new()).await?;
+    }
     // These come last, because they erase all replicas that they know to be damaged.
     for node in old {
         give_up_damage(client, node, epoch).await?;

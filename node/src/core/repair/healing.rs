@@ -122,9 +122,10 @@ impl Healing {
         let stale = gossip.holdings().stale().iter().copied();
         let is_full = replica.engine().is_disk_full();
         let is_kept = |pair| self.fallbacks.keeps(pair, self.me, &topology, is_full);
-        let pairs: Vec<_> = stale
-            .filter(|it| !self.given_up.contains(it) && !is_kept(*it))
-            .collect();
+        let (kept, pairs): (Vec<_>, Vec<_>) = stale
+            .filter(|it| !self.given_up.contains(it))
+            .partition(|it| is_kept(*it));
+        replica.engine().set_aside(&kept);
         let has_work = !pairs.is_empty() || !whole.is_empty();
         if has_work && self.discarding.is_none() {
             let discarding = Discarding {

@@ -161,6 +161,29 @@ fn asks_for_a_copy(message: &Message) -> bool {
     )
 }
 
+/// A cluster whose first node has begun anew after rot, and cannot copy yet.
+fn with_fallback() -> Net {
+    let mut net = cluster();
+    write(&mut net, 0, put("k", &text("k"), Level::All));
+    net.pass_seconds(5);
+    net.hold(asks_for_a_copy);
+    rot(&net.disks[0], text("k").as_bytes());
+    fail_to_read(&net, 0, "k");
+    net.pass_seconds(10);
+    assert!(net.moves(0));
+    net
+}
+
+#[test]
+fn rot_in_a_fallback_does_not_make_the_new_replica_suspect() {
+    let net = with_fallback();
+    let engine = &net.engines[0];
+    tidy(&net, 0);
+    assert!(engine.scrub(u64::MAX).expect("reads").ended);
+    engine.check_partitions(&[net.partition("k")]);
+    assert!(engine.suspect_partitions().is_empty());
+}
+
 /// The sources rot before the first replica forgets, or afterwards.
 #[test]
 fn healing_loses_no_record_that_has_rotted_on_all_its_sources() {

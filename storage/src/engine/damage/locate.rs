@@ -7,7 +7,7 @@ use dunlin_protocol::{KeyspaceId, PartitionId};
 
 use crate::disk::Wait;
 use crate::engine::Engine;
-use crate::error::{Damage, DamageKind, ReadError};
+use crate::error::{Affected, Damage, DamageKind, ReadError};
 use crate::index::indexed::Indexed;
 use crate::key::{KeyRef, encode_key, split_key};
 use crate::log::segment::Segment;
@@ -27,6 +27,18 @@ pub(crate) struct References {
 }
 
 impl Engine {
+    /// Names all partitions and keyspaces that the owner keeps but does not serve. Their damaged
+    /// records make nothing suspect when the scrubber, a collection or a check finds them. This
+    /// replaces the previous list, and is not durable.
+    pub fn set_aside(&self, pairs: &[(PartitionId, KeyspaceId)]) {
+        *self.rot.aside() = pairs.iter().copied().collect();
+    }
+
+    /// Whether damage of a key's record makes no partition suspect.
+    pub(super) fn is_expendable(&self, key: KeyRef<'_>) -> bool {
+        key.keyspace.is_chunks() || self.rot.aside().contains(&(key.partition, key.keyspace))
+    }
+
     /// The chunks of large values whose last read has found damage. They stay stored.
     pub fn damaged_chunks(&self) -> Vec<(PartitionId, KeyspaceId, Vec<u8>)> {
         let chunks = self.rot.chunks();
@@ -98,7 +110,7 @@ impl Engine {
         key: KeyRef<'_>,
         place: &Place,
     ) -> Result<Option<Damage>, ReadError> {
-        let damage = match self.load_frame(None, key, place, Wait::Allowed) {
+        let mut damage = match self.load_frame(None, key, place, Wait::Allowed) {
             Ok(_) => return Ok(None),
             Err(ReadError::Damaged(damage)) => damage,
             Err(ReadError::Gone { segment }) => Damage {
@@ -107,6 +119,9 @@ impl Engine {
             },
             Err(error) => return Err(error),
         };
+        if self.is_expendable(key) {
+            damage.affected = Affected::Nothing;
+        }
         Ok(self.refers(key, place)?.then_some(damage))
     }
 

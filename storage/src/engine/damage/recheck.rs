@@ -74,7 +74,7 @@ impl Engine {
 
     fn is_intact(&self, view: &View, partition: PartitionId) -> Result<bool, ReadError> {
         let pairs = prefix(KeyspaceId(0), partition)..=prefix(KeyspaceId(u32::MAX), partition);
-        let actual = self.walk(view, &pairs, |key, place| match key.keyspace.is_chunks() {
+        let actual = self.walk(view, &pairs, |key, place| match self.is_expendable(key) {
             true => Ok(()),
             false => self
                 .damage_at(key, place)?

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use dunlin_protocol::{KeyspaceId, PartitionId};
+
 use crate::sync::atomic::{AtomicBool, Ordering};
 use crate::sync::{Mutex, MutexGuard};
 
@@ -10,6 +12,8 @@ use crate::sync::{Mutex, MutexGuard};
 pub(crate) struct Rot {
     /// The encoded keys of damaged chunks. Never held across I/O or another lock.
     chunks: Mutex<BTreeSet<Vec<u8>>>,
+    /// What the owner keeps but does not serve. Never held across I/O or another lock.
+    aside: Mutex<BTreeSet<(PartitionId, KeyspaceId)>>,
     has_news: AtomicBool,
     is_in_log: AtomicBool,
 }
@@ -19,6 +23,12 @@ impl Rot {
         self.chunks
             .lock()
             .expect("no thread panics while it holds the damaged chunks")
+    }
+
+    pub(crate) fn aside(&self) -> MutexGuard<'_, BTreeSet<(PartitionId, KeyspaceId)>> {
+        self.aside
+            .lock()
+            .expect("no thread panics while it holds what is set aside")
     }
 
     pub(super) fn note_segment(&self, is_in_log: bool) {
