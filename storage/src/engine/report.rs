@@ -10,8 +10,11 @@ use crate::sync::atomic::{AtomicU64, Ordering};
 
 impl Engine {
     /// How much each keyspace holds. Takes a look at every partition.
+    ///
+    /// What is [set aside](Self::set_aside) does not count.
     pub fn sizes(&self) -> BTreeMap<KeyspaceId, Size> {
-        self.sizes_of(|_, _| true)
+        let aside = self.rot.aside().clone();
+        self.sizes_of(|partition, keyspace| !aside.contains(&(partition, keyspace)))
     }
 
     /// Like [`sizes`](Self::sizes), for the partitions and keyspaces that `is_counted` names.

@@ -184,6 +184,13 @@ fn rot_in_a_fallback_does_not_make_the_new_replica_suspect() {
     assert!(engine.suspect_partitions().is_empty());
 }
 
+#[test]
+fn the_keys_of_a_fallback_are_not_counted() {
+    let net = with_fallback();
+    let sizes = net.engines[0].sizes();
+    assert_eq!(sizes.get(&KeyspaceId::DEFAULT).map_or(0, |it| it.keys), 0);
+}
+
 /// The sources rot before the first replica forgets, or afterwards.
 #[test]
 fn healing_loses_no_record_that_has_rotted_on_all_its_sources() {
