@@ -148,7 +148,7 @@ fn report_nodes(
     if losses.empty > 0 {
         let all = of(losses.empty);
         lines.push(format!(
-            "{all} have no replica left. All their keys are lost"
+            "{all} have no replica left. All their keys are lost, except those that a healing or new replica can still read. Deleted values may come back"
         ));
     }
     if losses.keepers {
