@@ -129,9 +129,10 @@ impl Scrubber {
             } = damage;
             tracing::error!(file, offset, expected, found, "damaged data: {damage}");
         }
+        // The pause is for this slice, so the slice counts as still to read.
+        let rate = self.rate(engine, now);
         self.round.bytes += scrubbed.bytes;
         self.round.damaged += scrubbed.damaged.len() as u64;
-        let rate = self.rate(engine, now);
         if scrubbed.ended {
             let Round { bytes, damaged, .. } = self.round;
             let seconds = now.0.saturating_sub(self.round.began.0) / 1_000;
