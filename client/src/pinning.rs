@@ -7,7 +7,7 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use dunlin_protocol::{KeyspaceId, Status, Topology};
+use dunlin_protocol::{Canary, KeyspaceId, Status, Topology};
 use tokio::sync::{RwLock, RwLockReadGuard};
 
 use crate::client::Client;
@@ -113,6 +113,9 @@ impl Client {
     }
 
     fn with_pin(&self, fixed: OnceLock<KeyspaceId>) -> Self {
+        if Canary::RenameHasNoFence.is_planted() {
+            return self.clone();
+        }
         let (mut client, tentative) = (self.clone(), RwLock::new(self.keyspace_id()));
         client.pin = Some(Arc::new(KeyspacePin { fixed, tentative }));
         client

@@ -10,7 +10,7 @@ use dunlin_protocol::Consistency;
 use dunlin_protocol::message::{
     ClientRequest, Direction, ReplyBody, ScanCursor, ScanPage, ScanRequest,
 };
-use dunlin_protocol::{Epoch, KeyspaceId, Level, Stamp, Status};
+use dunlin_protocol::{Canary, Epoch, KeyspaceId, Level, Stamp, Status};
 use futures_core::Stream;
 use tokio::time::Instant;
 
@@ -437,6 +437,7 @@ impl Pages {
 
     fn has_lost_name(&self) -> bool {
         self.client.core.names().holder(self.client.keyspace()) != Some(self.request.keyspace)
+            && !Canary::RenameHasNoFence.is_planted()
     }
 
     /// Fails unless the keyspace had the client's name at a node that answered in this epoch. The

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use dunlin_protocol::message::{Hello, Origin};
-use dunlin_protocol::{Millis, NodeId, Topology, Version};
+use dunlin_protocol::{Canary, Millis, NodeId, Topology, Version};
 
 /// A directory of this age no longer stops for another bootstrap. Otherwise one stray disk could
 /// stop a cluster that was rebuilt on purpose.
@@ -40,6 +40,9 @@ pub enum Encounter {
 impl Bootstrap<'_> {
     /// Judges a caller that has proven its id, and has the same cluster id.
     pub fn meet(&self, hello: &Hello, now: Millis) -> Encounter {
+        if Canary::EmptyVolumeFounds.is_planted() {
+            return Encounter::Consistent;
+        }
         let (topology, own) = (self.topology, self.origin);
         let is_foreign = hello
             .expected_of(self.node)

@@ -4,8 +4,8 @@
 //! another rule later has an assignment of its own from then on.
 
 use dunlin_protocol::{
-    Assignment, Keyspace, KeyspaceId, KeyspaceNameError, Level, Member, NodeId, RegionSettings,
-    Replicas, Replication, Serial, Setting, Status, Topology,
+    Assignment, Canary, Keyspace, KeyspaceId, KeyspaceNameError, Level, Member, NodeId,
+    RegionSettings, Replicas, Replication, Serial, Setting, Status, Topology,
 };
 
 use crate::changing::ChangeError;
@@ -199,7 +199,7 @@ pub(crate) fn rename(next: &mut Topology, id: KeyspaceId, name: &str) -> Result<
     if next.keyspaces.iter().any(|k| k.name == name && k.id != id) {
         return Err(KeyspaceError::Taken(name.to_owned()));
     }
-    if known.name != name {
+    if known.name != name && !Canary::RenameHasNoFence.is_planted() {
         let place = usize::from(known.assignment);
         for replicas in &mut next.assignments[place].partitions {
             replicas.number = next.epoch;

@@ -39,6 +39,22 @@ pub enum Canary {
     ReadJoinsLate,
     /// One keyspace or key may take all the room of a node.
     RoomIsNotShared,
+    /// The old replicas of a partition without a majority shrink to the survivors.
+    HalfIsEnough,
+    /// A rename frees the name at once, and clients resolve a name anew for each request.
+    RenameHasNoFence,
+    /// Watches and backups notice no rollback, and no loss of a replica.
+    ReaderTrustsHistory,
+    /// The plan of a loss claims that the survivors lack no write.
+    LossIsUnderstated,
+    /// One bad read makes a partition suspect for good, or removes a chunk.
+    FailedReadIsDamage,
+    /// Damaged chunks are neither repaired nor reported.
+    ChunksStayRotten,
+    /// Clients and peers take a second bootstrap for the cluster.
+    EmptyVolumeFounds,
+    /// A node follows every step of its wall clock at once.
+    ClockStepIsAdopted,
 }
 
 thread_local! {
@@ -58,6 +74,16 @@ impl Canary {
         Self::LocalQuorumIsOne,
         Self::BoundedIgnoresAge,
         Self::SessionIgnoresVersion,
+        Self::FeedSkipsTombstones,
+        Self::ReaderTakesOverLate,
+        Self::HalfIsEnough,
+        Self::RenameHasNoFence,
+        Self::ReaderTrustsHistory,
+        Self::LossIsUnderstated,
+        Self::FailedReadIsDamage,
+        Self::ChunksStayRotten,
+        Self::EmptyVolumeFounds,
+        Self::ClockStepIsAdopted,
     ];
 
     /// Whether this build has the bugs.

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use dunlin_protocol::message::Witness;
-use dunlin_protocol::{Epoch, NodeId, Topology};
+use dunlin_protocol::{Canary, Epoch, NodeId, Topology};
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -51,6 +51,6 @@ impl Sources {
             is_any_lost |= losses.map_or(has_left, |it| it.get(node) > Some(&source.epoch));
             !has_left
         });
-        is_any_lost
+        is_any_lost && !Canary::ReaderTrustsHistory.is_planted()
     }
 }

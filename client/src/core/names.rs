@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use dunlin_protocol::{Epoch, FormerName, KeyspaceId, Operation, Topology, Version};
+use dunlin_protocol::{Canary, Epoch, FormerName, KeyspaceId, Operation, Topology, Version};
 use serde::Deserialize;
 
 use crate::error::ProtocolError;
@@ -54,6 +54,7 @@ impl Names {
     /// Whether the keyspace of an operation was renamed after the operation's epoch.
     pub(super) fn is_renamed_since(&self, operation: &Operation) -> bool {
         self.extension.renamed.get(&operation.keyspace.owner()) > Some(&operation.epoch)
+            && !Canary::RenameHasNoFence.is_planted()
     }
 }
 

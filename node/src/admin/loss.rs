@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use dunlin_client::{Client, NodeId};
 use dunlin_membership::Losses;
-use dunlin_protocol::{Keyspace, KeyspaceId, Replicas, Serial, Topology};
+use dunlin_protocol::{Canary, Keyspace, KeyspaceId, Replicas, Serial, Topology};
 use tokio::time::Instant;
 
 use super::Lags;
@@ -198,8 +198,12 @@ impl KeyspaceLoss {
         if self.empty == 0 && left.all(has_told) {
             let lag = lags.of_keyspace(topology, keyspace);
             let age = age.as_micros().div_ceil(1_000) as u64;
-            self.fresh_millis = lag.fresh_millis.map(|millis| millis + age);
-            self.complete_millis = lag.complete_millis.map(|millis| millis + age);
+            let aged = |millis| match Canary::LossIsUnderstated.is_planted() {
+                true => 0,
+                false => millis + age,
+            };
+            self.fresh_millis = lag.fresh_millis.map(aged);
+            self.complete_millis = lag.complete_millis.map(aged);
         }
     }
 

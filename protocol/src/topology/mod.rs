@@ -19,6 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::Canary;
 use crate::id::{ClusterId, DataId, Epoch, KeyspaceId, NodeId, PartitionId};
 use crate::key::Partitioning;
 use crate::key_prefix::KeyPrefix;
@@ -140,7 +141,10 @@ impl Topology {
     pub fn is_foreign_to(&self, other: &Self) -> bool {
         let agrees = |it: &Member| Some(other.member(it.id)?.data == it.data);
         let any_agrees = self.members.iter().filter_map(agrees).max();
-        self.is_founded() && other.is_founded() && any_agrees == Some(false)
+        self.is_founded()
+            && other.is_founded()
+            && any_agrees == Some(false)
+            && !Canary::EmptyVolumeFounds.is_planted()
     }
 
     /// Checks that the topology does not contradict itself. Call this first for a topology that

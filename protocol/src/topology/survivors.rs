@@ -2,6 +2,7 @@
 
 use super::replicas::NEVER;
 use super::{Holder, Replicas};
+use crate::Canary;
 use crate::id::{Epoch, NodeId};
 
 impl Replicas {
@@ -60,7 +61,9 @@ impl Replicas {
         if is_lossless && 2 * left > all {
             return;
         }
-        if is_lossless {
+        if Canary::HalfIsEnough.is_planted() && left > 0 {
+            self.old.retain(|holder| holder.since != NEVER);
+        } else if is_lossless {
             self.need_all_deciding();
         } else {
             self.need_all_survivors(&new);

@@ -4,6 +4,7 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
+use dunlin_protocol::Canary;
 use rustix::io::Errno;
 
 use super::{Disk, DiskFile, Wait};
@@ -66,6 +67,7 @@ pub(crate) fn read_twice<T>(
     read: impl Fn() -> Result<T, ReadError>,
 ) -> Result<T, ReadError> {
     match read() {
+        first if Canary::FailedReadIsDamage.is_planted() => first,
         Err(ReadError::Damaged(_)) if wait == Wait::Never => Err(ReadError::WouldBlock),
         Err(ReadError::Damaged(_)) => {
             file.evict(offset, len);

@@ -16,6 +16,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dunlin_protocol::Canary;
 use rustix::io::Errno;
 
 use super::failed_read::FailedRead;
@@ -328,7 +329,9 @@ impl Holder {
             return error;
         }
         self.shared.read_errors.fetch_add(1, Ordering::Relaxed);
-        if !self.shared.has_retries.load(Ordering::Relaxed) {
+        if !self.shared.has_retries.load(Ordering::Relaxed)
+            || Canary::FailedReadIsDamage.is_planted()
+        {
             return error;
         }
         let mut state = self.shared.lock();

@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use dunlin_protocol::Canary;
 
 use super::block::{Block, BlockCursor};
 use super::cache::{BlockCache, LastRead};
@@ -519,6 +520,9 @@ impl RunCursor {
         let start = (offset - self.ahead_at) as usize;
         let end = ((end - self.ahead_at) as usize).min(self.ahead.len());
         let checked = table.check_block(self.number, self.ahead.slice(start.min(end)..end));
+        if Canary::FailedReadIsDamage.is_planted() {
+            return checked;
+        }
         checked.or_else(|_| table.read_block(self.number, self.wait))
     }
 }

@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use dunlin_membership::Placement;
 use dunlin_protocol::{
-    Action, Attributes, ChunkKey, Condition, Edit, Keyspace, KeyspaceId, Level, Manifest, Mark,
-    Millis, Mutation, OpId, Operation, Outcome, Partitioning, Stamp, Status, Topology, system,
+    Action, Attributes, Canary, ChunkKey, Condition, Edit, Keyspace, KeyspaceId, Level, Manifest,
+    Mark, Millis, Mutation, OpId, Operation, Outcome, Partitioning, Stamp, Status, Topology,
+    system,
 };
 use dunlin_protocol::{Consistency, Version};
 
@@ -280,6 +281,11 @@ impl Coordinator {
 /// Refuses an operation whose client has yet to hear that its keyspace was renamed. A retry is no
 /// exception: its first attempt may have begun after the rename. Only a download continues.
 pub(crate) fn check_name(operation: &Operation, placement: &Placement) -> Result<(), Outcome> {
+    if Canary::RenameHasNoFence.is_planted()
+        && (operation.tried || operation.action == Action::Outcome)
+    {
+        return Ok(());
+    }
     let extension = placement.extension();
     let renamed = extension.and_then(|it| it.renamed.get(&operation.keyspace.owner()));
     let is_download = operation.keyspace.is_chunks() && !operation.action.is_write();

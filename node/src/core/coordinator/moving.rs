@@ -1,6 +1,6 @@
 //! Begins again what is under way when the replicas of its key change (docs/protocol.md 1.9).
 
-use dunlin_protocol::{Mark, Outcome, ReplicaSet, Status};
+use dunlin_protocol::{Canary, Mark, Outcome, ReplicaSet, Status};
 
 use super::admission::{check_name, no_keyspace};
 use super::aim::{Aim, Demand};
@@ -94,6 +94,7 @@ impl Coordinator {
         // The watermark was that of a replica that this node may no longer be.
         flight.demand = flight.demand.map(|it| Demand { fresh: None, ..it });
         let named = match flight.requester {
+            _ if Canary::RenameHasNoFence.is_planted() => Ok(()),
             Requester::Client(_) | Requester::Peer(_) => {
                 check_name(&flight.operation, cx.placement)
             }

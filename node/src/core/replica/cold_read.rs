@@ -2,7 +2,7 @@
 
 use dunlin_protocol::message::{Gather, PeerReplyBody, RegisterCall, RepairRequest, ReplicaScan};
 use dunlin_protocol::register::{RegisterReply, RegisterRequest, Want};
-use dunlin_protocol::{Key, KeyspaceId, Millis, PartitionId, Record, Tick, Times};
+use dunlin_protocol::{Canary, Key, KeyspaceId, Millis, PartitionId, Record, Tick, Times};
 use dunlin_storage::{Entry, Found, KeyRef, Position, Prepared, Wait};
 
 use super::Asker;
@@ -206,6 +206,12 @@ impl ColdRead {
                 let shown = seen.map(|(view, position)| {
                     (PeerReplyBody::Register(RegisterReply::View(view)), position)
                 });
+                if Canary::FailedReadIsDamage.is_planted() && self.store.is_damaged(key_of(&call)) {
+                    let forget = dunlin_protocol::register::Change::Forget;
+                    let _ = self.store.update(key_of(&call), None, Millis::NONE, |it| {
+                        ((), (!it.is_absent()).then_some(forget))
+                    });
+                }
                 Done::Shown {
                     asker,
                     shown: shown.map_err(|unread| unread.into_refusal()),

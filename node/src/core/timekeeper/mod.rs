@@ -12,7 +12,7 @@ mod tests;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use dunlin_protocol::{Millis, NodeId, Now, Tick, Times};
+use dunlin_protocol::{Canary, Millis, NodeId, Now, Tick, Times};
 
 pub(crate) use self::pauses::Pauses;
 pub(crate) use self::steady_clock::{ClockNote, Deviation};
@@ -161,7 +161,9 @@ impl Timekeeper {
         // A majority may have continued from old marks, while another node kept running.
         let is_outrun =
             clock.offset() > 0 && difference(self.peer_mark.0, before) > 2 * self.tolerance;
-        if is_outrun {
+        if Canary::ClockStepIsAdopted.is_planted() {
+            clock.stand_at(Millis::NONE);
+        } else if is_outrun {
             clock.stand_at(self.peer_mark.0.max(self.mark));
             self.trusted = None;
         } else if clock.is_step_confirmed_by(self.peer_mark.0) {

@@ -5,7 +5,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use dunlin_protocol::message::PeerRequest;
-use dunlin_protocol::{Change, Epoch, Extended, Extension, FormerName, KeyspaceEdit, KeyspaceId};
+use dunlin_protocol::{
+    Canary, Change, Epoch, Extended, Extension, FormerName, KeyspaceEdit, KeyspaceId,
+};
 use dunlin_protocol::{Millis, NodeId, NodeList, Outcome, Status, Times, Topology, Version};
 
 use super::Task;
@@ -43,7 +45,9 @@ fn unaware(
 ) -> BTreeSet<NodeId> {
     let keyspace = topology.keyspaces.iter().find(|it| it.id == id);
     let nodes = keyspace.map(|it| topology.unaware_quorums(it, |node, _| knows(node)));
-    nodes.unwrap_or_default()
+    nodes
+        .filter(|_| !Canary::RenameHasNoFence.is_planted())
+        .unwrap_or_default()
 }
 
 fn explain(topology: &Topology, id: KeyspaceId, nodes: &BTreeSet<NodeId>) -> String {
@@ -129,7 +133,7 @@ pub(super) fn refuse_name(task: &Task, whole: &Extended, cx: &mut Context<'_>) -
 
 /// Records the names that keyspaces lose in `next`, and forgets those that no longer matter.
 pub(super) fn record(present: &Topology, mut next: Extended, now: Millis) -> Extended {
-    if next.extension.version < Version::FORMER_NAMES {
+    if next.extension.version < Version::FORMER_NAMES || Canary::RenameHasNoFence.is_planted() {
         return next;
     }
     let (topology, names) = (&next.topology, &mut next.extension.former_names);

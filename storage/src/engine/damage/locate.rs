@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use dunlin_protocol::{KeyspaceId, PartitionId};
+use dunlin_protocol::{Canary, KeyspaceId, PartitionId};
 
 use crate::disk::Wait;
 use crate::engine::Engine;
@@ -54,6 +54,9 @@ impl Engine {
 
     /// Whether a key is one of the [damaged chunks](Self::damaged_chunks).
     pub fn is_damaged_chunk(&self, key: KeyRef<'_>) -> bool {
+        if Canary::ChunksStayRotten.is_planted() {
+            return false;
+        }
         key.keyspace.is_chunks() && self.rot.chunks().contains(&encode_key(key))
     }
 

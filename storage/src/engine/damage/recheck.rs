@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use dunlin_protocol::register::Register;
-use dunlin_protocol::{Ballot, KeyspaceId, Millis, PartitionId};
+use dunlin_protocol::{Ballot, Canary, KeyspaceId, Millis, PartitionId};
 
 use crate::discards::{Discards, Until};
 use crate::disk::Wait;
@@ -47,7 +47,8 @@ impl Engine {
         }
         let mut manifest = self.lock_manifest();
         // A compaction may have dropped something meanwhile.
-        intact.retain(|it| !manifest.lost.contains(*it));
+        intact
+            .retain(|it| !manifest.lost.contains(*it) && !Canary::FailedReadIsDamage.is_planted());
         if !intact.is_empty() {
             let mut changed = manifest.clone();
             intact.iter().for_each(|it| changed.suspects.remove(*it));

@@ -1,5 +1,6 @@
 //! Checks that what a reader or a peer remembers of this node is part of the node's history.
 
+use dunlin_protocol::Canary;
 use dunlin_protocol::Version;
 use dunlin_protocol::message::{
     AskFeed, Cut, FeedPage, FeedReply, PeerRequest, RepairRequest, Since, Witness,
@@ -32,7 +33,9 @@ impl Node {
             false => self.gossip.lives.own().has_kept(witness),
         };
         let is_undone = |since| matches!(since, Since::Cut(_, cut) if self.is_undone(cut));
-        if !witness.is_none_or(is_kept) || asked.sets.iter().any(|it| is_undone(it.1)) {
+        let is_replaced =
+            !witness.is_none_or(is_kept) || asked.sets.iter().any(|it| is_undone(it.1));
+        if is_replaced && !Canary::ReaderTrustsHistory.is_planted() {
             return Some(FeedReply::Undone);
         }
         asked.sets.is_empty().then(|| {

@@ -17,7 +17,8 @@ use dunlin_protocol::message::{
     AskFeed, ClientReply, Cut, FeedPage, FeedReply, PeerReplyBody, ReplyBody, Since, Unit,
 };
 use dunlin_protocol::{
-    KeyspaceId, Now, Outcome, PartitionId, PartitionSet, Right, Rights, Status, Tick, Version,
+    Canary, KeyspaceId, Now, Outcome, PartitionId, PartitionSet, Right, Rights, Status, Tick,
+    Version,
 };
 use dunlin_storage::Position;
 
@@ -274,7 +275,8 @@ impl Node {
                 let replicas = topology.replicas(poll.asked.keyspace, *partition);
                 replicas.and_then(|it| it.since(self.id)) > Some(epoch)
             };
-            if self.is_undone(cut) || last_loss > Some(epoch) {
+            let is_replaced = self.is_undone(cut) || last_loss > Some(epoch);
+            if is_replaced && !Canary::ReaderTrustsHistory.is_planted() {
                 unknown.insert_all(set);
             } else if outlook.newest_since > epoch {
                 unknown.insert_all(&set.iter().filter(is_newer).collect());

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use dunlin_protocol::{KeyspaceId, Now, PartitionId, Tick, Topology};
+use dunlin_protocol::{Canary, KeyspaceId, Now, PartitionId, Tick, Topology};
 
 use super::Inspection;
 use super::auditing::{AuditStep, Audited, Progress, in_turn};
@@ -111,7 +111,12 @@ impl Replica {
         let has_room = !self.engine().is_disk_full() && !self.engine().is_poisoned();
         for (upload, lack) in found.uploads {
             self.audit.doubt(upload);
-            let Ok((key, missing)) = lack else { continue };
+            let Ok((key, mut missing)) = lack else {
+                continue;
+            };
+            if Canary::ChunksStayRotten.is_planted() {
+                missing.clear();
+            }
             let count = missing.len() as u64;
             if count == 0 {
                 self.audit.uploads.remove(&upload);
