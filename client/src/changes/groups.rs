@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dunlin_protocol::message::Since;
+use dunlin_protocol::message::{ScanCursor, Since};
 use dunlin_protocol::{
     Canary, Epoch, Key, KeyspaceId, NodeId, PartitionId, PartitionSet, Topology,
 };
@@ -25,6 +25,18 @@ pub(super) enum Origin {
     Mark(Arc<Mark>),
 }
 
+/// Where partitions stand in the present round of a watch.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Turn {
+    /// The token of a resumed watch has stopped within this partition.
+    First,
+    /// That token's round has not finished them.
+    Owed,
+    /// They are not finished, and no others wait for them.
+    Due,
+    Done,
+}
+
 /// The cuts of a page, and the time before which it vouches for all writes at a quorum.
 pub(super) type Vouched = (Arc<Mark>, Option<Instant>);
 
@@ -34,6 +46,7 @@ pub(super) type Vouched = (Arc<Mark>, Option<Instant>);
 pub(super) struct Group {
     pub(super) partitions: PartitionSet,
     pub(super) origin: Origin,
+    pub(super) turn: Turn,
     /// The time for which `origin` vouches.
     pub(super) fresh: Option<Instant>,
     /// What the reader will have when the pages that it has begun are over.
@@ -64,6 +77,7 @@ impl Group {
         Self {
             partitions,
             origin,
+            turn: Turn::Due,
             fresh: None,
             pass: None,
             after: None,
@@ -120,6 +134,10 @@ impl Group {
             *own = own.mixed_with(mark).into();
         }
         self.pass = Some(match self.pass.take() {
+            // A token's mark may stand for pages of several nodes.
+            Some((own, then)) if self.is_begun && self.turn <= Turn::Owed => {
+                (own.mixed_with(mark).into(), then.min(*fresh))
+            }
             // The first page's cuts hold for the later ones, and keep the groups few.
             Some(pass) if pass.0.node == mark.node => pass,
             Some((own, then)) if self.after.is_some() => {
@@ -133,14 +151,15 @@ impl Group {
     pub(super) fn end_pass(&mut self) {
         if let Some((mark, fresh)) = self.pass.take() {
             (self.origin, self.fresh, self.after) = (Origin::Mark(mark), fresh, None);
-            self.is_begun = false;
+            (self.is_begun, self.turn) = (false, Turn::Done);
         }
     }
 
     /// Takes the partitions of another group if that is as far, and neither is under way.
     pub(super) fn absorb(&mut self, other: &Self) -> bool {
         let is_idle = |it: &Self| it.asked_of.is_none() && !it.is_begun;
-        let is_alike = self.origin == other.origin && self.pass == other.pass;
+        let is_alike =
+            self.origin == other.origin && self.pass == other.pass && self.turn == other.turn;
         // A replica may fail for some partitions only.
         if !(is_idle(self) && is_idle(other) && is_alike && self.failures == other.failures) {
             return false;
@@ -168,6 +187,42 @@ impl Group {
         });
         order.into_iter().map(|(_, node)| node).collect()
     }
+}
+
+/// Changes those of the partitions that a node was asked for. This may leave empty groups.
+pub(super) fn change_asked(
+    groups: &mut Vec<Group>,
+    node: NodeId,
+    partitions: &PartitionSet,
+    change: impl Fn(&mut Group),
+) {
+    for at in 0..groups.len() {
+        let group = &mut groups[at];
+        if group.asked_of == Some(node) && group.partitions.meets(partitions) {
+            let part = group.partitions.take(partitions);
+            let mut part = group.with(part);
+            change(&mut part);
+            groups.push(part);
+        }
+    }
+}
+
+/// Notes that the reader has had a node's pages up to a cursor, or else all of them.
+pub(super) fn advance(
+    groups: &mut Vec<Group>,
+    node: NodeId,
+    all: &PartitionSet,
+    next: Option<ScanCursor>,
+) {
+    let mut ended = all.clone();
+    if let Some(ScanCursor { partition, after }) = next {
+        ended = ended.take_before(partition);
+        let begun = PartitionSet::from_iter(after.is_some().then_some(partition));
+        change_asked(groups, node, &begun, |it| {
+            (it.after, it.is_begun) = (after.clone(), true)
+        });
+    }
+    change_asked(groups, node, &ended, Group::end_pass);
 }
 
 /// Which of a reader's partitions each node has, in one topology.

@@ -8,7 +8,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use dunlin_protocol::message::{AskFeed, Cut};
-use dunlin_protocol::{ClusterId, Epoch, KeyspaceId, NodeId, PartitionSet};
+use dunlin_protocol::{ClusterId, Epoch, Key, KeyspaceId, NodeId, PartitionSet};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use twox_hash::XxHash3_64;
 
@@ -47,6 +47,31 @@ impl Mark {
     }
 }
 
+/// What a watch has had beyond its token's marks, in a round that is not over.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(super) struct Round {
+    /// The partitions that were read to their end.
+    pub(super) done: PartitionSet,
+    /// The partitions of which some keys may have been shown.
+    pub(super) begun: PartitionSet,
+    /// The last key of one of them. The others are read from their beginning again.
+    pub(super) after: Option<Key>,
+    /// Holds for all that the round has shown. `None` right after a reset.
+    pub(super) mark: Option<Arc<Mark>>,
+}
+
+impl Round {
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        let (done, begun, after, mark): (Bytes, Bytes, _, _) = rmp_serde::from_slice(bytes).ok()?;
+        Some(Self {
+            done: PartitionSet::decode(&done)?,
+            begun: PartitionSet::decode(&begun)?,
+            after,
+            mark,
+        })
+    }
+}
+
 /// The place from which a [`Watch`](crate::Watch) or a [pass](crate::Changes) can go on, also in
 /// another process. As text, it is safe in addresses and headers.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -58,6 +83,8 @@ pub struct ChangeToken {
     pub(super) marks: Vec<(PartitionSet, Arc<Mark>)>,
     /// Encoded after the rest, where earlier releases ignore it.
     pub(super) sources: Sources,
+    /// Encoded last. The marks hold without it.
+    pub(super) round: Option<Arc<Round>>,
 }
 
 type Encoded = (u64, u32, Vec<(Bytes, Arc<Mark>)>);
@@ -76,6 +103,7 @@ impl ChangeToken {
             keys: XxHash3_64::oneshot_with_seed(asked.is_exact.into(), &asked.prefix) as u32,
             marks: Vec::new(),
             sources: Sources::default(),
+            round: None,
         }
     }
 
@@ -113,8 +141,12 @@ impl fmt::Display for ChangeToken {
         let encoded: Encoded = (self.keyspace, self.keys, marks.collect());
         let mut bytes = vec![FORM];
         rmp_serde::encode::write(&mut bytes, &encoded).map_err(|_| fmt::Error)?;
-        if !self.sources.0.is_empty() {
+        if !self.sources.0.is_empty() || self.round.is_some() {
             rmp_serde::encode::write(&mut bytes, &self.sources).map_err(|_| fmt::Error)?;
+        }
+        if let Some(it) = &self.round {
+            let round = (it.done.encode(), it.begun.encode(), &it.after, &it.mark);
+            rmp_serde::encode::write(&mut bytes, &round).map_err(|_| fmt::Error)?;
         }
         bytes.extend(checksum(&bytes));
         f.write_str(&URL_SAFE_NO_PAD.encode(bytes))
@@ -134,7 +166,11 @@ impl FromStr for ChangeToken {
             let (keyspace, keys, encoded): Encoded = rmp_serde::from_read(&mut body).ok()?;
             let sources = match body {
                 [] => Sources::default(),
-                rest => rmp_serde::from_slice(rest).ok()?,
+                _ => rmp_serde::from_read(&mut body).ok()?,
+            };
+            let round = match body {
+                [] => None,
+                rest => Some(Round::decode(rest)?.into()),
             };
             let (mut marks, mut room) = (Vec::new(), MAX_SET_BYTES);
             for (set, mark) in encoded {
@@ -147,6 +183,7 @@ impl FromStr for ChangeToken {
                 keys,
                 marks,
                 sources,
+                round,
             })
         };
         decode().ok_or(ParseTokenError)

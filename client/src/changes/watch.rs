@@ -8,7 +8,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
-use dunlin_protocol::message::{AskFeed, EntryView};
+use dunlin_protocol::message::{AskFeed, EntryView, ScanCursor};
 use dunlin_protocol::{Content, Key, KeyspaceId, Millis, Stamp, Status};
 use futures_core::Stream;
 use tokio::time::{Instant, timeout_at};
@@ -72,6 +72,8 @@ pub struct Watch {
     keyspace: KeyspaceId,
     feed: Feed,
     events: VecDeque<WatchEvent>,
+    /// The last key that the reader has taken of the present page.
+    taken: Option<Key>,
     told: Told,
     /// When to report progress next.
     progress_at: Instant,
@@ -103,6 +105,15 @@ pub enum WatchEvent {
         /// It has told all writes that were acknowledged at a quorum more than this long ago.
         fresh: Option<Duration>,
     },
+}
+
+impl WatchEvent {
+    fn key(&self) -> Option<&Key> {
+        match self {
+            Self::Put(Entry { key, .. }) | Self::Delete { key, .. } => Some(key),
+            Self::Reset | Self::Progress { .. } => None,
+        }
+    }
 }
 
 impl Client {
@@ -188,6 +199,7 @@ impl WatchRequest {
             feed: Feed::new(core.clone(), Mode::Watch, asked, partitions),
             client,
             events: VecDeque::new(),
+            taken: None,
             told: Told::default(),
             progress_at: Instant::now() + PROGRESS_EVERY,
             has_failed: false,
@@ -197,7 +209,16 @@ impl WatchRequest {
             None if self.is_initial => {}
             None => watch.feed.begin(Origin::Now),
         }
-        if watch.is_at(&Origin::Start) {
+        let own = self
+            .token
+            .filter(|it| it.is_of(topology.cluster, watch.keyspace));
+        if let Some(round) = own.and_then(|it| it.round) {
+            watch.feed.resume_round(&round);
+            if watch.is_at(&Origin::Start) {
+                // A report of progress ends the listing.
+                watch.progress_at = Instant::now();
+            }
+        } else if watch.is_at(&Origin::Start) {
             watch.reset();
         }
         // The first answer shows that the watch is allowed.
@@ -244,13 +265,27 @@ impl Watch {
 
     /// Returns the place behind the last event, for [`WatchRequest::resume`]. Resume with the token
     /// of the last event that you have acted on: an older one may leave a key at a state that it
-    /// has stepped back to.
+    /// has stepped back to, or miss the deletion of a key that a listing has shown since.
+    ///
+    /// A reader that resumes after every change still reaches the last state of every key.
     pub fn token(&self) -> ChangeToken {
         let (feed, mut token) = (&self.feed, self.feed.empty_token());
         let mark = feed.holders.common(&feed.groups);
         let marked = mark.map(|mark| (feed.partitions().clone(), mark.into()));
         token.marks.extend(marked);
+        // Without a round, a reset that the reader has not taken comes again.
+        if self.events.front() != Some(&WatchEvent::Reset) {
+            token.round = feed.round(self.cursor()).map(Into::into);
+        }
         token
+    }
+
+    /// Returns where the rest of the present page begins, if the reader has taken a part of it.
+    fn cursor(&self) -> Option<ScanCursor> {
+        let (taken, holders) = (self.taken.as_ref()?, &self.feed.holders);
+        let partition = holders.partition_of(self.events.front()?.key()?);
+        let after = (holders.partition_of(taken) == partition).then(|| taken.clone());
+        Some(ScanCursor { partition, after })
     }
 
     /// Returns a client that is pinned to the watch's keyspace under its present name, for example
@@ -317,6 +352,7 @@ impl Stream for Watch {
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         while !self.has_failed {
             if let Some(mut event) = self.events.pop_front() {
+                self.taken = self.events.front().and(event.key()).cloned();
                 if self.events.is_empty() {
                     self.end_page();
                 }

@@ -11,6 +11,7 @@ mod overlap;
 mod regions;
 mod renames;
 mod repeat;
+mod resuming;
 mod sessions;
 mod slow_nodes;
 mod sorted;

@@ -2,6 +2,7 @@
 //! fails. It works only while it is polled, so a slow reader holds one page of each node.
 
 mod continuity;
+mod rounds;
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -15,7 +16,7 @@ use dunlin_protocol::{Epoch, NodeId, PartitionSet, Status};
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use self::continuity::Check;
-use super::groups::{Failure, Group, Holders, Origin};
+use super::groups::{Failure, Group, Holders, Origin, Turn, advance, change_asked};
 use super::sources::Sources;
 use super::token::{ChangeToken, Mark};
 use crate::core::{Core, Miss};
@@ -86,6 +87,8 @@ pub(super) struct Feed {
     /// The node whose answer was taken last.
     turn: NodeId,
     has_had_page: bool,
+    /// Number of rounds that a watch has finished since it began or was reset.
+    rounds: u64,
     timer: Pin<Box<Sleep>>,
     /// Why a request has failed last.
     pub(super) trouble: Option<Error>,
@@ -112,6 +115,7 @@ impl Feed {
             page: None,
             turn: NodeId(0),
             has_had_page: false,
+            rounds: 0,
             timer: Box::pin(sleep_until(Instant::now())),
             trouble: None,
         };
@@ -123,6 +127,7 @@ impl Feed {
     pub(super) fn begin(&mut self, origin: Origin) {
         self.groups = vec![Group::new(self.partitions.clone(), origin, Instant::now())];
         self.flights.clear();
+        self.rounds = 0;
         self.forget_sources();
         self.tidy();
     }
@@ -249,10 +254,15 @@ impl Feed {
         // A watch begins in all partitions at once, and a pass ends the one that it has begun.
         let is_first = |it: &Group| it.origin == Origin::Now || is_pass && it.is_begun;
         let has_first = self.groups.iter().any(is_first);
+        let last_turn = self.last_turn(&members);
         let (mut chosen, mut wake_at) = (BTreeMap::<NodeId, Vec<usize>>::new(), None);
         for at in 0..self.groups.len() {
             let group = &mut self.groups[at];
             if group.asked_of.is_some() || has_first && !is_first(group) {
+                continue;
+            }
+            if group.turn > last_turn {
+                group.well_at = now;
                 continue;
             }
             let order = group.order((&members, near), now);
@@ -377,6 +387,7 @@ impl Feed {
         for at in chosen {
             let group = &mut groups[at];
             waits &= group.pass.is_none() && group.followed() == Some(node);
+            waits &= group.turn > Turn::Owed;
             group.asked_of = Some(node);
             asked
                 .sets
@@ -473,15 +484,7 @@ impl Feed {
 
     /// Changes those of the partitions that a node was asked for.
     fn change(&mut self, node: NodeId, partitions: &PartitionSet, change: impl Fn(&mut Group)) {
-        for at in 0..self.groups.len() {
-            let group = &mut self.groups[at];
-            if group.asked_of == Some(node) && group.partitions.meets(partitions) {
-                let part = group.partitions.take(partitions);
-                let mut part = group.with(part);
-                change(&mut part);
-                self.groups.push(part);
-            }
-        }
+        change_asked(&mut self.groups, node, partitions, change);
     }
 
     fn begin_page(&mut self, node: NodeId, page: FeedPage, at: Instant) -> Got {
@@ -521,16 +524,10 @@ impl Feed {
         let Some((node, next)) = self.page.take() else {
             return;
         };
-        let mut ended = self.partitions.clone();
-        if let Some(ScanCursor { partition, after }) = next {
-            ended = ended.take_before(partition);
-            let begun = PartitionSet::from_iter(after.is_some().then_some(partition));
-            self.change(node, &begun, |it| {
-                (it.after, it.is_begun) = (after.clone(), true)
-            });
-        }
-        self.change(node, &ended, Group::end_pass);
-        if self.mode != Mode::Watch {
+        advance(&mut self.groups, node, &self.partitions, next);
+        if self.mode == Mode::Watch {
+            self.end_round();
+        } else {
             let is_done = |it: &mut Group| it.asked_of == Some(node) && it.pass.is_none();
             for mut group in self.groups.extract_if(.., is_done) {
                 (group.asked_of, group.failures) = (None, BTreeMap::new());

@@ -1,0 +1,95 @@
+//! How a watch advances although it is resumed after every change.
+//!
+//! In a **round**, each partition is read to its end once. A token says how far the round is, and a
+//! resumed watch finishes it before it reads any partition again.
+
+use dunlin_protocol::NodeId;
+use dunlin_protocol::message::ScanCursor;
+use tokio::time::Instant;
+
+use super::Feed;
+use crate::changes::groups::{Group, Origin, Turn, advance};
+use crate::changes::token::Round;
+
+impl Feed {
+    /// Returns how far the round is, if the reader has had the present page up to `taken`. Returns
+    /// `None` if the token's mark is enough.
+    pub(in crate::changes) fn round(&self, taken: Option<ScanCursor>) -> Option<Round> {
+        // A watch that has made a whole round of its own has advanced, so its tokens can be short.
+        let is_idle = taken.is_none() && self.groups.iter().all(|it| it.pass.is_none());
+        if self.asked.is_exact || is_idle && self.rounds > 1 {
+            return None;
+        }
+        let mut groups = self.groups.clone();
+        if let (Some((node, _)), Some(_)) = (&self.page, &taken) {
+            advance(&mut groups, *node, &self.partitions, taken);
+        }
+        // A listing shows no deletions, and the reader may take more keys than its token knows.
+        let is_begun = |it: &Group| it.is_begun || it.origin == Origin::Start && it.pass.is_some();
+        groups.retain(|it| !it.partitions.is_empty() && (it.turn == Turn::Done || is_begun(it)));
+        groups.sort_by_key(|it| it.turn);
+        let mut round = Round::default();
+        for group in &mut groups {
+            if group.turn == Turn::Done {
+                round.done.insert_all(&group.partitions);
+            } else {
+                round.begun.insert_all(&group.partitions);
+                round.after = round.after.or(group.after.take());
+                group.end_pass();
+            }
+        }
+        round.mark = self.holders.common(&groups).map(Into::into);
+        let is_listing = self.groups.iter().any(|it| it.origin == Origin::Start);
+        (is_listing || round.mark.is_some()).then_some(round)
+    }
+
+    /// Continues the round of a token whose marks were [taken](Self::resume).
+    pub(in crate::changes) fn resume_round(&mut self, round: &Round) {
+        let Some(mark) = &round.mark else { return };
+        let first = round.after.iter().map(|key| self.holders.partition_of(key));
+        let first = first.collect();
+        for mut rest in std::mem::take(&mut self.groups) {
+            rest.turn = Turn::Owed;
+            let [done, first, begun] =
+                [&round.done, &first, &round.begun].map(|it| rest.partitions.take(it));
+            let done = Group {
+                turn: Turn::Done,
+                ..Group::new(done, Origin::Mark(mark.clone()), Instant::now())
+            };
+            // They keep the mark, so that the next round has the deletions of keys that were shown.
+            let begun = Group {
+                pass: Some((mark.clone(), None)),
+                is_begun: true,
+                ..rest.with(begun)
+            };
+            let first = Group {
+                turn: Turn::First,
+                after: round.after.clone(),
+                ..begun.with(first)
+            };
+            self.groups.extend([first, begun, rest, done]);
+        }
+        self.end_round();
+    }
+
+    /// Begins the next round if all partitions are done.
+    pub(super) fn end_round(&mut self) {
+        self.groups.retain(|it| !it.partitions.is_empty());
+        if self.groups.iter().all(|it| it.turn == Turn::Done) {
+            self.groups.iter_mut().for_each(|it| it.turn = Turn::Due);
+            self.rounds += 1;
+        }
+    }
+
+    /// Returns the last turn that may be asked for. Partitions whose replicas have all failed hold
+    /// up no others.
+    pub(super) fn last_turn(&self, members: &[NodeId]) -> Turn {
+        let has_replica = |group: &&Group| {
+            let mut left = members.iter().filter(|it| !group.failures.contains_key(it));
+            left.any(|node| !self.holders.known(*node, group).is_empty())
+        };
+        let owed = self.groups.iter().filter(|it| it.turn <= Turn::Owed);
+        let turns = owed.filter(has_replica).map(|it| it.turn);
+        turns.min().unwrap_or(Turn::Done)
+    }
+}
