@@ -176,7 +176,7 @@ fn serve(
             let environment = Environment {
                 disk: Arc::new(MemoryDisk::new()),
                 socket: Socket::Std(founder.socket),
-                tls: certificates.of_node(id, founder.address.ip())?,
+                tls: certificates.of_node(id, founder.address.ip())?.tls,
                 wall: Box::new(system_time),
                 suspended: dunlin_node::time_suspended,
                 seed: random.next_u64(),

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::record::{change, confirmed_time};
 use super::{AdminError, JoinToken, Site};
-use crate::shell::transport::tls::ClusterCa;
+use crate::shell::transport::tls::{ClusterCa, draw_key};
 
 /// Maximum number of addresses in an invitation.
 const MAX_SEEDS: usize = 5;
@@ -56,12 +56,25 @@ pub async fn create(
     purpose: &Purpose,
     lifetime: Duration,
 ) -> Result<(JoinToken, Millis), AdminError> {
+    create_with_key(client, issuer, ca_pem, purpose, lifetime, &draw_key()?).await
+}
+
+/// Like [`create`], but the caller generates the token's private key, as a simulation must.
+#[doc(hidden)]
+pub async fn create_with_key(
+    client: &Client,
+    issuer: &ClusterCa,
+    ca_pem: &str,
+    purpose: &Purpose,
+    lifetime: Duration,
+    key_pem: &str,
+) -> Result<(JoinToken, Millis), AdminError> {
     let seen = client.status().await?;
     let alive = seen.members.iter().filter(|m| m.alive);
     let seeds = alive.map(|m| m.address.clone()).take(MAX_SEEDS).collect();
     let now = confirmed_time(client, INVITATIONS).await?;
     let ends_at = now + lifetime;
-    let token = JoinToken::new(&issuer.issue_invitation(ends_at)?, ca_pem, seeds)?;
+    let token = JoinToken::new(&issuer.certify_invitation(ends_at, key_pem)?, ca_pem, seeds)?;
     store(client, &token.secret(), purpose, (now, ends_at)).await?;
     Ok((token, ends_at))
 }

@@ -29,7 +29,17 @@ pub async fn find(client: &Client) -> Result<Option<ClusterCa>, AdminError> {
 
 /// Gives the cluster an issuer for which `root` vouches, unless it has one. Returns it.
 pub async fn install(client: &Client, root: &ClusterCa) -> Result<ClusterCa, AdminError> {
-    let next = root.delegate()?;
+    install_delegate(client, &root.delegate()?, &root.authority()?).await
+}
+
+/// Like [`install`], but the caller creates the issuer, as a simulation must. `root` is the name of
+/// the CA that vouches for it.
+#[doc(hidden)]
+pub async fn install_delegate(
+    client: &Client,
+    next: &ClusterCa,
+    root: &[u8],
+) -> Result<ClusterCa, AdminError> {
     let next = Record {
         cert_pem: next.cert_pem().to_owned(),
         key_pem: next.key_pem(),
@@ -39,8 +49,7 @@ pub async fn install(client: &Client, root: &ClusterCa) -> Result<ClusterCa, Adm
         let kept = present.filter(|present| {
             // A damaged record is replaced, too, and so is an issuer from a clock far ahead.
             read(present).is_ok_and(|issuer| {
-                let authorities = issuer.authority().ok().zip(root.authority().ok());
-                authorities.is_some_and(|(theirs, own)| theirs == own) && issuer.has_begun()
+                issuer.authority().is_ok_and(|theirs| theirs == root) && issuer.has_begun()
             })
         });
         Ok(((), kept.unwrap_or(&next).to_vec()))

@@ -4,6 +4,7 @@ mod group;
 #[cfg(feature = "turmoil")]
 mod install;
 mod net;
+mod operator;
 mod panics;
 pub(crate) mod report;
 mod runtime;
@@ -14,6 +15,8 @@ mod test_name;
 
 use std::ops::Range;
 use std::time::Duration;
+
+use dunlin_protocol::Version;
 
 pub use group::Group;
 pub use net::Net;
@@ -62,6 +65,8 @@ const USUAL_LIMIT: Duration = Duration::from_secs(3600);
 #[must_use = "nothing happens before `run`"]
 pub struct Cluster {
     nodes: usize,
+    spares: usize,
+    version: Version,
     replicas: Option<u8>,
     regions: Option<Regions>,
     /// The founder that has the weight 0.
@@ -89,6 +94,8 @@ impl Cluster {
         );
         Self {
             nodes,
+            spares: 0,
+            version: Version::NEWEST,
             replicas: None,
             regions: None,
             weightless: None,
@@ -112,6 +119,35 @@ impl Cluster {
             self.nodes
         );
         self.replicas = Some(replicas);
+        self
+    }
+
+    /// Sets the number of spare machines, for [`Net::add_node`] and [`Net::replace_node`]. They are
+    /// numbered after the nodes, and take the regions in turn like them.
+    ///
+    /// # Panics
+    /// If nodes and spares together are more than 100.
+    pub fn spares(mut self, spares: usize) -> Self {
+        assert!(
+            spares <= MOST_NODES - self.nodes,
+            "a simulated cluster has at most {MOST_NODES} machines, including spares"
+        );
+        self.spares = spares;
+        self
+    }
+
+    /// Lets all machines begin with an older cluster version, until [`Net::upgrade`]. They run
+    /// the present code, limited to the messages and formats of that version.
+    ///
+    /// # Panics
+    /// If there is no such version.
+    pub fn version(mut self, version: u16) -> Self {
+        let (oldest, newest) = (Version::OLDEST.0, Version::NEWEST.0);
+        assert!(
+            (oldest..=newest).contains(&version),
+            "the versions are {oldest} to {newest}, not {version}"
+        );
+        self.version = Version(version);
         self
     }
 
@@ -186,7 +222,11 @@ impl Cluster {
     }
 
     fn setup(&self) -> Setup {
-        let usual = || vec![Settings::usual(self.replica_count()); self.nodes];
+        let usual = Settings {
+            program: self.version,
+            ..Settings::usual(self.replica_count())
+        };
+        let usual = || vec![usual; self.nodes + self.spares];
         let settings = self.settings.clone().unwrap_or_else(usual);
         Setup {
             addresses: (1..=settings.len()).map(address_of).collect(),

@@ -71,7 +71,7 @@ impl Net {
         self.world.connect_in(region, adjust).await
     }
 
-    /// Returns the numbers of the nodes in a region.
+    /// Returns the numbers of the nodes in a region, including spare machines.
     pub fn nodes_in(&self, region: &str) -> Vec<usize> {
         self.world.nodes_in(region)
     }

@@ -137,6 +137,25 @@ pub enum Kind {
         /// Whether reads return wrong bytes. Otherwise they fail with EIO.
         is_garbled: bool,
     },
+    /// Reads from a node's disk return too few bytes, or 0 before the end of the file.
+    #[non_exhaustive]
+    ShortReads {
+        /// Number of the node.
+        node: usize,
+    },
+    /// A node's VM is paused: its process and both its clocks stand still. Three seconds after the
+    /// end, its wall clock is stepped to the right time.
+    #[non_exhaustive]
+    Frozen {
+        /// Number of the node.
+        node: usize,
+    },
+    /// A node restarts on an empty disk, as after a failed mount, and at the end on its own volume.
+    #[non_exhaustive]
+    EmptyVolume {
+        /// Number of the node.
+        node: usize,
+    },
 }
 
 impl Kind {
@@ -171,6 +190,9 @@ impl Kind {
             | Self::FailingDisk { node }
             | Self::FullDisk { node }
             | Self::BadReads { node, .. }
+            | Self::ShortReads { node }
+            | Self::Frozen { node }
+            | Self::EmptyVolume { node }
             | Self::Rot { node } => vec![Site::Node(*node)],
         }
     }
@@ -197,6 +219,9 @@ impl Kind {
             | Self::FailingDisk { node }
             | Self::FullDisk { node }
             | Self::BadReads { node, .. }
+            | Self::ShortReads { node }
+            | Self::Frozen { node }
+            | Self::EmptyVolume { node }
             | Self::Rot { node } => return *node = other(*node),
         };
         for site in sites {
@@ -328,6 +353,22 @@ impl Fault {
     pub fn garbled_reads(node: usize) -> Self {
         let is_garbled = true;
         Self::new(Kind::BadReads { node, is_garbled })
+    }
+
+    /// Reads from a node's disk return too few bytes, or 0 before the end of the file.
+    pub fn short_reads(node: usize) -> Self {
+        Self::new(Kind::ShortReads { node })
+    }
+
+    /// A node's VM is paused: its process and both its clocks stand still. Three seconds after the
+    /// end, its wall clock is stepped to the right time.
+    pub fn frozen(node: usize) -> Self {
+        Self::new(Kind::Frozen { node })
+    }
+
+    /// A node restarts on an empty disk, as after a failed mount, and at the end on its own volume.
+    pub fn empty_volume(node: usize) -> Self {
+        Self::new(Kind::EmptyVolume { node })
     }
 
     /// A bit flips on a node's disk.

@@ -93,6 +93,9 @@ impl fmt::Display for Kind {
                 true => write!(f, "the disk of node {node} returns wrong bytes"),
                 false => write!(f, "reads from the disk of node {node} fail"),
             },
+            Self::ShortReads { node } => write!(f, "reads from the disk of node {node} are short"),
+            Self::Frozen { node } => write!(f, "the VM of node {node} is paused, with its clocks"),
+            Self::EmptyVolume { node } => write!(f, "node {node} has an empty volume"),
             Self::Rot { node } => write!(f, "a bit flips on the disk of node {node}"),
             Self::CutOffRegion { region } => write!(f, "the region {region} is cut off"),
             Self::CutLink {

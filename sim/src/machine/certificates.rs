@@ -9,7 +9,9 @@
 use std::net::IpAddr;
 
 use dunlin_client::Credentials;
-use dunlin_node::transport::tls::{ANY_NODE, CertifiedKey, NodeTls, TlsError, node_name};
+use dunlin_node::transport::tls::{
+    ANY_NODE, CertifiedKey, ClusterCa, NodeTls, TlsError, node_name,
+};
 use dunlin_protocol::NodeId;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
@@ -27,8 +29,32 @@ pub(crate) struct Certificates {
     issuer: Issuer<'static, KeyPair>,
 }
 
+/// A node's certificate and key, for its server and for its own clients.
+pub(crate) struct Identity {
+    pub(crate) tls: NodeTls,
+    pub(super) credentials: Credentials,
+}
+
+impl Identity {
+    pub(crate) fn new(node: NodeId, ca_pem: &str, own: CertifiedKey) -> Result<Self, TlsError> {
+        Ok(Self {
+            tls: NodeTls::new(node, ca_pem, &own)?,
+            credentials: Credentials {
+                ca_pem: ca_pem.to_owned(),
+                cert_pem: own.cert_pem,
+                key_pem: own.key_pem,
+            },
+        })
+    }
+}
+
 fn key(number: u8) -> Result<KeyPair, rcgen::Error> {
-    let der = [&PKCS8_PREFIX[..], &[number; 32]].concat();
+    key_of([number; 32])
+}
+
+/// Returns the Ed25519 key with these secret bytes.
+pub(crate) fn key_of(secret: [u8; 32]) -> Result<KeyPair, rcgen::Error> {
+    let der = [&PKCS8_PREFIX[..], &secret].concat();
     KeyPair::from_pkcs8_der_and_sign_algo(&PrivatePkcs8KeyDer::from(der), &rcgen::PKCS_ED25519)
 }
 
@@ -38,13 +64,25 @@ impl Certificates {
         params
             .distinguished_name
             .push(DnType::CommonName, "simulated CA");
-        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(1));
         let key = key(0xca)?;
         let ca_pem = params.self_signed(&key)?.pem();
         Ok(Self {
             ca_pem,
             issuer: Issuer::new(params, key),
         })
+    }
+
+    /// Returns the intermediate CA with which the cluster issues certificates.
+    pub(crate) fn delegate(&self) -> Result<ClusterCa, TlsError> {
+        let mut params = CertificateParams::new(Vec::new())?;
+        params
+            .distinguished_name
+            .push(DnType::CommonName, "Dunlin cluster CA");
+        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+        let key = key(0xde)?;
+        let cert = params.signed_by(&key, &self.issuer)?;
+        ClusterCa::load_delegate(&cert.pem(), &key.serialize_pem())
     }
 
     /// Returns the certificates that all clients use.
@@ -61,7 +99,7 @@ impl Certificates {
     }
 
     /// Returns the certificates of a node.
-    pub(crate) fn of_node(&self, node: NodeId, address: IpAddr) -> Result<NodeTls, TlsError> {
+    pub(crate) fn of_node(&self, node: NodeId, address: IpAddr) -> Result<Identity, TlsError> {
         let names = vec![node_name(node), ANY_NODE.to_owned(), address.to_string()];
         let mut params = CertificateParams::new(names)?;
         params
@@ -73,10 +111,10 @@ impl Certificates {
         ];
         let key = key(node.0 as u8)?;
         let cert = params.signed_by(&key, &self.issuer)?;
-        NodeTls::new(
+        Identity::new(
             node,
             &self.ca_pem,
-            &CertifiedKey {
+            CertifiedKey {
                 cert_pem: cert.pem(),
                 key_pem: key.serialize_pem(),
             },

@@ -11,7 +11,9 @@ const MOST_STEPS: usize = 10_000;
 impl Machine {
     /// Lets the engine give back the room that it does not need at rest.
     pub(crate) fn tidy(&self) {
-        let Some(engine) = self.engine() else { return };
+        let Some(engine) = self.engine().filter(|_| !self.is_frozen()) else {
+            return;
+        };
         let has_more = || match engine.maintain(SLICE_BYTES) {
             Ok(false) => engine.rest(),
             other => other,
@@ -27,10 +29,20 @@ impl Machine {
         self.engine().is_some_and(|it| it.durable_upto() < it.end())
     }
 
-    /// Reads all files at rest once, so that the engine finds what has rotted.
+    /// Reads all files at rest once, so that the engine finds what has rotted, and records it.
+    /// The node's chunk audit takes the damaged chunks from the engine.
     pub(crate) fn scrub(&self) {
-        let Some(engine) = self.engine() else { return };
-        let has_ended = || engine.scrub(SLICE_BYTES).is_ok_and(|it| it.ended);
+        let Some(engine) = self.engine().filter(|_| !self.is_frozen()) else {
+            return;
+        };
+        let has_ended = || {
+            let scrubbed = engine.scrub(SLICE_BYTES);
+            if !scrubbed.as_ref().is_ok_and(|it| it.damaged.is_empty()) {
+                // The real scrubber wakes the maintenance thread.
+                (0..MOST_STEPS).all(|_| engine.maintain(SLICE_BYTES).unwrap_or(false));
+            }
+            scrubbed.is_ok_and(|it| it.ended)
+        };
         if !(0..MOST_STEPS).any(|_| has_ended()) {
             self.mishap("has a scrubber that never ends its round");
         }

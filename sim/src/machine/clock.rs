@@ -9,6 +9,9 @@ use crate::random::Random;
 /// The true time at which every run begins.
 pub(crate) const EPOCH: Millis = Millis(1_800_000_000_000);
 
+/// How long a wall clock stays behind after a pause of its VM, until NTP steps it.
+pub(crate) const RESYNC: Duration = Duration::from_secs(3);
+
 /// A physical clock that is off by an offset and drifts a little. Faults set it to a wrong time, or
 /// let it run too fast or too slow.
 #[derive(Clone, Debug)]
@@ -22,6 +25,15 @@ pub(crate) struct WallClock {
     drifts: Vec<(usize, Tick, i64)>,
     /// How long the cluster has rested. The clock does not drift during a rest.
     rested_millis: i64,
+    /// The present faults that pause the VM.
+    freezers: Vec<usize>,
+    /// Since when the clock stands still, and what it shows.
+    frozen: Option<(Tick, Millis)>,
+    /// Total length of the pauses that have ended.
+    frozen_before: Duration,
+    /// How far pauses have left the clock behind, until `resync_at`.
+    lag: Duration,
+    resync_at: Tick,
 }
 
 /// Returns what a clock gains within a time.
@@ -38,15 +50,26 @@ impl WallClock {
             steps: Vec::new(),
             drifts: Vec::new(),
             rested_millis: 0,
+            freezers: Vec::new(),
+            frozen: None,
+            frozen_before: Duration::ZERO,
+            lag: Duration::ZERO,
+            resync_at: Tick(0),
         }
     }
 
     pub(crate) fn read(&self, tick: Tick) -> Millis {
+        if let Some((_, shown)) = self.frozen {
+            return shown;
+        }
         let millis = |tick: Tick| (tick.0 / 1_000_000) as i64;
         let passed = millis(tick);
         let mut error = gain(passed - self.rested_millis, self.drift_millionths);
         for (_, since, millionths) in &self.drifts {
             error += gain(passed - millis(*since), *millionths);
+        }
+        if tick < self.resync_at {
+            error -= self.lag.as_millis() as i64;
         }
         let step = self.steps.last().map_or(0, |(_, millis)| *millis);
         Millis((EPOCH.0 as i64 + passed + error + self.offset_millis + step) as u64)
@@ -71,6 +94,33 @@ impl WallClock {
     /// Lets the clock gain this many millionths of the time from now on, until the fault is mended.
     pub(crate) fn drift(&mut self, fault: usize, now: Tick, millionths: i64) {
         self.drifts.push((fault, now, millionths));
+    }
+
+    /// Stops the clock until all faults that did so have [thawed](Self::thaw) it.
+    pub(super) fn freeze(&mut self, fault: usize, now: Tick) {
+        self.freezers.push(fault);
+        self.frozen = self.frozen.or(Some((now, self.read(now))));
+    }
+
+    pub(super) fn thaw(&mut self, fault: usize, now: Tick) {
+        self.freezers.retain(|number| *number != fault);
+        if let Some((since, _)) = self.frozen.take_if(|_| self.freezers.is_empty()) {
+            if since >= self.resync_at {
+                self.lag = Duration::ZERO;
+            }
+            self.lag += now.since(since);
+            self.frozen_before += now.since(since);
+            self.resync_at = now + RESYNC;
+        }
+    }
+
+    pub(super) fn is_frozen(&self) -> bool {
+        self.frozen.is_some()
+    }
+
+    /// Returns how long the clock has stood still in all.
+    pub(super) fn frozen_for(&self, now: Tick) -> Duration {
+        self.frozen_before + now.since(self.frozen.map_or(now, |(since, _)| since))
     }
 
     /// Ends a fault. Others remain.

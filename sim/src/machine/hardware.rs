@@ -16,7 +16,16 @@ const STEADY_WRITE: Duration = Duration::from_millis(1);
 
 /// What a node runs on: a disk that keeps its contents when the node ends, and a clock.
 pub(crate) struct Hardware {
+    /// The node's own volume.
     disk: MemoryDisk,
+    /// The present faults that keep it unmounted.
+    unmounters: BTreeSet<usize>,
+    /// The disk that takes its place meanwhile.
+    stand_in: Option<MemoryDisk>,
+    /// The stand-in that the process runs on. The process ends a moment later than the fault.
+    mounted: Option<MemoryDisk>,
+    /// The present faults that shorten reads.
+    shorteners: BTreeSet<usize>,
     copies_on_write: bool,
     pub(crate) clock: WallClock,
     /// Decides what the hardware does. It also gives each life of the node its seeds.
@@ -38,6 +47,10 @@ impl Hardware {
     pub(crate) fn new(mut random: Random) -> Self {
         Self {
             disk: MemoryDisk::new(),
+            unmounters: BTreeSet::new(),
+            stand_in: None,
+            mounted: None,
+            shorteners: BTreeSet::new(),
             copies_on_write: false,
             clock: WallClock::new(&mut random),
             write_time: random.duration(Duration::from_micros(50), Duration::from_millis(4)),
@@ -69,6 +82,20 @@ impl Hardware {
 
     pub(crate) fn disk(&self) -> &MemoryDisk {
         &self.disk
+    }
+
+    /// Chooses the disk for a process that starts.
+    pub(super) fn mount(&mut self) {
+        self.mounted.clone_from(&self.stand_in);
+    }
+
+    /// Returns the disk that the process runs on.
+    pub(super) fn mounted(&self) -> &MemoryDisk {
+        self.mounted.as_ref().unwrap_or(&self.disk)
+    }
+
+    pub(super) fn is_on_own_volume(&self) -> bool {
+        self.stand_in.is_none() && self.mounted.is_none()
     }
 
     /// Draws the duration of one write.
@@ -106,6 +133,25 @@ impl Hardware {
         self.apply_bad_reads();
     }
 
+    /// Lets reads come back short, until the fault is mended.
+    pub(crate) fn shorten_reads(&mut self, fault: usize) {
+        self.shorteners.insert(fault);
+        self.disk.shorten_reads(Some(self.random.next()));
+    }
+
+    /// Begins or ends a fault that unmounts the volume. Returns whether the disk changes.
+    pub(super) fn set_unmounted(&mut self, fault: usize, is_unmounted: bool) -> bool {
+        match is_unmounted {
+            true => self.unmounters.insert(fault),
+            false => self.unmounters.remove(&fault),
+        };
+        let changes = self.unmounters.is_empty() == self.stand_in.is_some();
+        if changes {
+            self.stand_in = is_unmounted.then(MemoryDisk::new);
+        }
+        changes
+    }
+
     fn apply_bad_reads(&self) {
         let count = |is_garbled| match self.bad_reads.values().any(|it| *it == is_garbled) {
             true => u64::MAX,
@@ -119,6 +165,9 @@ impl Hardware {
     pub(crate) fn mend(&mut self, fault: usize) {
         self.clock.mend(fault);
         self.slowdowns.remove(&fault);
+        if self.shorteners.remove(&fault) && self.shorteners.is_empty() {
+            self.disk.shorten_reads(None);
+        }
         if self.bad_reads.remove(&fault).is_some() {
             self.apply_bad_reads();
         }
@@ -169,22 +218,24 @@ impl Hardware {
     /// batch and does not sync it.
     pub(crate) fn interrupt_write(&mut self, engine: &Engine) {
         if self.random.chance(0.5) {
-            self.disk
-                .stop_at(self.disk.operations() + self.random.between(1, 3));
+            let disk = self.mounted().clone();
+            disk.stop_at(disk.operations() + self.random.between(1, 3));
             // It fails, because the disk stops.
             let _ = engine.write_pending();
-            self.disk.stop_at(u64::MAX);
+            disk.stop_at(u64::MAX);
         }
     }
 
     /// Ends whatever ran on this hardware. Mostly the power fails, and with it goes what was not
-    /// synced. Sometimes only the process is killed. Returns whether the power failed.
+    /// synced. Sometimes only the process is killed. Returns whether the power failed while
+    /// the node's own volume was mounted.
     pub(crate) fn crash(&mut self) -> bool {
         let loses_power = self.random.chance(0.8);
+        let disk = self.mounted().clone();
         match loses_power {
-            true => self.disk.crash(self.random.next()),
-            false => self.disk.kill(),
+            true => disk.crash(self.random.next()),
+            false => disk.kill(),
         }
-        loses_power
+        self.mounted.take().is_none() && loses_power
     }
 }

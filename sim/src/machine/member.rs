@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use dunlin_node::prepare_member;
 use dunlin_protocol::{Change, NodeId, Topology, Version};
-use dunlin_storage::Disk;
+use dunlin_storage::{Disk, MemoryDisk};
 
 use super::Machine;
 
@@ -29,11 +29,18 @@ impl Machine {
     /// # Panics
     /// If `topology` does not have it as a member.
     pub(crate) fn join(&self, topology: Topology) {
-        let disk: Arc<dyn Disk> = Arc::new(self.hardware().disk().clone());
+        // A fault may have hit the machine's own disk already.
+        let prepared = MemoryDisk::new();
+        let disk: Arc<dyn Disk> = Arc::new(prepared.clone());
+        self.observed.borrow_mut().topology = Some(Arc::new(topology.clone()));
         let (node, founders) = (NodeId(self.number as u64), &self.config.founders);
         let hash = founders.founders_hash();
         prepare_member(&disk, self.config.storage, node, hash, topology)
             .expect("the disk is new, and the node a member");
+        for name in prepared.names() {
+            let bytes = prepared.contents(&name).expect("it is listed");
+            self.hardware().disk().insert(&name, &bytes);
+        }
         self.role.set(Role::Member);
     }
 
@@ -56,7 +63,7 @@ impl Machine {
 
     /// The topology that the running node knows.
     pub(crate) fn topology(&self) -> Option<Arc<Topology>> {
-        self.probe.borrow().as_ref()?.topology()
+        self.probe()?.topology()
     }
 
     /// Says in the trace how far the node's topology is.
@@ -74,7 +81,7 @@ impl Machine {
 
     /// Asks the running node for a change of the topology.
     pub(crate) fn change(&self, change: Change) {
-        if let Some(probe) = &*self.probe.borrow() {
+        if let Some(probe) = self.probe().filter(|_| !self.is_frozen()) {
             probe.change(change);
         }
     }

@@ -3,14 +3,17 @@
 //! Its [`hardware`] outlives the server. [`Machine::host`] runs the server, and restarts it as an
 //! operator would if it cannot go on.
 
+mod admissions;
 pub(crate) mod certificates;
 mod chores;
 pub(crate) mod clock;
+pub(crate) mod facts;
 pub(crate) mod hardware;
 pub(crate) mod maintenance;
 pub(crate) mod member;
 pub(crate) mod power;
 mod process;
+mod records;
 pub(crate) mod replicas;
 pub(crate) mod settings;
 
@@ -25,12 +28,13 @@ use std::time::Duration;
 use dunlin_membership::Founders;
 use dunlin_node::config::{Config, TransportSettings};
 use dunlin_node::transport::Socket;
-use dunlin_node::transport::tls::NodeTls;
 use dunlin_node::{Environment, Probe, Server, WriterPlace};
 use dunlin_protocol::message::{Health, ReplyBody};
 use dunlin_protocol::{DataId, Mark, Status, Tick, Version};
 use dunlin_storage::Engine;
 
+use self::certificates::Identity;
+use self::facts::{Facts, Observed};
 use self::hardware::Hardware;
 use self::maintenance::Maintenance;
 use self::member::Role;
@@ -47,6 +51,9 @@ use crate::trace::seconds;
 /// Pause before another start of a node that refused to start.
 const NEXT_TRY: Duration = Duration::from_millis(500);
 
+/// Downtime of a node whose volume is exchanged.
+const REMOUNT: Duration = Duration::from_millis(10);
+
 /// The marks after which the next node crashes, each with the number of its fault.
 pub(crate) type Hunted = Rc<RefCell<Vec<(Mark, usize)>>>;
 
@@ -57,7 +64,8 @@ pub(crate) struct Parts {
     pub(crate) founders: Founders,
     pub(crate) role: Role,
     pub(crate) settings: Settings,
-    pub(crate) tls: NodeTls,
+    pub(crate) identity: Identity,
+    pub(crate) facts: Rc<RefCell<Facts>>,
     pub(crate) network: SharedNetwork,
     pub(crate) medium: Medium,
     pub(crate) clock: SimClock,
@@ -71,21 +79,27 @@ pub(crate) struct Machine {
     /// The newest version of the program with which the node starts next.
     program: Cell<Version>,
     config: Config,
-    tls: NodeTls,
+    identity: RefCell<Identity>,
+    facts: Rc<RefCell<Facts>>,
+    observed: RefCell<Observed>,
+    /// Number of clients that the node has connected to enrol others.
+    own_clients: Cell<u16>,
     network: SharedNetwork,
     medium: Medium,
     clock: SimClock,
     hardware: RefCell<Hardware>,
     power: RefCell<Power>,
     hunted: Hunted,
-    /// Delay before the first start.
+    /// Delay before the next start.
     delay: Cell<Duration>,
     probe: RefCell<Option<Probe>>,
     /// Why the node did not start.
     refused: RefCell<Option<String>>,
     /// The latest fault that may explain a failure of the disk.
     excuse: Cell<By>,
-    /// Whether a bit has rotted on the disk.
+    /// Whether a bit has really flipped on the disk.
+    has_flipped: Cell<bool>,
+    /// Whether the node may have seen something that looks like rot.
     has_rotted: Cell<bool>,
     earlier: RefCell<Earlier>,
 }
@@ -137,7 +151,10 @@ impl Machine {
             role: Cell::new(parts.role),
             program: Cell::new(parts.settings.program),
             config,
-            tls: parts.tls,
+            identity: parts.identity.into(),
+            facts: parts.facts,
+            observed: RefCell::default(),
+            own_clients: Cell::new(0),
             network: parts.network,
             medium: parts.medium,
             clock: parts.clock,
@@ -149,6 +166,7 @@ impl Machine {
             refused: RefCell::new(None),
             excuse: Cell::new(None),
             has_rotted: Cell::new(false),
+            has_flipped: Cell::new(false),
             earlier: RefCell::default(),
         }
     }
@@ -159,19 +177,27 @@ impl Machine {
         self.hardware.borrow_mut()
     }
 
-    /// Returns a view of the running node.
+    /// Returns a view of the running node, unless it runs on an empty volume.
     pub(crate) fn probe(&self) -> Option<Probe> {
-        self.probe.borrow().clone()
+        self.probe
+            .borrow()
+            .clone()
+            .filter(|_| self.hardware().is_on_own_volume())
     }
 
     /// Returns the storage engine of the running node.
     pub(crate) fn engine(&self) -> Option<Arc<Engine>> {
+        self.probe()?.engine()
+    }
+
+    /// Returns the storage engine of the process, on whichever volume.
+    fn mounted_engine(&self) -> Option<Arc<Engine>> {
         self.probe.borrow().as_ref()?.engine()
     }
 
     /// Returns whether the node serves and sees all other nodes. It need not if it is no member.
     pub(crate) fn is_whole(&self) -> bool {
-        self.role.get() != Role::Member || self.probe.borrow().as_ref().is_some_and(sees_all)
+        self.role.get() != Role::Member || self.probe().as_ref().is_some_and(sees_all)
     }
 
     /// Returns what a running member's status says is wrong, if anything.
@@ -221,6 +247,31 @@ impl Machine {
         self.power.borrow_mut().resume(by);
     }
 
+    /// Stops the process and both clocks.
+    pub(crate) fn freeze(&self, fault: usize) {
+        self.hardware().clock.freeze(fault, self.clock.now());
+        self.pause(Some(fault));
+    }
+
+    /// Ends one reason for the machine to be frozen.
+    pub(crate) fn thaw(&self, fault: usize) {
+        self.hardware().clock.thaw(fault, self.clock.now());
+        self.resume(Some(fault));
+    }
+
+    pub(crate) fn is_frozen(&self) -> bool {
+        self.hardware().clock.is_frozen()
+    }
+
+    /// Begins or ends one reason for the node to run on an empty volume.
+    pub(crate) fn set_unmounted(&self, fault: usize, is_unmounted: bool) {
+        if self.hardware().set_unmounted(fault, is_unmounted) {
+            self.crash(Some(fault));
+            self.delay.set(REMOUNT);
+            self.start(Some(fault));
+        }
+    }
+
     /// Notes a fault that may make the disk fail.
     pub(crate) fn excuse(&self, fault: usize) {
         self.excuse.set(Some(fault));
@@ -229,7 +280,9 @@ impl Machine {
     /// Flips a bit on the disk. Returns `false` if there is no file at rest yet.
     pub(crate) fn rot(&self) -> bool {
         self.has_rotted.set(true);
-        self.hardware().rot()
+        let has_flipped = self.hardware().rot();
+        self.has_flipped.set(self.has_flipped.get() || has_flipped);
+        has_flipped
     }
 
     /// Lets all reads fail, or return wrong bytes, which looks like rot while it lasts.
@@ -271,6 +324,7 @@ impl Machine {
                 if was_met(Mark::TopologyAdopted) {
                     self.remark_topology();
                 }
+                self.note_overload(&was_met);
                 let hit = self.hunted.borrow().iter().position(|(m, _)| was_met(*m));
                 if let Some(hit) = hit {
                     let (_, fault) = self.hunted.borrow_mut().remove(hit);
@@ -292,12 +346,15 @@ impl Machine {
     fn failure(&self) -> Option<Duration> {
         let excuse = self.excuse.get();
         let (delay, why) = if let Some(why) = self.refused.take() {
-            if excuse.is_none() {
+            if excuse.is_none() && self.hardware().is_on_own_volume() {
                 self.mishap(&format!("does not start: {why}"));
                 return None;
             }
             (NEXT_TRY, why)
-        } else if self.engine().is_some_and(|engine| engine.is_poisoned()) {
+        } else if self
+            .mounted_engine()
+            .is_some_and(|engine| engine.is_poisoned())
+        {
             if excuse.is_none() {
                 self.mishap("cannot write its log, without a fault");
             }
@@ -326,13 +383,15 @@ impl Machine {
     /// Keeps the counts of the node before it crashes. Returns its engine for
     /// [`after_crash`](Self::after_crash).
     fn before_crash(&self) -> Option<Arc<Engine>> {
-        let engine = self.engine();
+        let engine = self.mounted_engine();
         let (repairs, cold_reads, maintenance) =
             (self.repairs(), self.cold_reads(), self.maintenance());
         let mut earlier = self.earlier.borrow_mut();
         (earlier.repairs, earlier.cold_reads, earlier.maintenance) =
             (repairs, cold_reads, maintenance);
         *self.probe.borrow_mut() = None;
+        self.refused.take();
+        self.observed.borrow_mut().is_confirmed = false;
         engine
     }
 
@@ -367,16 +426,26 @@ impl Machine {
             Ok(server) => {
                 *self.probe.borrow_mut() = Some(server.probe());
                 self.look_for_damage();
+                self.install_hooks(&server);
+                tokio::task::spawn_local(self.clone().admit(server.admissions()));
                 self.network.lock().set_up(site);
                 match server.run(pending()).await {
-                    Ok(()) => self.role.set(Role::Gone),
+                    Ok(()) => self.retire().await,
                     Err(error) => self.refuse(error.to_string()).await,
                 }
             }
             // It crashed between storing its removal and stopping.
-            Err(error) if error.status() == Status::LeftCluster => self.role.set(Role::Gone),
+            Err(error) if error.status() == Status::LeftCluster => self.retire().await,
             Err(error) => self.refuse(error.to_string()).await,
         }
+    }
+
+    /// Notes that the node has left its cluster. A node on an empty volume only stops.
+    async fn retire(&self) {
+        if !self.hardware().is_on_own_volume() {
+            return self.refuse("it has left the cluster".to_owned()).await;
+        }
+        self.role.set(Role::Gone);
     }
 
     /// Notes why the server does not run, and waits until somebody restarts it.
@@ -402,13 +471,13 @@ impl Machine {
         let (clock, disk) = (Rc::downgrade(self), Rc::downgrade(self));
         let machine = "a machine outlives what runs on it";
         let time = self.clock;
-        let watched = self.hardware().disk().clone();
+        let watched = self.hardware().mounted().clone();
         let seed = self.hardware().random.next();
         let data = self.hardware().random.next();
         Environment {
-            disk: Arc::new(self.hardware().disk().clone()),
+            disk: Arc::new(self.hardware().mounted().clone()),
             socket: Socket::Abstract(socket),
-            tls: self.tls.clone(),
+            tls: self.identity.borrow().tls.clone(),
             wall: Box::new(move || {
                 let clock = clock.upgrade().expect(machine);
                 let hardware = clock.hardware();
@@ -426,7 +495,9 @@ impl Machine {
 
     /// A crash must not look like damage.
     fn look_for_damage(&self) {
-        let suspects = self.engine().map(|engine| engine.suspect_partitions());
+        let suspects = self
+            .mounted_engine()
+            .map(|engine| engine.suspect_partitions());
         if let Some(suspects) = suspects.filter(|suspects| !suspects.is_empty())
             && !self.has_rotted.get()
         {
@@ -445,7 +516,7 @@ impl Machine {
     /// Returns what the engines of all lives did.
     pub(crate) fn maintenance(&self) -> Maintenance {
         let mut maintenance = self.earlier.borrow().maintenance;
-        if let Some(engine) = self.engine() {
+        if let Some(engine) = self.mounted_engine() {
             maintenance.add(&engine);
         }
         maintenance
@@ -453,7 +524,9 @@ impl Machine {
 
     /// Returns how many reads went to the disk while the node did other work, in all lives.
     pub(crate) fn cold_reads(&self) -> u64 {
-        let now = self.engine().map_or(0, |engine| engine.stats().cold_reads);
+        let now = self
+            .mounted_engine()
+            .map_or(0, |engine| engine.stats().cold_reads);
         self.earlier.borrow().cold_reads + now
     }
 

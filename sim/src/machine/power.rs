@@ -43,6 +43,10 @@ impl Power {
         !self.down.is_empty()
     }
 
+    pub(super) fn is_paused(&self) -> bool {
+        !self.paused.is_empty()
+    }
+
     pub(super) fn crash(&mut self, by: By) {
         self.down.insert(by);
         self.crashes += 1;

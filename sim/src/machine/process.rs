@@ -18,6 +18,7 @@ pub(super) struct Process {
 
 impl Process {
     pub(super) fn start(machine: Rc<Machine>) -> Self {
+        machine.hardware().mount();
         let tasks = LocalSet::new();
         tasks.spawn_local(machine.clone().live());
         Self {

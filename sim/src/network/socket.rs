@@ -7,9 +7,10 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 
+use dunlin_client::{Client, ConnectError, Options};
 use dunlin_protocol::Tick;
 use quinn::udp::{RecvMeta, Transmit};
-use quinn::{AsyncUdpSocket, UdpPoller};
+use quinn::{AsyncUdpSocket, Endpoint, EndpointConfig, TokioRuntime, UdpPoller};
 use tokio::time::Sleep;
 
 use super::{Arrival, SharedNetwork};
@@ -76,6 +77,19 @@ impl SimulatedSocket {
             wire,
             timer: Mutex::default(),
         }))
+    }
+
+    /// Connects a client over this socket. `seed` decides the random choices of QUIC.
+    pub(crate) async fn connect(
+        self: Arc<Self>,
+        options: Options,
+        seed: [u8; 32],
+    ) -> Result<Client, ConnectError> {
+        let mut config = EndpointConfig::default();
+        config.rng_seed(Some(seed));
+        let endpoint =
+            Endpoint::new_with_abstract_socket(config, None, self, Arc::new(TokioRuntime));
+        Client::connect_over(options, endpoint.map_err(ConnectError::Socket)?).await
     }
 
     fn send(&self, to: SocketAddr, arrival: Arrival) -> io::Result<()> {

@@ -1,10 +1,8 @@
 //! How clients connect to a simulated cluster.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::sync::Arc;
 
 use dunlin_client::{Client, ConnectError, Options};
-use quinn::{Endpoint, EndpointConfig, TokioRuntime};
 
 use super::World;
 use crate::network::socket::SimulatedSocket;
@@ -31,23 +29,22 @@ impl World {
     ) -> Result<Client, ConnectError> {
         let number = self.clients.get() + 1;
         self.clients.set(number);
-        let addresses = self.founders.members.iter().map(|m| m.address.clone());
+        let addresses = self
+            .members()
+            .into_iter()
+            .map(|it| self.addresses[it - 1].to_string());
         let mut options = Options {
             seed: Some(self.draw()),
             observer: Some(self.witness.of_client(number)),
             ..Options::new(addresses, self.credentials.clone())
         };
         adjust(&mut options);
-        let mut config = EndpointConfig::default();
-        config.rng_seed(Some(self.random.borrow_mut().bytes()));
+        let seed = self.random.borrow_mut().bytes();
         let (clock, network) = (self.clock, self.network.clone());
         let (site, address) = (Site::Client(number), address_of(number));
         let socket = SimulatedSocket::open(site, address, self.medium, clock, network)
             .await
             .map_err(ConnectError::Socket)?;
-        let runtime = Arc::new(TokioRuntime);
-        let endpoint = Endpoint::new_with_abstract_socket(config, None, socket, runtime)
-            .map_err(ConnectError::Socket)?;
-        Client::connect_over(options, endpoint).await
+        socket.connect(options, seed).await
     }
 }

@@ -15,6 +15,8 @@ use crate::network::socket::Medium;
 
 /// How long an operator waits before asking another node for the same change.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a request to join may still take effect after it was given up.
+const STRAGGLERS: Duration = Duration::from_secs(15);
 
 impl World {
     /// The newest topology that a running node knows.
@@ -33,7 +35,7 @@ impl World {
     }
 
     /// Whether no partition moves any more.
-    pub(super) fn is_settled(&self) -> bool {
+    pub(crate) fn is_settled(&self) -> bool {
         self.topology().is_some_and(|topology| {
             let partitions = topology.assignments.iter().flat_map(|a| &a.partitions);
             let mut all = partitions.chain([&topology.keepers]);
@@ -44,7 +46,10 @@ impl World {
     /// Whether a machine that is lost for good is still a member for a running node.
     pub(crate) fn has_lost_member(&self) -> bool {
         let mut known = self.machines.iter().filter_map(|m| m.topology());
-        let is_lost = |member: &Member| self.machine(member.id.0 as usize).role() == Role::Gone;
+        let is_lost = |member: &Member| {
+            let machine = self.machines.get(member.id.0 as usize - 1);
+            machine.is_none_or(|it| it.role() == Role::Gone)
+        };
         known.any(|topology| topology.members.iter().any(is_lost))
     }
 
@@ -61,38 +66,109 @@ impl World {
                 .is_some_and(|t| has_copies(&t) && t.member(NodeId(node as u64)).is_some())
     }
 
+    /// The newest topology that a member has, even if it is down.
+    pub(crate) fn last_topology(&self) -> Arc<Topology> {
+        let known = self
+            .members()
+            .into_iter()
+            .filter_map(|it| self.machine(it).last_topology());
+        known
+            .max_by_key(|it| it.epoch)
+            .unwrap_or_else(|| self.placement.topology().clone())
+    }
+
+    /// The spare machine whose number is the next node id.
+    pub(crate) fn next_spare(&self) -> Option<usize> {
+        let node = self.last_topology().next_node.0 as usize;
+        (self.machines.get(node - 1)?.role() == Role::Spare).then_some(node)
+    }
+
+    /// Whether a spare machine is left that would get its number as its id.
+    pub(crate) fn can_join(&self) -> bool {
+        self.next_spare().is_some()
+    }
+
+    /// Describes a spare machine as a member that has no id yet.
+    pub(crate) fn candidate(&self, node: usize, data: DataId) -> Member {
+        Member {
+            id: NodeId(0),
+            data,
+            region: self.region_of(node),
+            zone: format!("z{node}"),
+            ..founders_at(&[self.addresses[node - 1]]).members.remove(0)
+        }
+    }
+
     /// Lets a spare machine join. If a member is named, it is lost for good, and the new one takes
-    /// its place. Returns the number of the new node, or `None` without a spare machine.
+    /// its place. Returns the number of the new node, or `None` if none [can join](Self::can_join).
+    /// If that turns out only after the member was lost, it is asked to leave.
     pub(crate) async fn join(self: &Rc<Self>, gone: Option<usize>) -> Option<usize> {
-        let mut machines = self.machines.iter();
-        let place = machines.position(|m| m.role() == Role::Spare)?;
+        let _turn = self.joining.lock().await;
+        let node = self.next_spare()?;
         if let Some(gone) = gone {
             self.machine(gone).lose();
         }
+        let gone = gone.map(|it| NodeId(it as u64));
         let data = DataId(u128::from(self.draw()) << 1 | 1);
-        let by = Member {
-            id: NodeId(0),
-            data,
-            region: self.region_of(place + 1),
-            zone: format!("z{}", place + 1),
-            ..founders_at(&[self.addresses[place]]).members.remove(0)
-        };
+        let by = self.candidate(node, data);
         let change = match gone {
-            Some(gone) => Change::Replace {
-                gone: NodeId(gone as u64),
-                by,
-            },
+            Some(gone) => Change::Replace { gone, by },
             None => Change::Join(by),
         };
-        let is_known = |t: &Topology| t.members.iter().any(|m| m.data == data);
-        let topology = self.insist(&change, is_known).await;
-        let machine = self.machines[place].clone();
-        machine.join(Topology::clone(&topology));
+        let is_over = |t: &Topology| {
+            let has_left = |id| id < t.next_node && t.member(id).is_none();
+            self.next_spare() != Some(node) || gone.is_some_and(has_left)
+        };
+        self.insist(&change, is_over).await;
+        let joined = self.finish_join(node, data).await;
+        if let (None, Some(gone)) = (joined, gone) {
+            // The cluster refuses this if too few members would be left.
+            tokio::time::timeout(STRAGGLERS, self.leave(gone.0 as usize))
+                .await
+                .ok();
+        }
+        joined
+    }
+
+    /// Whether a spare machine has become a member with its number as its id.
+    pub(super) fn is_enrolled(&self, node: usize, data: DataId) -> bool {
+        let topology = self.last_topology();
+        let member = topology.member(NodeId(node as u64));
+        self.machine(node).role() == Role::Spare && member.is_some_and(|it| it.data == data)
+    }
+
+    /// Starts a machine that is enrolled. Otherwise removes the member that its requests may have
+    /// added, which no machine can run.
+    pub(super) async fn finish_join(&self, node: usize, data: DataId) -> Option<usize> {
+        let until = self.now() + STRAGGLERS;
+        while !self.is_enrolled(node, data) {
+            let topology = self.last_topology();
+            if let Some(id) = topology
+                .members
+                .iter()
+                .find(|it| it.data == data)
+                .map(|it| it.id)
+            {
+                let leaves = |_: &Topology| {
+                    self.last_topology()
+                        .member(id)
+                        .is_none_or(|it| it.is_leaving)
+                };
+                self.insist(&Change::Leave(id), leaves).await;
+                return None;
+            }
+            if self.now() >= until {
+                return None;
+            }
+            tokio::time::sleep(super::LOOK).await;
+        }
+        let machine = self.machine(node).clone();
+        machine.join(Topology::clone(&self.last_topology()));
         // On turmoil, the machine's own host starts it.
         if self.medium == Medium::Own {
             tokio::task::spawn_local(machine.host());
         }
-        Some(place + 1)
+        Some(node)
     }
 
     /// Lets a member leave. If it was about to replace a lost one, that one leaves, too.

@@ -4,6 +4,7 @@
 //! faults itself: its caller [plays](World::play) them.
 
 mod client;
+mod invitations;
 mod members;
 mod regions;
 pub(crate) mod trouble;
@@ -20,12 +21,14 @@ use dunlin_client::Credentials;
 use dunlin_membership::{Founders, Placement};
 use dunlin_protocol::{DataId, Key, Member, NodeId, Partitioning, Tick};
 use dunlin_storage::{Engine, KeyRef};
+use tokio::sync::Mutex;
 use tokio::sync::mpsc::UnboundedSender;
 
 use self::trouble::Played;
 use self::witness::Witness;
 use crate::clock::SimClock;
 use crate::machine::certificates::Certificates;
+use crate::machine::facts::{Adoption, Collected, Facts};
 use crate::machine::member::Role;
 use crate::machine::replicas::on_replicas;
 use crate::machine::settings::Settings;
@@ -80,6 +83,10 @@ pub(crate) struct World {
     pub(crate) witness: Arc<Witness>,
     medium: Medium,
     credentials: Credentials,
+    certificates: Certificates,
+    facts: Rc<RefCell<Facts>>,
+    /// Held while a machine joins, so that each gets its number as its id.
+    joining: Mutex<()>,
     random: RefCell<Random>,
     /// Number of clients so far.
     clients: Cell<usize>,
@@ -127,17 +134,19 @@ impl World {
         let network = SharedNetwork::new(&random.fork("network", 0), regions, trace);
         let sound = "certificates from fixed keys are sound";
         let certificates = Certificates::new().expect(sound);
+        let facts = Rc::<RefCell<Facts>>::default();
         let hunted = Hunted::default();
         let machine = |(i, settings): (usize, Settings)| {
             let (number, address) = (i + 1, addresses[i]);
-            let tls = certificates.of_node(NodeId(number as u64), address.ip());
+            let identity = certificates.of_node(NodeId(number as u64), address.ip());
             Rc::new(Machine::new(Parts {
                 number,
                 address,
                 founders: founders.clone(),
                 role: if i < count { Role::Member } else { Role::Spare },
                 settings,
-                tls: tls.expect(sound),
+                identity: identity.expect(sound),
+                facts: facts.clone(),
                 network: network.clone(),
                 medium,
                 clock,
@@ -163,6 +172,9 @@ impl World {
             witness: Arc::new(Witness::new(clock)),
             medium,
             credentials: certificates.of_clients().expect(sound),
+            certificates,
+            facts,
+            joining: Mutex::new(()),
             random: random.fork("world", 0).into(),
             clients: Cell::new(0),
             faults: RefCell::default(),
@@ -213,11 +225,26 @@ impl World {
         key: &Key,
         look: impl Fn(&Engine, KeyRef<'_>) -> T,
     ) -> Vec<(NodeId, T)> {
-        let probe_of = |node: usize| self.machine(node).probe();
+        let probe_of = |node: usize| self.machines.get(node - 1)?.probe();
         match self.topology() {
             Some(topology) => on_replicas(&Placement::new(topology), key, probe_of, look),
             None => on_replicas(&self.placement, key, probe_of, look),
         }
+    }
+
+    /// Returns each Drop that a replica has carried out, in order.
+    pub(crate) fn collections(&self) -> Vec<Collected> {
+        self.facts.borrow().collections.clone()
+    }
+
+    /// Returns the first adoption of each topology since the bootstrap, in order.
+    pub(crate) fn adoptions(&self) -> Vec<Adoption> {
+        self.facts.borrow().adoptions.clone()
+    }
+
+    /// Returns when a node last refused work because it had too much.
+    pub(crate) fn overloaded_at(&self) -> Option<Tick> {
+        self.facts.borrow().overloaded_at
     }
 
     /// Notes that the test begins now.

@@ -243,6 +243,15 @@ impl World {
             Kind::BadReads { node, is_garbled } => {
                 self.machine(*node).break_reads(number, *is_garbled);
             }
+            Kind::ShortReads { node } => self.machine(*node).hardware().shorten_reads(number),
+            Kind::Frozen { node } => {
+                self.machine(*node).freeze(number);
+                self.network.lock().hit(number, 1);
+            }
+            Kind::EmptyVolume { node } => {
+                self.machine(*node).set_unmounted(number, true);
+                self.network.lock().hit(number, 1);
+            }
             Kind::Rot { node } => {
                 if self.machine(*node).rot() {
                     self.network.lock().hit(number, 1);
@@ -288,10 +297,13 @@ impl World {
                 self.machines.iter().for_each(|machine| machine.start(by));
             }
             Kind::Pause { node } => self.machine(node).resume(by),
+            Kind::Frozen { node } => self.machine(node).thaw(number),
+            Kind::EmptyVolume { node } => self.machine(node).set_unmounted(number, false),
             Kind::Clock { node, .. }
             | Kind::Drift { node, .. }
             | Kind::SlowDisk { node, .. }
             | Kind::BadReads { node, .. }
+            | Kind::ShortReads { node }
             | Kind::FullDisk { node } => self.machine(node).hardware().mend(number),
             Kind::Partition { .. }
             | Kind::OneWay { .. }

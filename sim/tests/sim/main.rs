@@ -7,6 +7,8 @@ mod far;
 mod large;
 mod local;
 mod locks;
+mod machines;
+mod operators;
 mod overlap;
 mod regions;
 mod renames;

@@ -13,7 +13,7 @@ use std::time::Duration;
 use rustix::fs::{Advice, FallocateFlags};
 use rustix::io::Errno;
 
-use super::syscalls::{fill, retry};
+use super::syscalls::{fill, fill_or_fail, retry};
 use super::{Disk, DiskFile};
 use crate::error::OpenError;
 use crate::place::{SEGMENTS_DIR, TABLES_DIR};
@@ -242,13 +242,7 @@ impl OpenFile {
 impl DiskFile for OpenFile {
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
         let read = |at, rest: &mut [u8]| retry(|| self.file.read_at(rest, at));
-        // The file may have grown just after a read has found its end.
-        for _ in 0..3 {
-            if let Some(len) = fill(offset, buffer, read, || self.len())? {
-                return Ok(len);
-            }
-        }
-        Err(Errno::IO.into())
+        fill_or_fail(offset, buffer, read, || self.len())
     }
 
     fn try_read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<Option<usize>> {

@@ -44,6 +44,22 @@ pub(super) fn fill(
     Ok(Some(filled))
 }
 
+/// Like [`fill`], but retries after an early 0, and fails with EIO after the third.
+pub(super) fn fill_or_fail(
+    offset: u64,
+    buffer: &mut [u8],
+    mut read: impl FnMut(u64, &mut [u8]) -> io::Result<usize>,
+    file_len: impl Fn() -> io::Result<u64>,
+) -> io::Result<usize> {
+    // The file may have grown just after a read has found its end.
+    for _ in 0..3 {
+        if let Some(len) = fill(offset, buffer, &mut read, &file_len)? {
+            return Ok(len);
+        }
+    }
+    Err(Errno::IO.into())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -6,6 +6,7 @@ mod feed;
 mod hot;
 mod machines;
 mod metrics;
+mod observation;
 mod repair;
 mod replica_scan;
 mod requests;

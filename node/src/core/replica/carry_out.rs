@@ -113,6 +113,7 @@ impl Replica {
         }
         let record_in = |it: &Register<Place>| it.record.map(|held| (it.ballot, held.head.stamp));
         let mut before = None;
+        let mut dropped = None;
         let replaces = record.is_some() && self.store.is_damaged(key);
         let updated = self.store.try_update(
             key,
@@ -132,6 +133,7 @@ impl Replica {
                     return (RegisterReply::Written { stamp }, replaces.then_some(store));
                 }
                 let decision = register.decide(request, wall, &self.times);
+                dropped = matches!(decision.change, Some(Change::Forget)).then(|| register.head());
                 (decision.reply, decision.change)
             },
         );
@@ -152,6 +154,9 @@ impl Replica {
             (Err(error), _) => return Err(refuse(error.status(), error.to_string()).into()),
         };
         let (entry, reply) = (updated.entry, updated.reply);
+        if let (Some(drops), Some(head)) = (&mut self.drops, dropped) {
+            drops.push((call.keyspace, call.key.clone(), head));
+        }
         if replaces {
             self.engine().clear_damaged_chunk(self.store.stored(key));
         }

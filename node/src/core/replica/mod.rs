@@ -46,8 +46,8 @@ use dunlin_protocol::message::{
 };
 use dunlin_protocol::register::RegisterReply;
 use dunlin_protocol::{
-    ChunkKey, HybridClock, KeyspaceId, Mark, Millis, NodeId, PartitionId, Stamp, Status, Tick,
-    Times,
+    ChunkKey, HybridClock, Key, KeyspaceId, Mark, Millis, NodeId, PartitionId, RecordHead, Stamp,
+    Status, Tick, Times,
 };
 use dunlin_storage::{Engine, Found, Position};
 
@@ -113,6 +113,8 @@ pub(crate) struct Replica {
     cuts: Cuts,
     pub(crate) pendings: Pendings,
     pub(crate) watchers: Watchers,
+    /// The drops that were carried out, if a simulation records them.
+    pub(crate) drops: Option<Vec<(KeyspaceId, Key, RecordHead)>>,
     /// The time of the present input.
     tick: Tick,
     /// When a peer last made a call about a key.
@@ -183,6 +185,7 @@ impl Replica {
             cuts: Cuts::new(reserve),
             pendings: Pendings::default(),
             watchers: Watchers::default(),
+            drops: None,
             tick: Tick::default(),
             called_at: None,
             confirmed_since: None,

@@ -31,6 +31,12 @@ const CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
 /// Both waits are longer by so many round trips of the farthest connection.
 const STOP_TRIPS: u32 = 2;
 
+/// The hooks of a simulation: see [`Server::simulate`](super::Server::simulate).
+pub(super) struct Hooks {
+    pub(super) frozen_for: Box<dyn Fn() -> Duration>,
+    pub(super) observe: Box<dyn Fn(&mut Node)>,
+}
+
 /// A node and everything that drives it. All of this runs on one thread.
 pub(super) struct Driver {
     pub(super) node: RefCell<Node>,
@@ -55,6 +61,7 @@ pub(super) struct Driver {
     pub(super) was_suspended: Cell<Duration>,
     pub(super) watch: Option<Box<dyn Fn(bool)>>,
     pub(super) start: Instant,
+    pub(super) hooks: OnceCell<Hooks>,
     /// Takes the spans of traced requests, if the program exports them.
     pub(super) spans: OnceCell<Box<dyn Fn(Span)>>,
     /// When the node gets its next timeout.
@@ -74,8 +81,15 @@ pub(super) struct Driver {
 }
 
 impl Driver {
+    /// The instant from which the node's monotonic clock counts.
+    fn tick_zero(&self) -> Instant {
+        self.hooks
+            .get()
+            .map_or(self.start, |it| self.start + (it.frozen_for)())
+    }
+
     pub(super) fn now(&self) -> Now {
-        let tick = u64::try_from(self.start.elapsed().as_nanos()).unwrap_or(u64::MAX);
+        let tick = u64::try_from(self.tick_zero().elapsed().as_nanos()).unwrap_or(u64::MAX);
         Now {
             tick: Tick(tick),
             wall: (self.wall)(),
@@ -90,11 +104,11 @@ impl Driver {
             // No timeout of a node is a day away. The limit keeps the instant representable.
             let wait = wanted
                 .since(Tick(0))
-                .min(self.start.elapsed() + Duration::from_secs(86_400));
+                .min(self.tick_zero().elapsed() + Duration::from_secs(86_400));
             tokio::select! {
                 biased;
                 () = self.earlier.notified() => {}
-                () = sleep_until(self.start + wait) => self.receive(Input::Timeout),
+                () = sleep_until(self.tick_zero() + wait) => self.receive(Input::Timeout),
             }
         }
     }
@@ -215,6 +229,9 @@ impl Receiver for Driver {
         watch(true);
         node.handle(now, input, &mut &*self);
         watch(false);
+        if let Some(hooks) = self.hooks.get() {
+            (hooks.observe)(&mut node);
+        }
         self.turn.notify_one();
         let wanted = node.next_timeout();
         if wanted < self.alarm.get() {

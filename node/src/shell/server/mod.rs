@@ -32,8 +32,8 @@ use std::time::Duration;
 
 use dunlin_protocol::message::{ClientRequest, Origin, RepairStatus, ReplyBody, Unit};
 use dunlin_protocol::{
-    Change, ClusterId, DataId, KeyspaceId, NodeId, PartitionId, Rights, Status, Tick, Topology,
-    Version,
+    Change, ClusterId, DataId, KeyspaceId, NodeId, Now, PartitionId, Rights, Status, Tick,
+    Topology, Version,
 };
 use dunlin_storage::Engine;
 use tokio::sync::Notify;
@@ -44,7 +44,7 @@ use crate::core::{Input, Node, NodeConfig, ReplyTo, Span};
 use crate::shell::log_writer::LogWriter;
 use crate::shell::readers::Readers;
 use crate::shell::transport::{Local, Receiver, Transport};
-use driver::Driver;
+use driver::{Driver, Hooks};
 use opened::Opened;
 
 /// A node on a machine. [`open`](Self::open) recovers it, and [`run`](Self::run) serves until it is
@@ -146,6 +146,7 @@ impl Server {
             was_suspended: Cell::new(suspended()),
             watch,
             start: Instant::now(),
+            hooks: OnceCell::new(),
             spans: OnceCell::new(),
             alarm: Cell::new(Tick(0)),
             earlier: Notify::new(),
@@ -210,6 +211,21 @@ impl Server {
         self.driver.node.borrow_mut().record_spans();
     }
 
+    /// Installs the hooks of a simulation. `frozen_for` returns how long the monotonic clock has
+    /// stood still since the server was opened. `observe` is called now, and after each input.
+    ///
+    /// # Panics
+    /// If called twice.
+    #[doc(hidden)]
+    pub fn simulate(&self, frozen_for: Box<dyn Fn() -> Duration>, observe: Box<dyn Fn(&mut Node)>) {
+        observe(&mut self.driver.node.borrow_mut());
+        let hooks = Hooks {
+            frozen_for,
+            observe,
+        };
+        assert!(self.driver.hooks.set(hooks).is_ok(), "hooks are set once");
+    }
+
     /// Returns a view of the node for while it runs.
     pub fn probe(&self) -> Probe {
         Probe {
@@ -262,6 +278,18 @@ pub struct Probe {
 }
 
 impl Probe {
+    /// Calls `look` with the node and the readings of its machine's clocks.
+    #[doc(hidden)]
+    pub fn inspect<T>(&self, look: impl FnOnce(&Node, Now) -> T) -> Option<T> {
+        let driver = self.driver.upgrade()?;
+        Some(look(&driver.node.borrow(), driver.now()))
+    }
+
+    /// The node's connections.
+    pub fn transport(&self) -> Option<Transport> {
+        Some(self.driver.upgrade()?.transport.clone())
+    }
+
     /// The storage engine.
     pub fn engine(&self) -> Option<Arc<Engine>> {
         Some(self.driver.upgrade()?.engine.clone())

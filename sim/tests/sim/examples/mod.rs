@@ -4,5 +4,6 @@
 //! teams shows them, and says how many seeds it took.
 
 mod lock;
+mod members;
 mod shop;
 mod transfer;

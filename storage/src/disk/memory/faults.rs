@@ -3,6 +3,7 @@
 use std::io;
 use std::ops::Range;
 
+use super::change::Random;
 use super::{MemoryDisk, State};
 
 /// Faults that happen once. Each number counts down the operations of its kind.
@@ -39,6 +40,8 @@ pub(super) struct Habits {
     pub(super) failing_reads: u64,
     /// Number of further reads that return wrong bytes.
     pub(super) garbled_reads: u64,
+    /// Decides which reads are short, while some are.
+    pub(super) short_reads: Option<Random>,
     /// Number of backoffs after which reads work and descriptors are available again.
     pub(super) recovers_after: Option<u64>,
 }
@@ -109,6 +112,12 @@ impl MemoryDisk {
     /// Makes the next `count` reads return wrong bytes. No file changes.
     pub fn garble_reads(&self, count: u64) {
         self.lock().habits.garbled_reads = count;
+    }
+
+    /// Makes the system calls behind reads return too few bytes or an early 0, as the seed says.
+    /// The code of a [`FileDisk`](crate::FileDisk) handles them. `None` ends this.
+    pub fn shorten_reads(&self, seed: Option<u64>) {
+        self.lock().habits.short_reads = seed.map(Random);
     }
 
     /// Ends the faults of reads and the limit on descriptors with the `n`th

@@ -6,6 +6,7 @@ use super::change::Change;
 use super::faults::{failed, full, is_due, unreadable};
 use super::{MemoryDisk, State};
 use crate::disk::DiskFile;
+use crate::disk::syscalls::{fill, fill_or_fail};
 use crate::sync::MutexGuard;
 
 pub(super) struct MemoryFile {
@@ -44,6 +45,26 @@ impl MemoryFile {
             buffer[..len].iter_mut().for_each(|byte| *byte ^= 0x55);
         }
         Ok(len)
+    }
+
+    /// Returns the file's length, and a read that may be short. It returns an early 0 at most
+    /// twice, so that retries succeed.
+    fn short_read(
+        &self,
+        state: &mut State,
+    ) -> (u64, impl FnMut(u64, &mut [u8]) -> io::Result<usize>) {
+        let file_len = state.files.get(&self.file).map_or(0, |it| it.bytes.len());
+        let mut zeros = 0;
+        let read = move |offset, buffer: &mut [u8]| {
+            let len = match state.habits.short_reads.as_mut().map(|it| it.below(3)) {
+                Some(0) if zeros < 2 => 0,
+                Some(1) => buffer.len().div_ceil(3),
+                _ => buffer.len(),
+            };
+            zeros += u8::from(len == 0);
+            self.read(state, offset, &mut buffer[..len])
+        };
+        (file_len as u64, read)
     }
 
     /// Changes the file, and counts that as an operation. If the disk stops there, the change is
@@ -85,6 +106,10 @@ impl DiskFile for MemoryFile {
         let state = &mut *self.lock()?;
         let place = (self.file, offset, buffer.len() as u64);
         state.waits += u64::from(state.is_watched && !state.prefetched.contains(&place));
+        if state.habits.short_reads.is_some() {
+            let (len, read) = self.short_read(state);
+            return fill_or_fail(offset, buffer, read, || Ok(len));
+        }
         self.read(state, offset, buffer)
     }
 
@@ -101,6 +126,10 @@ impl DiskFile for MemoryFile {
             && random.below(100) < u64::from(*percent)
         {
             return Ok(None);
+        }
+        if state.habits.short_reads.is_some() {
+            let (len, read) = self.short_read(state);
+            return fill(offset, buffer, read, || Ok(len));
         }
         self.read(state, offset, buffer).map(Some)
     }

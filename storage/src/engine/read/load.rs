@@ -112,7 +112,7 @@ impl Engine {
         loaded
     }
 
-    fn read_record(
+    pub(super) fn read_record(
         &self,
         segment: &Segment,
         key: KeyRef<'_>,

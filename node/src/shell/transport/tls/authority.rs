@@ -11,7 +11,7 @@ use rcgen::{
 use rustls::pki_types::UnixTime;
 
 use super::fields::Fields;
-use super::key::PublicKey;
+use super::key::{PublicKey, draw_key};
 use super::{ANY_NODE, Expiry, TlsError, certificates, client_verifier, node_name, roots};
 use crate::config::ip_of;
 use crate::shell::wall_clock::system_time;
@@ -227,7 +227,7 @@ impl ClusterCa {
             ExtendedKeyUsagePurpose::ClientAuth,
         ];
         let params = CertificateParams::new(names)?;
-        let key = PublicKey::new(public_key)?;
+        let key = PublicKey::new(public_key, &self.key)?;
         self.sign(&node_name(node), params, usages, self.end(), &key)
     }
 
@@ -256,16 +256,25 @@ impl ClusterCa {
                 .subject_alt_names
                 .push(SanType::URI(right.try_into()?));
         }
-        self.issue_client_with(name, params, self.end())
+        self.issue_client_with(name, params, self.end(), &KeyPair::generate()?)
     }
 
     /// Issues the certificate with which an invited machine connects. It has no rights: the secret
     /// of the invitation is what lets the machine join. `end` is by the cluster's clock.
     pub fn issue_invitation(&self, end: Millis) -> Result<CertifiedKey, TlsError> {
+        self.certify_invitation(end, &draw_key()?)
+    }
+
+    /// Like [`issue_invitation`](Self::issue_invitation), for a given private key.
+    pub(crate) fn certify_invitation(
+        &self,
+        end: Millis,
+        key_pem: &str,
+    ) -> Result<CertifiedKey, TlsError> {
         let mut params = CertificateParams::default();
         let name = SanType::URI(INVITED.try_into()?);
         params.subject_alt_names.push(name);
-        self.issue_client_with("invited", params, end)
+        self.issue_client_with("invited", params, end, &KeyPair::from_pem(key_pem)?)
     }
 
     fn issue_client_with(
@@ -273,11 +282,11 @@ impl ClusterCa {
         name: &str,
         params: CertificateParams,
         end: Millis,
+        key: &KeyPair,
     ) -> Result<CertifiedKey, TlsError> {
-        let key = KeyPair::generate()?;
         let usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         Ok(CertifiedKey {
-            cert_pem: self.sign(name, params, usages, end, &key)?,
+            cert_pem: self.sign(name, params, usages, end, key)?,
             key_pem: key.serialize_pem(),
         })
     }

@@ -1,6 +1,6 @@
 //! The keys of nodes, which they draw themselves.
 
-use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256, PublicKeyData, SignatureAlgorithm};
+use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256, PKCS_ED25519, PublicKeyData, SignatureAlgorithm};
 use rustls::pki_types::PrivateKeyDer;
 use rustls::pki_types::pem::PemObject;
 use rustls::sign::CertifiedKey;
@@ -38,12 +38,19 @@ pub fn fitting_key(cert_pem: &str, keys_pem: &str) -> String {
 }
 
 /// A public key whose private one somebody else has.
-pub(super) struct PublicKey<'a>(&'a [u8]);
+pub(super) struct PublicKey<'a>(&'a [u8], &'static SignatureAlgorithm);
 
 impl<'a> PublicKey<'a> {
-    pub(super) fn new(point: &'a [u8]) -> Result<Self, TlsError> {
+    /// Accepts a key of P-256. An `issuer` with Ed25519 also accepts its own algorithm, which the
+    /// simulator uses because all its signatures have one size.
+    pub(super) fn new(point: &'a [u8], issuer: &KeyPair) -> Result<Self, TlsError> {
         match point.first() {
-            Some(first) if (point.len(), *first) == POINT => Ok(Self(point)),
+            Some(first) if (point.len(), *first) == POINT => {
+                Ok(Self(point, &PKCS_ECDSA_P256_SHA256))
+            }
+            _ if point.len() == 32 && issuer.is_compatible(&PKCS_ED25519) => {
+                Ok(Self(point, &PKCS_ED25519))
+            }
             _ => Err(TlsError::PublicKey),
         }
     }
@@ -55,6 +62,6 @@ impl PublicKeyData for PublicKey<'_> {
     }
 
     fn algorithm(&self) -> &'static SignatureAlgorithm {
-        &PKCS_ECDSA_P256_SHA256
+        self.1
     }
 }

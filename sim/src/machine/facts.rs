@@ -1,0 +1,128 @@
+//! [`Facts`]: what has really happened in the nodes, so that checkers need not guess it.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use dunlin_node::{Node, Server};
+use dunlin_protocol::{Key, KeyspaceId, Mark, Millis, RecordHead, Tick, Topology};
+
+use super::Machine;
+
+/// A replica has carried out a Drop (docs/protocol.md 1.10).
+#[derive(Clone, Debug)]
+pub(crate) struct Collected {
+    pub(crate) at: Tick,
+    /// The keyspace's id in the topology.
+    pub(crate) keyspace: KeyspaceId,
+    pub(crate) key: Key,
+    /// What was dropped. The stamp is zero if the key had only a promise.
+    pub(crate) head: RecordHead,
+}
+
+/// A machine was the first to have a topology.
+#[derive(Clone, Debug)]
+pub(crate) struct Adoption {
+    pub(crate) at: Tick,
+    /// The topology that this machine had just before.
+    pub(crate) before: Arc<Topology>,
+    pub(crate) after: Arc<Topology>,
+}
+
+/// What has happened on all machines, in order.
+#[derive(Default)]
+pub(crate) struct Facts {
+    pub(crate) collections: Vec<Collected>,
+    pub(crate) adoptions: Vec<Adoption>,
+    pub(crate) overloaded_at: Option<Tick>,
+}
+
+/// The state of a node after its last input on its own volume.
+#[derive(Default)]
+pub(super) struct Observed {
+    pub(super) topology: Option<Arc<Topology>>,
+    pub(super) is_confirmed: bool,
+    confirmed_since: Tick,
+}
+
+impl Machine {
+    /// Lets the server's monotonic clock freeze with the machine, and observes its node.
+    pub(super) fn install_hooks(self: &Rc<Self>, server: &Server) {
+        let frozen_for = |it: &Self| it.hardware().clock.frozen_for(it.clock.now());
+        let (before, frozen, observer) = (frozen_for(self), self.clone(), self.clone());
+        let is_own = self.hardware().is_on_own_volume();
+        server.simulate(
+            Box::new(move || frozen_for(&frozen).saturating_sub(before)),
+            Box::new(move |node| {
+                if is_own {
+                    observer.observe(node);
+                }
+            }),
+        );
+    }
+
+    fn observe(&self, node: &mut Node) {
+        let (mut facts, mut observed) = (self.facts.borrow_mut(), self.observed.borrow_mut());
+        for (keyspace, key, head) in node.take_drops() {
+            facts.collections.push(Collected {
+                at: self.clock.now(),
+                keyspace,
+                key,
+                head,
+            });
+        }
+        if !std::mem::replace(&mut observed.is_confirmed, node.is_clock_confirmed()) {
+            observed.confirmed_since = self.clock.now();
+        }
+        let after = node.placement().topology();
+        if let Some(before) = observed.topology.replace(after.clone())
+            && !Arc::ptr_eq(&before, after)
+            && after.is_founded()
+            && facts.adoptions.iter().all(|it| it.after != *after)
+        {
+            let (at, after) = (self.clock.now(), after.clone());
+            facts.adoptions.push(Adoption { at, before, after });
+        }
+    }
+
+    pub(super) fn note_overload(&self, was_met: impl Fn(Mark) -> bool) {
+        let marks = [
+            Mark::TooManyOperations,
+            Mark::TooManyAnswers,
+            Mark::TooManyReads,
+        ];
+        if marks.into_iter().any(was_met) {
+            self.facts.borrow_mut().overloaded_at = Some(self.clock.now());
+        }
+    }
+
+    /// Returns the last topology that the node had, even if it is down.
+    pub(crate) fn last_topology(&self) -> Option<Arc<Topology>> {
+        self.observed.borrow().topology.clone()
+    }
+
+    /// Returns whether the node is up, and a majority has confirmed its clock.
+    pub(crate) fn is_confirmed(&self) -> bool {
+        self.observed.borrow().is_confirmed
+            && !self.power.borrow().is_down()
+            && self.engine().is_some()
+    }
+
+    /// Returns the last time at which the node was down, or its clock not confirmed.
+    pub(crate) fn unconfirmed_at(&self) -> Tick {
+        match self.is_confirmed() {
+            true => self.observed.borrow().confirmed_since,
+            false => self.clock.now(),
+        }
+    }
+
+    /// Returns the cluster time that the node goes by, if it runs and its clock is confirmed.
+    pub(crate) fn time(&self) -> Option<Millis> {
+        let has_time = self.is_confirmed() && !self.power.borrow().is_paused();
+        self.probe().filter(|_| has_time)?.inspect(Node::time)
+    }
+
+    /// Returns whether a bit has really flipped on the node's volume.
+    pub(crate) fn has_flipped(&self) -> bool {
+        self.has_flipped.get()
+    }
+}

@@ -1,0 +1,76 @@
+//! A test as the operator of its cluster.
+
+use std::sync::Mutex;
+use std::time::Duration;
+
+use dunlin_client::NodeId;
+use dunlin_sim::{Cluster, Faults, Net, Result};
+
+fn cluster() -> Cluster {
+    Cluster::new(3)
+        .spares(1)
+        .seeds(0..1)
+        .time_limit(Duration::from_secs(120))
+}
+
+async fn certificate(net: &Net, node: u64) -> Result<Vec<u8>> {
+    let client = net.client().await?;
+    client.member_version(NodeId(node)).await?;
+    Ok(client.certificate_of(NodeId(node)).ok_or("no connection")?)
+}
+
+#[test]
+fn invitations_under_faults_repeat_with_their_seed() {
+    let stories = Mutex::new(Vec::new());
+    for _ in 0..2 {
+        cluster().faults(Faults::random()).run(async |net| {
+            assert_eq!(net.add_node().await?, 4);
+            net.renew_certificate(4).await?;
+            net.healed().await;
+            let before = certificate(&net, 1).await?;
+            net.renew_certificate(1).await?;
+            assert_ne!(certificate(&net, 1).await?, before);
+            stories
+                .lock()
+                .expect("no panic")
+                .push((net.elapsed(), net.random(), net.files(4)));
+            Ok(())
+        });
+    }
+    let stories = stories.into_inner().expect("no panic");
+    assert!(stories[0] == stories[1], "the runs differ");
+}
+
+#[test]
+fn data_outlast_a_replacement_and_an_upgrade() {
+    cluster().version(2).run(async |net| {
+        let client = net.client().await?;
+        client.put("key", 7).await?;
+        assert_eq!(net.replace_node(2).await?, 4);
+        net.upgrade().await;
+        assert_eq!(net.members(), [1, 3, 4]);
+        assert_eq!(client.get("key").number().await?, Some(7));
+        Ok(())
+    });
+}
+
+#[test]
+fn impossible_changes_fail_and_lose_nothing() {
+    Cluster::new(1)
+        .seeds(0..1)
+        .time_limit(Duration::from_secs(30))
+        .run(async |net| {
+            for refused in [net.add_node().await, net.replace_node(1).await] {
+                assert!(refused.is_err_and(|it| it.to_string().contains("Cluster::spares")));
+            }
+            assert!(net.remove_node(1).await.is_err());
+            assert!(net.renew_certificate(2).await.is_err());
+            assert_eq!(net.members(), [1]);
+            Ok(())
+        });
+}
+
+#[test]
+fn the_guide_shows_the_example_that_runs() {
+    assert!(include_str!("../../guide.md").contains(include_str!("examples/members.rs")));
+}
