@@ -1,10 +1,11 @@
 //! `dunlin-hunt`: looks for seeds with which Dunlin breaks a promise.
 
 mod latencies;
+mod pairs;
 mod plot;
+mod summary;
 
 use std::cell::RefCell;
-use std::collections::BTreeSet;
 use std::io::{IsTerminal, Write};
 use std::num::NonZeroUsize;
 use std::ops::Range;
@@ -17,14 +18,16 @@ use std::time::{Duration, Instant};
 use clap::Parser;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use dunlin_sim::trial::canary::{self, Canary};
-use dunlin_sim::trial::{Counts, Days, Trial, Verdict, coverage};
+use dunlin_sim::trial::{Counts, Days, Part, Report, Trial, Verdict};
 use serde_json::json;
+
+use self::summary::Summary;
 
 /// Simulate whole clusters under faults, and check their promises
 ///
-/// The seed decides everything that happens: the same seed gives the same run.
+/// Each seed combines some users, operators and faults. The same seed gives the same run.
 #[derive(Parser)]
-#[command(name = "dunlin-hunt", version)]
+#[command(name = "dunlin-hunt", version, group = clap::ArgGroup::new("goal").multiple(true))]
 struct Arguments {
     /// Run this seed [default: 0]
     #[arg(long, value_name = "N", conflicts_with = "seeds")]
@@ -49,21 +52,28 @@ struct Arguments {
     #[arg(long, value_name = "N")]
     threads: Option<NonZeroUsize>,
     /// Fail unless the seeds together reach every coverage mark, and name the marks that they miss
-    #[arg(long, conflicts_with = "canary")]
+    #[arg(long, conflicts_with = "canary", group = "goal")]
     cover: bool,
-    /// With --cover: leave out the other seeds once so many have run, and all marks are reached
-    #[arg(long, value_name = "N", requires = "cover")]
+    /// Print in how many seeds each pair of parts has met, and fail if one never has
+    #[arg(long, conflicts_with_all = ["canary", "latencies"], group = "goal")]
+    pairs: bool,
+    /// Give every seed these parts
+    #[arg(long, value_name = "PARTS", value_delimiter = ',', value_parser = part_parser(), conflicts_with = "latencies")]
+    with: Vec<Part>,
+    /// Give no seed these parts
+    #[arg(long, value_name = "PARTS", value_delimiter = ',', value_parser = part_parser(), conflicts_with = "latencies", hide_possible_values = true)]
+    without: Vec<Part>,
+    /// With --cover or --pairs: stop once so many seeds have run, and nothing is missing
+    #[arg(long, value_name = "N", requires = "goal")]
     enough: Option<u64>,
     /// Let a small cluster live for about this many simulated days, with the times of production.
-    /// Nodes are away for hours, from 2 days on for more than a day. Clocks jump, bits rot, and
-    /// members change
+    /// Nodes are away for hours, from 2 days on also for more than a day
     #[arg(long, value_name = "N", value_parser = parse_days, conflicts_with_all = ["cover", "turmoil"])]
     days: Option<f64>,
     /// With --days: shorten the grace period of 10800 seconds, and all absences and rests with it
     #[arg(long, value_name = "SECONDS", requires = "days", value_parser = parse_grace)]
     grace: Option<u64>,
-    /// Spread the cluster over two or three regions, with clients in each and at all levels. Links
-    /// and regions are cut off, regions are lost, and replicas and homes move
+    /// Give every seed two or three regions
     #[arg(long, conflicts_with_all = ["cover", "days", "turmoil"])]
     regions: bool,
     /// Measure nine nodes in three regions instead: the latency of each level, and the loss of a
@@ -108,6 +118,15 @@ fn canary_parser() -> impl TypedValueParser<Value = Canary> {
     })
 }
 
+fn part_parser() -> impl TypedValueParser<Value = Part> {
+    PossibleValuesParser::new(Part::ALL.iter().map(|it| it.name())).map(|name| {
+        *Part::ALL
+            .iter()
+            .find(|it| it.name() == name)
+            .expect("it is one of the names")
+    })
+}
+
 fn parse_range(text: &str) -> Result<Range<u64>, String> {
     let wrong = || format!("`{text}` is no range of seeds: write A..B, with A below B");
     let (from, to) = text.split_once("..").ok_or_else(wrong)?;
@@ -128,6 +147,17 @@ fn main() -> ExitCode {
         let reported = latencies::report(arguments.seed.unwrap_or(0), folder);
         let reported = reported.inspect_err(|why| eprintln!("dunlin-hunt: {why}"));
         return reported.map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
+    }
+    if let Some(part) = arguments
+        .with
+        .iter()
+        .find(|it| arguments.without.contains(it))
+    {
+        eprintln!(
+            "dunlin-hunt: both --with and --without name `{}`: leave one out",
+            part.name()
+        );
+        return ExitCode::from(2);
     }
     // The feature plants this one for good, also without debug assertions.
     let built_in = cfg!(feature = "canary").then_some(Canary::ForgetsVotes);
@@ -154,7 +184,9 @@ fn main() -> ExitCode {
     name_seed_on_panic();
     let succeeded = if canaries.is_empty() {
         let summary = run(&arguments, None, seeds);
-        (!arguments.cover || is_covered(&summary.met)) && summary.failed.is_empty()
+        let gaps = [summary.missing(&arguments), summary.weaknesses(&arguments)].concat();
+        gaps.iter().for_each(|gap| eprintln!("dunlin-hunt: {gap}"));
+        gaps.is_empty() && summary.failed.is_empty()
     } else {
         let is_missed = |canary: &&Canary| !is_caught(&arguments, **canary, seeds.clone());
         canaries.iter().filter(is_missed).count() == 0
@@ -177,26 +209,6 @@ fn is_caught(arguments: &Arguments, canary: Canary, seeds: Range<u64>) -> bool {
         ),
     });
     summary.caught.is_some()
-}
-
-/// Returns whether all coverage marks were reached. Prints those that were not.
-fn is_covered(met: &BTreeSet<String>) -> bool {
-    let missed: Vec<String> = coverage::all().difference(met).cloned().collect();
-    missed
-        .iter()
-        .for_each(|mark| eprintln!("dunlin-hunt: no seed met the mark `{mark}`"));
-    missed.is_empty()
-}
-
-#[derive(Default)]
-struct Summary {
-    seeds: u64,
-    counts: Counts,
-    failed: Vec<u64>,
-    /// The coverage marks that any seed reached.
-    met: BTreeSet<String>,
-    /// The first seed that caught the canary, and the violation.
-    caught: Option<(u64, String)>,
 }
 
 thread_local! {
@@ -224,7 +236,13 @@ fn command(arguments: &Arguments, canary: Option<Canary>, seed: u64) -> String {
     } else {
         ""
     };
+    let parts = |flag: &str, parts: &[Part]| {
+        let names = Vec::from_iter(parts.iter().map(|it| it.name()));
+        (!names.is_empty()).then(|| format!(" {flag} {}", names.join(",")))
+    };
     let options = [
+        parts("--with", &arguments.with),
+        parts("--without", &arguments.without),
         arguments.turmoil.then(|| " --turmoil".to_owned()),
         arguments.regions.then(|| " --regions".to_owned()),
         arguments.days.map(|days| format!(" --days {days}")),
@@ -236,7 +254,9 @@ fn command(arguments: &Arguments, canary: Option<Canary>, seed: u64) -> String {
 }
 
 fn trial(arguments: &Arguments, canary: Option<Canary>) -> Trial {
-    let mut trial = Trial::new(arguments.trace);
+    let mut trial = Trial::new(arguments.trace)
+        .with(&arguments.with)
+        .without(&arguments.without);
     if arguments.turmoil {
         trial = trial.on_turmoil();
     }
@@ -279,11 +299,11 @@ fn run(arguments: &Arguments, canary: Option<Canary>, seeds: Range<u64>) -> Summ
                         return;
                     }
                     REPEAT.set(Some(command(arguments, canary, seed)));
-                    let verdict = trial.run(seed);
-                    if canary.is_some_and(|it| canary::caught(it, &verdict).is_some()) {
+                    let report = trial.report(seed);
+                    if canary.is_some_and(|it| canary::caught(it, &report.verdict).is_some()) {
                         *stop.lock().expect("nobody panics with it") = true;
                     }
-                    if sender.send(verdict).is_err() {
+                    if sender.send(report).is_err() {
                         return;
                     }
                 }
@@ -292,25 +312,32 @@ fn run(arguments: &Arguments, canary: Option<Canary>, seeds: Range<u64>) -> Summ
         drop(sender);
         let mut early = std::collections::BTreeMap::new();
         let mut expected = seeds.start;
-        for verdict in receiver {
-            early.insert(verdict.seed, verdict);
-            while let Some(verdict) = early.remove(&expected) {
+        for report in receiver {
+            early.insert(report.verdict.seed, report);
+            while let Some(report) = early.remove(&expected) {
                 expected += 1;
-                take(arguments, canary, &verdict, many, &mut summary);
+                take(arguments, canary, &report, many, &mut summary);
             }
             let has_enough = arguments.enough.is_some_and(|it| summary.seeds >= it);
-            if has_enough && coverage::all().is_subset(&summary.met) {
+            if has_enough && summary.missing(arguments).is_empty() {
                 *stop.lock().expect("nobody panics with it") = true;
             }
             progress(&summary, seeds.end - seeds.start, many);
         }
     });
-    if many {
+    if arguments.pairs && !arguments.json {
+        say(&summary.pairs.to_string());
+    }
+    if many || arguments.pairs {
         let minutes = start.elapsed().as_secs_f64() / 60.0;
         let rate = summary.seeds as f64 / minutes.max(1e-9);
         if arguments.json {
             let mut object = counts_json(&summary.counts);
             object["seeds"] = json!(summary.seeds);
+            object["searches"] = json!(summary.searches);
+            if arguments.pairs {
+                object["pairs"] = summary.pairs.json();
+            }
             object["failed"] = json!(summary.failed);
             object["seeds_per_minute"] = json!(rate.round());
             say(&object.to_string());
@@ -328,16 +355,12 @@ fn run(arguments: &Arguments, canary: Option<Canary>, seeds: Range<u64>) -> Summ
 fn take(
     arguments: &Arguments,
     canary: Option<Canary>,
-    verdict: &Verdict,
+    report: &Report,
     many: bool,
     summary: &mut Summary,
 ) {
-    summary.seeds += 1;
-    summary.counts += verdict.counts;
-    summary.met.extend(verdict.met.iter().cloned());
-    if !verdict.passed() {
-        summary.failed.push(verdict.seed);
-    }
+    let verdict = &report.verdict;
+    summary.add(report);
     if let Some(violation) = canary.and_then(|it| canary::caught(it, verdict)) {
         summary
             .caught

@@ -71,6 +71,34 @@ fn a_canary_is_caught_by_name_and_its_trial_passes_without_it() {
 }
 
 #[test]
+fn pairs_that_have_never_met_fail_the_hunt() {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_dunlin-hunt"));
+    command.args([
+        "--pairs",
+        "--json",
+        "--with",
+        "watches,backups",
+        "--without",
+        "locks",
+    ]);
+    let output = command.output().expect("runs");
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    let (lines, errors) = (
+        String::from_utf8_lossy(&output.stdout),
+        String::from_utf8_lossy(&output.stderr),
+    );
+    let summary: serde_json::Value =
+        serde_json::from_str(lines.lines().last().expect("a line")).expect("an object");
+    assert_eq!(summary["failed"], serde_json::json!([]));
+    assert_eq!(summary["pairs"]["watches"]["backups"], 1);
+    assert_eq!(summary["pairs"]["watches"]["locks"], 0);
+    assert!(
+        errors.contains("has never met") && !errors.contains("locks"),
+        "{errors}"
+    );
+}
+
+#[test]
 fn wrong_arguments_are_refused() {
     for arguments in [
         &["--seeds", "5..5"][..],
@@ -82,6 +110,9 @@ fn wrong_arguments_are_refused() {
         &["--days", "1", "--grace", "10"],
         &["--grace", "100"],
         &["--canary", "cuckoo"],
+        &["--with", "cuckoo"],
+        &["--with", "rot", "--without", "locks,rot"],
+        &["--enough", "5"],
         &["--regions", "--days", "1"],
         &["--latencies", "docs", "--regions"],
     ] {

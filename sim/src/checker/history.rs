@@ -177,7 +177,7 @@ pub(crate) struct Event {
     pub(crate) invoked_at: u64,
     /// When and how the call ended. `None` if it had not ended when the history was closed.
     pub(crate) returned: Option<(u64, Ending)>,
-    /// Rises whenever the key may have been collected, which makes it plain again. See
+    /// Rises whenever the key is collected, which makes it plain again. See
     /// [`number_lives`](super::lives::number_lives).
     pub(crate) life: u32,
 }

@@ -3,7 +3,8 @@
 pub use dunlin_protocol::Canary;
 
 use super::invariant::Invariant;
-use super::verdict::{Verdict, Violation};
+use super::judge::{Verdict, Violation};
+use super::part::Part;
 
 /// Returns the name of a canary on the command line, such as `forgets-votes`.
 pub fn name(canary: Canary) -> String {
@@ -17,26 +18,48 @@ pub fn name(canary: Canary) -> String {
     name
 }
 
-/// Returns the invariant that must catch a canary. `None` stands for the checker of histories.
-pub(super) fn catcher(canary: Canary) -> Option<Invariant> {
+/// Returns the invariants of which one must catch a canary.
+fn catchers(canary: Canary) -> &'static [Invariant] {
     match canary {
-        Canary::CollectsWithoutAll => Some(Invariant::StaysDeleted),
-        Canary::ListSkipsTombstones => Some(Invariant::BecomeEqual),
-        Canary::CursorMovesEarly | Canary::FreshWithoutQuorum => Some(Invariant::TrueWatermarks),
-        Canary::SweepSkipsStubs => Some(Invariant::BytesReturn),
-        Canary::EachQuorumIsQuorum => Some(Invariant::EveryRegionSees),
-        Canary::LocalQuorumIsOne => Some(Invariant::OwnRegionSees),
-        Canary::BoundedIgnoresAge => Some(Invariant::AgeIsBounded),
-        Canary::SessionIgnoresVersion => Some(Invariant::SessionsHold),
-        _ => None,
+        Canary::CollectsWithoutAll => &[Invariant::StaysDeleted],
+        Canary::ListSkipsTombstones => &[Invariant::BecomeEqual],
+        Canary::CursorMovesEarly | Canary::FreshWithoutQuorum => &[Invariant::TrueWatermarks],
+        Canary::SweepSkipsStubs => &[Invariant::BytesReturn],
+        Canary::EachQuorumIsQuorum => &[Invariant::EveryRegionSees],
+        Canary::LocalQuorumIsOne => &[Invariant::OwnRegionSees],
+        Canary::BoundedIgnoresAge => &[Invariant::AgeIsBounded],
+        Canary::SessionIgnoresVersion => &[Invariant::SessionsHold],
+        Canary::FeedSkipsTombstones | Canary::ReaderTakesOverLate | Canary::ReaderTrustsHistory => {
+            &[Invariant::ReadersFollow]
+        }
+        Canary::HalfIsEnough => &[Invariant::QuorumsMeet],
+        Canary::RenameHasNoFence => &[Invariant::NamesHold],
+        Canary::LossIsUnderstated | Canary::EmptyVolumeFounds => {
+            &[Invariant::WritesLast, Invariant::StaysDeleted]
+        }
+        Canary::FailedReadIsDamage => &[Invariant::Recovers],
+        Canary::ChunksStayRotten => &[Invariant::AllIsWell],
+        Canary::ClockStepIsAdopted => &[Invariant::TimeHolds],
+        _ => &[Invariant::Linearizable],
+    }
+}
+
+/// Returns the parts that all seeds get with a canary. Most canaries get the ordinary mix.
+pub(super) fn needs(canary: Canary) -> &'static [Part] {
+    match canary {
+        Canary::CollectsWithoutAll | Canary::SweepSkipsStubs => {
+            &[Part::Plain, Part::Ttls, Part::Absence]
+        }
+        _ => &[],
     }
 }
 
 /// Returns the violation by which a canary's own check has caught it. Others do not count.
 pub fn caught(canary: Canary, verdict: &Verdict) -> Option<&Violation> {
-    let is_own = |violation: &&Violation| match catcher(canary) {
-        Some(invariant) => invariant.is_broken_in(&violation.what),
-        None => violation.history.is_some(),
+    let is_own = |violation: &&Violation| {
+        catchers(canary)
+            .iter()
+            .any(|it| it.is_broken_in(&violation.what))
     };
     verdict.violations.iter().find(is_own)
 }

@@ -5,180 +5,140 @@ use std::collections::BTreeSet;
 
 use dunlin_protocol::{Action, Edit, Mark, Mutation, Status};
 
-use super::operator::PHASES;
-use super::run::Run;
-use super::run::finished::Finished;
-use super::scenario::NODES;
-use super::scenario::absence::HOUR_MILLIS;
-use super::scenario::calendar::GRACE;
+use super::journal::Journal;
+use super::journal::deed::Deed;
+use super::journal::facts::{Facts, KeyFacts};
+use super::plan::keys::Usage;
+use super::plan::troubles::{HOUR_MILLIS, PHASES};
 use crate::faults::{Fault, Kind};
 
-/// A mark that the simulator sees: its name, and whether a run reached it.
-type Sight = (&'static str, fn(&Run) -> bool);
+pub(super) const NAME_USED_AGAIN: &str = "the name of a dropped keyspace is used again";
+pub(super) const DROP_WAITS: &str = "the drop of a keyspace waits for nodes";
+pub(super) const SECOND_PAGE: &str = "a scan goes on after its first page";
 
-const SIGHTS: [Sight; 23] = [
-    ("the name of a dropped keyspace is used again", |run| {
-        run.tenancy.uses_a_name_again()
+/// A mark that the simulator sees: its name, and whether it was reached.
+type Sight<A, B> = (&'static str, fn(&A, &B) -> bool);
+
+const OF_DEEDS: [Sight<KeyFacts, Deed>; 10] = [
+    ("a plain value that has ended is read", |key, deed| {
+        let is_its_put =
+            |it: &Deed| it.ttl().is_some() && it.written() == Some(deed.outcome.version);
+        deed.outcome.status == Status::NotFound && key.deeds.iter().any(is_its_put)
     }),
-    ("the drop of a keyspace waits for nodes", |run| {
-        run.tenancy.waits > 0
+    ("a brief key turns serial", |key, deed| {
+        key.subject.usage == Usage::Brief && deed.is_serial() && deed.written().is_some()
     }),
-    ("a plain value that has ended is read", reads_ended_value),
-    ("a brief key turns serial", |run| {
-        let brief = |f: &Finished| !run.scenario.lasting().contains(&f.intent.key);
-        run.finished
-            .iter()
-            .any(|f| brief(f) && f.intent.action.is_conditional() && f.outcome.status == Status::Ok)
+    ("a value of half a megabyte is read", |_, deed| {
+        deed.has_read() && deed.bytes().is_some_and(|it| it.len() >= 1 << 19)
     }),
-    ("a value of half a megabyte is read", |run| {
-        let len = |f: &Finished| {
-            f.outcome
-                .content
-                .as_ref()
-                .and_then(|c| c.bytes())
-                .map_or(0, |bytes| bytes.len())
+    ("a refused increment is made again", |key, deed| {
+        let repeats = |it: &Deed| {
+            it.user == deed.user
+                && it.invoked > deed.returned
+                && it.intent == deed.intent
+                && it.written().is_some()
         };
-        run.finished.iter().any(|f| len(f) >= 1 << 19)
+        matches!(deed.mutation(), Some(Mutation::Edit { .. }))
+            && !deed.may_have_written()
+            && key.deeds.iter().any(repeats)
     }),
-    ("a scan goes on after its first page", |run| {
-        run.scanned
-            .iter()
-            .any(|s| s.ending.as_ref().is_ok_and(|page| page.from.is_some()))
+    ("a client asks about an acknowledged write", |_, deed| {
+        deed.asked.is_some() && deed.written().is_some()
     }),
-    ("a refused increment is made again", increments_again),
-    ("a client asks about an acknowledged write", |run| {
-        run.finished
-            .iter()
-            .any(|f| f.asked.is_some() && f.outcome.status == Status::Ok)
+    ("a client asks about a refused write", |_, deed| {
+        deed.asked.is_some() && deed.outcome.status == Status::PreconditionFailed
     }),
-    ("a client asks about a refused write", |run| {
-        run.finished
-            .iter()
-            .any(|f| f.asked.is_some() && f.outcome.status == Status::PreconditionFailed)
-    }),
-    ("a limit refuses an append", |run| {
-        let appends = |f: &Finished| {
-            matches!(
-                f.intent.action,
-                Action::Write {
-                    mutation: Mutation::Edit {
-                        edit: Edit::Append { .. },
-                        ..
-                    },
-                    ..
-                }
-            )
-        };
-        run.finished
-            .iter()
-            .any(|f| appends(f) && f.outcome.status == Status::PreconditionFailed)
-    }),
-    ("a write with two conditions is applied", |run| {
-        let has_two = |f: &Finished| matches!(&f.intent.action, Action::Write { conditions, .. } if conditions.len() == 2);
-        run.finished
-            .iter()
-            .any(|f| has_two(f) && f.outcome.status == Status::Ok)
-    }),
-    ("a client asks about an old write", |run| {
-        run.finished.iter().any(|f| {
-            f.asked
-                .as_ref()
-                .is_some_and(|a| a.outcome.status == Status::OpExpired)
-        })
-    }),
-    ("the cluster rests for longer than grace", |run| {
-        run.scenario
-            .calendar
-            .rests()
-            .iter()
-            .any(|rest| rest.length > GRACE)
-    }),
-    ("keys are collected in a run with a long absence", |run| {
-        run.scenario.absence.is_some() && run.marks.contains(&Mark::KeyCollected)
-    }),
-    ("a clock jumps an hour ahead", |run| jumps(run, HOUR_MILLIS)),
-    ("a clock jumps an hour back", |run| jumps(run, -HOUR_MILLIS)),
-    ("members change while the cluster is upgraded", |run| {
-        run.scenario.is_upgraded && !run.scenario.changes.is_empty()
-    }),
-    ("keys have one replica", |run| run.scenario.replicas == 1),
-    ("keys have five replicas", |run| run.scenario.replicas == 5),
-    ("power goes while writes are not synced", |run| {
-        run.scenario.sync_interval.is_some() && !run.power_losses.is_empty()
-    }),
-    ("a node restarts with a wrong clock", |run| {
-        let restarts = |wrong: &Fault, at| {
-            let mut faults = run.faults.iter();
-            faults.any(|(fault, _)| {
-                matches!(fault.kind, Kind::Crash { node } if node == at)
-                    && wrong.begins < fault.begins
-                    && fault.ends < wrong.ends
+    ("a limit refuses an append", |_, deed| {
+        let appends = matches!(
+            deed.mutation(),
+            Some(Mutation::Edit {
+                edit: Edit::Append { .. },
+                ..
             })
+        );
+        appends && deed.outcome.status == Status::PreconditionFailed
+    }),
+    ("a write with two conditions is applied", |_, deed| {
+        let Action::Write { conditions, .. } = &deed.intent.action else {
+            return false;
         };
-        run.faults.iter().any(|(fault, hits)| {
-            *hits > 0 && matches!(fault.kind, Kind::Clock { node, .. } if restarts(fault, node))
-        })
+        conditions.len() == 2 && deed.written().is_some()
     }),
-    ("a node that has joined crashes", |run| {
-        let is_new = |fault: &Fault| matches!(fault.kind, Kind::Crash { node } if node > NODES);
-        run.faults.iter().any(|(f, hits)| *hits > 0 && is_new(f))
+    ("a client asks about an old write", |_, deed| {
+        deed.asked
+            .as_ref()
+            .is_some_and(|it| it.outcome.status == Status::OpExpired)
     }),
-    ("an operation is refused for overload", |run| {
-        run.finished
-            .iter()
-            .any(|f| f.outcome.status == Status::Overloaded)
+    ("an operation is refused for overload", |_, deed| {
+        deed.outcome.status == Status::Overloaded
     }),
 ];
 
-fn jumps(run: &Run, by: i64) -> bool {
-    let is_jump = |fault: &Fault| matches!(fault.kind, Kind::Clock { millis, .. } if millis == by);
-    run.faults.iter().any(|(f, hits)| *hits > 0 && is_jump(f))
-}
-
-fn reads_ended_value(run: &Run) -> bool {
-    let ends = |f: &&Finished| {
+const OF_FAULTS: [Sight<Journal, Fault>; 4] = [
+    ("a clock jumps an hour ahead", |_, fault| {
         matches!(
-            f.intent.action,
-            Action::Write {
-                mutation: Mutation::Put {
-                    ttl_millis: 1..,
-                    ..
-                },
+            fault.kind,
+            Kind::Clock {
+                millis: HOUR_MILLIS,
                 ..
             }
         )
-    };
-    let ending: BTreeSet<_> = run.finished.iter().filter(ends).map(|f| f.op_id).collect();
-    run.finished
-        .iter()
-        .any(|f| f.outcome.status == Status::NotFound && ending.contains(&f.outcome.version))
-}
+    }),
+    (
+        "a clock jumps an hour back",
+        |_, fault| matches!(fault.kind, Kind::Clock { millis, .. } if millis == -HOUR_MILLIS),
+    ),
+    ("a node restarts with a wrong clock", |journal, wrong| {
+        let Kind::Clock { node, .. } = wrong.kind else {
+            return false;
+        };
+        let restarts = |it: &Fault| {
+            it.kind == Kind::Crash { node } && wrong.begins < it.begins && it.ends < wrong.ends
+        };
+        journal
+            .net
+            .world()
+            .faults()
+            .iter()
+            .any(|(fault, _)| restarts(fault))
+    }),
+    (
+        "a node that has joined crashes",
+        |journal, fault| matches!(fault.kind, Kind::Crash { node } if node > journal.plan.layout.founders),
+    ),
+];
 
-fn increments_again(run: &Run) -> bool {
-    let is_increment = |f: &&Finished| {
-        matches!(
-            &f.intent.action,
-            Action::Write {
-                mutation: Mutation::Edit { .. },
-                ..
-            }
-        )
-    };
-    let refused =
-        |f: &&Finished| !f.outcome.status.is_indefinite() && f.outcome.status != Status::Ok;
-    run.finished
-        .iter()
-        .filter(is_increment)
-        .filter(refused)
-        .any(|first| {
-            run.finished.iter().any(|f| {
-                f.client == first.client
-                    && f.invoked >= first.returned
-                    && f.intent == first.intent
-                    && f.settled() == Status::Ok
-            })
+const OF_RUNS: [Sight<Journal, Facts>; 6] = [
+    ("a collected key is written again", |_, facts| {
+        facts.keys.iter().any(|key| {
+            let is_written = |after| {
+                key.deeds
+                    .iter()
+                    .any(|it| it.invoked > after && it.written().is_some())
+            };
+            key.collections.iter().any(|(at, _)| is_written(*at))
         })
-}
+    }),
+    ("keys have one replica", |journal, _| {
+        journal.plan.fixed_replicas(0) == Some(1)
+    }),
+    ("keys have five replicas", |journal, _| {
+        journal.plan.fixed_replicas(0) == Some(5)
+    }),
+    ("power goes while writes are not synced", |_, facts| {
+        !facts.unsynced.is_empty()
+    }),
+    ("a majority boots with a wrong time", |_, facts| {
+        facts.misled_at.is_some()
+    }),
+    (
+        "a command vouches for writes without their quorum",
+        |_, facts| {
+            let mut losses = facts.keys.iter().flat_map(|it| &it.losses);
+            losses.any(|it| it.has_quorum && it.fresh.0 > 0 && !it.regions.is_empty())
+        },
+    ),
+];
 
 /// Returns the name of the mark for a crash right after another one.
 fn crash_after(mark: Mark) -> String {
@@ -187,25 +147,51 @@ fn crash_after(mark: Mark) -> String {
 
 /// Returns the names of all marks.
 pub fn all() -> BTreeSet<String> {
-    SIGHTS
-        .iter()
-        .map(|(name, _)| (*name).to_owned())
+    let names = [NAME_USED_AGAIN, DROP_WAITS, SECOND_PAGE].into_iter();
+    names
+        .chain(OF_DEEDS.map(|it| it.0))
+        .chain(OF_FAULTS.map(|it| it.0))
+        .chain(OF_RUNS.map(|it| it.0))
+        .map(str::to_owned)
         .chain(Mark::ALL.iter().map(|mark| format!("{mark:?}")))
         .chain(PHASES.into_iter().chain([Mark::Proposes]).map(crash_after))
         .collect()
 }
 
 /// Returns the names of the marks that a run reached.
-pub(crate) fn met(run: &Run) -> BTreeSet<String> {
-    let seen = SIGHTS
-        .iter()
-        .filter(|(_, is_seen)| is_seen(run))
-        .map(|(name, _)| (*name).to_owned());
-    let crashes = run.faults.iter().filter_map(|(f, hits)| match f.kind {
+pub(super) fn met(journal: &Journal, facts: &Facts) -> BTreeSet<String> {
+    let (mut seen, faults) = (journal.marks.take(), journal.net.world().faults());
+    for (name, is_seen) in OF_DEEDS {
+        seen.extend(
+            facts
+                .keys
+                .iter()
+                .any(|key| key.deeds.iter().any(|it| is_seen(key, it)))
+                .then_some(name),
+        );
+    }
+    for (name, is_seen) in OF_FAULTS {
+        seen.extend(
+            faults
+                .iter()
+                .any(|(it, _)| is_seen(journal, it))
+                .then_some(name),
+        );
+    }
+    seen.extend(
+        OF_RUNS
+            .iter()
+            .filter(|(_, is_seen)| is_seen(journal, facts))
+            .map(|it| it.0),
+    );
+    let crashes = faults.iter().filter_map(|(fault, hits)| match fault.kind {
         Kind::CrashAfter { mark } if *hits > 0 => Some(crash_after(mark)),
         _ => None,
     });
-    seen.chain(run.marks.iter().map(|mark| format!("{mark:?}")))
+    let marks = Mark::take_met().map(|mark| format!("{mark:?}"));
+    seen.into_iter()
+        .map(str::to_owned)
+        .chain(marks)
         .chain(crashes)
         .collect()
 }

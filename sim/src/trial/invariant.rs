@@ -1,5 +1,4 @@
-//! `Invariant`: the promises of collection, catch-up and regions (docs/protocol.md 1.10, 2.6 and
-//! 2.10).
+//! `Invariant`: the promises that the trial checks.
 
 /// A promise. The message of a violation begins with the promise that was broken.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -22,8 +21,28 @@ pub(super) enum Invariant {
     WritesLast,
     /// R3.
     AgeIsBounded,
-    /// R4.
+    /// R4 and R5.
     SessionsHold,
+    /// C1 to C3.
+    Linearizable,
+    /// A healthy cluster serves every request.
+    Succeeds,
+    /// An outcome query agrees with the first answer.
+    OutcomesHold,
+    /// A value lives as long as its TTL says.
+    ExpiresOnTime,
+    /// If `status` and `verify` find nothing, every replica has every record and chunk.
+    AllIsWell,
+    /// Watches and backups have what they vouch for, and end with the last state.
+    ReadersFollow,
+    /// A lock has one holder, and its tokens rise.
+    LocksExclude,
+    /// A name means its keyspace until a drop or a rename, and never after it.
+    NamesHold,
+    /// The quorums before and after a change intersect.
+    QuorumsMeet,
+    /// Running nodes ignore a step of their clocks.
+    TimeHolds,
 }
 
 impl Invariant {
@@ -39,12 +58,17 @@ impl Invariant {
             Self::WritesLast => "an acknowledged write is lost (R2)",
             Self::AgeIsBounded => "a bounded read is too old (R3)",
             Self::SessionsHold => "a session goes back (R4)",
+            Self::Linearizable => "the history of a key is illegal",
+            Self::Succeeds => "a request fails in a healthy cluster",
+            Self::OutcomesHold => "an outcome query contradicts an answer",
+            Self::ExpiresOnTime => "a value ends at the wrong time",
+            Self::AllIsWell => "status and verify overlook a lack",
+            Self::ReadersFollow => "a watch or a backup has a wrong state",
+            Self::LocksExclude => "a lock has two holders, or its token falls",
+            Self::NamesHold => "a name means the wrong keyspace",
+            Self::QuorumsMeet => "successive quorums do not intersect",
+            Self::TimeHolds => "the cluster adopts a wrong time",
         }
-    }
-
-    /// Whether only the trial with regions checks it.
-    pub(super) fn is_regional(self) -> bool {
-        self >= Self::EveryRegionSees
     }
 
     /// Returns the message of a violation.

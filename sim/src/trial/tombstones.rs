@@ -12,7 +12,7 @@ use crate::world::World;
 
 /// For how many grace periods an idle cluster may keep a tombstone. A value expires and gets its
 /// stub, that ages, and a replica that is not the first one may have to sweep it.
-pub(super) const COLLECTED_WITHIN_GRACES: u32 = 4;
+const COLLECTED_WITHIN_GRACES: u32 = 4;
 /// The number of looks in a grace period.
 const LOOKS_IN_GRACE: u32 = 24;
 /// The number of bytes at the end of a key by which it is found in a file.
@@ -22,11 +22,15 @@ const WRITTEN_WITHIN: Duration = Duration::from_secs(1);
 
 /// Lets the cluster rest until no member keeps anything of a key without a value, and all say so.
 /// Returns a violation if that takes too long.
-pub(super) async fn await_collection(net: &Net, grace: Duration) -> Option<String> {
+pub(super) async fn await_collection(
+    net: &Net,
+    keyspaces: &[KeyspaceId],
+    grace: Duration,
+) -> Option<String> {
     let (world, began) = (net.world(), net.elapsed());
     loop {
         let mut members = world.members().into_iter();
-        let left = members.find_map(|node| left_at(world, node))?;
+        let left = members.find_map(|node| left_at(world, node, keyspaces))?;
         let waited = net.elapsed() - began;
         if waited > grace * COLLECTED_WITHIN_GRACES {
             let how = format!("after {} s at rest, {left}", waited.as_secs());
@@ -37,7 +41,7 @@ pub(super) async fn await_collection(net: &Net, grace: Duration) -> Option<Strin
 }
 
 /// Says what a node's engine keeps of keys without a value, or else what its status shows.
-fn left_at(world: &World, node: usize) -> Option<String> {
+fn left_at(world: &World, node: usize, keyspaces: &[KeyspaceId]) -> Option<String> {
     let probe = world.machine(node).probe()?;
     let (engine, now) = (probe.engine()?, EPOCH + world.now().since(Tick(0)));
     let (mut keys, mut bytes, mut example) = (0, 0, None);
@@ -52,8 +56,12 @@ fn left_at(world: &World, node: usize) -> Option<String> {
         }
         true
     };
-    for partition in probe.topology()?.partitioning.all() {
-        let stored = probe.stored(KeyspaceId::DEFAULT, partition)?;
+    let partitioning = probe.topology()?.partitioning;
+    for (keyspace, partition) in keyspaces
+        .iter()
+        .flat_map(|id| partitioning.all().map(move |it| (*id, it)))
+    {
+        let stored = probe.stored(keyspace, partition)?;
         let range = ScanRange::all(stored, partition, partition);
         if let Err(error) = engine.scan_with(range, usize::MAX, &mut count) {
             return Some(format!("node {node} cannot read its keys: {error}"));

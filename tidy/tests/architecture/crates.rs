@@ -41,6 +41,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
             "storage",
             "client",
             "node",
+            "backup",
         ],
     ),
     ("hunt", &["sim"]),

@@ -74,10 +74,12 @@ const FLOORS: &[(&str, &[&str])] = &[
     (
         "sim/src/trial",
         &[
-            "canary days regions",
-            "observation upgrade user verdict",
-            "blackout coverage ledger replication tombstones",
-            "run",
+            "canary play",
+            "judge operator settling users",
+            "coverage observer tombstones",
+            "journal",
+            "plan",
+            "invariant part",
         ],
     ),
     (

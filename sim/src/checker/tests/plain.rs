@@ -141,8 +141,8 @@ fn plain_and_mixed_histories() {
 }
 
 #[test]
-fn a_key_is_plain_again_only_if_it_may_have_been_collected() {
-    let verdict_after = |last: Call, age: u64| {
+fn a_key_is_plain_again_only_if_it_was_collected() {
+    let verdict_after = |last: Call, collections: &[u64]| {
         let mut events = vec![
             serial(1, ONE, Call::Put(1), done(1)),
             serial(1, TWO, last, done(2)),
@@ -150,12 +150,16 @@ fn a_key_is_plain_again_only_if_it_may_have_been_collected() {
             plain_put(3, (1_020, 1_030), 3, 8),
             quorum(serial(1, (1_040, 1_050), Call::Read, is(2, 9))),
         ];
-        crate::checker::lives::number_lives(&mut events, age);
+        crate::checker::lives::number_lives(&mut events, collections);
         verdict(events)
     };
-    assert_eq!(verdict_after(Call::Delete, 900), None);
+    assert_eq!(verdict_after(Call::Delete, &[900]), None);
     let broken = Some(Claim::Linearizable);
-    assert_eq!(verdict_after(Call::Delete, 2_000), broken, "too young");
-    assert_eq!(verdict_after(Call::Put(5), 900), broken, "it has a value");
-    assert_eq!(verdict_after(cas(1, 5), 900), broken, "it has a value");
+    assert_eq!(
+        verdict_after(Call::Delete, &[]),
+        broken,
+        "it is old, but there"
+    );
+    assert_eq!(verdict_after(Call::Delete, &[2_000]), broken, "too late");
+    assert_eq!(verdict_after(Call::Put(5), &[]), broken, "it has a value");
 }

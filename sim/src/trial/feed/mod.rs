@@ -1,8 +1,7 @@
-//! Tests of the change feed on whole clusters. `faults.rs` checks its promises under random faults,
-//! `cases.rs` plays single histories, and `losses.rs` those in which the cluster loses writes.
+//! Tests of the change feed on whole clusters. `cases.rs` plays single histories, and `losses.rs`
+//! those in which the cluster loses writes.
 
 mod cases;
-mod faults;
 mod losses;
 
 use std::collections::BTreeMap;
@@ -12,7 +11,8 @@ use bytes::Bytes;
 use dunlin_client::{ChangeToken, Changes, Client, Error, Key, PartitionId, Watch, WatchEvent};
 use tokio::time::{Instant, timeout_at};
 
-use super::scenario::calendar::{SHORTEST_GRACE, times_with};
+use super::plan::SHORTEST_GRACE;
+use super::plan::settings::times_with;
 use crate::cluster::{Cluster, Net, Result};
 use crate::machine::settings::Settings;
 

@@ -1,0 +1,94 @@
+//! `Sighting`: what a node holds of a key and what its watermarks say, seen from outside.
+
+use std::fmt;
+use std::time::Duration;
+
+use dunlin_node::Probe;
+use dunlin_protocol::message::Unit;
+use dunlin_protocol::{Ballot, Key, KeyspaceId, NodeId, RecordHead, Tick};
+use dunlin_storage::KeyRef;
+
+use crate::world::World;
+
+/// One node's replica of a key at one moment.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::trial) struct Sighting {
+    pub(in crate::trial) node: NodeId,
+    /// Whether the node knows the newest topology.
+    pub(in crate::trial) is_up_to_date: bool,
+    /// Whether the node knows of damage in the partition, and so answers nobody.
+    pub(in crate::trial) is_damaged: bool,
+    /// The watermarks, in the time of the run.
+    pub(in crate::trial) fresh: Option<Tick>,
+    pub(in crate::trial) complete: Option<Tick>,
+    /// The record. A pending does not count.
+    pub(in crate::trial) head: RecordHead,
+    pub(in crate::trial) ballot: Ballot,
+    pub(in crate::trial) has_pending: bool,
+}
+
+/// Looks at all running nodes that take themselves for replicas of a key, and can read it.
+pub(in crate::trial) fn sightings_in(
+    world: &World,
+    keyspace: KeyspaceId,
+    key: &Key,
+) -> Vec<Sighting> {
+    let now = world.now();
+    let partition = world
+        .founders
+        .partitioning
+        .partition(keyspace, key.as_bytes());
+    let newest = world.topology().map(|topology| topology.epoch);
+    let sight = |probe: Probe| {
+        let (node, fresh, complete) = probe.lags(Unit {
+            keyspace,
+            partition,
+        })?;
+        let topology = probe.topology()?;
+        let is_replica = topology
+            .replicas(keyspace, partition)?
+            .since(node)
+            .is_some();
+        if !is_replica && fresh.is_none() {
+            return None;
+        }
+        let place = KeyRef {
+            partition,
+            keyspace: probe.stored(keyspace, partition)?,
+            key: key.as_bytes(),
+        };
+        let register = probe.engine()?.entry(place).ok()?.register;
+        let time = |lag: Option<Duration>| now.0.checked_sub(lag?.as_nanos() as u64).map(Tick);
+        Some(Sighting {
+            node,
+            is_up_to_date: Some(topology.epoch) == newest,
+            is_damaged: probe.is_damaged(keyspace, partition),
+            fresh: time(fresh),
+            complete: time(complete),
+            head: register.head(),
+            ballot: register.ballot,
+            has_pending: register.pending.is_some(),
+        })
+    };
+    // The watermarks of a paused virtual machine do not age.
+    let running = world.machines.iter().filter(|it| !it.is_frozen());
+    let probes = running.filter_map(|machine| machine.probe());
+    probes.filter_map(sight).collect()
+}
+
+impl fmt::Display for Sighting {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (node, head) = (self.node, self.head);
+        let what = match head.tombstone {
+            _ if head.stamp.is_zero() => return write!(f, "node {node} holds nothing"),
+            _ if head.is_stub() => "stub",
+            true => "tombstone",
+            false => "value",
+        };
+        write!(f, "node {node} holds the {what} {}", head.stamp)?;
+        match self.ballot.is_zero() {
+            true => Ok(()),
+            false => write!(f, " at ballot {}", self.ballot),
+        }
+    }
+}

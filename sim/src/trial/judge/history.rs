@@ -1,0 +1,219 @@
+//! Has the checker judge the history of a key (docs/protocol.md 1.11).
+//!
+//! If an operator has given up writes at a quorum, the history has a gap. It goes on with the first
+//! value that is read or written after the recovery.
+
+use dunlin_protocol::{OpId, Stamp, Tick};
+
+use super::calls::{call_of, ending_of, query_of};
+use super::{Case, Findings};
+use crate::checker;
+use crate::checker::history::{Call, Ending, Event, Expiry, History, Promise, Reply};
+use crate::checker::lives::{number_lives, serial_from};
+use crate::trial::invariant::Invariant;
+use crate::trial::journal::deed::Deed;
+
+/// Stands for an operation id that the coordinator drew, and that no client was told.
+const UNNAMED: OpId = Stamp::from_bits(1);
+
+impl Case<'_> {
+    pub(super) fn check_history(self, findings: &mut Findings) {
+        let (events, mut from) = (self.events(), Tick(0));
+        let gaps = self
+            .key
+            .losses
+            .iter()
+            .filter(|it| it.has_quorum)
+            .map(|it| it.time.clone());
+        let mut gaps = Vec::from_iter(gaps.chain(std::iter::once(Tick::NEVER..Tick::NEVER)));
+        gaps.sort_by_key(|it| it.start);
+        for gap in gaps {
+            let piece = match from {
+                Tick(0) => Some(until(&events, gap.start.0)),
+                _ => resumed(until(&events, gap.start.0), from.0),
+            };
+            if let Some(piece) = piece.filter(|it| !it.is_empty()) {
+                self.check_piece(&piece.into_iter().collect(), findings);
+            }
+            from = from.max(gap.end);
+        }
+    }
+
+    fn check_piece(self, history: &History, findings: &mut Findings) {
+        let checked = match self.key.subject.is_off {
+            true => checker::check_stamps(history),
+            false => checker::check(history).map(|checked| {
+                findings.searches += 1;
+                findings.undecided += checked.undecided.len() as u64;
+            }),
+        };
+        if let Err(broken) = checked {
+            findings.add(Invariant::Linearizable, self, broken.to_string());
+        }
+    }
+
+    fn events(self) -> Vec<Event> {
+        let events = self
+            .key
+            .deeds
+            .iter()
+            .flat_map(|it| [Some(self.event_of(it)), query_of(it)]);
+        let mut events = Vec::from_iter(events.flatten());
+        events.sort_by_key(|event| (event.invoked_at, event.client));
+        for unnamed in 0..events.len() {
+            if let Some(version) = name_of(unnamed, &events) {
+                events[unnamed].op_id = version;
+            }
+        }
+        number_lives(
+            &mut events,
+            &Vec::from_iter(self.key.collections.iter().map(|(at, _)| at.0)),
+        );
+        self.forgive_unsynced(&mut events);
+        events
+    }
+
+    fn event_of(self, deed: &Deed) -> Event {
+        let call = call_of(&deed.intent.action);
+        // Only `off` takes a covered write below a quorum.
+        let is_quorum =
+            deed.is_at_quorum || call.is_write() && deed.is_covered() && !self.key.subject.is_off;
+        Event {
+            client: deed.user as u32,
+            key: deed.intent.key as u32,
+            promise: match deed.is_serial() {
+                true => Promise::Serial,
+                false if is_quorum => Promise::Quorum,
+                false => Promise::Weak,
+            },
+            call,
+            // If the coordinator drew the id, the client knows it only as a plain write's version.
+            op_id: if deed.op_id.is_zero() {
+                deed.outcome.version.max(UNNAMED)
+            } else {
+                deed.op_id
+            },
+            expiry: self.expiry(deed),
+            invoked_at: deed.invoked.0,
+            returned: Some((deed.returned.0, ending_of(call, deed))),
+            life: 0,
+        }
+    }
+
+    /// If plain writes are synced late, a power failure may lose the latest ones, and with them
+    /// what reads have seen. This removes the promises of such writes and reads.
+    fn forgive_unsynced(self, events: &mut [Event]) {
+        let serial_from = serial_from(events);
+        // A serial read of a plain key shows the same as a quorum read.
+        for event in events
+            .iter_mut()
+            .filter(|it| it.promise == Promise::Quorum || it.call == Call::Read)
+        {
+            let Some((at, _)) = event.reply() else {
+                continue;
+            };
+            // Decisions of the serial path are synced before they are answered.
+            if event.invoked_at <= serial_from(event)
+                && self.facts.is_unsynced(&(Tick(event.invoked_at)..Tick(at)))
+            {
+                match event.call {
+                    Call::Read => event.promise = Promise::Weak,
+                    _ => event.returned = Some((at, Ending::Unknown)),
+                }
+            }
+        }
+    }
+}
+
+/// Returns the events as they were known at a time.
+fn until(events: &[Event], end: u64) -> Vec<Event> {
+    let begun = events.iter().filter(|it| it.invoked_at < end);
+    begun
+        .map(|it| Event {
+            returned: it.returned.filter(|(at, _)| *at < end),
+            ..*it
+        })
+        .collect()
+}
+
+/// Returns the events from the first one after `from` that tells the key's value for certain. That
+/// becomes a put of the value. Writes that had not ended before it may take effect later, or never.
+fn resumed(events: Vec<Event>, from: u64) -> Option<Vec<Event>> {
+    let is_certain = |it: &&Event| {
+        it.invoked_at > from
+            && (it.turns_serial() || it.call == Call::Read && it.promise != Promise::Weak)
+    };
+    let (first, version, value) = events.iter().filter(is_certain).find_map(|it| {
+        let (version, value) = it.naming()?;
+        Some((*it, version, value?))
+    })?;
+    let (known_at, _) = first.reply()?;
+    let put = Event {
+        // Later plain writes lose to its version, unless the key is known to be serial.
+        promise: if events.iter().any(Event::is_plain_write) {
+            Promise::Quorum
+        } else {
+            Promise::Serial
+        },
+        call: Call::Put(value),
+        op_id: version,
+        expiry: if events.iter().all(|it| it.expiry == Expiry::NEVER) {
+            Expiry::NEVER
+        } else {
+            Expiry::UNKNOWN
+        },
+        returned: Some((
+            known_at,
+            Ending::Done(Reply::Written {
+                version,
+                number: None,
+            }),
+        )),
+        ..first
+    };
+    let kept = events.into_iter().filter_map(|event| match event.reply() {
+        _ if event == first => Some(put),
+        // It may show what was written before the gap.
+        _ if event.call == Call::Read && event.promise == Promise::Weak => None,
+        _ if event.invoked_at > known_at => Some(event),
+        _ if event.is_failed() => None,
+        Some((at, _)) if at < first.invoked_at && event.promise != Promise::Weak => None,
+        Some((_, Reply::ConditionFailed { .. })) => None,
+        _ => Some(Event {
+            returned: None,
+            ..event
+        }),
+    });
+    Some(kept.collect())
+}
+
+/// Finds the id of a plain write that the client was not told. It is the version with which another
+/// operation has read the written value, unless that version belongs to another write.
+fn name_of(unnamed: usize, events: &[Event]) -> Option<OpId> {
+    let event = &events[unnamed];
+    let written = match event.call {
+        Call::Put(value) => Some(value),
+        Call::Delete => None,
+        _ => return None,
+    };
+    if event.op_id != UNNAMED {
+        return None;
+    }
+    let of_key = || events.iter().filter(|e| e.key == event.key);
+    let is_named = |version: Stamp| {
+        let writes = |e: &Event| matches!(e.reply(), Some((_, reply @ Reply::Written { .. })) if reply.version() == version);
+        of_key().any(|e| e.call.is_write() && (e.op_id == version || writes(e)))
+    };
+    let read = |e: &Event| match e.reply() {
+        Some((at, Reply::Read { value, version }))
+            if value == written && at >= event.invoked_at =>
+        {
+            Some(version)
+        }
+        _ => None,
+    };
+    of_key()
+        .filter_map(read)
+        .filter(|version| !version.is_zero() && !is_named(*version))
+        .min()
+}

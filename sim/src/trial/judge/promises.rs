@@ -1,0 +1,299 @@
+//! The promises of levels, watermarks, watches and backups (docs/protocol.md 2.6, 2.10 and 2.11).
+//! All of them say that something shows a write, or a higher version.
+
+use std::fmt::Display;
+
+use dunlin_protocol::{Consistency, Mutation, Stamp, Status, Tick};
+
+use super::{Case, Findings};
+use crate::checker::history::Value;
+use crate::trace::seconds;
+use crate::trial::invariant::Invariant;
+use crate::trial::journal::deed::{Deed, number_in};
+use crate::trial::journal::facts::{Look, View};
+use crate::trial::plan::keys::Usage;
+
+/// Returns the promise that the lack of a write breaks, if there is no more specific one.
+fn lasts(write: &Deed) -> Invariant {
+    match write.mutation() == Some(&Mutation::Delete) || write.ttl().is_some() {
+        true => Invariant::StaysDeleted,
+        false => Invariant::WritesLast,
+    }
+}
+
+impl Case<'_> {
+    pub(super) fn check_promises(self, findings: &mut Findings) {
+        for deed in &self.key.deeds {
+            if deed.has_read() {
+                self.check_read(deed, findings);
+            } else if deed.intent.level == Consistency::Session
+                && let Some(version) = deed.written()
+            {
+                // R5.
+                let obliges = |write: &Deed| {
+                    self.is_in_session(write, deed)
+                        .then_some(Invariant::SessionsHold)
+                };
+                self.check_shown(version, deed.returned, deed, &obliges, findings);
+            }
+        }
+        self.key
+            .looks
+            .iter()
+            .for_each(|it| self.check_look(it, findings));
+        self.key
+            .views
+            .iter()
+            .for_each(|it| self.check_view(it, findings));
+        for (at, head) in &self.key.calms {
+            let what = format!("at {:.3} s all replicas hold {head:?}", seconds(*at));
+            self.check_shown(
+                self.held(*head, *at),
+                *at,
+                &what,
+                &|it| (it.returned < *at).then(|| lasts(it)),
+                findings,
+            );
+        }
+        for (at, head) in &self.key.collections {
+            self.check_ended(
+                head.version,
+                *at,
+                &format!("it is collected at {:.3} s", seconds(*at)),
+                findings,
+            );
+        }
+    }
+
+    /// Checks that no write is newer than what was shown at a time, if a promise obliges to it.
+    fn check_shown(
+        self,
+        shown: Stamp,
+        at: Tick,
+        what: &dyn Display,
+        obliges: &dyn Fn(&Deed) -> Option<Invariant>,
+        findings: &mut Findings,
+    ) {
+        for write in self
+            .key
+            .deeds
+            .iter()
+            .filter(|it| it.invoked < at && it.written() > Some(shown))
+        {
+            if let Some(invariant) = obliges(write)
+                && !self.may_be_lost(write, at)
+            {
+                findings.add(invariant, self, format!("{write}\n{what}"));
+            }
+        }
+    }
+
+    fn put_of(&self, version: Stamp) -> Option<&Deed> {
+        self.key
+            .deeds
+            .iter()
+            .find(|it| it.written() == Some(version) && it.bytes().is_some())
+    }
+
+    /// Checks that the value of a version may have expired.
+    fn check_ended(self, version: Stamp, at: Tick, what: &dyn Display, findings: &mut Findings) {
+        if let Some(put) = self.put_of(version)
+            && at.0 < self.expiry(put).earliest
+        {
+            findings.add(Invariant::ExpiresOnTime, self, format!("{put}\n{what}"));
+        }
+    }
+
+    fn check_read(self, read: &Deed, findings: &mut Findings) {
+        let version = read.outcome.version;
+        if read.outcome.status == Status::NotFound {
+            self.check_ended(version, read.returned, read, findings);
+        } else if let Some(put) = self.put_of(version)
+            && read.invoked.0 > self.expiry(put).latest
+        {
+            findings.add(Invariant::ExpiresOnTime, self, format!("{put}\n{read}"));
+        }
+        let shown = match (version, read.session) {
+            (Stamp::ZERO, None) => self.newest_absence(read.returned),
+            (Stamp::ZERO, Some(_)) => self.collected(read.returned),
+            _ => version,
+        };
+        self.check_shown(
+            shown,
+            read.returned,
+            read,
+            &|write| self.obliges(write, read),
+            findings,
+        );
+    }
+
+    /// Returns the promise by which a read has to see a write.
+    fn obliges(self, write: &Deed, read: &Deed) -> Option<Invariant> {
+        use Consistency::{Bounded, EachQuorum, LocalQuorum, Session};
+        let is_before = write.returned < read.invoked;
+        // After the loss of a majority, reads below a quorum may meet replicas that still copy.
+        let mut losses = self
+            .key
+            .losses
+            .iter()
+            .filter(|it| it.has_quorum && it.time.start <= read.returned);
+        let is_copying = losses.any(|it| !self.is_calm_between(it.time.start, read.invoked));
+        match (read.intent.level, write.intent.level) {
+            (level, _)
+                if is_copying && !read.is_at_quorum && !matches!(level, Bounded(_) | Session) =>
+            {
+                None
+            }
+            _ if self.spread_at(write).is_some_and(|at| at < read.invoked) => Some(lasts(write)),
+            _ if !write.is_covered() || read.is_region_outdated => None,
+            (LocalQuorum, EachQuorum) => is_before.then_some(Invariant::EveryRegionSees),
+            (LocalQuorum, LocalQuorum) => {
+                (is_before && write.region == read.region).then_some(Invariant::OwnRegionSees)
+            }
+            (Bounded(age), _) => {
+                let mark = Tick(0) + read.invoked.since(Tick(0) + age);
+                self.is_before(write, mark, read.invoked)
+                    .then_some(Invariant::AgeIsBounded)
+            }
+            (Session, _) => self
+                .is_in_session(write, read)
+                .then_some(Invariant::SessionsHold),
+            (level, _) => {
+                let meets = level == EachQuorum
+                    || read.is_at_quorum && (write.is_at_quorum || !self.key.subject.is_off);
+                (is_before && meets).then(|| lasts(write))
+            }
+        }
+    }
+
+    /// Whether the session of a later operation has made a write, or has read it at `session`.
+    fn is_in_session(self, write: &Deed, later: &Deed) -> bool {
+        let is_own = |it: &Deed| {
+            it.session == later.session && it.session.is_some() && it.returned < later.invoked
+        };
+        let has_read = |it: &Deed| {
+            it.intent.level == Consistency::Session
+                && it.has_read()
+                && it.outcome.version == write.outcome.version
+        };
+        is_own(write) || self.key.deeds.iter().any(|it| is_own(it) && has_read(it))
+    }
+
+    fn check_look(
+        self,
+        Look {
+            at,
+            seen,
+            is_verified,
+        }: &Look,
+        findings: &mut Findings,
+    ) {
+        // Rot may take a tombstone and bare the value below, but the replica has to know of it.
+        let shows_value = seen.is_up_to_date && !seen.is_damaged && !seen.head.tombstone;
+        let obliges = |write: &Deed| {
+            let mark = if write.is_covered() {
+                seen.fresh
+            } else {
+                seen.complete
+            };
+            if mark.is_some_and(|mark| self.is_before(write, mark, *at)) {
+                Some(Invariant::TrueWatermarks)
+            } else if *is_verified {
+                Some(Invariant::AllIsWell)
+            } else {
+                (shows_value && self.spread_at(write).is_some_and(|it| it < *at))
+                    .then(|| lasts(write))
+            }
+        };
+        let [fresh, complete] = [seen.fresh, seen.complete].map(|it| it.map(seconds));
+        let at_seconds = seconds(*at);
+        let what = format_args!(
+            "at {at_seconds:.3} s {seen}, fresh as of {fresh:?} and complete as of {complete:?}"
+        );
+        self.check_shown(self.held(seen.head, *at), *at, &what, &obliges, findings);
+    }
+
+    /// Returns the highest version that a value can have had.
+    fn version_of(self, value: Value) -> Stamp {
+        let deeds = self
+            .key
+            .deeds
+            .iter()
+            .filter(|it| it.bytes().map(number_in) == Some(value));
+        let versions = deeds.map(|it| {
+            if it.outcome.status.is_indefinite() {
+                Stamp::MAX
+            } else {
+                it.outcome.version
+            }
+        });
+        // Edits make values that nobody is told, or that the key had before.
+        versions
+            .max()
+            .filter(|_| self.key.subject.usage != Usage::Edited)
+            .unwrap_or(Stamp::MAX)
+    }
+
+    fn check_view(self, view: &View, findings: &mut Findings) {
+        // The restored keyspace may lose writes like any other.
+        if view
+            .restored
+            .as_ref()
+            .is_some_and(|it| self.facts.has_upheaval(it) || self.facts.is_unsynced(it))
+        {
+            return;
+        }
+        let seen_at = view.restored.as_ref().map_or(view.at, |it| it.end);
+        let shown = view.version.or(view.value.map(|it| self.version_of(it)));
+        let obliges = |write: &Deed| {
+            (write.is_covered() && self.is_before(write, view.vouched, view.at))
+                .then_some(Invariant::ReadersFollow)
+        };
+        let what = format_args!("{view:?}");
+        self.check_shown(
+            shown.unwrap_or_else(|| self.newest_absence(seen_at)),
+            view.at,
+            &what,
+            &obliges,
+            findings,
+        );
+        if view.is_final
+            && let Some(read) = self.differing_read(view)
+        {
+            findings.add(Invariant::ReadersFollow, self, format!("{read}\n{what}"));
+        }
+    }
+
+    /// Returns the last read before a final view, if that must equal it and does not.
+    fn differing_read(&self, view: &View) -> Option<&Deed> {
+        let (calm, head) = self.key.calms.iter().rfind(|(at, _)| *at <= view.at)?;
+        let read = self
+            .key
+            .deeds
+            .iter()
+            .rfind(|it| it.has_read() && *calm < it.invoked && it.invoked < view.at)?;
+        let is_equal = match (view.version, view.value) {
+            (Some(version), _) => version == head.version,
+            (_, Some(value)) => read.bytes().map(number_in) == Some(value),
+            _ => head.tombstone || head.expires_at.is_some(),
+        };
+        // docs/protocol.md 2.11 names the lost writes that a reader keeps.
+        let is_kept = |write: &Deed| {
+            let is_shown = match (view.version, view.value) {
+                (Some(version), _) => write.written().unwrap_or(write.op_id) == version,
+                (_, Some(value)) => write.bytes().map(number_in) == Some(value),
+                _ => lasts(write) == Invariant::StaysDeleted,
+            };
+            let is_weak = !write.is_serial() && !(write.is_covered() && write.written().is_some());
+            let is_unrecorded = self
+                .key
+                .losses
+                .iter()
+                .any(|it| !it.regions.is_empty() && it.time.start < self.facts.upgraded_at);
+            is_shown
+                && write.may_have_written()
+                && (is_weak && self.has_moved(write, view.at) || is_unrecorded)
+        };
+        (!is_equal && !self.key.deeds.iter().any(is_kept)).then_some(read)
+    }
+}

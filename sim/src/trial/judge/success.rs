@@ -1,0 +1,82 @@
+//! In a healthy cluster every operation succeeds, and no outcome query contradicts an answer.
+
+use std::time::Duration;
+
+use dunlin_protocol::{Status, Tick};
+
+use super::{Case, Findings};
+use crate::machine::clock::EPOCH;
+use crate::trial::invariant::Invariant;
+use crate::trial::journal::deed::{Deed, is_acknowledged, is_decided, is_told};
+
+/// How long it may take until all replicas know that a key is serial, in a healthy cluster.
+const TURN: Duration = Duration::from_secs(1);
+
+impl Case<'_> {
+    pub(super) fn check_success(self, findings: &mut Findings) {
+        for deed in &self.key.deeds {
+            let told = deed.outcome.status;
+            let is_fine = match told {
+                // An attempt found the condition false, and its answer was lost. The library may not
+                // replace the user's id. The history has to show that the condition was false.
+                Status::NotApplied => deed.has_own_id,
+                Status::OutcomeUnknown => self.met_a_turn(deed),
+                status => is_acknowledged(status),
+            };
+            if deed.must_succeed && !is_fine {
+                findings.add(Invariant::Succeeds, self, deed.to_string());
+            }
+            let Some(asked) = &deed.asked else { continue };
+            let status = asked.outcome.status;
+            // The id came from a node whose clock was far ahead, and its time has not come yet. The
+            // deadline may cut the last of the refused attempts short.
+            let is_early = matches!(status, Status::ClockSkew | Status::ReadTimeout)
+                && deed.op_id.wall() > EPOCH + asked.returned.since(Tick(0));
+            if asked.must_succeed && !is_told(status) && !is_early {
+                findings.add(Invariant::Succeeds, self, deed.to_string());
+            }
+            let contradicts = match status {
+                Status::NotApplied => told == Status::Ok && !self.may_be_lost(deed, asked.returned),
+                Status::Ok => told != Status::Ok && is_decided(told),
+                _ => false,
+            };
+            if contradicts && !self.key.lost_quorum(&(deed.invoked..asked.returned)) {
+                findings.add(Invariant::OutcomesHold, self, deed.to_string());
+            }
+        }
+    }
+
+    /// Returns whether the key may have become serial during a plain write, or so shortly before it
+    /// that some replica did not know. If one replica stored the write and the others a later one,
+    /// nobody can tell whether the write was ever visible. So `OUTCOME_UNKNOWN` is right.
+    fn met_a_turn(self, write: &Deed) -> bool {
+        let may_turn = |it: &Deed| {
+            it.asked
+                .as_ref()
+                .is_some_and(|it| it.since < write.returned)
+                || it.is_serial() && it.invoked < write.returned
+        };
+        let is_over = |returned: Tick, status| {
+            let since = returned..write.returned;
+            let is_undone = self.key.lost_quorum(&since)
+                || self
+                    .key
+                    .collections
+                    .iter()
+                    .any(|(at, _)| since.contains(at));
+            is_acknowledged(status) && returned + TURN < write.invoked && !is_undone
+        };
+        // A serial read of a plain key leaves it plain.
+        let has_turned = |it: &Deed| {
+            it.asked
+                .as_ref()
+                .is_some_and(|it| is_over(it.returned, it.outcome.status))
+                || it.is_serial()
+                    && it.mutation().is_some()
+                    && is_over(it.returned, it.outcome.status)
+        };
+        !write.is_serial()
+            && self.key.deeds.iter().any(may_turn)
+            && !self.key.deeds.iter().any(has_turned)
+    }
+}

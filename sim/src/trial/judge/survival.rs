@@ -1,0 +1,187 @@
+//! Which acknowledged writes may be gone, and when values expire. Every excuse of the judges for a
+//! missing write is here, and rests on an observed fact.
+
+use std::time::Duration;
+
+use dunlin_protocol::{Consistency, Mutation, OpId, RecordHead, Stamp, Tick};
+
+use super::Case;
+use crate::checker::history::Expiry;
+use crate::machine::clock::{EPOCH, RESYNC};
+use crate::trial::journal::deed::Deed;
+use crate::trial::journal::facts::Loss;
+
+/// By how much an operation id may lie off its node's time: the tolerance of a first attempt, and
+/// the time between two looks at the clocks.
+const ID_ERROR: Duration = Duration::from_millis(700);
+/// No node notices a pause of its virtual machine up to this length (docs/clocks.md).
+const UNNOTICED: Duration = Duration::from_millis(1_500);
+
+impl Case<'_> {
+    /// Returns a replica's record, or else the newest one that was collected by this time.
+    pub(super) fn held(self, head: RecordHead, at: Tick) -> Stamp {
+        if head.stamp.is_zero() {
+            self.collected(at)
+        } else {
+            head.stamp
+        }
+    }
+
+    pub(super) fn collected(self, by: Tick) -> Stamp {
+        let earlier = self.key.collections.iter().filter(|(at, _)| *at <= by);
+        earlier
+            .map(|(_, head)| head.stamp)
+            .max()
+            .unwrap_or_default()
+    }
+
+    /// Returns when all replicas were seen to hold a write, or a higher stamp.
+    pub(super) fn spread_at(self, write: &Deed) -> Option<Tick> {
+        let (at, head) = self.key.calms.iter().find(|(at, _)| *at > write.returned)?;
+        (self.held(*head, *at) >= write.written()?).then_some(*at)
+    }
+
+    /// Whether the replicas were in sync at some time between these two.
+    pub(super) fn is_calm_between(self, from: Tick, to: Tick) -> bool {
+        self.key
+            .calms
+            .iter()
+            .any(|(at, _)| (from..=to).contains(at))
+    }
+
+    /// Whether the replicas have changed in the round of a write, before this time.
+    pub(super) fn has_moved(self, write: &Deed, by: Tick) -> bool {
+        let mut earlier = self.key.moves.iter().filter(|it| it.at < by);
+        earlier.any(|it| !self.is_calm_between(it.at.min(write.invoked), it.at.max(write.invoked)))
+    }
+
+    /// Whether no serial operation or query has met the key.
+    pub(super) fn is_plain(self) -> bool {
+        !self
+            .key
+            .deeds
+            .iter()
+            .any(|it| it.is_serial() || it.asked.is_some())
+            && self.key.looks.iter().all(|it| it.seen.ballot.is_zero())
+    }
+
+    /// Whether an acknowledged write may be gone at this time.
+    pub(super) fn may_be_lost(self, write: &Deed, by: Tick) -> bool {
+        let losses = self.key.losses.iter();
+        let mut losses = losses.filter(|it| it.time.start <= by && write.invoked <= it.time.end);
+        if let Some(spread) = self.spread_at(write).filter(|at| *at <= by) {
+            return losses.any(|it| {
+                it.has_quorum && spread < it.time.start && !self.is_vouched(write, it.fresh)
+            });
+        }
+        if !write.is_serial() && self.facts.is_unsynced(&(write.invoked..write.returned)) {
+            return true;
+        }
+        if write.is_covered() {
+            return losses.any(|it| self.takes(it, write, by));
+        }
+        // A write below a quorum loses to any serial record, and goes with the replicas that have it.
+        let vouched = losses
+            .clone()
+            .find(|it| self.is_vouched(write, it.complete));
+        !self.is_plain()
+            || self.has_moved(write, vouched.map_or(by, |it| it.time.start))
+            || losses.any(|it| !self.is_vouched(write, it.complete))
+    }
+
+    /// Whether an accepted loss includes a covered write.
+    fn takes(self, loss: &Loss, write: &Deed, by: Tick) -> bool {
+        match write.intent.level {
+            _ if self.is_vouched(write, loss.fresh) => false,
+            // Each region has it, although a read may miss it until they have caught up.
+            Consistency::EachQuorum
+                if loss.spares_a_region
+                    && self.is_plain()
+                    && !self.has_moved(write, loss.time.start)
+                    && self.is_calm_between(loss.time.start, by) =>
+            {
+                false
+            }
+            _ if loss.has_quorum => true,
+            _ if write.is_at_quorum || !self.key.subject.is_off => false,
+            Consistency::LocalQuorum => loss.regions.contains(write.region),
+            // A client that falls back to another region gets a majority there for its session.
+            _ => true,
+        }
+    }
+
+    /// Whether a write was acknowledged before a watermark. A node whose virtual machine was paused
+    /// overstates that by the length of the pause, until its clock is set right.
+    pub(super) fn is_before(self, write: &Deed, mark: Tick, at: Tick) -> bool {
+        let pauses = self
+            .facts
+            .freezes
+            .iter()
+            .filter(|it| write.returned < it.end && it.start < at);
+        let unknown = pauses
+            .filter(|it| at <= it.end + RESYNC + UNNOTICED || it.end.since(it.start) <= UNNOTICED);
+        write.returned + unknown.map(|it| it.end.since(it.start)).sum::<Duration>() < mark
+    }
+
+    fn is_vouched(self, write: &Deed, mark: Tick) -> bool {
+        self.is_before(write, mark, mark)
+    }
+
+    /// Returns when the value of a write expires, in true time. Reads decide that by their own ids,
+    /// which are as wrong as the cluster's time was seen to be.
+    pub(super) fn expiry(self, write: &Deed) -> Expiry {
+        let Some(ttl) = write.ttl() else {
+            return Expiry::NEVER;
+        };
+        let (early, late) = (self.facts.lead + ID_ERROR, self.facts.lag + ID_ERROR);
+        let (earliest, latest) = match write.op_id {
+            // The coordinator drew the id, perhaps after the client had given up.
+            OpId::ZERO => (
+                (write.invoked + ttl).since(Tick(0) + early + late),
+                Tick::NEVER,
+            ),
+            id => {
+                let ends = (id.wall() + ttl).since(EPOCH);
+                (ends.saturating_sub(early), Tick(0) + ends + late)
+            }
+        };
+        let earliest = Tick(0) + earliest;
+        match self.facts.misled_at {
+            Some(misled) if misled <= latest.max(write.returned) => Expiry {
+                earliest: earliest.min(misled).0,
+                latest: u64::MAX,
+            },
+            _ => Expiry {
+                earliest: earliest.0,
+                latest: latest.0,
+            },
+        }
+    }
+
+    /// Returns the highest version at which the key may have had no value by this time.
+    pub(super) fn newest_absence(self, by: Tick) -> Stamp {
+        let writes = self
+            .key
+            .deeds
+            .iter()
+            .filter(|it| it.may_have_written() && it.invoked <= by);
+        let version = |it: &Deed| it.written().unwrap_or(Stamp::MAX);
+        let expired = writes
+            .clone()
+            .filter(|it| self.expiry(it).earliest <= by.0)
+            .map(version)
+            .max();
+        let ends = |it: &&Deed| match it.mutation() {
+            Some(Mutation::Delete) => true,
+            // An edit keeps the expiry that the value has.
+            Some(Mutation::Edit { .. }) => expired.is_some(),
+            _ => false,
+        };
+        writes
+            .filter(ends)
+            .map(version)
+            .max()
+            .max(expired)
+            .unwrap_or_default()
+    }
+}

@@ -1,0 +1,268 @@
+//! Doctored facts. Each excuse holds only with the fact that it rests on.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use dunlin_protocol::register::View as Register;
+use dunlin_protocol::{
+    Action, Condition, Content, Epoch, Key, Level, Mutation, NodeId, Outcome, RecordHead, Replicas,
+    Stamp, Status, Tick,
+};
+
+use super::Findings;
+use crate::machine::clock::EPOCH;
+use crate::trial::invariant::Invariant::{self, *};
+use crate::trial::journal::deed::{Deed, Intent};
+use crate::trial::journal::facts::{Facts, Grant, KeyFacts, Loss, Move, View};
+use crate::trial::plan::keys::{Subject, Usage};
+
+fn at(second: u64) -> Tick {
+    Tick(0) + Duration::from_secs(second)
+}
+
+fn version(second: u64) -> Stamp {
+    Stamp::new(EPOCH + Duration::from_secs(second), 0, 1)
+}
+
+fn head(second: u64, tombstone: bool) -> RecordHead {
+    RecordHead {
+        stamp: version(second),
+        version: version(second),
+        tombstone,
+        ..Register::absent().record.head
+    }
+}
+
+fn deed(second: u64, level: Level, action: Action, outcome: Outcome) -> Deed {
+    let intent = Intent {
+        key: 0,
+        level: level.into(),
+        action,
+    };
+    let deed = Deed::new(intent, (at(second), Tick(at(second).0 + 9)), outcome);
+    Deed {
+        session: Some(0),
+        op_id: version(second),
+        is_at_quorum: level != Level::One,
+        ..deed
+    }
+}
+
+fn write(second: u64, level: Level, conditions: Vec<Condition>, mutation: Mutation) -> Deed {
+    let outcome = Outcome {
+        version: version(second),
+        ..Outcome::of(Status::Ok)
+    };
+    deed(
+        second,
+        level,
+        Action::Write {
+            conditions,
+            mutation,
+        },
+        outcome,
+    )
+}
+
+fn value(second: u64, ttl_millis: u64) -> Mutation {
+    Mutation::Put {
+        value: second.to_string().into(),
+        attributes: Default::default(),
+        ttl_millis,
+    }
+}
+
+/// A put whose value and version are its time.
+fn put(second: u64, level: Level) -> Deed {
+    write(second, level, Vec::new(), value(second, 0))
+}
+
+/// A quorum read that finds the put of this time, or no record at all.
+fn read(second: u64, found: Option<u64>) -> Deed {
+    let outcome = found.map_or(Outcome::of(Status::NotFound), |it| Outcome {
+        version: version(it),
+        content: Some(Content::value(it.to_string())),
+        ..Outcome::of(Status::Ok)
+    });
+    deed(second, Level::Quorum, Action::Read { value: true }, outcome)
+}
+
+fn facts(deeds: Vec<Deed>) -> Facts {
+    let name = Key::new("k").unwrap();
+    let key = KeyFacts::new(Subject {
+        space: 0,
+        is_off: false,
+        name,
+        prefix: Bytes::new(),
+        usage: Usage::Loose,
+    });
+    Facts {
+        keys: vec![KeyFacts { deeds, ..key }],
+        ..Facts::default()
+    }
+}
+
+#[track_caller]
+fn check(facts: &Facts, broken: Option<Invariant>) {
+    let found = Findings::of(facts).violations;
+    match broken {
+        Some(invariant) => assert!(
+            found.iter().any(|it| invariant.is_broken_in(&it.what)),
+            "{found:#?}"
+        ),
+        None => assert_eq!(found, []),
+    }
+}
+
+fn loss(has_quorum: bool, fresh: u64) -> Loss {
+    Loss {
+        time: at(10)..at(20),
+        has_quorum,
+        fresh: at(fresh),
+        ..Loss::default()
+    }
+}
+
+#[test]
+fn a_loss_takes_only_what_its_command_did_not_vouch_for() {
+    let mut facts = facts(vec![
+        put(1, Level::Serial),
+        put(5, Level::Serial),
+        read(30, Some(1)),
+    ]);
+    check(&facts, Some(Linearizable));
+    for (loss, broken) in [
+        (loss(true, 4), None),
+        (loss(true, 6), Some(WritesLast)),
+        (loss(false, 0), Some(Linearizable)),
+    ] {
+        facts.keys[0].losses = vec![loss];
+        check(&facts, broken);
+    }
+}
+
+#[test]
+fn the_history_goes_on_after_a_loss() {
+    let create = |second| {
+        write(
+            second,
+            Level::Serial,
+            vec![Condition::Absent],
+            value(second, 0),
+        )
+    };
+    let mut facts = facts(vec![create(1), create(21), read(22, Some(21))]);
+    facts.keys[0].losses.push(loss(true, 0));
+    check(&facts, None);
+    facts.keys[0].deeds.push(create(23));
+    check(&facts, Some(Linearizable));
+}
+
+#[test]
+fn a_tombstone_is_gone_only_if_it_was_collected() {
+    let delete = write(2, Level::Quorum, Vec::new(), Mutation::Delete);
+    let mut facts = facts(vec![put(1, Level::Quorum), delete, read(90_000, None)]);
+    check(&facts, Some(StaysDeleted));
+    facts.keys[0].collections.push((at(500), head(2, true)));
+    check(&facts, None);
+    facts.keys[0].collections.push((at(600), head(1, false)));
+    check(&facts, Some(ExpiresOnTime));
+}
+
+#[test]
+fn a_weak_write_goes_only_with_a_replica_of_its_own_key() {
+    for (level, broken) in [(Level::One, None), (Level::Quorum, Some(WritesLast))] {
+        let mut facts = facts(vec![put(1, Level::Quorum), put(2, level)]);
+        facts.keys[0].calms.push((at(9), head(1, false)));
+        check(&facts, Some(WritesLast));
+        facts.keys[0].moves.push(Move {
+            at: at(3),
+            step: None,
+        });
+        check(&facts, broken);
+    }
+}
+
+#[test]
+fn not_applied_needs_an_own_id_and_a_false_condition() {
+    for (condition, has_own_id, broken) in [
+        (Condition::Absent, true, None),
+        (Condition::Absent, false, Some(Succeeds)),
+        (Condition::Present, true, Some(Linearizable)),
+    ] {
+        let refused = Deed {
+            has_own_id,
+            must_succeed: true,
+            outcome: Outcome::of(Status::NotApplied),
+            ..write(2, Level::Serial, vec![condition], value(2, 0))
+        };
+        check(&facts(vec![put(1, Level::Serial), refused]), broken);
+    }
+}
+
+#[test]
+fn a_value_expires_by_the_time_that_the_cluster_had() {
+    let mut facts = facts(vec![
+        write(1, Level::Quorum, Vec::new(), value(1, 2_000)),
+        read(6, Some(1)),
+    ]);
+    check(&facts, Some(ExpiresOnTime));
+    facts.lag = Duration::from_secs(3);
+    check(&facts, None);
+}
+
+#[test]
+fn a_watch_must_advance_and_forget_what_was_undone() {
+    let mut facts = facts(vec![
+        put(1, Level::Quorum),
+        put(2, Level::Quorum),
+        put(5, Level::Quorum),
+        read(31, Some(2)),
+    ]);
+    facts.keys[0].losses.push(loss(true, 3));
+    facts.keys[0].calms.push((at(30), head(2, false)));
+    for (shown, broken) in [
+        (1, Some(ReadersFollow)),
+        (2, None),
+        (5, Some(ReadersFollow)),
+    ] {
+        facts.keys[0].views = vec![View {
+            vouched: at(32),
+            at: at(33),
+            restored: None,
+            version: Some(version(shown)),
+            value: None,
+            is_final: true,
+        }];
+        check(&facts, broken);
+    }
+}
+
+#[test]
+fn half_of_the_replicas_do_not_become_all() {
+    let (mut facts, replicas) = (facts(Vec::new()), |count| {
+        Replicas::founded(Epoch(1), (1..=count).map(NodeId))
+    });
+    for (left, broken) in [(5, None), (3, Some(QuorumsMeet))] {
+        facts.keys[0].moves = vec![Move {
+            at: at(15),
+            step: Some([replicas(6), replicas(left)]),
+        }];
+        check(&facts, broken);
+    }
+}
+
+#[test]
+fn a_lock_has_two_holders_only_across_a_loss() {
+    let mut facts = facts(Vec::new());
+    facts.keys[0].losses.push(loss(true, 0));
+    for (rival, broken) in [(9, None), (21, Some(LocksExclude))] {
+        facts.keys[0].grants = vec![Grant {
+            asked: at(22),
+            at: at(23),
+            token: version(22),
+            rival: Some(at(rival)),
+        }];
+        check(&facts, broken);
+    }
+}

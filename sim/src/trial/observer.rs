@@ -1,0 +1,184 @@
+//! Looks into the machines during a run, which repairs nothing, and gathers the facts at its end.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::rc::Rc;
+use std::time::Duration;
+
+use dunlin_protocol::{Tick, Times};
+
+use super::invariant::Invariant;
+use super::journal::Journal;
+use super::journal::facts::{Facts, Look, Move};
+use crate::faults::Kind;
+use crate::machine::clock::EPOCH;
+use crate::world::World;
+
+/// The time between two looks, and the number of keys in each.
+const LOOKS: (Duration, usize) = (Duration::from_millis(100), 6);
+/// The number of looks in a grace period in which nothing happens.
+const LOOKS_IN_GRACE: u32 = 40;
+/// A node accepts a step of its clock after this time at the earliest.
+const ACCEPTS_AFTER: Duration = Duration::from_secs(300);
+/// An imposed topology skips at least so many epochs.
+const IMPOSED: u64 = 1 << 16;
+
+/// Looks at the clocks, and at one key after another. Never returns.
+pub(super) async fn observe(journal: Rc<Journal>) {
+    let (mut keys, mut busy_at) = ((0..journal.plan.keys.len()).cycle(), journal.now());
+    loop {
+        let (before, seldom) = (journal.now(), journal.plan.grace / LOOKS_IN_GRACE);
+        if journal.is_busy.get() {
+            busy_at = before;
+        }
+        let idle = journal.rest_left().max(before.since(busy_at) / 100);
+        journal.net.sleep(idle.min(seldom).max(LOOKS.0)).await;
+        look_at_clocks(&journal, before);
+        keys.by_ref()
+            .take(LOOKS.1)
+            .for_each(|key| look(&journal, key, false));
+    }
+}
+
+/// Notes what the replicas hold of a key.
+pub(super) fn look(journal: &Journal, key: usize, is_verified: bool) {
+    let looks = journal.sightings(key).into_iter().map(|seen| Look {
+        at: journal.stamp(),
+        seen,
+        is_verified,
+    });
+    journal.key(key).looks.extend(looks);
+}
+
+/// Notes how wrong the cluster's time is. It may exceed `max_clock_skew` only as docs/clocks.md
+/// says.
+fn look_at_clocks(journal: &Journal, since: Tick) {
+    let (world, mut facts) = (journal.net.world(), journal.facts.borrow_mut());
+    let (now, skew) = (
+        EPOCH + journal.net.elapsed(),
+        Times::default().max_clock_skew,
+    );
+    for node in world.members() {
+        let Some(time) = world
+            .machine(node)
+            .time()
+            .filter(|_| facts.misled_at.is_none())
+        else {
+            continue;
+        };
+        let (lead, lag) = (time.since(now), now.since(time));
+        let frozen = || {
+            freezes(world)
+                .iter()
+                .map(|it| it.end.since(it.start))
+                .sum::<Duration>()
+        };
+        if lead <= skew && (lag <= skew || lag <= skew + frozen()) {
+            (facts.lead, facts.lag) = (facts.lead.max(lead), facts.lag.max(lag));
+            continue;
+        }
+        facts.misled_at = Some(since);
+        let how = format!("node {node} goes by a time that is {lead:?} ahead and {lag:?} behind");
+        match is_misled(world, node, since) {
+            true => world.note(how),
+            false => journal.fail(Invariant::TimeHolds.broken(how)),
+        }
+    }
+}
+
+/// Whether half of the members, or of a node's region, had wrong clocks and no time to go by.
+fn is_misled(world: &World, node: usize, since: Tick) -> bool {
+    let misled = BTreeSet::from_iter(world.played().iter().filter_map(|played| {
+        let Kind::Clock { node, .. } = played.fault.kind else {
+            return None;
+        };
+        let ended = played.ended.unwrap_or(world.now());
+        let is_taken = world.machine(node).unconfirmed_at() >= played.began
+            || ended.since(played.began) >= ACCEPTS_AFTER;
+        (is_taken && ended + Times::default().max_clock_skew >= since).then_some(node)
+    }));
+    let Some(topology) = world.machine(node).topology() else {
+        return false;
+    };
+    let is_half = |region: Option<String>| {
+        let voters = topology
+            .staying()
+            .filter(|it| region.as_ref().is_none_or(|region| it.region == *region));
+        let voters = Vec::from_iter(voters.map(|it| it.id.0 as usize));
+        2 * voters.iter().filter(|it| misled.contains(it)).count() >= voters.len()
+    };
+    is_half(None) || is_half(Some(world.region_of(node)))
+}
+
+fn freezes(world: &World) -> Vec<Range<Tick>> {
+    let frozen = world
+        .played()
+        .into_iter()
+        .filter(|it| matches!(it.fault.kind, Kind::Frozen { .. }));
+    let mut times = Vec::from_iter(frozen.map(|it| it.began..it.ended.unwrap_or(world.now())));
+    times.dedup();
+    times
+}
+
+/// Adds what the machines have recorded to the facts of a run that has ended.
+pub(super) fn gather(journal: &Journal) -> Facts {
+    let (world, mut facts) = (journal.net.world(), journal.facts.borrow().clone());
+    facts.freezes = freezes(world);
+    let (collections, adoptions) = (world.collections(), world.adoptions());
+    for (number, key) in facts.keys.iter_mut().enumerate() {
+        let own = collections
+            .iter()
+            .filter(|it| it.key == key.subject.name && it.keyspace == journal.keyspace_of(number));
+        key.collections = own.map(|it| (it.at, it.head)).collect();
+        for adoption in &adoptions {
+            let skipped =
+                u64::from(adoption.after.epoch.0).abs_diff(adoption.before.epoch.0.into());
+            let both = journal
+                .replicas(number, &adoption.before)
+                .zip(journal.replicas(number, &adoption.after));
+            if let Some((before, after)) = both
+                && (&before.old, &before.new) != (&after.old, &after.new)
+            {
+                let step =
+                    (skipped == 1 || skipped > IMPOSED).then(|| [before.clone(), after.clone()]);
+                key.moves.push(Move {
+                    at: adoption.at,
+                    step,
+                });
+            }
+        }
+    }
+    if let Some(interval) = journal.plan.sync_interval {
+        for node in 1..=world.machines.len() {
+            let losses = world.machine(node).power_losses().into_iter();
+            facts
+                .unsynced
+                .extend(losses.map(|at| unsynced_since(world, node, at, interval)..at));
+        }
+    }
+    facts
+}
+
+/// Returns since when a node may not have synced. A pause or a bad disk puts the sync off.
+fn unsynced_since(world: &World, node: usize, at: Tick, interval: Duration) -> Tick {
+    let before =
+        |time: Tick, by: Duration| Tick(0) + time.since(Tick(0) + by + Duration::from_millis(10));
+    let mut since = before(at, interval);
+    for played in world.played().iter().rev().filter(|it| it.began <= at) {
+        let has_lasted = |by| played.ended.is_none_or(|ended| ended + by >= since);
+        since = match played.fault.kind {
+            Kind::SlowDisk { node: slow, by } if slow == node && has_lasted(by) => {
+                before(since, by * 2)
+            }
+            Kind::Pause { node: still }
+            | Kind::Frozen { node: still }
+            | Kind::FullDisk { node: still }
+                if still == node && has_lasted(Duration::ZERO) =>
+            {
+                since.min(before(played.began, interval))
+            }
+            _ => since,
+        };
+    }
+    since
+}

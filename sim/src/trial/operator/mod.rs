@@ -1,0 +1,251 @@
+//! `Operator`: changes members and keyspaces while the cluster is in use and in trouble.
+
+mod recovery;
+mod rollback;
+mod upgrade;
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+
+use dunlin_client::Client;
+use dunlin_protocol::{KeyspaceId, NodeId, Serial, Status};
+
+use self::recovery::Accident;
+use super::journal::Journal;
+use super::part::Part;
+use super::plan::rule::Rule;
+use crate::random::Random;
+use crate::world::World;
+
+pub(super) struct Operator {
+    journal: Rc<Journal>,
+    pub(super) client: Client,
+    /// The first loss of machines in this round.
+    accident: RefCell<Option<Accident>>,
+    /// Held during a recovery or a rollback.
+    recovering: tokio::sync::Mutex<()>,
+    /// The number of names that were made up.
+    names: Cell<usize>,
+}
+
+impl Operator {
+    /// Creates the keyspaces of the plan.
+    pub(super) async fn found(journal: Rc<Journal>) -> Rc<Self> {
+        let client = journal.connect(0, |_| ()).await;
+        for (space, rule) in journal.plan.spaces.iter().enumerate() {
+            let name = format!("space-{space}");
+            let create = async || {
+                client
+                    .create_keyspace_in(&name, &rule.settings, &rule.regional)
+                    .await
+            };
+            let id = match space == 0 && journal.plan.uses_default {
+                true => KeyspaceId::DEFAULT,
+                false => Box::pin(create()).await.expect("the cluster is healthy").id,
+            };
+            journal.ids.borrow_mut().push(id);
+        }
+        Rc::new(Self {
+            journal,
+            client,
+            accident: RefCell::default(),
+            recovering: Default::default(),
+            names: Cell::default(),
+        })
+    }
+
+    fn world(&self) -> &Rc<World> {
+        self.journal.net.world()
+    }
+
+    fn say(&self, what: impl std::fmt::Display) {
+        self.world().note(format!("an operator {what}"));
+    }
+
+    /// Makes the changes of a round. One that takes long puts the next ones off.
+    pub(super) async fn work(self: Rc<Self>, mut random: Random) {
+        self.accident.take();
+        for (at, part) in &self.journal.round().changes {
+            self.journal.until(*at).await;
+            if Box::pin(self.change(*part, &mut random)).await {
+                self.journal.act(*part);
+            }
+        }
+    }
+
+    /// Makes a change, unless the cluster allows none of this kind.
+    async fn change(&self, part: Part, random: &mut Random) -> bool {
+        let (members, space) = (
+            self.world().members(),
+            random.index(self.journal.plan.spaces.len()),
+        );
+        let node = members[random.index(members.len())];
+        match part {
+            Part::Members => Box::pin(self.change_members(node, random)).await,
+            Part::Homes | Part::Replicas => Box::pin(self.alter(space, part, random)).await,
+            Part::Create => Box::pin(self.create(random)).await,
+            Part::Rename => Box::pin(self.rename(space)).await,
+            Part::Regions => Box::pin(self.lose_region(random)).await,
+            Part::Recover => Box::pin(self.lose_nodes(random)).await,
+            Part::Rollback => self.roll_back(random).await,
+            Part::Invitations => {
+                self.say("invites a node");
+                Box::pin(self.world().invite(&self.client)).await.is_some()
+            }
+            Part::Renewal => {
+                self.say(format!("renews the certificate of node {node}"));
+                Box::pin(self.world().renew(&self.client, node)).await
+            }
+            other => unreachable!("{other:?} is no change"),
+        }
+    }
+
+    /// Returns the running members that hold data and stay.
+    fn holders(&self) -> Vec<usize> {
+        let (topology, mut nodes) = (self.journal.topology(), self.world().members());
+        let holds = |id| {
+            topology.staying().any(|it| it.id == id && it.weight > 0)
+                && !topology.newcomers.contains_key(&id)
+        };
+        nodes.retain(|it| holds(NodeId(*it as u64)));
+        nodes
+    }
+
+    /// Returns the regions of these, each with their number.
+    fn regions(&self) -> Vec<(&'static str, u8)> {
+        let count = |name| {
+            self.holders()
+                .iter()
+                .filter(|it| self.world().region_of(**it) == name)
+                .count() as u8
+        };
+        let regions = self
+            .journal
+            .plan
+            .layout
+            .regions
+            .iter()
+            .map(|(name, _)| (*name, count(*name)));
+        regions.filter(|(_, count)| *count > 0).collect()
+    }
+
+    async fn change_members(&self, node: usize, random: &mut Random) -> bool {
+        let (world, holders) = (self.world(), self.holders());
+        let has_neighbour = holders
+            .iter()
+            .any(|it| *it != node && world.region_of(*it) == world.region_of(node));
+        // A cluster that only grew would take ever longer to simulate.
+        let has_grown =
+            self.journal.plan.is_long && holders.len() > self.journal.plan.layout.founders;
+        match if has_grown { 0 } else { random.below(8) } {
+            0 | 1 if has_neighbour => {
+                self.say(format!("removes node {node}"));
+                world.leave(node).await;
+            }
+            2 if holders.contains(&node) => {
+                let weight = random.between(32, 128) as u16;
+                self.say(format!("gives node {node} the weight {weight}"));
+                world.weigh(node, weight).await;
+            }
+            3 => {
+                self.say("adds a node, and soon removes it");
+                let Some(new) = world.join(None).await else {
+                    return false;
+                };
+                self.journal.pause(random.millis(0, 4_000)).await;
+                world.leave(new).await;
+            }
+            4 | 5 if has_neighbour && world.can_lose(node) && world.can_join() => {
+                self.say(format!("replaces node {node}"));
+                self.note_accident();
+                return world.join(Some(node)).await.is_some();
+            }
+            number => {
+                self.say("adds nodes");
+                if number == 7 {
+                    world.join(None).await;
+                }
+                return world.join(None).await.is_some();
+            }
+        }
+        true
+    }
+
+    /// Gives a keyspace other replicas, and with [`Part::Homes`] another home or none.
+    async fn alter(&self, space: usize, part: Part, random: &mut Random) -> bool {
+        let (journal, regions) = (&self.journal, self.regions());
+        let id = journal.ids.borrow()[space];
+        let present = journal
+            .topology()
+            .replication(id)
+            .expect("the keyspace stays")
+            .serial
+            .clone();
+        let mut others = Vec::from_iter(
+            regions
+                .iter()
+                .map(|(name, _)| Serial::Home((*name).to_owned())),
+        );
+        others.push(Serial::Global);
+        others.retain(|it| *it != present);
+        let serial = match part {
+            Part::Homes if present == Serial::Off => return false,
+            Part::Homes => Some(others.swap_remove(random.index(others.len()))),
+            _ => journal.plan.layout.has_regions().then_some(present),
+        };
+        let rule = Rule::new(&regions, serial, random);
+        self.say(format!("alters keyspace {space}: {rule}"));
+        let alter = async || {
+            self.client
+                .alter_keyspace_in(&journal.name_of(space), &rule.settings, &rule.regional)
+                .await
+        };
+        journal.insist("alter", alter).await;
+        true
+    }
+
+    /// Creates a keyspace that nobody uses, and drops the one before it.
+    async fn create(&self, random: &mut Random) -> bool {
+        let rule = Rule::new(&self.regions(), None, random);
+        self.say(format!("creates a keyspace: {rule}"));
+        let create = async || {
+            if self
+                .journal
+                .topology()
+                .keyspaces
+                .iter()
+                .any(|it| it.name == "extra")
+            {
+                self.client.drop_keyspace("extra").await?;
+            }
+            self.client
+                .create_keyspace_in("extra", &rule.settings, &rule.regional)
+                .await
+        };
+        self.journal.insist("create", create).await;
+        true
+    }
+
+    /// Renames a keyspace of the users, who follow it.
+    async fn rename(&self, space: usize) -> bool {
+        let journal = &self.journal;
+        let (from, to) = (
+            journal.name_of(space),
+            format!("space-{space}-{}", self.names.replace(self.names.get() + 1)),
+        );
+        if from == "default" || journal.plan.version < dunlin_protocol::Version::EXTENSION {
+            return false;
+        }
+        self.say(format!("renames {from} to {to}"));
+        let rename = async || match self.client.rename_keyspace(&from, &to).await {
+            Err(error)
+                if error.status() == Status::UnknownKeyspace && journal.name_of(space) != from =>
+            {
+                Ok(())
+            }
+            renamed => renamed.map(drop),
+        };
+        journal.insist("rename", rename).await;
+        true
+    }
+}

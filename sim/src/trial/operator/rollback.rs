@@ -1,0 +1,45 @@
+//! All nodes go back to snapshots of their disks, and nobody is told.
+
+use std::time::Duration;
+
+use super::Operator;
+use crate::random::Random;
+use crate::trial::journal::facts::Loss;
+
+impl Operator {
+    pub(super) async fn roll_back(&self, random: &mut Random) -> bool {
+        let _alone = self.recovering.lock().await;
+        let (journal, net) = (&self.journal, &self.journal.net);
+        let (members, taken) = (self.world().members(), journal.stamp());
+        let snapshots = Vec::from_iter(members.iter().map(|it| net.files(*it)));
+        self.say("takes snapshots of all disks");
+        net.sleep(random.millis(1_000, 4_000)).await;
+        // A node that has left meanwhile has no machine any more.
+        if members != self.world().members() {
+            return false;
+        }
+        self.say("restores the snapshots");
+        let stopped = journal.stamp();
+        members.iter().for_each(|it| net.crash(*it));
+        tokio::task::yield_now().await;
+        net.sleep(Duration::from_millis(2)).await;
+        for (node, files) in members.iter().zip(&snapshots) {
+            net.replace_files(*node, files);
+            net.restart(*node);
+        }
+        let (time, mut facts) = (stopped..journal.stamp(), journal.facts.borrow_mut());
+        let loss = Loss {
+            time: time.clone(),
+            has_quorum: true,
+            fresh: taken,
+            complete: taken,
+            ..Loss::default()
+        };
+        facts
+            .keys
+            .iter_mut()
+            .for_each(|it| it.losses.push(loss.clone()));
+        facts.upheavals.push(time);
+        true
+    }
+}

@@ -1,0 +1,155 @@
+//! What a cluster must reach after its faults: health, and replicas that are in sync.
+
+use std::time::Duration;
+
+use dunlin_client::Client;
+use dunlin_node::admin::chunks;
+use dunlin_protocol::{RecordHead, Tick};
+
+use super::invariant::Invariant;
+use super::journal::sighting::Sighting;
+use super::journal::{Journal, RETRY};
+use super::observer::look;
+use crate::cluster::Result;
+use crate::machine::facts::Collected;
+use crate::world::World;
+
+/// How long the replicas of a healthy cluster may take to become equal. A list that has failed
+/// often waits for half a minute.
+const EQUAL_WITHIN: Duration = Duration::from_secs(60);
+
+/// Returns what `status` would say is wrong.
+fn complaints(world: &World) -> Vec<String> {
+    let complaint = |node: usize| match world.machine(node).complaint() {
+        Some(reason) => Some(format!("node {node} says: {reason}")),
+        None => (!world.machine(node).is_whole())
+            .then(|| format!("node {node} is down, or misses a member")),
+    };
+    world.members().into_iter().filter_map(complaint).collect()
+}
+
+/// Says why the cluster does not come to rest.
+pub(super) fn what_is_left(journal: &Journal) -> String {
+    let (topology, complaints) = (journal.topology(), complaints(journal.net.world()));
+    let partitions = topology.assignments.iter().flat_map(|it| &it.partitions);
+    let moving = partitions
+        .chain([&topology.keepers])
+        .find(|it| it.new.is_some());
+    let members = Vec::from_iter(topology.members.iter().map(|it| (it.id.0, it.is_leaving)));
+    format!(
+        "{complaints:?}; epoch {} has the members {members:?}, and moves {moving:?}",
+        topology.epoch
+    )
+}
+
+/// Waits until `status` says that all is well, after the scrubbers have read all data.
+pub(super) async fn await_health(world: &World) {
+    world.whole().await;
+    world.machines.iter().for_each(|machine| machine.scrub());
+    loop {
+        tokio::time::sleep(RETRY / 4).await;
+        world.whole().await;
+        if complaints(world).is_empty() {
+            return;
+        }
+    }
+}
+
+/// Runs `verify` on a keyspace until it and `status` say that all is well, and checks that.
+pub(super) async fn verify(journal: &Journal, client: &Client, space: usize) {
+    let keys = journal.keys_in(space, b"key-");
+    let attempt = async || -> Result<Vec<usize>> {
+        // An acknowledged serial write may exist only as pendings, which are no records yet.
+        let mut decided = keys.clone();
+        decided.retain(|key| journal.sightings(*key).iter().all(|it| !it.has_pending));
+        let found = client
+            .compare_replicas(Some(&journal.name_of(space)), |_| ())
+            .await?;
+        let missing = chunks::missing(client, &found.keyspaces, RETRY * 10).await?;
+        let complaints = complaints(journal.net.world());
+        match found.difference_count == 0 && missing.is_empty() && complaints.is_empty() {
+            true => Ok(decided),
+            false => Err(format!(
+                "{:?}, chunks {missing:?}, {complaints:?}",
+                found.differences
+            )
+            .into()),
+        }
+    };
+    for key in journal.insist("verify", attempt).await {
+        look(journal, key, true);
+        check_disks(journal, key);
+    }
+}
+
+/// Checks that each replica can read the record of a key, and all its chunks.
+fn check_disks(journal: &Journal, key: usize) {
+    let (topology, subject) = (journal.topology(), &journal.plan.keys[key]);
+    for holder in journal
+        .replicas(key, &topology)
+        .into_iter()
+        .flat_map(|it| it.voters())
+    {
+        let machine = journal.net.world().machine(holder.node.0 as usize);
+        if let Some(lack) = machine.lacks(journal.keyspace_of(key), &subject.name) {
+            journal.fail(
+                Invariant::AllIsWell.broken(format!("{subject}, node {}: {lack}", holder.node)),
+            );
+        }
+    }
+}
+
+/// Waits until the replicas of each key hold the same and know it, and notes what they hold. Nobody
+/// reads meanwhile. Returns `None` if that takes too long.
+pub(super) async fn await_equality(journal: &Journal) -> Option<()> {
+    let since = journal.now();
+    loop {
+        let collected = journal.net.world().collections();
+        let agreed = |key| agreed(journal, key, since, &collected).ok_or(key);
+        match (0..journal.plan.keys.len())
+            .map(agreed)
+            .collect::<Result<Vec<_>, _>>()
+        {
+            Ok(heads) => {
+                let (now, mut facts) = (journal.stamp(), journal.facts.borrow_mut());
+                facts.close_losses(now);
+                facts
+                    .keys
+                    .iter_mut()
+                    .zip(heads)
+                    .for_each(|(key, head)| key.calms.push((now, head)));
+                return Some(());
+            }
+            Err(key) if journal.now().since(since) > EQUAL_WITHIN => {
+                let (name, seen) = (&journal.plan.keys[key], journal.sightings(key));
+                journal.fail(Invariant::BecomeEqual.broken(format!("{name}: {seen:?}")));
+                return None;
+            }
+            Err(_) => journal.net.sleep(RETRY / 2).await,
+        }
+    }
+}
+
+/// Returns what all replicas of a key hold, if their `complete` has passed a time.
+fn agreed(
+    journal: &Journal,
+    key: usize,
+    since: Tick,
+    collected: &[Collected],
+) -> Option<RecordHead> {
+    let (seen, topology) = (journal.sightings(key), journal.topology());
+    // The replicas drop a record one after the other.
+    let is_gone = |it: &Sighting| {
+        it.head.stamp.is_zero()
+            || collected
+                .iter()
+                .any(|gone| gone.head.stamp == it.head.stamp)
+    };
+    let is_same = |it: &Sighting| {
+        (it.head.stamp, it.ballot) == (seen[0].head.stamp, seen[0].ballot)
+            || is_gone(it) && is_gone(&seen[0])
+    };
+    let agrees = |it: &Sighting| it.is_up_to_date && it.complete >= Some(since) && is_same(it);
+    (journal.replicas(key, &topology)?.nodes().count() == seen.len() && seen.iter().all(agrees))
+        .then(|| seen[0].head)
+}

@@ -1,0 +1,177 @@
+//! `Backups`: incremental backups of the cluster, and restores of one keyspace from them.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dunlin_backup::{Backup, BackupOptions, Error, Moment, Restore, RestoreOptions, Run, Store};
+use dunlin_client::{Client, Key, Level};
+use dunlin_protocol::{Status, Tick};
+use object_store::memory::InMemory;
+
+use crate::checker::history::Value;
+use crate::random::Random;
+use crate::trial::journal::Journal;
+use crate::trial::journal::deed::number_in;
+use crate::trial::journal::facts::View;
+use crate::trial::part::Part;
+use crate::trial::plan::keys::PREFIX;
+
+pub(in crate::trial) struct Backups {
+    journal: Rc<Journal>,
+    client: Client,
+    store: Store,
+    /// A run of this round that is restored after it, with its time.
+    kept: RefCell<Option<(Run, Range<Tick>)>>,
+    restores: Cell<usize>,
+}
+
+impl Backups {
+    pub(in crate::trial) async fn connect(journal: Rc<Journal>) -> Rc<Self> {
+        let (client, store) = (
+            journal.connect(1, |_| ()).await,
+            Store::new(Arc::new(InMemory::new())),
+        );
+        Rc::new(Self {
+            journal,
+            client,
+            store,
+            kept: RefCell::default(),
+            restores: Cell::default(),
+        })
+    }
+
+    /// Makes runs during a round. Some are interrupted, and some restored at once.
+    pub(in crate::trial) async fn work(self: Rc<Self>, mut random: Random) {
+        while self.journal.is_busy.get() {
+            let limit = match random.chance(0.2) {
+                true => random.millis(10, 2_000),
+                false => Duration::from_secs(30),
+            };
+            if let Ok(Some(run)) = tokio::time::timeout(limit, self.save()).await {
+                match random.below(8) {
+                    0 => self.check(run, false).await,
+                    1..=3 => drop(self.kept.replace(Some(run))),
+                    _ => {}
+                }
+            }
+            self.journal.pause(random.millis(500, 3_000)).await;
+        }
+    }
+
+    /// Restores a run from the time of the faults, and one of the healthy cluster.
+    pub(in crate::trial) async fn audit(&self) {
+        if let Some(run) = self.save().await {
+            self.check(run, true).await;
+        }
+        if let Some(run) = self.kept.take() {
+            self.check(run, false).await;
+        }
+    }
+
+    /// Tries until it succeeds. Faults may make it fail, but never by damage.
+    async fn persist<T>(
+        &self,
+        what: &str,
+        attempt: impl AsyncFn() -> Result<T, Error>,
+    ) -> Option<T> {
+        let ended = self.journal.insist(what, async || match attempt().await {
+            Err(error @ (Error::Cluster(_) | Error::LargeValue { .. } | Error::Overtaken(_))) => {
+                Err(error)
+            }
+            ended => Ok(ended),
+        });
+        ended
+            .await
+            .inspect_err(|error| self.journal.fail(format!("cannot {what}: {error}")))
+            .ok()
+    }
+
+    async fn save(&self) -> Option<(Run, Range<Tick>)> {
+        let save = async || {
+            let mut options = BackupOptions::default();
+            options.checkpoint_period = Duration::from_millis(250);
+            (options.segment_bytes, options.merged_layers) = (1 << 10, 3);
+            let began = self.journal.now();
+            let run = Backup::new(&self.client, &self.store, options)
+                .once()
+                .await?;
+            self.journal
+                .remark(|| format!("a backup has ended: {run:?}"));
+            Ok((run, began..self.journal.now()))
+        };
+        self.persist("back up", save).await
+    }
+
+    /// Restores the first keyspace of a run under a new name, notes what it has, and drops it.
+    async fn check(&self, (run, time): (Run, Range<Tick>), is_final: bool) {
+        let journal = &self.journal;
+        let first = if journal.plan.uses_default {
+            "default"
+        } else {
+            "space-0"
+        };
+        let Some(saved) = run.keyspaces.iter().find(|it| it.starts_with(first)) else {
+            return journal.fail(format!("a backup lacks the keyspace {first}: {run:?}"));
+        };
+        let name = format!(
+            "restored-{}",
+            self.restores.replace(self.restores.get() + 1)
+        );
+        let restore = async || {
+            let mut options = RestoreOptions::default();
+            (options.keyspaces, options.new_name) = (vec![saved.clone()], Some(name.clone()));
+            options.at = Some(Moment::Run(run.id));
+            match Box::pin(Restore::plan(&self.client, &self.store, options)).await {
+                // The answer of an earlier attempt was lost.
+                Err(Error::Exists(_)) => {}
+                planned => drop(Box::pin(planned?.run()).await?),
+            }
+            Ok(Box::pin(self.read(&name)).await?)
+        };
+        let began = journal.now();
+        let Some(values) = self.persist("restore", restore).await else {
+            return;
+        };
+        for key in journal.keys_in(0, PREFIX.as_bytes()) {
+            let (value, restored) = (
+                values.get(&journal.plan.keys[key].name).copied(),
+                Some(began..journal.now()),
+            );
+            journal.key(key).views.push(View {
+                vouched: time.start,
+                at: time.end,
+                restored,
+                version: None,
+                value,
+                is_final,
+            });
+        }
+        journal.act(Part::Backups);
+        let drop = async || match self.client.drop_keyspace(&name).await {
+            Err(error) if error.status() == Status::UnknownKeyspace => Ok(()),
+            dropped => dropped,
+        };
+        journal.insist("drop a restored keyspace", drop).await;
+    }
+
+    async fn read(&self, keyspace: &str) -> Result<BTreeMap<Key, Value>, dunlin_client::Error> {
+        let (client, mut values) = (self.client.in_keyspace(keyspace), BTreeMap::new());
+        let mut scan = client.scan().level(Level::Quorum);
+        while let Some(entry) = scan.next().await.transpose()? {
+            if entry.key.as_bytes().starts_with(b"lock:") {
+                self.journal.fail("a restore brings a lock back".to_owned());
+                continue;
+            }
+            let value = match entry.has_value() {
+                true => Some(entry.value),
+                false => client.get(entry.key.to_bytes()).await?.map(|it| it.value),
+            };
+            values.extend(value.map(|it| (entry.key, number_in(&it))));
+        }
+        Ok(values)
+    }
+}

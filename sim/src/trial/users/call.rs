@@ -1,0 +1,137 @@
+//! Makes an operation with the client library.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use dunlin_client::{Client, Error, Write};
+use dunlin_protocol::{Action, Content, Edit, Expiry, Key, Mutation, OpId, Outcome, Status};
+
+use crate::trial::journal::deed::Intent;
+
+/// How a call of the client library ended.
+pub(super) struct Ended {
+    pub(super) outcome: Outcome,
+    pub(super) op_id: OpId,
+}
+
+/// Sends an operation. `op_id` is zero if the library draws the id.
+pub(super) async fn call(
+    client: &Client,
+    key: &Key,
+    intent: &Intent,
+    op_id: OpId,
+    timeout: Duration,
+) -> Ended {
+    let key = Bytes::copy_from_slice(key.as_bytes());
+    let ok = |outcome, op_id| Ended { outcome, op_id };
+    match &intent.action {
+        Action::Write {
+            conditions,
+            mutation,
+        } => {
+            let mut write = write_of(client, key, mutation).op_id(op_id);
+            for condition in conditions {
+                write = write.condition(condition.clone());
+            }
+            match write.consistency(intent.level).timeout(timeout).await {
+                Ok(written) => {
+                    let (version, number) = (written.version, written.number);
+                    ok(
+                        Outcome {
+                            version,
+                            number,
+                            ..Outcome::of(Status::Ok)
+                        },
+                        written.op_id,
+                    )
+                }
+                Err(error) => failed(error),
+            }
+        }
+        Action::Read { .. } | Action::Outcome => {
+            match client
+                .get(key)
+                .consistency(intent.level)
+                .timeout(timeout)
+                .await
+            {
+                Ok(Some(found)) => {
+                    let content = Some(Content::Value(found.value, found.attributes));
+                    ok(
+                        Outcome {
+                            version: found.version,
+                            content,
+                            ..Outcome::of(Status::Ok)
+                        },
+                        OpId::ZERO,
+                    )
+                }
+                Ok(None) => ok(Outcome::of(Status::NotFound), OpId::ZERO),
+                Err(error) => failed(error),
+            }
+        }
+    }
+}
+
+/// Returns the write that makes a change.
+fn write_of(client: &Client, key: Bytes, mutation: &Mutation) -> Write {
+    let millis = Duration::from_millis;
+    let (edit, expiry) = match mutation {
+        Mutation::Put {
+            value, ttl_millis, ..
+        } => return client.put(key, value.clone()).ttl(millis(*ttl_millis)),
+        Mutation::PutChunked { .. } => unreachable!("the workload has whole values"),
+        Mutation::Delete => return client.delete(key),
+        Mutation::Edit { edit, expiry } => (edit, *expiry),
+    };
+    let write = match (edit, expiry) {
+        (Edit::Keep, Expiry::After(ttl)) => return client.expire(key, millis(ttl)),
+        (Edit::Keep, _) => unreachable!("the workload changes something"),
+        (Edit::Increment { by, min, max }, _) => {
+            let write = client.increment(key, *by);
+            let write = min.iter().copied().fold(write, Write::at_least);
+            max.iter().copied().fold(write, Write::at_most)
+        }
+        (Edit::Append { bytes, max_len }, _) => {
+            let write = client.append(key, bytes.clone());
+            max_len.iter().copied().fold(write, Write::max_len)
+        }
+    };
+    match expiry {
+        Expiry::Keep => write,
+        Expiry::IfNew(ttl) => write.ttl_if_new(millis(ttl)),
+        Expiry::After(ttl) => write.ttl(millis(ttl)),
+    }
+}
+
+/// Converts an error of the library back into the outcome that the node reported.
+pub(super) fn failed(error: Error) -> Ended {
+    let status = error.status();
+    match error {
+        Error::Precondition { current, .. } => Ended {
+            outcome: Outcome {
+                version: current,
+                ..Outcome::of(status)
+            },
+            op_id: OpId::ZERO,
+        },
+        Error::Refused {
+            message, counts, ..
+        }
+        | Error::TimedOut { message, counts } => Ended {
+            outcome: Outcome {
+                counts,
+                ..Outcome::because(status, message)
+            },
+            op_id: OpId::ZERO,
+        },
+        Error::Indefinite(doubt) => Ended {
+            outcome: Outcome {
+                counts: doubt.counts,
+                ..Outcome::because(status, doubt.message)
+            },
+            op_id: doubt.op_id,
+        },
+        Error::Value(error) => unreachable!("the workload has no typed values: {error}"),
+    }
+}

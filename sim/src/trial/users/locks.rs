@@ -1,0 +1,103 @@
+//! `Lockers`: clients that compete for one lock.
+
+use std::cell::RefCell;
+use std::rc::{Rc, Weak};
+use std::time::Duration;
+
+use dunlin_client::{Client, Lock};
+use dunlin_protocol::Tick;
+
+use crate::random::Random;
+use crate::trial::journal::Journal;
+use crate::trial::journal::facts::Grant;
+use crate::trial::part::Part;
+use crate::trial::plan::keys::{LOCK, Usage};
+
+const LEASE: Duration = Duration::from_secs(2);
+
+pub(in crate::trial) struct Lockers {
+    journal: Rc<Journal>,
+    /// The number of the lock's key.
+    key: usize,
+    clients: [Client; 2],
+    /// All locks so far, each with the time at which it was asked for.
+    held: RefCell<Vec<(Tick, Weak<Lock>)>>,
+}
+
+impl Lockers {
+    /// Connects the clients, if the plan has a lock.
+    pub(in crate::trial) async fn connect(journal: Rc<Journal>) -> Option<Rc<Self>> {
+        let key = journal
+            .plan
+            .keys
+            .iter()
+            .position(|it| it.usage == Usage::Lock)?;
+        let clients = [
+            journal.connect(0, |_| ()).await,
+            journal.connect(1, |_| ()).await,
+        ];
+        Some(Rc::new(Self {
+            journal,
+            key,
+            clients,
+            held: RefCell::default(),
+        }))
+    }
+
+    /// Lets one of the two clients take the lock again and again during a round.
+    pub(in crate::trial) async fn work(self: Rc<Self>, number: usize, mut random: Random) {
+        while self.journal.is_busy.get() {
+            let patience = random.millis(0, 3_000);
+            // The future may be dropped with a request under way.
+            let limit = random.weighted(&[(1, patience / 100), (4, LEASE * 10)]);
+            if let Ok(Ok(lock)) = tokio::time::timeout(limit, self.acquire(number, patience)).await
+            {
+                tokio::time::sleep(random.exponential(LEASE / 2).min(LEASE * 2)).await;
+                if let Some(lock) = Rc::into_inner(lock).filter(|_| random.chance(0.5)) {
+                    // If this fails, the lease ends.
+                    let _ = lock.release().await;
+                }
+            }
+            self.journal.pause(random.millis(50, 500)).await;
+        }
+    }
+
+    /// Takes the lock in the healthy cluster. Whatever faults have left behind ends with its lease.
+    pub(in crate::trial) async fn audit(&self) {
+        self.journal
+            .insist("take the lock", async || self.acquire(0, LEASE * 5).await)
+            .await;
+    }
+
+    async fn acquire(&self, number: usize, patience: Duration) -> crate::Result<Rc<Lock>> {
+        let journal = &self.journal;
+        let client =
+            self.clients[number].in_keyspace(&journal.name_of(journal.plan.keys[self.key].space));
+        let asked = journal.stamp();
+        let lock = Rc::new(
+            client
+                .lock(LOCK)
+                .ttl(LEASE)
+                .within(patience)
+                .await?
+                .ok_or("it is taken")?,
+        );
+        let mut held = self.held.borrow_mut();
+        held.retain(|(_, it)| it.upgrade().is_some_and(|it| !it.is_lost()));
+        let rival = held
+            .last()
+            .map(|(asked, _)| *asked)
+            .filter(|_| !lock.is_lost());
+        let grant = Grant {
+            asked,
+            at: journal.stamp(),
+            token: lock.token(),
+            rival,
+        };
+        journal.remark(|| format!("locker {number} gets {grant:?}"));
+        journal.key(self.key).grants.push(grant);
+        journal.act(Part::Locks);
+        held.push((asked, Rc::downgrade(&lock)));
+        Ok(lock)
+    }
+}

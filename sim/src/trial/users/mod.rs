@@ -1,0 +1,12 @@
+//! The clients of a run. Each kind notes what it was told in the journal.
+
+#[cfg(feature = "backups")]
+pub(super) mod backups;
+mod call;
+pub(super) mod locks;
+mod scan;
+mod tap;
+pub(super) mod tenant;
+pub(super) mod user;
+pub(super) mod watcher;
+pub(super) mod workload;

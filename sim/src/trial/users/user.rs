@@ -1,0 +1,425 @@
+//! `User`: a client that reads and writes keys at every level.
+
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dunlin_client::Client;
+use dunlin_protocol::{Consistency, Level, OpId, Outcome, Status, Tick, Topology};
+
+use super::call::{Ended, call, failed};
+use super::tap::Tap;
+use super::workload::{Phase, Wish, Workload};
+use crate::faults::Fault;
+use crate::random::Random;
+use crate::trial::journal::deed::{Asked, Deed, Intent, is_acknowledged, is_decided, is_told};
+use crate::trial::journal::{CHUNK_LEN, Journal, RETRY};
+use crate::trial::part::Part;
+use crate::trial::plan::keys::Usage;
+
+/// More keys than a session token has room for.
+const CROWD: usize = 26;
+/// The time limit of an operation that has to succeed. After many losses, QUIC sends a megabyte to
+/// another continent at a slow pace.
+const AMPLE: Duration = Duration::from_secs(10);
+/// A user who is later than this leaves a burst out, because the others have left its keys.
+const TOO_LATE: Duration = Duration::from_secs(2);
+
+pub(in crate::trial) struct User {
+    pub(super) journal: Rc<Journal>,
+    number: usize,
+    /// A client with the present session, and the number of that.
+    pub(super) client: Client,
+    session: usize,
+    tap: Arc<Tap>,
+    workload: Workload,
+    /// Writes of unknown outcome. The user asks about them after the last fault.
+    unresolved: Vec<Deed>,
+    /// Whether the cluster is healthy.
+    is_demanding: bool,
+    random: Random,
+}
+
+impl User {
+    pub(in crate::trial) async fn connect(
+        journal: Rc<Journal>,
+        number: usize,
+        random: Random,
+    ) -> Self {
+        let mut tap = None;
+        let client = journal.connect(number, |options| {
+            let witness = options.observer.take().expect("the world has set one");
+            options.observer = Some(tap.insert(Arc::new(Tap::new(witness))).clone());
+        });
+        let client = client.await;
+        Self {
+            workload: Workload::new(journal.clone(), number, random.fork("workload", 0)),
+            journal,
+            number,
+            client,
+            session: number,
+            tap: tap.expect("the options were adjusted"),
+            unresolved: Vec::new(),
+            is_demanding: false,
+            random,
+        }
+    }
+
+    /// Takes part in the bursts of a round.
+    pub(in crate::trial) async fn work(mut self) -> Self {
+        let journal = self.journal.clone();
+        self.is_demanding = false;
+        for burst in &journal.round().bursts {
+            if !journal.is_busy.get() {
+                break;
+            }
+            if journal.start.get() + burst.at + TOO_LATE < journal.now() && !burst.is_ending {
+                continue;
+            }
+            journal.until(burst.at).await;
+            for _ in (0..burst.operations).take_while(|_| journal.is_busy.get()) {
+                let wish = self.workload.next(burst);
+                self.fulfil(wish).await;
+                if journal.plan.parts.has(Part::Sessions) && self.random.chance(0.06) {
+                    self.swap_session().await;
+                }
+                tokio::time::sleep(self.random.exponential(journal.plan.think)).await;
+            }
+        }
+        self
+    }
+
+    /// Makes the operations that must succeed in a phase.
+    pub(in crate::trial) async fn demand(mut self, phase: Phase) -> Self {
+        self.is_demanding = true;
+        while let Some(deed) = self.unresolved.pop() {
+            self.resolve(deed).await;
+        }
+        for wish in self.workload.demands(phase) {
+            self.fulfil(wish).await;
+        }
+        self
+    }
+
+    async fn fulfil(&mut self, wish: Wish) {
+        match wish {
+            Wish::Operate(intent) => Box::pin(self.operate(intent)).await,
+            Wish::Scan {
+                level,
+                space,
+                prefix,
+            } => Box::pin(self.scan(level, space, prefix)).await,
+        }
+    }
+
+    /// Leaves the session to another user, who may be in another region, and goes on with one that
+    /// was left, or with a new one. Sometimes it first overflows the token with other keys.
+    async fn swap_session(&mut self) {
+        if self.random.chance(0.03) {
+            let client = self.client_of(0);
+            let put = |number: usize| {
+                client
+                    .put(format!("crowd-{number}"), "0")
+                    .level(Level::One)
+                    .timeout(RETRY)
+            };
+            self.journal.net.spawn_each(CROWD, put).results().await;
+        }
+        let own = (self.session, self.client.session_token());
+        (self.session, self.client) = match self.journal.parked.replace(Some(own)) {
+            Some((number, token)) => (
+                number,
+                self.client
+                    .resume_session(&token)
+                    .expect("the token is whole"),
+            ),
+            None => (self.journal.plan.users, self.client.new_session()),
+        };
+    }
+
+    fn client_of(&self, key: usize) -> Client {
+        self.client
+            .in_keyspace(&self.journal.name_of(self.journal.plan.keys[key].space))
+    }
+
+    fn region(&self) -> &'static str {
+        self.journal.plan.layout.region_of(self.number)
+    }
+
+    pub(super) fn timeout(&mut self) -> Duration {
+        match self.is_demanding {
+            true => AMPLE,
+            false => {
+                Duration::from_millis(self.random.weighted(&[(2, 500), (3, 1_500), (1, 5_000)]))
+            }
+        }
+    }
+
+    /// Whether a request that began at this time had to succeed. Overload is no failure if the plan
+    /// has low limits and a node has reached one. It may also leave an outcome unknown.
+    pub(super) fn must_succeed(&self, since: Tick, status: Status) -> bool {
+        let is_overload = match status {
+            Status::Overloaded => true,
+            Status::Timeout | Status::ReadTimeout | Status::OutcomeUnknown => {
+                self.journal.net.world().overloaded_at() >= Some(since)
+            }
+            _ => false,
+        };
+        self.is_demanding && !(self.journal.plan.is_tight && is_overload)
+    }
+
+    /// Whether the replicas of its key allow the level of an operation (docs/protocol.md 2.10).
+    fn is_allowed(&self, intent: &Intent) -> bool {
+        let topology = self.journal.topology();
+        let replicas = self
+            .journal
+            .replicas(intent.key, &topology)
+            .expect("the keyspace stays");
+        let is_local = |node| {
+            topology
+                .member(node)
+                .is_some_and(|it| it.region == self.region())
+        };
+        let decides_alone =
+            replicas.new.is_none() && replicas.deciding().all(|it| is_local(it.node));
+        let is_safe =
+            !intent.action.is_write() || decides_alone || self.journal.plan.keys[intent.key].is_off;
+        let is_there = replicas.voters().any(|it| is_local(it.node));
+        !intent.level.is_local() || is_there && (is_safe || intent.level == Consistency::LocalOne)
+    }
+
+    /// Whether a running node of the user's region takes other nodes there for a key's replicas
+    /// than the newest topology does, and may so answer without the latest writes (R1).
+    pub(super) fn is_outdated(&self, key: usize, level: Consistency) -> bool {
+        // In `off`, a copy has reached half of the region's old replicas.
+        if level != Consistency::LocalQuorum || self.journal.plan.keys[key].is_off {
+            return false;
+        }
+        let local = |topology: &Topology| {
+            let old = self
+                .journal
+                .replicas(key, topology)
+                .into_iter()
+                .flat_map(|it| &it.old);
+            let is_local = |node| {
+                topology
+                    .member(node)
+                    .is_some_and(|it| it.region == self.region())
+            };
+            BTreeSet::from_iter(
+                old.filter(|it| is_local(it.node))
+                    .map(|it| (it.node, it.since)),
+            )
+        };
+        let (world, newest) = (self.journal.net.world(), self.journal.topology());
+        let nodes = world.nodes_in(self.region()).into_iter();
+        let mut known = nodes.filter_map(|node| world.machine(node).topology());
+        known.any(|it| it.epoch < newest.epoch && local(&it) != local(&newest))
+    }
+
+    /// Returns the deed of a request that has just ended.
+    pub(super) fn deed(
+        &self,
+        intent: Intent,
+        time: (Tick, Tick),
+        outcome: Outcome,
+        was_outdated: bool,
+    ) -> Deed {
+        Deed {
+            user: self.number,
+            region: self.region(),
+            is_at_quorum: intent.action.is_conditional()
+                || self.journal.plan.is_quorum(intent.key, intent.level),
+            is_region_outdated: was_outdated || self.is_outdated(intent.key, intent.level),
+            ..Deed::new(intent, time, outcome)
+        }
+    }
+
+    async fn operate(&mut self, intent: Intent) {
+        let (journal, client) = (self.journal.clone(), self.client_of(intent.key));
+        let (subject, timeout) = (&journal.plan.keys[intent.key], self.timeout());
+        // A write under an id of the user is always serial, so others leave it to the library.
+        let has_own_id = intent.action.is_conditional() && self.random.chance(0.2);
+        let own_id = if has_own_id {
+            client.draw_op_id()
+        } else {
+            OpId::ZERO
+        };
+        let (was_allowed, was_outdated) = (
+            self.is_allowed(&intent),
+            self.is_outdated(intent.key, intent.level),
+        );
+        let (sent, invoked) = (client.attempts_sent(), journal.stamp());
+        let Ended { mut outcome, op_id } =
+            call(&client, &subject.name, &intent, own_id, timeout).await;
+        let status = outcome.status;
+        if status == Status::NotFound {
+            outcome.version = *self.tap.last();
+        }
+        self.workload.learn(&intent, &outcome);
+        let is_refused =
+            status == Status::InvalidLevel && !(was_allowed && self.is_allowed(&intent));
+        let deed = Deed {
+            session: Some(self.session),
+            op_id: op_id.max(own_id),
+            has_own_id,
+            attempts: client.attempts_sent() - sent,
+            must_succeed: self.must_succeed(invoked, status) && !is_refused,
+            ..self.deed(intent, (invoked, journal.stamp()), outcome, was_outdated)
+        };
+        if deed.is_serial() && deed.written().is_some() && journal.now() < journal.blackout.take() {
+            for node in journal.net.world().members() {
+                journal
+                    .net
+                    .inject(Fault::crash(node).lasting(Duration::from_millis(300)));
+            }
+        }
+        // A query makes its key serial.
+        let can_ask = deed.mutation().is_some()
+            && !deed.op_id.is_zero()
+            && !subject.is_off
+            && journal.plan.parts.has(Part::Serial);
+        // Only a write under an id of the user has one if it failed.
+        let doubts = self
+            .random
+            .chance(if status == Status::Ok { 0.05 } else { 0.3 });
+        if can_ask && status.is_indefinite() && !self.is_demanding {
+            // A key that dozens use forgets soon what became of an operation.
+            match journal.plan.is_crowded() || self.random.chance(0.5) {
+                true => self.resolve(deed).await,
+                false => self.unresolved.push(deed),
+            }
+        } else if can_ask && is_decided(status) && doubts && subject.usage != Usage::Plain {
+            self.resolve(deed).await;
+        } else {
+            self.note(deed);
+        }
+    }
+
+    /// Finds out whether a write was applied. A crowd asks until it is told, and others once.
+    async fn resolve(&mut self, mut deed: Deed) {
+        let since = self.journal.stamp();
+        let outcome = loop {
+            let outcome = Box::pin(self.ask(&deed)).await;
+            if is_told(outcome.status)
+                || !self.journal.plan.is_crowded()
+                || !self.journal.is_busy.get()
+            {
+                break outcome;
+            }
+            self.journal.pause(RETRY).await;
+        };
+        let (returned, must_succeed) = (
+            self.journal.stamp(),
+            self.must_succeed(since, outcome.status),
+        );
+        // A definite outcome was known when the operation returned.
+        if deed.outcome.status.is_indefinite() {
+            deed.returned = returned;
+            if outcome.status == Status::NotApplied {
+                self.workload.learn(&deed.intent, &outcome);
+            }
+        }
+        deed.asked = Some(Asked {
+            since,
+            returned,
+            outcome,
+            must_succeed,
+        });
+        self.note(deed);
+    }
+
+    /// Asks the cluster what became of a write, or sends it again under its id. Both tell whether
+    /// it was applied, and neither applies it twice.
+    async fn ask(&mut self, deed: &Deed) -> Outcome {
+        let (client, timeout) = (self.client_of(deed.intent.key), self.timeout() * 2);
+        let key = &self.journal.plan.keys[deed.intent.key].name;
+        // A local level may no longer be allowed.
+        if self.random.chance(0.5) && !deed.intent.level.is_local() {
+            let Ended { outcome, .. } = call(&client, key, &deed.intent, deed.op_id, timeout).await;
+            // A write that was refused under its id never takes effect.
+            return match outcome.status {
+                Status::PreconditionFailed | Status::NotANumber => Outcome::of(Status::NotApplied),
+                _ => outcome,
+            };
+        }
+        match client
+            .outcome(key.to_bytes(), deed.op_id)
+            .timeout(timeout)
+            .await
+        {
+            Ok(Some(version)) => Outcome {
+                version,
+                ..Outcome::of(Status::Ok)
+            },
+            Ok(None) => Outcome::of(Status::NotApplied),
+            Err(error) => failed(error).outcome,
+        }
+    }
+
+    pub(super) fn note(&self, deed: Deed) {
+        let (journal, key, status) = (&self.journal, deed.intent.key, deed.settled());
+        let numbers = [deed.user, key, u16::from(status).into()].map(|it| it as u64);
+        journal
+            .net
+            .world()
+            .network
+            .lock()
+            .trace
+            .add(deed.returned, "finished", &numbers, || deed.to_string());
+        if status == Status::NotApplied && !deed.op_id.is_zero() {
+            self.check_not_applied(&deed);
+        }
+        let (is_written, len) = (
+            deed.written().is_some(),
+            deed.bytes().map_or(0, <[u8]>::len),
+        );
+        let parts = [
+            (Part::Plain, is_written && !deed.is_serial()),
+            (Part::Serial, is_written && deed.is_serial()),
+            (Part::LargeValues, is_written && len > CHUNK_LEN as usize),
+            (Part::Ttls, is_written && deed.ttl().is_some()),
+            (Part::Scans, deed.session.is_none()),
+            (Part::Sessions, deed.intent.level == Consistency::Session),
+        ];
+        for (part, _) in parts
+            .into_iter()
+            .filter(|(_, is_so)| *is_so && is_acknowledged(status))
+        {
+            journal.act(part);
+        }
+        journal.key(key).deeds.push(deed);
+    }
+
+    /// Checks that a write which was reported as not applied does not lie at a quorum. Nobody can
+    /// decide against a write that does (docs/protocol.md 1.8).
+    fn check_not_applied(&self, deed: &Deed) {
+        let (seen, topology) = (
+            self.journal.sightings(deed.intent.key),
+            self.journal.topology(),
+        );
+        let holds = |node| {
+            seen.iter()
+                .any(|it| it.node == node && it.ballot.is_zero() && it.head.op_id == deed.op_id)
+        };
+        if self
+            .journal
+            .replicas(deed.intent.key, &topology)
+            .is_some_and(|it| it.has_quorum(holds))
+        {
+            self.journal.fail(format!(
+                "a quorum holds a write that is reported as not applied: {deed}"
+            ));
+        }
+    }
+}
+
+impl Drop for User {
+    /// A run that ends early is judged with all its writes.
+    fn drop(&mut self) {
+        for deed in self.unresolved.drain(..) {
+            self.journal.key(deed.intent.key).deeds.push(deed);
+        }
+    }
+}
