@@ -75,12 +75,6 @@ impl WallClock {
         Millis((EPOCH.0 as i64 + passed + error + self.offset_millis + step) as u64)
     }
 
-    /// Returns the largest error of the clock while no fault has set it. Includes a minute of
-    /// drift.
-    pub(crate) fn error(&self) -> Duration {
-        Duration::from_millis(self.offset_millis.unsigned_abs() + 20)
-    }
-
     /// Notes that the cluster has rested for `length`, so that the clock does not drift in it.
     pub(crate) fn rest(&mut self, length: Duration) {
         self.rested_millis += length.as_millis() as i64;

@@ -14,7 +14,6 @@ pub(crate) mod member;
 pub(crate) mod power;
 mod process;
 mod records;
-pub(crate) mod replicas;
 pub(crate) mod settings;
 
 use std::cell::{Cell, RefCell, RefMut};

@@ -46,6 +46,11 @@ async fn mount(net: &Net, node: usize, volume: &Files) -> Files {
     before
 }
 
+/// Connects a client that knows only the first node.
+async fn founder_client(net: &Net) -> Result<Client> {
+    Ok(net.client_with(|it| it.contact_points.truncate(1)).await?)
+}
+
 async fn check_owner(client: &Client) {
     let created = client.put("owner", "bob").if_absent().timeout(SECOND).await;
     assert!(created.is_err(), "a key was created twice");
@@ -129,7 +134,7 @@ fn a_member_of_an_older_release_stops_a_second_bootstrap() {
         for (node, serves) in [(1, true), (2, false)] {
             net.restart(node);
             net.sleep(3 * SECOND).await;
-            assert_eq!(net.client().await.is_ok(), serves);
+            assert_eq!(founder_client(&net).await.is_ok(), serves);
         }
         Ok(())
     });
@@ -143,7 +148,7 @@ fn a_snapshot_from_before_the_first_join_does_not_run_alone() {
         mount(&net, 1, &snapshot).await;
         net.restart(1);
         net.sleep(6 * SECOND).await;
-        assert!(net.client().await.is_err());
+        assert!(founder_client(&net).await.is_err());
         check_owner(&client).await;
         Ok(())
     });
@@ -163,7 +168,7 @@ fn a_new_client_prefers_the_bootstrap_that_has_grown() {
         mount(&net, 1, &Files::new()).await;
         net.restart(1);
         net.sleep(2 * SECOND).await;
-        assert_eq!(net.client().await?.topology().members.len(), 1);
+        assert_eq!(founder_client(&net).await?.topology().members.len(), 1);
         let both = net.client_with(|it| it.contact_points.push(address_of(2).to_string()));
         assert_eq!(both.await?.topology().members.len(), 2);
         Ok(())

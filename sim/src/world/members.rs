@@ -4,9 +4,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dunlin_protocol::{
-    Change, DataId, KeyspaceId, Member, MemberChange, NodeId, Setting, Topology,
-};
+use dunlin_protocol::{Change, DataId, Member, MemberChange, NodeId, Topology};
 
 use super::{World, founders_at};
 use crate::machine::Machine;
@@ -41,16 +39,6 @@ impl World {
             let mut all = partitions.chain([&topology.keepers]);
             topology.newcomers.is_empty() && all.all(|replicas| replicas.new.is_none())
         })
-    }
-
-    /// Whether a machine that is lost for good is still a member for a running node.
-    pub(crate) fn has_lost_member(&self) -> bool {
-        let mut known = self.machines.iter().filter_map(|m| m.topology());
-        let is_lost = |member: &Member| {
-            let machine = self.machines.get(member.id.0 as usize - 1);
-            machine.is_none_or(|it| it.role() == Role::Gone)
-        };
-        known.any(|topology| topology.members.iter().any(is_lost))
     }
 
     /// Whether a node is still a member, and no data are lost if its machine is lost now, although
@@ -193,36 +181,6 @@ impl World {
                 .is_none_or(|member| Some(member.weight) == weight)
         };
         self.insist(&Change::Set { node, to }, is_done).await;
-    }
-
-    /// Creates a keyspace of this name, or drops the one that there is. Returns whether there is
-    /// one now.
-    pub(crate) async fn create_or_drop(&self, name: &str, replicas: u8) -> bool {
-        let known = self
-            .topology()
-            .and_then(|t| Some(t.keyspace_named(name)?.id));
-        let change = match known {
-            Some(id) => Change::DropKeyspace(id),
-            None => Change::CreateKeyspace {
-                name: name.to_owned(),
-                settings: vec![Setting::Replicas(replicas)],
-            },
-        };
-        let is_done = |t: &Topology| t.keyspaces.iter().any(|k| k.name == name) != known.is_some();
-        self.insist(&change, is_done).await;
-        known.is_none()
-    }
-
-    /// Gives the keys of the clients another number of replicas.
-    pub(crate) async fn replicate(&self, replicas: u8) {
-        let keyspace = KeyspaceId::DEFAULT;
-        let settings = vec![Setting::Replicas(replicas)];
-        let is_done = |t: &Topology| {
-            let assignment = t.keyspace(keyspace).expect("it always exists").assignment;
-            t.assignments[usize::from(assignment)].factor == replicas
-        };
-        self.insist(&Change::AlterKeyspace { keyspace, settings }, is_done)
-            .await;
     }
 
     /// Asks one node after the other for a change, until a topology shows it.

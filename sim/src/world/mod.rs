@@ -19,8 +19,7 @@ use std::time::Duration;
 
 use dunlin_client::Credentials;
 use dunlin_membership::{Founders, Placement};
-use dunlin_protocol::{DataId, Key, Member, NodeId, Partitioning, Tick};
-use dunlin_storage::{Engine, KeyRef};
+use dunlin_protocol::{DataId, Member, NodeId, Partitioning, Tick};
 use tokio::sync::Mutex;
 use tokio::sync::mpsc::UnboundedSender;
 
@@ -30,7 +29,6 @@ use crate::clock::SimClock;
 use crate::machine::certificates::Certificates;
 use crate::machine::facts::{Adoption, Collected, Facts};
 use crate::machine::member::Role;
-use crate::machine::replicas::on_replicas;
 use crate::machine::settings::Settings;
 use crate::machine::{Hunted, Machine, Parts};
 use crate::network::SharedNetwork;
@@ -40,7 +38,7 @@ use crate::random::Random;
 use crate::trace::Trace;
 
 /// The region of a cluster that was given none.
-const ONLY_REGION: &str = "sim";
+pub(crate) const ONLY_REGION: &str = "sim";
 
 /// Port of all nodes.
 pub(crate) const NODE_PORT: u16 = 7400;
@@ -217,34 +215,6 @@ impl World {
         while !is_whole() || !self.is_settled() {
             tokio::time::sleep(LOOK).await;
         }
-    }
-
-    /// Looks a key up at each of its replicas. The result is the default where the node is down.
-    pub(crate) fn replicas_of<T: Default>(
-        &self,
-        key: &Key,
-        look: impl Fn(&Engine, KeyRef<'_>) -> T,
-    ) -> Vec<(NodeId, T)> {
-        let probe_of = |node: usize| self.machines.get(node - 1)?.probe();
-        match self.topology() {
-            Some(topology) => on_replicas(&Placement::new(topology), key, probe_of, look),
-            None => on_replicas(&self.placement, key, probe_of, look),
-        }
-    }
-
-    /// Returns each Drop that a replica has carried out, in order.
-    pub(crate) fn collections(&self) -> Vec<Collected> {
-        self.facts.borrow().collections.clone()
-    }
-
-    /// Returns the first adoption of each topology since the bootstrap, in order.
-    pub(crate) fn adoptions(&self) -> Vec<Adoption> {
-        self.facts.borrow().adoptions.clone()
-    }
-
-    /// Returns when a node last refused work because it had too much.
-    pub(crate) fn overloaded_at(&self) -> Option<Tick> {
-        self.facts.borrow().overloaded_at
     }
 
     /// Notes that the test begins now.

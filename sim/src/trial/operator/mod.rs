@@ -41,7 +41,14 @@ impl Operator {
             };
             let id = match space == 0 && journal.plan.uses_default {
                 true => KeyspaceId::DEFAULT,
-                false => Box::pin(create()).await.expect("the cluster is healthy").id,
+                false => {
+                    Box::pin(create()).await.expect("the cluster is healthy");
+                    journal
+                        .topology()
+                        .keyspace_named(&name)
+                        .expect("it was created")
+                        .id
+                }
             };
             journal.ids.borrow_mut().push(id);
         }

@@ -67,9 +67,15 @@ impl Watcher {
                 match watch.next().await.expect("a watch ends with an error") {
                     Ok(event) => self.apply(event),
                     Err(error) => {
-// A rollback may give its keyspace another name (docs/protocol.md 2.11).
-let renames = journal.plan.rounds.iter().any(|it| it.parts.has(Part::Rename));
-if !renames || journal.facts.borrow().upheavals.is_empty() { journal.fail(format!("a watch ends: {error}")); }
+                        // A rollback may give its keyspace another name (docs/protocol.md 2.11).
+                        let renames = journal
+                            .plan
+                            .rounds
+                            .iter()
+                            .any(|it| it.parts.has(Part::Rename));
+                        if !renames || journal.facts.borrow().upheavals.is_empty() {
+                            journal.fail(format!("a watch ends: {error}"));
+                        }
                         break journal.pause(RETRY).await;
                     }
                 }

@@ -209,7 +209,7 @@ impl Workload {
 
     fn choose(&mut self, key: usize, burst: &Burst) -> Choice {
         use Choice::{CasAbsent, CompareAndSet, Delete, Edit, Increment, Put, Read};
-        use Level::{All, One, Quorum, Serial};
+        use Level::{All, Quorum, Serial};
         let (usage, now) = (
             self.usage(key),
             self.journal.now().since(self.journal.start.get()),
@@ -250,7 +250,7 @@ impl Workload {
             Usage::Brief => now >= burst.at + self.journal.plan.think * 3 * (key % 5) as u32,
         };
         if has_turned {
-            let level = random.weighted(&[(weak, One), (6, Quorum), (1, All), (3, Serial)]);
+            let level = random.weighted(&[(weak, Level::One), (6, Quorum), (1, All), (3, Serial)]);
             return random.weighted(&[
                 (5, Read(level)),
                 (5, Put(level)),
@@ -266,7 +266,7 @@ impl Workload {
             .fixed_replicas(key)
             .and_then(|it| NonZeroU8::new(it / 2 + 1));
         let level = random.weighted(&[
-            (3 * weak, One),
+            (3 * weak, Level::One),
             (10, Quorum),
             (2, majority.map_or(Quorum, Level::Count)),
             (2, All),
