@@ -217,6 +217,21 @@ impl World {
         }
     }
 
+    /// Returns each Drop that a replica has carried out, in order.
+    pub(crate) fn collections(&self) -> Vec<Collected> {
+        self.facts.borrow().collections.clone()
+    }
+
+    /// Returns the first adoption of each topology since the bootstrap, in order.
+    pub(crate) fn adoptions(&self) -> Vec<Adoption> {
+        self.facts.borrow().adoptions.clone()
+    }
+
+    /// Returns when a node last refused work because it had too much.
+    pub(crate) fn overloaded_at(&self) -> Option<Tick> {
+        self.facts.borrow().overloaded_at
+    }
+
     /// Notes that the test begins now.
     pub(crate) fn begin_test(&self) {
         self.test_began.set(self.now());

@@ -27,9 +27,18 @@ pub(super) fn check(key: u32, events: &[Event]) -> Result<(), Box<Violation>> {
             Call::Change(_) => true,
             _ => false,
         };
-        events
-            .iter()
-            .any(|e| e.expiry != Expiry::NEVER && (may_have_version(e, version) || stored(e)))
+        // An edit keeps the expiry that the value has.
+        let inherits = |e: &Event| {
+            let is_edit = matches!(e.call, Call::Increment(_) | Call::Change(_)) && !e.is_failed();
+            is_edit && (e.reply().is_none() || may_have_version(e, version))
+        };
+        let is_edited = events.iter().any(inherits)
+            && !events
+                .iter()
+                .any(|e| !matches!(e.call, Call::Change(_)) && stored(e));
+        events.iter().any(|e| {
+            e.expiry != Expiry::NEVER && (may_have_version(e, version) || stored(e) || is_edited)
+        })
     };
     let absent = named
         .iter()

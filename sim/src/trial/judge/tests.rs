@@ -266,3 +266,24 @@ fn a_lock_has_two_holders_only_across_a_loss() {
         check(&facts, broken);
     }
 }
+
+#[test]
+fn an_incremented_value_expires_only_if_it_had_a_ttl() {
+    for (ttl, broken) in [(2_000, None), (0, Some(Linearizable))] {
+        let mut sum = write(2, Level::Serial, Vec::new(), Mutation::increment(1));
+        sum.outcome.number = Some(2);
+        let ended = Outcome {
+            version: version(2),
+            ..Outcome::of(Status::NotFound)
+        };
+        let ended = deed(9, Level::One, Action::Read { value: true }, ended);
+        check(
+            &facts(vec![
+                write(1, Level::Serial, Vec::new(), value(1, ttl)),
+                sum,
+                ended,
+            ]),
+            broken,
+        );
+    }
+}
