@@ -273,7 +273,8 @@ impl Case<'_> {
             .iter()
             .rfind(|it| it.has_read() && *calm < it.invoked && it.invoked < view.at)?;
         let is_equal = match (view.version, view.value) {
-            (Some(version), _) => version == head.version,
+            // A watch gets no event when a value expires, nor when that is collected.
+            (Some(version), _) => version == self.held(*head, *calm),
             (_, Some(value)) => read.bytes().map(number_in) == Some(value),
             _ => head.tombstone || head.expires_at.is_some(),
         };

@@ -18,24 +18,24 @@ const ID_ERROR: Duration = Duration::from_millis(700);
 const UNNOTICED: Duration = Duration::from_millis(1_500);
 
 impl Case<'_> {
-    /// Returns a replica's record, or else the newest one that was collected by this time.
+    /// Returns the version of a record, or else the newest one that was collected by this time.
     pub(super) fn held(self, head: RecordHead, at: Tick) -> Stamp {
-        if head.stamp.is_zero() {
+        if head.version.is_zero() {
             self.collected(at)
         } else {
-            head.stamp
+            head.version
         }
     }
 
     pub(super) fn collected(self, by: Tick) -> Stamp {
         let earlier = self.key.collections.iter().filter(|(at, _)| *at <= by);
         earlier
-            .map(|(_, head)| head.stamp)
+            .map(|(_, head)| head.version)
             .max()
             .unwrap_or_default()
     }
 
-    /// Returns when all replicas were seen to hold a write, or a higher stamp.
+    /// Returns when all replicas were seen to hold a write, or a higher version.
     pub(super) fn spread_at(self, write: &Deed) -> Option<Tick> {
         let (at, head) = self.key.calms.iter().find(|(at, _)| *at > write.returned)?;
         (self.held(*head, *at) >= write.written()?).then_some(*at)

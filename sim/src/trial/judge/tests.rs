@@ -287,3 +287,19 @@ fn an_incremented_value_expires_only_if_it_had_a_ttl() {
         );
     }
 }
+
+#[test]
+fn a_fresh_stamp_on_an_old_version_hides_no_loss() {
+    let mut facts = facts(vec![put(1, Level::Serial), put(5, Level::Serial)]);
+    facts.keys[0].calms.push((
+        at(30),
+        RecordHead {
+            stamp: version(25),
+            ..head(1, false)
+        },
+    ));
+    check(&facts, Some(WritesLast));
+    facts.keys[0].losses.push(loss(true, 4));
+    facts.keys[0].deeds.push(read(31, Some(1)));
+    check(&facts, None);
+}

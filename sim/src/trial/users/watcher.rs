@@ -125,7 +125,10 @@ impl Watcher {
         let (facts, copy) = (self.journal.key(key), self.copy.borrow());
         let (_, head) = facts.calms.last().expect("the round has ended");
         match copy.get(&facts.subject.name) {
-            Some(entry) => entry.version == head.version,
+            Some(entry) => {
+                entry.version == head.version
+                    || entry.expires_at.is_some() && head.version.is_zero()
+            }
             None => head.tombstone || head.expires_at.is_some(),
         }
     }
