@@ -85,6 +85,8 @@ pub struct Node {
     id: NodeId,
     /// The version that a program needs to open the data directory.
     format: Version,
+    /// The newest version that its program knows.
+    newest: Version,
     life: Life,
     times: Times,
     clock: HybridClock,
@@ -142,6 +144,7 @@ impl Node {
         Self {
             id: node,
             format,
+            newest: Version::NEWEST,
             life,
             times,
             clock: HybridClock::new(node, reserve, &times),

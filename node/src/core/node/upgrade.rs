@@ -9,12 +9,17 @@ use crate::core::reply_to::ReplyTo;
 use crate::core::topology::Waiter;
 
 impl Node {
+    /// Lets the node pass for a program that knows only versions up to this one.
+    pub(crate) fn limit_version(&mut self, newest: Version) {
+        self.newest = newest;
+    }
+
     /// How far the node is with an upgrade.
     pub fn versions(&self) -> Versions {
         let cluster = self.gossip.version();
         Versions {
             program: env!("CARGO_PKG_VERSION").to_owned(),
-            newest: Version::NEWEST,
+            newest: self.newest,
             // The format is raised before a topology is stored that needs it.
             format: self.format.max(cluster),
             cluster,

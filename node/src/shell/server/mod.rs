@@ -112,6 +112,7 @@ impl Server {
             seed,
         };
         let mut node = Node::new(node, engine.clone());
+        node.limit_version(config.network.newest_version);
         node.configure_tracer(config.tracing.tracer);
         if config.trust_clock_steps {
             node.trust_clock_steps();
