@@ -300,10 +300,14 @@ fn run(arguments: &Arguments, canary: Option<Canary>, seeds: Range<u64>) -> Summ
                     }
                     REPEAT.set(Some(command(arguments, canary, seed)));
                     let report = trial.report(seed);
-                    if canary.is_some_and(|it| canary::caught(it, &report.verdict).is_some()) {
+                    // A seed that fails anyway proves nothing.
+                    let has_caught = canary
+                        .is_some_and(|it| canary::caught(it, &report.verdict).is_some())
+                        && trial.without_canary().run(seed).passed();
+                    if has_caught {
                         *stop.lock().expect("nobody panics with it") = true;
                     }
-                    if sender.send(report).is_err() {
+                    if sender.send((report, has_caught)).is_err() {
                         return;
                     }
                 }
@@ -312,10 +316,18 @@ fn run(arguments: &Arguments, canary: Option<Canary>, seeds: Range<u64>) -> Summ
         drop(sender);
         let mut early = std::collections::BTreeMap::new();
         let mut expected = seeds.start;
-        for report in receiver {
-            early.insert(report.verdict.seed, report);
-            while let Some(report) = early.remove(&expected) {
+        for (report, has_caught) in receiver {
+            early.insert(report.verdict.seed, (report, has_caught));
+            while let Some((report, has_caught)) = early.remove(&expected) {
                 expected += 1;
+                if has_caught
+                    && let Some(violation) =
+                        canary.and_then(|it| canary::caught(it, &report.verdict))
+                {
+                    summary
+                        .caught
+                        .get_or_insert((report.verdict.seed, violation.what.clone()));
+                }
                 take(arguments, canary, &report, many, &mut summary);
             }
             let has_enough = arguments.enough.is_some_and(|it| summary.seeds >= it);
@@ -361,11 +373,6 @@ fn take(
 ) {
     let verdict = &report.verdict;
     summary.add(report);
-    if let Some(violation) = canary.and_then(|it| canary::caught(it, verdict)) {
-        summary
-            .caught
-            .get_or_insert((verdict.seed, violation.what.clone()));
-    }
     if arguments.json {
         say(&verdict_json(verdict).to_string());
     } else if !many || !verdict.passed() && canary.is_none() {

@@ -42,6 +42,8 @@ pub(super) struct Observed {
     pub(super) topology: Option<Arc<Topology>>,
     pub(super) is_confirmed: bool,
     confirmed_since: Tick,
+    /// When its clock was first confirmed in this life.
+    pub(super) booted_at: Option<Tick>,
 }
 
 impl Machine {
@@ -72,6 +74,9 @@ impl Machine {
         }
         if !std::mem::replace(&mut observed.is_confirmed, node.is_clock_confirmed()) {
             observed.confirmed_since = self.clock.now();
+        }
+        if observed.is_confirmed {
+            observed.booted_at.get_or_insert(self.clock.now());
         }
         let after = node.placement().topology();
         if let Some(before) = observed.topology.replace(after.clone())
@@ -105,6 +110,11 @@ impl Machine {
         self.observed.borrow().is_confirmed
             && !self.power.borrow().is_down()
             && self.engine().is_some()
+    }
+
+    /// Returns the last time at which the node was down, or had had no confirmed clock yet.
+    pub(crate) fn starting_at(&self) -> Tick {
+        self.observed.borrow().booted_at.unwrap_or(self.clock.now())
     }
 
     /// Returns the last time at which the node was down, or its clock not confirmed.

@@ -50,6 +50,7 @@ pub(super) fn needs(canary: Canary) -> &'static [Part] {
         Canary::CollectsWithoutAll | Canary::SweepSkipsStubs => {
             &[Part::Plain, Part::Ttls, Part::Absence]
         }
+        Canary::LocalQuorumIsOne => &[Part::Plain, Part::Partitions, Part::Homes],
         _ => &[],
     }
 }

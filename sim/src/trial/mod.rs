@@ -116,6 +116,14 @@ impl Trial {
         self.with(canary::needs(canary))
     }
 
+    /// Takes the bug out again. Seeds keep the parts that it gave them.
+    pub fn without_canary(self) -> Self {
+        Self {
+            canary: None,
+            ..self
+        }
+    }
+
     /// Runs a seed and judges the result.
     pub fn run(&self, seed: u64) -> Verdict {
         self.report(seed).verdict

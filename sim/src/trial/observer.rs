@@ -88,12 +88,24 @@ fn look_at_clocks(journal: &Journal, since: Tick) {
 
 /// Whether half of the members, or of a node's region, had wrong clocks and no time to go by.
 fn is_misled(world: &World, node: usize, since: Tick) -> bool {
-    let misled = BTreeSet::from_iter(world.played().iter().filter_map(|played| {
+    let faults = world.played();
+    let misled = BTreeSet::from_iter(faults.iter().filter_map(|played| {
         let Kind::Clock { node, .. } = played.fault.kind else {
             return None;
         };
         let ended = played.ended.unwrap_or(world.now());
-        let is_taken = world.machine(node).unconfirmed_at() >= played.began
+        // One step leaves a confirmed clock confirmed. Another fault of time may not.
+        let has_other = faults.iter().any(|it| {
+            let is_recent = it
+                .ended
+                .is_none_or(|at| at + Times::default().max_clock_skew >= played.began);
+            matches!(it.fault.kind, Kind::Clock { .. } | Kind::Frozen { .. })
+                && it.began != played.began
+                && is_recent
+        });
+        let machine = world.machine(node);
+        let is_taken = machine.starting_at() >= played.began
+            || has_other && machine.unconfirmed_at() >= played.began
             || ended.since(played.began) >= ACCEPTS_AFTER;
         (is_taken && ended + Times::default().max_clock_skew >= since).then_some(node)
     }));

@@ -55,8 +55,9 @@ pub(in crate::trial) struct Layout {
 }
 
 impl Layout {
-    /// Draws a layout. That of a long trial has three nodes with data.
-    pub(super) fn new(has_regions: bool, is_long: bool, random: &mut Random) -> Self {
+    /// Draws a layout. That of a long trial has three nodes with data. If nodes may be lost,
+    /// more layouts split evenly: half of the replicas is the boundary of a quorum.
+    pub(super) fn new(has_regions: bool, is_long: bool, loses: bool, random: &mut Random) -> Self {
         let mut names = REGIONS;
         random.shuffle(&mut names);
         let mut sizes = IN_REGIONS.to_vec();
@@ -64,6 +65,11 @@ impl Layout {
             (names[0], sizes) = (ONLY_REGION, IN_ONE_REGION.to_vec());
         }
         sizes.retain(|(_, (sizes, _))| !is_long || sizes.iter().sum::<u8>() == 3);
+        for (weight, (sizes, _)) in &mut sizes {
+            if loses && sizes.iter().sum::<u8>() == 6 {
+                *weight *= 4;
+            }
+        }
         let (sizes, has_witness) = random.weighted(&sizes);
         let regions: Vec<_> = names.into_iter().zip(sizes.iter().copied()).collect();
         let of_region = |(name, nodes): &(&'static str, u8)| vec![*name; usize::from(*nodes)];

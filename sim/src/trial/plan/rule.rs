@@ -45,7 +45,7 @@ impl Rule {
         for (place, (region, nodes)) in regions.iter().enumerate() {
             let most = (*nodes).min(MOST_REPLICAS / regions.len() as u8);
             let any = random.between(u64::from(place == sure), most.into()) as u8;
-            regional = regional.replicas_in(*region, random.weighted(&[(7, most), (3, any)]));
+            regional = regional.replicas_in(*region, random.weighted(&[(4, most), (1, any)]));
         }
         Self {
             settings: Vec::new(),

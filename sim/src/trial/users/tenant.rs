@@ -23,7 +23,7 @@ const NAME: &str = "tenant";
 const RETIRED: &str = "retired";
 const CLIENTS: usize = 2;
 /// So many that some have their quorum on each side of a cut.
-const KEYS: u64 = 12;
+const KEYS: u64 = 8;
 
 /// A client was told that a key has a value, or has none.
 #[derive(Debug)]
@@ -185,7 +185,7 @@ impl Tenant {
                 self.note_dropped(Part::Create);
                 let created = self.now();
                 journal.pause(random.millis(1_000, 4_000)).await;
-                if journal.round().parts.has(Part::Partitions) && random.chance(0.4) {
+                if journal.round().parts.has(Part::Partitions) && random.chance(0.6) {
                     self.cut_clients_off(random);
                 }
                 self.told.borrow_mut().lives.push(Life {
@@ -252,9 +252,15 @@ impl Tenant {
     /// Claims keys and reads them. A key keeps its first value as long as its keyspace lives.
     async fn claim(self: Rc<Self>, number: usize, mut random: Random) {
         let client = self.clients[number].1.in_keyspace(NAME);
+        let mut served = None;
         while self.now() < self.journal.healed_at() {
-            let (key, invoked, own) = (random.below(KEYS), self.now(), i64::from(self.unique()));
-            let (name, timeout) = (key.to_string(), random.millis(200, 2_000));
+            // It tends to stay with a key whose replicas it reaches.
+            let key = served
+                .take()
+                .filter(|_| random.chance(0.5))
+                .unwrap_or_else(|| random.below(KEYS));
+            let (invoked, own) = (self.now(), i64::from(self.unique()));
+            let (name, timeout) = (key.to_string(), random.millis(100, 800));
             let value: Result<_, Error> = match random.chance(0.5) {
                 true => client
                     .put(name, own)
@@ -272,6 +278,7 @@ impl Tenant {
                 }
             };
             if let Ok(value) = value {
+                served = Some(key);
                 self.told.borrow_mut().sightings.push(Sighting {
                     key,
                     value,
@@ -279,7 +286,7 @@ impl Tenant {
                     returned: self.now(),
                 });
             }
-            self.journal.pause(random.millis(0, 300)).await;
+            self.journal.pause(random.millis(0, 200)).await;
         }
     }
 }
