@@ -103,6 +103,8 @@ pub(in crate::trial) struct Loss {
     pub(in crate::trial) fresh: Tick,
     /// The same for all writes.
     pub(in crate::trial) complete: Tick,
+    /// The versions that the survivors held.
+    pub(in crate::trial) kept: Vec<Stamp>,
     /// Whether another region has kept all its replicas.
     pub(in crate::trial) spares_a_region: bool,
 }

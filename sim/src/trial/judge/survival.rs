@@ -93,6 +93,12 @@ impl Case<'_> {
     fn takes(self, loss: &Loss, write: &Deed, by: Tick) -> bool {
         match write.intent.level {
             _ if self.is_vouched(write, loss.fresh) => false,
+            // Nothing is lost that a survivor has (docs/protocol.md 2.5, H5).
+            _ if loss.kept.contains(&write.outcome.version)
+                && self.is_calm_between(loss.time.start, by) =>
+            {
+                false
+            }
             // Each region has it, although a read may miss it until they have caught up.
             Consistency::EachQuorum
                 if loss.spares_a_region

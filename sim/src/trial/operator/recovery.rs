@@ -25,6 +25,8 @@ use crate::trial::part::Part;
 const TIMEOUT: Duration = Duration::from_secs(3);
 /// A node that has adopted a time names it if its own clock is 5 s off, which may be off by 1.5 s.
 const NAMED_DEVIATION: Duration = Duration::from_secs(3);
+/// The time after the faults in which most nodes learn their watermarks.
+const WATERMARKS_WITHIN: Duration = Duration::from_secs(5);
 
 /// A loss of machines.
 pub(super) struct Accident {
@@ -74,8 +76,14 @@ impl Operator {
 
     /// Loses machines for good. They may be cut off first, so that only they have the last writes.
     async fn lose(&self, nodes: &[usize], cut: Fault, random: &mut Random) {
-        if random.chance(0.6) {
-            let length = random.millis(300, 3_000);
+        // A node that restarts has no watermarks, so under faults the commands seldom vouch for any.
+        let is_sudden = random.chance(0.4);
+        if is_sudden {
+            let left = self.journal.healed_at().since(self.journal.now());
+            self.journal.net.sleep(left + WATERMARKS_WITHIN).await;
+        }
+        if is_sudden || random.chance(0.5) {
+            let length = random.millis(500, 3_000);
             self.journal.net.inject(cut.lasting(length));
             self.journal.net.sleep(length).await;
         }
@@ -220,7 +228,11 @@ impl Operator {
                 None => Tick(0),
             };
             let is_old = told.is_some_and(|it| it.doubt == Some(Doubt::OldRelease));
+            let seen = journal.sightings(key).into_iter();
+            let sound = seen
+                .filter(|it| it.is_up_to_date && !world.machine(it.node.0 as usize).has_flipped());
             journal.key(key).losses.push(Loss {
+                kept: sound.map(|it| it.head.version).collect(),
                 time: *at..Tick::NEVER,
                 has_quorum: is_old || is_harmed && (has_rot || told.is_some_and(has_quorum)),
                 fresh: vouched(told.and_then(|it| it.fresh_millis)),
