@@ -30,6 +30,13 @@ impl User {
             let (from, invoked) = (pages.cursor().map(place), journal.stamp());
             let entries = match pages.next().await {
                 Ok(entries) => entries.unwrap_or_default(),
+                // It has passed over keys without a value, and goes on at its cursor.
+                Err(error)
+                    if error.status() == Status::ReadTimeout
+                        && pages.cursor().map(place) > from =>
+                {
+                    Vec::new()
+                }
                 Err(error) if self.must_succeed(invoked, error.status()) => {
                     return journal.fail(format!("a scan fails in a healthy cluster: {error}"));
                 }
