@@ -168,6 +168,12 @@ impl Session {
             .is_some_and(|silence| silence.until > now)
     }
 
+    /// Puts the nodes last that have not answered since they failed, however long ago that was.
+    /// Among these, the one whose silence ends first comes first, so that they take turns.
+    pub(crate) fn prefer_answering(&self, nodes: &mut [NodeId]) {
+        nodes.sort_by_key(|node| self.silent.get(node).map(|silence| silence.until));
+    }
+
     /// Forgets all nodes that are no longer members.
     pub fn retain(&mut self, is_member: impl Fn(NodeId) -> bool) {
         self.clock.retain(&is_member);

@@ -115,8 +115,21 @@ impl Core {
                     | ClientRequest::Upgrade(Upgrade::Finish { .. })
             );
             let mut is_open = false;
+            let is_administrative = is_change
+                || matches!(
+                    request,
+                    ClientRequest::Topology { .. }
+                        | ClientRequest::Upgrade(..)
+                        | ClientRequest::Status
+                );
             loop {
-                for node in self.in_order(&nodes) {
+                let mut order = self.in_order(&nodes);
+                if is_administrative {
+                    // A silence may end between two calls. Each call would then spend all its time
+                    // on the same lost nodes, and never learn that they were removed.
+                    self.session().prefer_answering(&mut order);
+                }
+                for node in order {
                     let left = deadline.since(self.ticks.now());
                     if left.is_zero() {
                         break;
