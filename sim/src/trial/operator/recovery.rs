@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dunlin_client::Client;
 use dunlin_node::Node;
 use dunlin_node::admin::loss::{self, Doubt, KeyspaceLoss};
 use dunlin_node::admin::region_loss::RegionLoss;
@@ -139,20 +140,28 @@ impl Operator {
         true
     }
 
+    /// Connects anew, as each real command does. An older client may know only lost nodes, or an
+    /// epoch that was lost with them.
+    async fn start_command(&self) -> Result<Client> {
+        Ok(Box::pin(self.journal.net.client()).await?)
+    }
+
     /// `dunlin region remove --accept-loss`.
     async fn remove_region(&self, region: &str) -> Result {
         let _alone = self.recovering.lock().await;
-        let loss = Box::pin(RegionLoss::assess(&self.client, region, TIMEOUT)).await?;
+        let client = &self.start_command().await?;
+        let loss = Box::pin(RegionLoss::assess(client, region, TIMEOUT)).await?;
         self.say(format!("removes a region: {loss:?}"));
         self.note_loss(&loss.keyspaces, loss.has_keepers);
-        Box::pin(loss.accept(&self.client, TIMEOUT)).await?;
-        self.conclude(false);
+        Box::pin(loss.accept(client, TIMEOUT)).await?;
+        self.conclude(client, false);
         Ok(())
     }
 
     /// `dunlin recover --accept-loss`, if it names only what is really lost.
     async fn recover(&self) -> Result {
-        let (_alone, client) = (self.recovering.lock().await, &self.client);
+        let _alone = self.recovering.lock().await;
+        let client = &self.start_command().await?;
         let statuses = Statuses::ask(client, client.status().await?, TIMEOUT).await?;
         let damage = Box::pin(recovery::assess(client, &statuses)).await?;
         let has_flipped = |node: &NodeId| self.world().machine(node.0 as usize).has_flipped();
@@ -176,7 +185,7 @@ impl Operator {
             salvages || !damage.topology.keepers.has_quorum(|it| !self.is_lost(it)),
         );
         Box::pin(recovery::accept_loss(client, &damage)).await?;
-        self.conclude(salvages);
+        self.conclude(client, salvages);
         self.journal.act(Part::Recover);
         Ok(())
     }
@@ -245,7 +254,7 @@ impl Operator {
 
     /// Ends a recovery. After a salvage, and before version 3, a quorum may miss a record until the
     /// replicas are in sync (docs/protocol.md 2.5).
-    fn conclude(&self, has_salvaged: bool) {
+    fn conclude(&self, client: &Client, has_salvaged: bool) {
         self.say("has recovered the cluster");
         let (now, mut facts) = (self.journal.stamp(), self.journal.facts.borrow_mut());
         let is_upgraded = self
@@ -258,7 +267,7 @@ impl Operator {
             facts.close_losses(now);
         }
         // Only the lost nodes may have known that a machine has joined.
-        let topology = self.client.topology();
+        let topology = client.topology();
         for node in self.world().members() {
             if topology.member(NodeId(node as u64)).is_none() {
                 self.world().machine(node).lose();
