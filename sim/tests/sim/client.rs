@@ -259,3 +259,21 @@ fn a_timeout_that_is_too_short_does_not_blame_the_network() {
         Ok(())
     });
 }
+
+#[test]
+fn rare_requests_for_the_topology_get_past_lost_nodes() {
+    let cluster = Cluster::new(6).regions(["eu-west-1", "us-east-1"]);
+    cluster.seeds(0..2).run(async |net| {
+        let options = |options: &mut Options| options.timeout = Duration::from_secs(2);
+        let client = net.client_in_with("eu-west-1", options).await?;
+        net.crash_region("eu-west-1");
+        for _ in 0..5 {
+            // Longer than any node is avoided.
+            net.sleep(Duration::from_secs(10)).await;
+            if client.refresh_topology().await.is_ok() {
+                return Ok(());
+            }
+        }
+        Err("the client asks only the lost nodes".into())
+    });
+}
