@@ -115,8 +115,16 @@ impl Core {
         present: &Topology,
         deadline: Tick,
     ) -> Option<ReplyBody> {
-        for address in &self.options.contact_points {
+        let addresses = &self.options.contact_points;
+        for _ in addresses {
             let left = deadline.since(self.ticks.now());
+            if left.is_zero() {
+                break;
+            }
+            // A dead address may take all the time, so the next call continues after it.
+            let turn = self.contacted.fetch_add(1, Ordering::Relaxed);
+            let address = &addresses[turn as usize % addresses.len()];
+            let left = left.min(2 * ANSWER_TIMEOUT + 8 * self.distance());
             let within = left.min(self.options.connect_timeout);
             let asked = async {
                 let hello = Hello::new(Some(present.cluster), None);

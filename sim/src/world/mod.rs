@@ -75,7 +75,7 @@ pub(crate) struct World {
     pub(crate) network: SharedNetwork,
     /// The machines of all nodes, and spare ones.
     pub(crate) machines: Vec<Rc<Machine>>,
-    addresses: Vec<SocketAddr>,
+    pub(crate) addresses: Vec<SocketAddr>,
     pub(crate) founders: Founders,
     pub(crate) placement: Placement,
     pub(crate) witness: Arc<Witness>,

@@ -205,6 +205,23 @@ impl Journal {
             if !self.plan.has_megabytes {
                 options.chunk_len = CHUNK_LEN;
             }
+            // All founders may be gone before the client's next request.
+            if self
+                .plan
+                .rounds
+                .iter()
+                .any(|it| it.parts.has_any(&[Part::Members, Part::Invitations]))
+            {
+                let spares = self
+                    .net
+                    .world()
+                    .addresses
+                    .iter()
+                    .skip(self.plan.layout.founders);
+                options
+                    .contact_points
+                    .extend(spares.map(ToString::to_string));
+            }
             adjust(options);
         };
         let client = match self.plan.layout.has_regions() {

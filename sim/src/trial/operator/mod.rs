@@ -188,6 +188,12 @@ impl Operator {
             .expect("the keyspace stays")
             .serial
             .clone();
+        // The first topology of a new node may lack the rules.
+        let present = if journal.plan.spaces[space].is_off() {
+            Serial::Off
+        } else {
+            present
+        };
         let mut others = Vec::from_iter(
             regions
                 .iter()
