@@ -122,9 +122,8 @@ impl Core {
                 break;
             }
             // A dead address may take all the time, so the next call continues after it.
-            let turn = self.contacted.fetch_add(1, Ordering::Relaxed);
+            let turn = self.contact_turn.fetch_add(1, Ordering::Relaxed);
             let address = &addresses[turn as usize % addresses.len()];
-            let left = left.min(2 * ANSWER_TIMEOUT + 8 * self.distance());
             let within = left.min(self.options.connect_timeout);
             let asked = async {
                 let hello = Hello::new(Some(present.cluster), None);

@@ -69,7 +69,7 @@ pub(crate) struct Core {
     /// The highest epoch that a reply has named.
     heard: AtomicU64,
     /// How many contact points were asked for a topology.
-    contacted: AtomicU64,
+    contact_turn: AtomicU64,
     /// Held while the topology is being fetched.
     fetching: tokio::sync::Mutex<()>,
     /// Whether a task is fetching a newer topology.
@@ -144,7 +144,7 @@ impl Core {
             ticks,
             names: Mutex::new(Arc::new(names)),
             heard: AtomicU64::new(0),
-            contacted: AtomicU64::new(0),
+            contact_turn: AtomicU64::new(0),
             fetching: tokio::sync::Mutex::default(),
             following: AtomicBool::new(false),
             bytes,
