@@ -414,7 +414,9 @@ impl Core {
         if let Some(connection) = self.pool.live(node) {
             let keyspace = attempts.operation().keyspace;
             if !self.trusts(&connection, keyspace) {
-                let confirming = self.clone().confirm(connection, keyspace);
+                // Like a dial it outlives the attempt, which may be shorter than a round trip.
+                let task = tokio::spawn(crate::boxed(self.clone().confirm(connection, keyspace)));
+                let confirming = async { task.await.unwrap_or(Err(None)) };
                 flights.connecting = Some((attempt, Box::pin(confirming)));
                 return;
             }

@@ -25,3 +25,21 @@ fn a_large_value_gets_through_340_ms_with_loss() {
         Ok(())
     });
 }
+
+#[test]
+fn a_client_in_a_lost_region_finds_a_far_survivor_that_has_restarted() {
+    let regions = ["ap-southeast-1", "ap-southeast-1", "sa-east-1"];
+    Cluster::new(3)
+        .regions(regions)
+        .seeds(0..1)
+        .run(async |net| {
+            let client = net.client_in(regions[0]).await?;
+            client.create_keyspace("shop", &[]).await?;
+            net.lose_region(regions[0]).await;
+            net.crash(3);
+            net.healed().await;
+            let put = client.in_keyspace("shop").put("stock", 1);
+            put.timeout(std::time::Duration::from_secs(20)).await?;
+            Ok(())
+        });
+}
