@@ -183,11 +183,19 @@ impl Case<'_> {
             Some(Mutation::Edit { .. }) => expired.is_some(),
             _ => false,
         };
+        // The decision that a value has expired has a version of its own.
+        let seen = self
+            .key
+            .calms
+            .iter()
+            .filter(|(at, head)| *at <= by && head.tombstone);
+        let seen = seen.map(|(at, head)| self.held(*head, *at));
         writes
             .filter(ends)
             .map(version)
+            .chain(expired)
+            .chain(seen)
             .max()
-            .max(expired)
             .unwrap_or_default()
     }
 }

@@ -303,3 +303,21 @@ fn a_fresh_stamp_on_an_old_version_hides_no_loss() {
     facts.keys[0].deeds.push(read(31, Some(1)));
     check(&facts, None);
 }
+
+#[test]
+fn a_scan_may_miss_only_a_key_that_has_ended() {
+    for (is_tombstone, broken) in [(true, None), (false, Some(WritesLast))] {
+        let scan = Deed {
+            session: None,
+            ..read(31, None)
+        };
+        let mut facts = facts(vec![
+            write(1, Level::Serial, Vec::new(), value(1, 9)),
+            put(5, Level::Serial),
+            scan,
+        ]);
+        facts.keys[0].losses.push(loss(true, 4));
+        facts.keys[0].calms.push((at(30), head(25, is_tombstone)));
+        check(&facts, broken);
+    }
+}
