@@ -63,7 +63,7 @@ impl Core {
     /// Fetches a topology newer than `epoch`. Asks the members, and the contact points if no member
     /// answers. Returns the present topology if there is no newer one.
     pub(crate) fn refresh(
-        &self,
+        self: &Arc<Self>,
         epoch: Epoch,
         timeout: Duration,
     ) -> Boxed<'_, Result<Arc<Topology>, Error>> {
@@ -92,7 +92,12 @@ impl Core {
                     .ok_or(error)?,
             };
             match body {
-                ReplyBody::Topology(bytes) if bytes.is_empty() => Ok(present),
+                ReplyBody::Topology(bytes) if bytes.is_empty() => {
+                    let left = deadline.since(self.ticks.now());
+                    // If the comparison fails, the next refresh repeats it.
+                    let _ = tokio::time::timeout(left, self.compare_after_reconnect()).await;
+                    Ok(self.topology())
+                }
                 ReplyBody::Topology(bytes) => {
                     let bad =
                         |error: ProtocolError| Error::refused(Status::BadFrame, error.to_string());

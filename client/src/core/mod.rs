@@ -70,6 +70,8 @@ pub(crate) struct Core {
     heard: AtomicU64,
     /// How many contact points were asked for a topology.
     contact_turn: AtomicU64,
+    /// The pool's number of reconnects when the topology was last compared with a node's.
+    compared_at: AtomicU64,
     /// Held while the topology is being fetched.
     fetching: tokio::sync::Mutex<()>,
     /// Whether a task is fetching a newer topology.
@@ -145,6 +147,7 @@ impl Core {
             names: Mutex::new(Arc::new(names)),
             heard: AtomicU64::new(0),
             contact_turn: AtomicU64::new(0),
+            compared_at: AtomicU64::new(0),
             fetching: tokio::sync::Mutex::default(),
             following: AtomicBool::new(false),
             bytes,

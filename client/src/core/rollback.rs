@@ -29,6 +29,24 @@ impl Core {
             || connection.topology.get().is_some_and(agrees)
     }
 
+    /// Compares the whole topology with a node's, if a connection was replaced since the last time.
+    /// A node that has no newer epoch may still have another history.
+    pub(super) async fn compare_after_reconnect(self: &Arc<Self>) -> Option<()> {
+        let reconnects = self.pool.reconnects();
+        if self.compared_at.load(Ordering::Relaxed) == reconnects {
+            return Some(());
+        }
+        let members = Vec::from_iter(self.topology().members.iter().map(|it| it.id));
+        let node = *self.in_order(&members).first()?;
+        let found = self.topology_of(node, Epoch(0)).await.ok()??;
+        let theirs = found.topology.clone();
+        if self.adopt(found) != theirs {
+            self.reload_topology().await.ok()?;
+        }
+        self.compared_at.store(reconnects, Ordering::Relaxed);
+        Some(())
+    }
+
     /// Compares topologies with a node. If it disagrees on the keyspace, it may only lag, so a
     /// majority decides.
     pub(super) async fn confirm(

@@ -1,7 +1,7 @@
 //! `Pool`: one connection per node, made when it is first needed.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -24,6 +24,7 @@ pub(crate) struct Pool {
     dialer: Arc<Dialer>,
     connect_timeout: Duration,
     slots: Mutex<BTreeMap<NodeId, Slot>>,
+    reconnects: AtomicU64,
 }
 
 #[derive(Debug, Default)]
@@ -38,30 +39,37 @@ struct Slot {
     mismatch: Option<String>,
 }
 
-/// Makes a connection the live one of its node.
-fn insert(slots: &mut BTreeMap<NodeId, Slot>, connection: Arc<Connection>) {
-    let is_open = |slot: &Slot| slot.live.as_ref().is_some_and(|it| !it.is_closed());
-    let has_lost = |slot: &Slot| slot.connections > u64::from(is_open(slot));
-    if slots.values().any(has_lost) {
-        connection.is_unconfirmed.store(true, Ordering::Release);
-    }
-    let slot = slots.entry(connection.node).or_default();
-    (slot.failed, slot.live) = (0, Some(connection));
-    slot.connections += 1;
-}
-
 impl Pool {
     pub(crate) fn new(dialer: Arc<Dialer>, connect_timeout: Duration) -> Self {
         Self {
             dialer,
             connect_timeout,
             slots: Mutex::default(),
+            reconnects: AtomicU64::new(0),
         }
+    }
+
+    /// Makes a connection the live one of its node.
+    fn insert(&self, slots: &mut BTreeMap<NodeId, Slot>, connection: Arc<Connection>) {
+        let is_open = |slot: &Slot| slot.live.as_ref().is_some_and(|it| !it.is_closed());
+        let has_lost = |slot: &Slot| slot.connections > u64::from(is_open(slot));
+        if slots.values().any(has_lost) {
+            connection.is_unconfirmed.store(true, Ordering::Release);
+            self.reconnects.fetch_add(1, Ordering::Relaxed);
+        }
+        let slot = slots.entry(connection.node).or_default();
+        (slot.failed, slot.live) = (0, Some(connection));
+        slot.connections += 1;
+    }
+
+    /// Returns how many connections were made after one was lost.
+    pub(crate) fn reconnects(&self) -> u64 {
+        self.reconnects.load(Ordering::Relaxed)
     }
 
     /// Adds a connection that was made elsewhere.
     pub(crate) fn add(&self, connection: Arc<Connection>) {
-        insert(&mut self.slots(), connection);
+        self.insert(&mut self.slots(), connection);
     }
 
     /// Returns the connection to a node, if there is one.
@@ -152,7 +160,7 @@ impl Pool {
             let dialed = match dialed {
                 Ok(connection) => {
                     let connection = Arc::new(connection);
-                    insert(&mut slots, connection.clone());
+                    pool.insert(&mut slots, connection.clone());
                     Ok(connection)
                 }
                 Err(error) => {

@@ -271,3 +271,28 @@ fn a_running_client_notices_that_a_rollback_has_undone_a_swap() {
         });
     }
 }
+
+#[test]
+fn after_a_rollback_a_drop_does_not_go_by_an_undone_id() {
+    Cluster::new(1).seeds(0..1).run(async |net| {
+        let (client, snapshot) = (net.client().await?, net.files(1));
+        client.create_keyspace("scratch", &[]).await?;
+        net.crash(1);
+        net.sleep(Duration::from_secs(10)).await;
+        net.replace_files(1, &snapshot);
+        net.healed().await;
+        // It gets the same id, in the same epoch.
+        let other = net.client().await?;
+        other.create_keyspace("orders", &[]).await?;
+        assert!(client.drop_keyspace("scratch").await.is_err());
+        assert!(
+            other
+                .refresh_topology()
+                .await?
+                .keyspace_named("orders")
+                .is_some()
+        );
+        client.create_keyspace("scratch", &[]).await?;
+        Ok(())
+    });
+}
