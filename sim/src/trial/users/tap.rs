@@ -3,13 +3,15 @@
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use dunlin_client::{Error, Observer, ScanRequest};
-use dunlin_protocol::{Consistency, OpId, Operation, Outcome, Stamp};
+use dunlin_protocol::{Consistency, OpId, Operation, Outcome, Stamp, Status};
 
 /// Keeps the version of a client's last operation. The client returns none for a deleted key.
 #[derive(Debug)]
 pub(super) struct Tap {
     witness: Arc<dyn Observer>,
     last: Mutex<Stamp>,
+    /// The last id that was ruled out. After a rename, the library itself asks for outcomes.
+    ruled_out: Mutex<OpId>,
 }
 
 /// Marks the number of an operation on a chunk.
@@ -20,7 +22,14 @@ impl Tap {
         Self {
             witness,
             last: Mutex::default(),
+            ruled_out: Mutex::default(),
         }
+    }
+
+    pub(super) fn ruled_out(&self) -> MutexGuard<'_, OpId> {
+        self.ruled_out
+            .lock()
+            .expect("nobody panics while it holds this")
     }
 
     pub(super) fn last(&self) -> MutexGuard<'_, Stamp> {
@@ -49,6 +58,9 @@ impl Observer for Tap {
     fn ended(&self, number: u64, op_id: OpId, outcome: &Outcome) {
         if number & OF_CHUNK == 0 {
             *self.last() = outcome.version;
+        }
+        if outcome.status == Status::NotApplied {
+            *self.ruled_out() = op_id;
         }
         self.witness.ended(number & !OF_CHUNK, op_id, outcome);
     }

@@ -250,6 +250,7 @@ impl User {
             self.is_allowed(&intent),
             self.is_outdated(intent.key, intent.level),
         );
+        *self.tap.ruled_out() = OpId::ZERO;
         let (sent, invoked) = (client.attempts_sent(), journal.stamp());
         let Ended { mut outcome, op_id } =
             call(&client, &subject.name, &intent, own_id, timeout).await;
@@ -260,7 +261,7 @@ impl User {
         self.workload.learn(&intent, &outcome);
         let is_refused =
             status == Status::InvalidLevel && !(was_allowed && self.is_allowed(&intent));
-        let deed = Deed {
+        let mut deed = Deed {
             session: Some(self.session),
             op_id: op_id.max(own_id),
             has_own_id,
@@ -274,6 +275,26 @@ impl User {
                     .net
                     .inject(Fault::crash(node).lasting(Duration::from_millis(300)));
             }
+        }
+        let ruled_out = *self.tap.ruled_out();
+        if !ruled_out.is_zero()
+            && deed.op_id.is_zero()
+            && !deed.is_serial()
+            && !deed.may_have_written()
+        {
+            let (since, returned, outcome) =
+                (invoked, deed.returned, Outcome::of(Status::NotApplied));
+            (deed.op_id, deed.asked) = (
+                ruled_out,
+                Some(Asked {
+                    since,
+                    returned,
+                    outcome,
+                    must_succeed: false,
+                }),
+            );
+            self.check_not_applied(&deed);
+            return self.note(deed);
         }
         // A query makes its key serial.
         let can_ask = deed.mutation().is_some()

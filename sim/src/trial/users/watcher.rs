@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use dunlin_client::{Client, Entry, Key, WatchEvent};
-use dunlin_protocol::Tick;
+use dunlin_protocol::{Status, Tick};
 
 use crate::random::Random;
 use crate::trial::journal::facts::View;
@@ -73,7 +73,15 @@ impl Watcher {
                             .rounds
                             .iter()
                             .any(|it| it.parts.has(Part::Rename));
-                        if !renames || journal.facts.borrow().upheavals.is_empty() {
+                        let is_undone = renames && !journal.facts.borrow().upheavals.is_empty();
+                        // All its nodes have answered as another cluster, and the error says so.
+                        let is_foreign = error.status() == Status::ClusterMismatch
+                            && journal
+                                .acted
+                                .borrow()
+                                .iter()
+                                .any(|it| it.has(Part::EmptyVolumes));
+                        if !is_undone && !is_foreign {
                             journal.fail(format!("a watch ends: {error}"));
                         }
                         break journal.pause(RETRY).await;
