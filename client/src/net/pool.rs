@@ -53,7 +53,10 @@ impl Pool {
     fn insert(&self, slots: &mut BTreeMap<NodeId, Slot>, connection: Arc<Connection>) {
         let is_open = |slot: &Slot| slot.live.as_ref().is_some_and(|it| !it.is_closed());
         let has_lost = |slot: &Slot| slot.connections > u64::from(is_open(slot));
-        if slots.values().any(has_lost) {
+        // An older node does not refuse the clients of another bootstrap, who may not have noticed
+        // yet that their connections are lost.
+        let is_unchecked = connection.version < Version::ORIGINS && !slots.is_empty();
+        if is_unchecked || slots.values().any(has_lost) {
             connection.is_unconfirmed.store(true, Ordering::Release);
             self.reconnects.fetch_add(1, Ordering::Relaxed);
         }
