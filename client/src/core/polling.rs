@@ -62,7 +62,7 @@ impl Core {
     }
 
     /// Fetches the topology of an epoch that a node has shown.
-    async fn reach_epoch(&self, node: NodeId, epoch: Epoch) -> Result<(), Error> {
+    async fn reach_epoch(self: &Arc<Self>, node: NodeId, epoch: Epoch) -> Result<(), Error> {
         // All watches of a client share this fetch, but it may go to a node that lags.
         match self.refresh(self.topology().epoch, self.timeout()).await {
             Ok(topology) if topology.epoch >= epoch => Ok(()),
