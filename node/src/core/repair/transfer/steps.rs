@@ -1,6 +1,5 @@
 //! The steps of one copy: requests, answers and timeouts.
 
-use dunlin_storage::KeyRef;
 use std::time::Duration;
 
 use dunlin_protocol::message::{PeerRequest, RegisterCall, ReplicaScan};
@@ -219,25 +218,27 @@ impl Transfers {
         if flight.list.quorums.spans_regions() {
             // A quorum has the record now. Local reads need it at this replica, and not as a
             // pending.
-            let version = *flight.settled.entry(key.clone()).or_insert(outcome.version);
-            let place = KeyRef {
-                partition: flight.moving.partition,
-                keyspace: flight.keyspace(),
-                key: key.as_bytes(),
-            };
-            let own = cx
-                .replica
-                .store()
-                .try_entry(place, None)
-                .map(|it| it.register);
-            if !own.is_ok_and(|it| !it.ballot.is_zero() && it.head().version >= version) {
-                return self.pause_copy(number, CopyEffect::Settle { key, len: 0 }, cx);
-            }
-            flight.settled.remove(&key);
+            flight.settled.entry(key.clone()).or_insert(outcome.version);
+            let (read, effect) = (
+                RegisterRequest::Read { want: Want::HEAD },
+                CopyEffect::Settle {
+                    key: key.clone(),
+                    len: 0,
+                },
+            );
+            return self.ask_copy_key(number, cx.me, key, read, effect, cx);
         }
+        self.end_settling(number, &key, cx);
+    }
+
+    fn end_settling(&mut self, number: u64, key: &Key, cx: &mut JobContext<'_, '_>) {
+        let Some(flight) = self.running.get_mut(&number) else {
+            return;
+        };
         Mark::SettledForCopy.meet();
-        flight.copy.take_settled(&key);
-        self.queue.release(number, &key, cx.throttle);
+        flight.settled.remove(key);
+        flight.copy.take_settled(key);
+        self.queue.release(number, key, cx.throttle);
         self.await_more(number, cx);
         self.drive_copy(number, cx);
     }
@@ -317,7 +318,15 @@ impl Transfers {
             (effect @ CopyEffect::Install { .. }, _) => {
                 return self.pause_copy(number, effect, cx);
             }
-            (CopyEffect::Settle { .. }, _) => {}
+            (
+                CopyEffect::Settle { key, .. },
+                Reply::Answer(Answer::Reply(RegisterReply::View(own))),
+            ) if !own.ballot.is_zero()
+                && Some(&own.record.head.version) >= flight.settled.get(&key) =>
+            {
+                return self.end_settling(number, &key, cx);
+            }
+            (effect @ CopyEffect::Settle { .. }, _) => return self.pause_copy(number, effect, cx),
         }
         if bytes > 0 {
             let took = cx.now.tick.since(at);
@@ -378,8 +387,7 @@ impl Transfers {
                         flight.copy.take_view(&key, replica, None);
                         fetched.push(key);
                     }
-                    CopyEffect::Install { .. } => paused.push(effect),
-                    CopyEffect::Settle { .. } => {}
+                    CopyEffect::Install { .. } | CopyEffect::Settle { .. } => paused.push(effect),
                 }
             }
             for key in fetched {
