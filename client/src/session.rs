@@ -14,6 +14,8 @@ const SHUNNED: Duration = Duration::from_millis(500);
 const MAX_SHUNNED: Duration = Duration::from_secs(4);
 /// How long the time of a confirmed clock is preferred to that of any other.
 const CONFIRMED_FOR: Duration = Duration::from_secs(60);
+/// How long nodes have to refuse the highest stamp, with none accepting it, before it is dropped.
+const REFUSED_FOR: Duration = Duration::from_secs(30);
 /// Difference between two successive origins of a session. It is odd, so all 2^64 origins are used
 /// before one repeats.
 const OTHER_ORIGIN: u64 = 0x9e37_79b9_7f4a_7c15;
@@ -31,6 +33,10 @@ pub struct Session {
     origin: u64,
     last_drawn: u64,
     seen: Stamp,
+    /// The node that reported `seen`, and when.
+    source: (NodeId, Tick),
+    /// Since when nodes have refused `seen`, and none has served by such a time.
+    refused_since: Option<Tick>,
     silent: BTreeMap<NodeId, Silence>,
     times: Times,
 }
@@ -53,6 +59,8 @@ impl Session {
             origin,
             last_drawn: 0,
             seen: Stamp::ZERO,
+            source: (NodeId(0), Tick(0)),
+            refused_since: None,
             silent: BTreeMap::new(),
             times: Times::default(),
         }
@@ -72,7 +80,8 @@ impl Session {
         }
     }
 
-    /// Returns the highest stamp that a reply has contained.
+    /// Returns the highest stamp that a reply has contained. It falls back to the cluster's time
+    /// if it turns out to come from a wrong clock.
     pub fn seen(&self) -> Stamp {
         self.seen
     }
@@ -110,6 +119,11 @@ impl Session {
         if is_confirmed {
             self.confirmed = self.clock.now(node, received).map(|time| (received, time));
         }
+        if self.seen.wall().since(reply.now) > 2 * self.times.max_clock_skew {
+            self.doubt_seen(node, sent, reply);
+        } else if is_confirmed {
+            self.refused_since = None;
+        }
         // A node whose clock is not confirmed may report stamps that no other node has seen.
         match &reply.body {
             ReplyBody::Outcome(outcome) if outcome.status != Status::NotReady => {
@@ -118,6 +132,20 @@ impl Session {
             ReplyBody::Page(page) => self.saw(node, received, page.seen),
             ReplyBody::Counted(counted) => self.saw(node, received, counted.seen),
             _ => {}
+        }
+    }
+
+    /// Handles a reply whose time is far behind the highest stamp. Drops the stamp if it comes from
+    /// a time that the cluster does not have, because every request with it would be refused.
+    fn doubt_seen(&mut self, node: NodeId, sent: Tick, reply: &ClientReply) {
+        // A time that a majority has confirmed does not go back this far.
+        let is_retracted = node == self.source.0 && sent > self.source.1;
+        // One refusal proves nothing: that node may have been paused.
+        let stays_refused = matches!(&reply.body, ReplyBody::Outcome(it) if it.status == Status::ClockSkew)
+            && sent.since(*self.refused_since.get_or_insert(sent)) >= REFUSED_FOR;
+        if is_retracted || stays_refused {
+            (self.seen, self.source) = (Stamp::new(reply.now, 0, 0), (node, sent));
+            (self.refused_since, self.confirmed) = (None, None);
         }
     }
 
@@ -222,8 +250,8 @@ impl Session {
             .clock
             .now(node, now)
             .is_some_and(|time| stamp.wall() <= time + self.times.max_clock_skew);
-        if plausible {
-            self.seen = self.seen.max(stamp);
+        if plausible && stamp > self.seen {
+            (self.seen, self.source, self.refused_since) = (stamp, (node, now), None);
         }
     }
 }
@@ -306,6 +334,25 @@ mod tests {
         let mut session = Session::new(1);
         session.replied(NodeId(1), Tick(0), Tick(0), &reply(50_000, Stamp::MAX));
         assert_eq!(session.seen(), Stamp::ZERO);
+    }
+
+    #[test]
+    fn a_stamp_is_dropped_if_its_node_goes_back_or_others_keep_refusing_it() {
+        let far = Stamp::new(Millis(9_000_000), 0, 1);
+        let refusal = ClientReply {
+            body: ReplyBody::Outcome(Outcome::of(Status::ClockSkew)),
+            ..reply(50_000, Stamp::ZERO)
+        };
+        for (node, seconds) in [(1, 1), (2, 31)] {
+            let mut session = Session::new(1);
+            session.replied(NodeId(1), Tick(0), Tick(0), &reply(9_000_000, far));
+            for second in 1..=seconds {
+                assert_eq!(session.seen(), far);
+                let now = Tick(0) + Duration::from_secs(second);
+                session.replied(NodeId(node), now, now, &refusal);
+            }
+            assert_eq!(session.seen().wall(), Millis(50_000));
+        }
     }
 
     #[test]

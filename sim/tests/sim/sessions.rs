@@ -93,6 +93,40 @@ fn a_write_that_cannot_follow_in_time_is_refused() {
 }
 
 #[test]
+fn a_region_that_boots_a_day_ahead_serves_only_once_that_is_accepted() {
+    cluster().run(async |net| {
+        let [eu, _] = clients(&net).await?;
+        drift_apart(&net, 86_400_000).await;
+        assert!(eu.put("k", 1).consistency(Session).await.is_err());
+        let node = net.nodes_in(EU)[0];
+        let operator = net.client_in(EU).await?;
+        operator
+            .accept_clock(operator.topology().members[node - 1].id, SECOND)
+            .await?;
+        net.sleep(2 * SECOND).await;
+        eu.put("k", 2).consistency(Session).await?;
+        net.crash(node);
+        net.restart(node);
+        net.sleep(10 * SECOND).await;
+        eu.put("k", 3).consistency(Session).await?;
+        Ok(())
+    });
+}
+
+#[test]
+fn a_client_recovers_from_the_stamps_of_a_clock_that_was_corrected() {
+    cluster().run(async |net| {
+        let [eu, _] = clients(&net).await?;
+        drift_apart(&net, 600_000).await;
+        eu.put("k", 1).consistency(Session).await?;
+        net.reconnect(EU);
+        net.sleep(110 * SECOND).await;
+        eu.put("other", 2).consistency(EachQuorum).await?;
+        Ok(())
+    });
+}
+
+#[test]
 fn an_old_idempotency_key_does_not_lose_silently() {
     cluster().run(async |net| {
         let [eu, us] = clients(&net).await?;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dunlin_protocol::{Now, Outcome, Status};
+use dunlin_protocol::{HybridClock, Millis, Now, Outcome, Status};
 
 use super::Node;
 use crate::core::timekeeper::Deviation;
@@ -27,8 +27,21 @@ impl Node {
         self.gossip.timekeeper.note_suspend(length);
     }
 
+    /// Restarts the hybrid clock if it has followed stamps by a wrong time that no majority
+    /// confirmed. They would otherwise raise the durable mark. All that it has drawn is below that.
+    fn forget_wrong_stamps(&mut self, now: Now) {
+        let (times, mark) = (self.times, self.clock.reserve());
+        let limit = (self.time(now) + times.max_clock_skew).max(mark.max(self.reserve_asked));
+        if Millis(self.clock.hlc() >> 16) > limit {
+            self.clock = HybridClock::new(self.id, mark, &times);
+        }
+    }
+
     /// Tells the other parts whether the physical clock can be trusted.
     pub(super) fn confirm_clock(&mut self, now: Now) {
+        if !self.clock.is_confirmed() {
+            self.forget_wrong_stamps(now);
+        }
         let keeper = &self.gossip.timekeeper;
         let is_resuming = self.clock.is_resuming(keeper.time(now));
         let confirmed = keeper.confirmed() && !is_resuming;
@@ -79,6 +92,12 @@ impl Node {
                     self.id
                 );
             }
+        } else if let Some(gap) = keeper.implausible_gap() {
+            reason += &format!(
+                ". Its clock is {} past the last time that it knows, so its region alone cannot confirm it. Only if the \
+                 clock is right, run `dunlin clock accept`",
+                roughly(gap)
+            );
         }
         reason
     }

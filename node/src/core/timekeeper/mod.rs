@@ -20,6 +20,10 @@ use self::steady_clock::{STEP_MILLIS, SteadyClock, difference};
 
 /// How long a node waits for a majority of all members before one of its region will do.
 const REGION_AFTER: Duration = Duration::from_secs(3);
+/// A region does not confirm a time that is further than this past the last known one.
+const MAX_REGION_GAP: Duration = Duration::from_secs(1_800);
+/// How often a time that only the region has confirmed is stored.
+const NOTE_EVERY: Duration = Duration::from_secs(60);
 /// How long a node waits for a majority before it moves up to a peer's mark.
 const MARKS_AFTER: Duration = Duration::from_secs(2);
 /// How long peers have to contradict a node's clock before the node starts over, as after a boot.
@@ -50,7 +54,7 @@ pub(crate) struct Timekeeper {
     tolerance: i64,
     /// `None` before the first reading.
     clock: Option<SteadyClock>,
-    /// The note of the node's last life.
+    /// The note of the node's last life, with the latest `region_time`.
     note: ClockNote,
     /// Whether steps of the wall clock are accepted at once.
     trusts_steps: bool,
@@ -76,6 +80,9 @@ pub(crate) struct Timekeeper {
     correction: i64,
     /// When the clock was last confirmed, with the cluster's time then.
     trusted: Option<Now>,
+    /// The last time for which there is more evidence than a wall clock: a mark, a confirmation or
+    /// an operator's command.
+    known: Option<Now>,
     /// When the clock was first read, or last jumped.
     since: Tick,
     /// When the clock was first read, and how far it was past the mark of the last life.
@@ -107,6 +114,7 @@ impl Timekeeper {
             contradicted_since: None,
             correction: 0,
             trusted: None,
+            known: None,
             since: Tick(0),
             gap: None,
             pauses: Pauses::default(),
@@ -137,6 +145,7 @@ impl Timekeeper {
                 self.gap = Some((tick, clock.at(tick).since(self.mark)));
             }
             self.clock = Some(clock);
+            self.raise_known(self.mark.max(self.note.region_time));
             self.start_over();
             // Each peer is asked when it connects.
             self.wants_samples = false;
@@ -191,7 +200,39 @@ impl Timekeeper {
             self.start_over();
         }
         self.trust();
+        if is_trusted && step.is_none() {
+            self.keep_known(Now { tick, wall });
+        }
         Now { tick, wall }
+    }
+
+    /// Remembers the time of a confirmed clock, also for the next start.
+    fn keep_known(&mut self, now: Now) {
+        let wall = self.time(now);
+        self.known = Some(Now { wall, ..now });
+        if !self.confirmed && wall.since(self.mark.max(self.note.region_time)) >= NOTE_EVERY {
+            self.note.region_time = wall;
+        }
+    }
+
+    /// Notes evidence that the time is at least `wall`.
+    fn raise_known(&mut self, wall: Millis) {
+        if wall > self.known_time().unwrap_or(Millis::NONE) {
+            let tick = self.now;
+            self.known = Some(Now { tick, wall });
+        }
+    }
+
+    fn known_time(&self) -> Option<Millis> {
+        self.known.map(|it| it.wall + self.now.since(it.tick))
+    }
+
+    /// Returns how far the node's time is past the last known one, if that is too far for its
+    /// region to confirm.
+    pub(crate) fn implausible_gap(&self) -> Option<Duration> {
+        let (tick, wall) = (self.now, self.reading());
+        let gap = self.time(Now { tick, wall }).since(self.known_time()?);
+        (gap > MAX_REGION_GAP && self.region.is_some() && !self.trusts_steps).then_some(gap)
     }
 
     /// Returns whether the wall clock has stepped since the last reading.
@@ -204,8 +245,8 @@ impl Timekeeper {
         if let Some(clock) = &mut self.clock {
             clock.skip(length);
         }
-        if let Some(trusted) = &mut self.trusted {
-            trusted.wall = trusted.wall + length;
+        for time in self.trusted.iter_mut().chain(&mut self.known) {
+            time.wall = time.wall + length;
         }
         self.pauses.note(self.now, length);
         self.samples_from = Tick(self.now.0 + 1);
@@ -217,6 +258,7 @@ impl Timekeeper {
         if let Some(clock) = &mut self.clock {
             clock.accept();
         }
+        self.raise_known(self.reading());
         if jumps {
             self.start_over();
             self.trust();
@@ -260,6 +302,7 @@ impl Timekeeper {
     pub(crate) fn hear_mark(&mut self, peer: NodeId, mark: Millis) {
         if mark >= self.peer_mark.0 && self.members.contains(&peer) {
             self.peer_mark = (mark, self.now);
+            self.raise_known(mark);
         }
     }
 
@@ -364,7 +407,7 @@ impl Timekeeper {
     }
 
     /// Returns whether a majority of this node's region agrees with its clock, and the other
-    /// regions have had time to disagree, and have not.
+    /// regions have had time to disagree, and have not. The time must also be plausible.
     pub(crate) fn confirmed_in_region(&self, now: Tick) -> bool {
         let has_waited = now.since(self.since) >= REGION_AFTER;
         let Some(region) = self.region.as_ref().filter(|_| has_waited) else {
@@ -378,7 +421,7 @@ impl Timekeeper {
                 false => far += if agrees { 1 } else { -1 },
             }
         }
-        2 * near > region.len() + 1 && far >= 0
+        2 * near > region.len() + 1 && far >= 0 && self.implausible_gap().is_none()
     }
 
     /// Returns whether the peers that this node hears disagree with its clock.
@@ -410,7 +453,7 @@ impl Timekeeper {
     }
 
     pub(crate) fn note(&self) -> ClockNote {
-        self.clock.as_ref().map_or(self.note, SteadyClock::note)
+        (self.clock.as_ref()).map_or(self.note, |clock| clock.note(self.note.region_time))
     }
 
     pub(crate) fn pauses(&self) -> &Pauses {

@@ -13,12 +13,15 @@ const SHORTEST_HOLD: Duration = Duration::from_secs(300);
 /// A slewing clock loses a millisecond in this many nanoseconds, which is 5 %.
 const SLEW_NANOS: u64 = 20_000_000;
 
-/// What the next start of the node needs to know about the offset.
+/// What the next start of the node needs to know about its clock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct ClockNote {
     /// The forward step that is being ignored. A backward step follows from the durable mark.
     held_seconds: u64,
     is_accepted: bool,
+    /// A recent time that only the node's region has confirmed. Such a time raises no mark.
+    #[serde(default)]
+    pub(super) region_time: Millis,
 }
 
 /// How the wall clock differs from the node's clock.
@@ -179,10 +182,11 @@ impl SteadyClock {
         })
     }
 
-    pub(super) fn note(&self) -> ClockNote {
+    pub(super) fn note(&self, region_time: Millis) -> ClockNote {
         ClockNote {
             held_seconds: (self.offset.min(0).unsigned_abs() + 500) / 1_000,
             is_accepted: self.is_accepted,
+            region_time,
         }
     }
 }

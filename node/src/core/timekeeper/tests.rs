@@ -47,3 +47,21 @@ fn a_clock_that_is_ahead_goes_by_the_others() {
 fn a_single_node_trusts_itself() {
     assert!(keeper(1, at(0, 5)).confirmed());
 }
+
+#[test]
+fn a_region_that_is_cut_off_for_hours_confirms_its_time_after_a_brief_restart() {
+    let hour = 3_600_000;
+    let start = |note, wall| {
+        let mut keeper = Timekeeper::new(Millis(hour), note, &Times::default());
+        keeper.set_members((1..=3).map(NodeId).collect(), Some(Vec::new()));
+        keeper.read(at(0, wall));
+        keeper.read(at(4_000, wall + 4_000));
+        keeper
+    };
+    let mut first = start(ClockNote::default(), hour);
+    first.read(at(5 * hour, 6 * hour));
+    for (wall, serves) in [(6 * hour + 60_000, true), (7 * hour, false)] {
+        let next = start(first.note(), wall);
+        assert_eq!(next.confirmed_in_region(next.now), serves);
+    }
+}

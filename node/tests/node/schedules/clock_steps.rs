@@ -265,12 +265,15 @@ fn random_steps_and_restarts_end_in_service() {
     assert!(failed.is_empty(), "seeds {failed:?}");
 }
 
-fn explore(seed: u64) {
-    let mut state = seed;
-    let mut draw = |below: usize| {
+fn random(mut state: u64) -> impl FnMut(usize) -> usize {
+    move |below| {
         state = (state.wrapping_mul(6_364_136_223_846_793_005)).wrapping_add(1 << 40 | 1);
         (state >> 33) as usize % below
-    };
+    }
+}
+
+fn explore(seed: u64) {
+    let mut draw = random(seed);
     let nodes = 1 + seed as usize % 3;
     let (mut net, mut seen) = (small(nodes), Stamp::ZERO);
     for _ in 0..12 {
@@ -301,4 +304,29 @@ fn explore(seed: u64) {
     super::catch_up::rejoin(&mut net);
     net.pass_seconds(15);
     serves(&mut net, seen);
+}
+
+/// Explores steps and boots of a region that is cut off. It never serves by a time that is far
+/// ahead, and serves again once its clock is right.
+#[test]
+fn a_region_that_is_cut_off_confirms_no_implausible_time() {
+    for seed in 0..8 {
+        let mut draw = random(seed);
+        let mut net = super::regions::cluster("abb", 3);
+        net.cut(&[0]);
+        for _ in 0..10 {
+            let step = [0, 3_000, DAY / 24, DAY, -DAY][draw(5)];
+            match draw(2) {
+                0 => net.skew[0] = step,
+                _ => boot(&mut net, 0..1, step),
+            }
+            net.pass_seconds(1 + draw(6) as u64);
+            net.held.clear();
+            let is_wrong = net.nodes[0].is_ready() && lead(&net, 0) > 1_800;
+            assert!(!is_wrong, "seed {seed}");
+        }
+        boot(&mut net, 0..1, 0);
+        net.pass_seconds(10);
+        assert!(net.nodes[0].is_ready(), "seed {seed}");
+    }
 }
