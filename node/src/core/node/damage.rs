@@ -65,7 +65,7 @@ impl Node {
             },
             JobStatus {
                 name: RepairStatus::CHUNK_AUDIT,
-                running: self.replica.audit.is_counting().into(),
+                running: self.replica.audit.is_counting(self.replica.engine()).into(),
                 waiting: 0,
             },
         ]
@@ -80,9 +80,23 @@ impl Node {
             return Some((Health::Lagging, reason));
         }
         let count: u64 = self.replica.audit.missing().values().sum();
-        (count > 0).then(|| {
-            let reason = format!("{count} of its chunks of large values are damaged or missing, and it fetches them from other replicas. If this lasts while all nodes are up, no replica has them: its log names the keys, which you can store again or delete");
-            (Health::Suspect, reason)
+        if count > 0 {
+            let reason = format!(
+                "{count} of its chunks of large values are damaged or missing, and it fetches them from other replicas. If this lasts while all nodes are up, no replica has them: its log names the keys, which you can store again or delete"
+            );
+            return Some((Health::Suspect, reason));
+        }
+        self.has_uncounted_damage().then(|| {
+            let reason = "it has found damage, and checks whether large values lack chunks: ask again shortly";
+            (Health::Lagging, reason.to_owned())
         })
+    }
+
+    /// Whether known damage may have cost chunks that the audit has not counted yet.
+    fn has_uncounted_damage(&self) -> bool {
+        let (audit, engine) = (&self.replica.audit, self.replica.engine());
+        let is_salvaged = self.healing.salvage.units().len() > 0 || audit.is_recounting();
+        audit.has_new_damage(engine)
+            || is_salvaged && engine.sizes().into_keys().any(|id| id.is_chunks())
     }
 }

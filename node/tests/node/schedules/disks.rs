@@ -1,6 +1,6 @@
 //! Disks that fail for a moment or rot, on one replica or on all at once.
 
-use dunlin_protocol::message::{Health, PeerRequest};
+use dunlin_protocol::message::{Health, PeerRequest, RepairStatus};
 use dunlin_protocol::{Change, KeyspaceId, Level, Millis, NodeId, Status, register};
 use dunlin_storage::{KeyRef, MemoryDisk};
 
@@ -334,6 +334,9 @@ fn a_chunk_that_the_scrubber_finds_counts_until_it_is_replaced() {
     net.cut(&[0]);
     rot(&net.disks[0], &upload.value[..1024]);
     while !net.engines[0].scrub(1 << 20).expect("reads").ended {}
+    let status = net.nodes[0].repair_status(net.now(0));
+    assert_eq!(status.tasks(RepairStatus::CHUNK_AUDIT), 1);
+    assert_ne!(net.health(0).0, Health::Ready);
     net.pass_seconds(2);
     assert_eq!((net.health(0).0, missing(&net, 0)), (Health::Suspect, 1));
     net.lose_power(0);

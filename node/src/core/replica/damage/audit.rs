@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use dunlin_protocol::{Canary, KeyspaceId, Now, PartitionId, Tick, Topology};
+use dunlin_storage::Engine;
 
 use super::Inspection;
 use super::auditing::{AuditStep, Audited, Progress, in_turn};
@@ -30,6 +31,8 @@ pub(crate) struct ChunkAudit {
     /// When the next pass is due, or `None` if the counts mean nothing without one.
     pass_at: Option<Tick>,
     has_counted: bool,
+    /// Whether damage has made the audit start over.
+    has_started_over: bool,
     is_running: bool,
 }
 
@@ -44,11 +47,27 @@ impl ChunkAudit {
     /// Notes that any upload may lack chunks.
     pub(crate) fn start_over(&mut self) {
         (self.pass_at, self.has_counted) = (None, false);
+        self.has_started_over = true;
     }
 
-    /// Whether [`missing`](Self::missing) may be incomplete, because the first pass is not over.
-    pub(crate) fn is_counting(&self) -> bool {
-        !self.has_counted
+    /// Whether [`missing`](Self::missing) may be incomplete, because the first pass is not over
+    /// or damage is new.
+    pub(crate) fn is_counting(&self, engine: &Engine) -> bool {
+        !self.has_counted || self.has_new_damage(engine)
+    }
+
+    /// Whether the engine knows of a damaged chunk that no step has looked at.
+    pub(crate) fn has_new_damage(&self, engine: &Engine) -> bool {
+        let seen = self.progress.marks.as_deref().unwrap_or_default();
+        engine
+            .damaged_chunks()
+            .iter()
+            .any(|it| seen.binary_search(it).is_err())
+    }
+
+    /// Whether the pass after [`start_over`](Self::start_over) is not over.
+    pub(crate) fn is_recounting(&self) -> bool {
+        self.has_started_over && !self.has_counted
     }
 
     /// The number of damaged and missing chunks in each keyspace that has any.

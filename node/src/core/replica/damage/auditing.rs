@@ -82,7 +82,7 @@ impl Reading<'_> {
     }
 
     /// Reads some damaged chunks again, and keeps the file up to date. Returns the uploads with new
-    /// damage.
+    /// damage, and some with older damage.
     fn review_marks(&self, progress: &mut Progress) -> Vec<Upload> {
         let engine = &self.store.engine;
         if progress.marks.is_none() {
@@ -114,12 +114,11 @@ impl Reading<'_> {
             let bytes = rmp_serde::to_vec(&marks).expect("memory takes all of it");
             progress.is_unstored = engine.store_blob(CHUNKS, &bytes).is_err();
         }
-        let new = progress
-            .marks
-            .insert(marks)
-            .iter()
-            .filter(|it| before.binary_search(it).is_err());
-        new.filter_map(|(_, id, key)| Upload::of_chunk(id.without_generation(), key))
+        let marks = progress.marks.insert(marks);
+        let new = marks.iter().filter(|it| before.binary_search(it).is_err());
+        // Older damage was not counted if its partition was suspect at the time.
+        new.chain(in_turn(marks.iter(), REREADS, progress.steps))
+            .filter_map(|(_, id, key)| Upload::of_chunk(id.without_generation(), key))
             .collect()
     }
 
