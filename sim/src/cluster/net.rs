@@ -123,7 +123,7 @@ impl Net {
     #[doc(hidden)]
     pub fn replace_files(&self, node: usize, files: &[(String, Vec<u8>)]) {
         let disk = self.world.machine(node).hardware().disk().clone();
-        disk.names().iter().for_each(|name| disk.take(name));
+        disk.clear();
         for (name, bytes) in files {
             disk.insert(name, bytes);
         }

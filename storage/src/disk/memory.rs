@@ -202,6 +202,14 @@ impl MemoryDisk {
         state.synced_names.insert(name.to_owned(), file);
     }
 
+    /// Removes all files, durably. No crash brings one back, or repeats an earlier change of names.
+    pub fn clear(&self) {
+        let state = &mut *self.lock();
+        state.names.clear();
+        state.synced_names.clear();
+        state.unsynced_names.clear();
+    }
+
     /// Removes a file, durably.
     pub fn take(&self, name: &str) {
         let state = &mut *self.lock();

@@ -253,3 +253,17 @@ fn what_is_synced_later_outlives_what_a_failed_sync_left() {
     }
     assert!(kinds.len() == 4, "old and new on either side: {kinds:?}");
 }
+
+#[test]
+fn a_cleared_disk_forgets_unsynced_removals() {
+    let clear = |disk: &MemoryDisk| {
+        disk.remove("a").expect("it exists");
+        disk.clear();
+    };
+    assert_eq!(outcomes(clear), BTreeSet::from([None]));
+    let restored = outcomes(|disk| {
+        clear(disk);
+        disk.insert("a", b"new");
+    });
+    assert_eq!(restored, BTreeSet::from([Some(b"new".to_vec())]));
+}
