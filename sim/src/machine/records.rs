@@ -83,6 +83,31 @@ impl Replica<'_> {
 }
 
 impl Machine {
+    /// Returns the chunks that the running node's record of a key needs.
+    pub(crate) fn chunks_of(&self, keyspace: KeyspaceId, key: &Key) -> Option<Vec<ChunkKey>> {
+        let probe = &self.probe()?;
+        let partition = probe.inspect(|it, _| it.placement().partition_of(keyspace, key))?;
+        Replica {
+            probe,
+            keyspace,
+            partition,
+        }
+        .chunks_of(key.as_bytes())
+        .ok()
+    }
+
+    /// Whether the node runs and has no intact copy of a chunk.
+    pub(crate) fn lacks_chunk(&self, keyspace: KeyspaceId, chunk: &ChunkKey) -> bool {
+        self.probe().as_ref().is_some_and(|probe| {
+            let replica = Replica {
+                probe,
+                keyspace,
+                partition: chunk.partition,
+            };
+            !matches!(replica.chunk(chunk), Ok(Some(_)))
+        })
+    }
+
     /// Says what the running node cannot read of its record of a key, or of the record's chunks.
     /// A node that has no record lacks nothing.
     pub(crate) fn lacks(&self, keyspace: KeyspaceId, key: &Key) -> Option<String> {

@@ -1,5 +1,6 @@
 //! `Operator`: changes members and keyspaces while the cluster is in use and in trouble.
 
+mod lost_values;
 mod recovery;
 mod rollback;
 mod upgrade;

@@ -10,7 +10,7 @@ use dunlin_client::Client;
 use dunlin_node::Node;
 use dunlin_node::admin::loss::{self, Doubt, KeyspaceLoss};
 use dunlin_node::admin::region_loss::RegionLoss;
-use dunlin_node::admin::{Statuses, recovery};
+use dunlin_node::admin::{AdminError, Statuses, recovery};
 use dunlin_protocol::{KeyspaceId, NodeId, PartitionId, Replicas, Serial, Tick, Topology};
 
 use super::Operator;
@@ -23,7 +23,7 @@ use crate::trial::journal::facts::Loss;
 use crate::trial::part::Part;
 
 /// The time limit of one request of a command.
-const TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(3);
 /// A node that has adopted a time names it if its own clock is 5 s off, which may be off by 1.5 s.
 const NAMED_DEVIATION: Duration = Duration::from_secs(3);
 /// The time after the faults in which most nodes learn their watermarks.
@@ -142,7 +142,7 @@ impl Operator {
 
     /// Connects anew, as each real command does. An older client may know only lost nodes, or an
     /// epoch that was lost with them.
-    async fn start_command(&self) -> Result<Client> {
+    pub(super) async fn start_command(&self) -> Result<Client> {
         Ok(Box::pin(self.journal.net.client()).await?)
     }
 
@@ -153,7 +153,9 @@ impl Operator {
         let loss = Box::pin(RegionLoss::assess(client, region, TIMEOUT)).await?;
         self.say(format!("removes a region: {loss:?}"));
         self.note_loss(&loss.keyspaces, loss.has_keepers);
-        Box::pin(loss.accept(client, TIMEOUT)).await?;
+        Box::pin(loss.accept(client, TIMEOUT))
+            .await
+            .inspect_err(|it| self.heed(it))?;
         self.conclude(client, false);
         Ok(())
     }
@@ -184,10 +186,24 @@ impl Operator {
             &losses,
             salvages || !damage.topology.keepers.has_quorum(|it| !self.is_lost(it)),
         );
-        Box::pin(recovery::accept_loss(client, &damage)).await?;
+        Box::pin(recovery::accept_loss(client, &damage))
+            .await
+            .inspect_err(|it| self.heed(it))?;
         self.conclude(client, salvages);
         self.journal.act(Part::Recover);
         Ok(())
+    }
+
+    /// Stops new nodes if a command says so. Only the lost nodes may have known of them.
+    fn heed(&self, error: &AdminError) {
+        for node in self.world().members() {
+            let machine = self.world().machine(node);
+            let is_new = machine.probe().is_some_and(|it| it.version().is_none());
+            if is_new && error.to_string().contains("or stop it") {
+                self.say(format!("stops the new node {node}"));
+                machine.lose();
+            }
+        }
     }
 
     /// Notes what a command has announced. A key may lose writes at a quorum only if the command
@@ -324,6 +340,22 @@ impl Operator {
         let (journal, mut was_stuck) = (&self.journal, false);
         loop {
             journal.net.sleep(RESYNC * 2).await;
+            self.delete_lost_values().await;
+            // `recover` leaves a member alone that has never run.
+            let newcomers = journal.topology().newcomers.clone().into_keys();
+            for node in newcomers.filter(|it| {
+                self.world()
+                    .machines
+                    .get(it.0 as usize - 1)
+                    .is_some_and(|it| it.role() == Role::Gone)
+            }) {
+                self.say(format!(
+                    "removes node {node}, which was lost while it was new"
+                ));
+                tokio::time::timeout(TIMEOUT, self.world().leave(node.0 as usize))
+                    .await
+                    .ok();
+            }
             let is_stuck = self.needs_recovery();
             if std::mem::replace(&mut was_stuck, is_stuck)
                 && is_stuck

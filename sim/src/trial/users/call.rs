@@ -9,13 +9,13 @@ use dunlin_protocol::{Action, Content, Edit, Expiry, Key, Mutation, OpId, Outcom
 use crate::trial::journal::deed::Intent;
 
 /// How a call of the client library ended.
-pub(super) struct Ended {
-    pub(super) outcome: Outcome,
-    pub(super) op_id: OpId,
+pub(in crate::trial) struct Ended {
+    pub(in crate::trial) outcome: Outcome,
+    pub(in crate::trial) op_id: OpId,
 }
 
 /// Sends an operation. `op_id` is zero if the library draws the id.
-pub(super) async fn call(
+pub(in crate::trial) async fn call(
     client: &Client,
     key: &Key,
     intent: &Intent,

@@ -2,7 +2,7 @@
 
 #[cfg(feature = "backups")]
 pub(super) mod backups;
-mod call;
+pub(super) mod call;
 pub(super) mod locks;
 mod scan;
 mod tap;

@@ -1,0 +1,73 @@
+//! The operator deletes a large value if no replica has one of its chunks, as `status` advises.
+
+use std::rc::Rc;
+
+use dunlin_protocol::{Action, Level, Mutation, OpId};
+
+use super::Operator;
+use super::recovery::TIMEOUT;
+use crate::trial::journal::deed::{Deed, Intent};
+use crate::trial::users::call::{Ended, call};
+
+impl Operator {
+    pub(super) async fn delete_lost_values(self: &Rc<Self>) {
+        for key in (0..self.journal.plan.keys.len()).filter(|it| self.is_value_lost(*it)) {
+            // The write must reach the journal even if the caller is aborted.
+            let delete = tokio::task::spawn_local(self.clone().delete(key));
+            delete.await.expect("a panic ends the run");
+        }
+    }
+
+    /// Whether a node on whose disk a bit has flipped complains of chunks, and its record of a key
+    /// needs one that no member has.
+    fn is_value_lost(&self, key: usize) -> bool {
+        let (world, members) = (self.world(), self.world().members());
+        let (id, name) = (
+            self.journal.keyspace_of(key),
+            &self.journal.plan.keys[key].name,
+        );
+        let machines = || members.iter().map(|node| world.machine(*node));
+        machines()
+            .filter(|it| it.has_flipped())
+            .filter(|it| {
+                it.complaint()
+                    .is_some_and(|it| it.contains("store again or delete"))
+            })
+            .flat_map(|it| it.chunks_of(id, name).unwrap_or_default())
+            .any(|chunk| machines().all(|it| it.lacks_chunk(id, &chunk)))
+    }
+
+    /// Makes one attempt. If it fails, the complaint stays.
+    async fn delete(self: Rc<Self>, key: usize) {
+        let Ok(client) = self.start_command().await else {
+            return;
+        };
+        let (journal, plan) = (&self.journal, &self.journal.plan);
+        let subject = &plan.keys[key];
+        let client = client.in_keyspace(&journal.name_of(subject.space));
+        let intent = Intent {
+            key,
+            level: Level::Quorum.into(),
+            action: Action::Write {
+                conditions: Vec::new(),
+                mutation: Mutation::Delete,
+            },
+        };
+        let (sent, invoked) = (client.attempts_sent(), journal.stamp());
+        let Ended { outcome, op_id } =
+            Box::pin(call(&client, &subject.name, &intent, OpId::ZERO, TIMEOUT)).await;
+        // Each command has a session of its own.
+        let session = plan.users + 1 + journal.key(key).deeds.len();
+        let deed = Deed {
+            user: plan.users,
+            region: plan.layout.region_of(0),
+            session: Some(session),
+            op_id,
+            attempts: client.attempts_sent() - sent,
+            is_at_quorum: plan.is_quorum(key, intent.level),
+            ..Deed::new(intent, (invoked, journal.stamp()), outcome)
+        };
+        self.say(format!("gives up a value that lacks a chunk: {deed}"));
+        journal.key(key).deeds.push(deed);
+    }
+}
