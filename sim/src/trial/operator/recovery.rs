@@ -379,6 +379,8 @@ impl Operator {
                     let client = self.client.clone();
                     // If it fails, the complaint stays.
                     tokio::task::spawn_local(async move {
+                        // The command connects anew, so it knows the present members.
+                        client.refresh_topology().await.ok();
                         client.accept_clock(NodeId(node as u64), TIMEOUT).await
                     });
                 }
