@@ -356,6 +356,8 @@ impl Core {
                     if outcome.status == Status::Connect && !has_tried && now >= deadline {
                         outcome = asking::unsent(timeout);
                     } else if outcome.status == Status::Connect {
+                        // All members that the client knows may have left.
+                        self.refresh_in_background();
                         outcome.message = self.pool.mismatch().unwrap_or(outcome.message);
                     }
                     let receipt = flights

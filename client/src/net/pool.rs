@@ -5,13 +5,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use dunlin_protocol::message::Hello;
-use dunlin_protocol::{ClusterId, Member, NodeId, Status, Version};
+use dunlin_protocol::message::{ClientRequest, Hello, ReplyBody};
+use dunlin_protocol::{ClusterId, Epoch, Member, NodeId, Status, Topology, Version};
 use tokio::time::Instant;
 
 use super::connection::Connection;
 use super::dial::Dialer;
 use super::dialing::Dialing;
+use crate::error::ConnectError;
 use crate::task::boxed;
 
 /// Maximum time limit of a dial. The limit doubles after each failure.
@@ -39,6 +40,40 @@ struct Slot {
     mismatch: Option<String>,
 }
 
+/// Fails if a node of an older release runs on another data directory than its member. Newer nodes
+/// refuse such a connection themselves.
+async fn check_directory(
+    connection: Connection,
+    member: &Member,
+) -> Result<Connection, ConnectError> {
+    let (address, request) = (
+        member.address.clone(),
+        ClientRequest::Topology { epoch: Epoch(0) },
+    );
+    let asked = async { connection.ask(&request).ok()?.await.ok() };
+    let Ok(Some(reply)) = tokio::time::timeout(LONGEST_DIAL, asked).await else {
+        let reason = "no topology in time".to_owned();
+        return Err(ConnectError::Unreachable { address, reason });
+    };
+    if let ReplyBody::Topology(bytes) = reply.body
+        && let Ok(theirs) = rmp_serde::from_slice::<Topology>(&bytes)
+        && theirs
+            .member(member.id)
+            .is_some_and(|it| it.data != member.data)
+    {
+        let message = format!(
+            "node {} belongs to another bootstrap of this cluster: check that the nodes' volumes are mounted",
+            member.id
+        );
+        return Err(ConnectError::Refused {
+            address,
+            status: Status::ClusterMismatch,
+            message,
+        });
+    }
+    Ok(connection)
+}
+
 impl Pool {
     pub(crate) fn new(dialer: Arc<Dialer>, connect_timeout: Duration) -> Self {
         Self {
@@ -53,10 +88,7 @@ impl Pool {
     fn insert(&self, slots: &mut BTreeMap<NodeId, Slot>, connection: Arc<Connection>) {
         let is_open = |slot: &Slot| slot.live.as_ref().is_some_and(|it| !it.is_closed());
         let has_lost = |slot: &Slot| slot.connections > u64::from(is_open(slot));
-        // An older node does not refuse the clients of another bootstrap, who may not have noticed
-        // yet that their connections are lost.
-        let is_unchecked = connection.version < Version::ORIGINS && !slots.is_empty();
-        if is_unchecked || slots.values().any(has_lost) {
+        if slots.values().any(has_lost) {
             connection.is_unconfirmed.store(true, Ordering::Release);
             self.reconnects.fetch_add(1, Ordering::Relaxed);
         }
@@ -148,10 +180,16 @@ impl Pool {
             .min(LONGEST_DIAL.max(self.connect_timeout));
         let (pool, address, ending) = (self.clone(), address.to_owned(), dialing.clone().ending());
         let hello = Hello::new(Some(cluster), None).with_callee(node, member.data);
+        let member = member.clone();
         // The dial has its own task. So the connection is made even if the request that needed it
         // gives up.
         tokio::spawn(boxed(async move {
-            let dialed = pool.dialer.dial(&address, Some(node), &hello, within).await;
+            let dialed = match pool.dialer.dial(&address, Some(node), &hello, within).await {
+                Ok(connection) if connection.version < Version::ORIGINS => {
+                    check_directory(connection, &member).await
+                }
+                dialed => dialed,
+            };
             let mut slots = pool.slots();
             let slot = slots.entry(node).or_default();
             slot.dialing = None;

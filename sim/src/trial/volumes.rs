@@ -183,6 +183,7 @@ fn a_running_client_avoids_the_second_bootstrap_of_an_older_release() {
         net.restart(1);
         net.sleep(6 * SECOND).await;
         check_owner(&client).await;
+        assert!(matches!(client.scan().next().await, Some(Err(_))));
         Ok(())
     });
 }
