@@ -330,7 +330,12 @@ impl Operator {
             }
         };
         let mut ids = topology.live_keyspaces().map(|it| it.id);
-        !topology.keepers.has_quorum(is_keeper)
+        let mut dropping = topology.dropping_keyspaces();
+        dropping.any(|it| {
+            topology
+                .drop_waits_for(it, |node, _| !self.is_lost(node))
+                .is_some()
+        }) || !topology.keepers.has_quorum(is_keeper)
             || ids.any(|id| topology.partitioning.all().any(|it| is_stuck(id, it)))
     }
 
@@ -347,7 +352,7 @@ impl Operator {
                 self.world()
                     .machines
                     .get(it.0 as usize - 1)
-                    .is_some_and(|it| it.role() == Role::Gone)
+                    .is_none_or(|it| it.role() == Role::Gone)
             }) {
                 self.say(format!(
                     "removes node {node}, which was lost while it was new"
