@@ -143,8 +143,7 @@ pub(super) fn gather(journal: &Journal) -> Facts {
             .filter(|it| it.key == key.subject.name && it.keyspace == journal.keyspace_of(number));
         key.collections = own.map(|it| (it.at, it.head)).collect();
         for adoption in &adoptions {
-            let skipped =
-                u64::from(adoption.after.epoch.0).abs_diff(adoption.before.epoch.0.into());
+            let skipped = adoption.after.epoch.0.abs_diff(adoption.before.epoch.0);
             let both = journal
                 .replicas(number, &adoption.before)
                 .zip(journal.replicas(number, &adoption.after));

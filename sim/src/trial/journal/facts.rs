@@ -109,6 +109,13 @@ pub(in crate::trial) struct Loss {
     pub(in crate::trial) spares_a_region: bool,
 }
 
+impl Loss {
+    /// Whether all nodes went back to snapshots from the time `fresh`.
+    pub(in crate::trial) fn is_rollback(&self) -> bool {
+        self.has_quorum && self.regions.is_empty()
+    }
+}
+
 impl KeyFacts {
     pub(in crate::trial) fn new(subject: Subject) -> Self {
         Self {

@@ -30,13 +30,29 @@ impl Case<'_> {
         for gap in gaps {
             let piece = match from {
                 Tick(0) => Some(until(&events, gap.start.0)),
-                _ => resumed(until(&events, gap.start.0), from.0),
+                _ => resumed(self.reopened(until(&events, gap.start.0), from), from.0),
             };
             if let Some(piece) = piece.filter(|it| !it.is_empty()) {
                 self.check_piece(&piece.into_iter().collect(), findings);
             }
             from = from.max(gap.end);
         }
+    }
+
+    /// A write that was under way during a snapshot may be pending in it. After a rollback before
+    /// this time, its outcome is open again.
+    fn reopened(self, mut events: Vec<Event>, by: Tick) -> Vec<Event> {
+        let rollbacks = self
+            .key
+            .losses
+            .iter()
+            .filter(|it| it.is_rollback() && it.time.end <= by);
+        for taken in rollbacks.map(|it| it.fresh.0) {
+            for event in events.iter_mut().filter(|it| it.invoked_at < taken) {
+                event.returned.take_if(|(at, _)| taken < *at);
+            }
+        }
+        events
     }
 
     fn check_piece(self, history: &History, findings: &mut Findings) {

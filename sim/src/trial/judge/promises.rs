@@ -285,7 +285,7 @@ impl Case<'_> {
                 (_, Some(value)) => write.bytes().map(number_in) == Some(value),
                 _ => lasts(write) == Invariant::StaysDeleted,
             };
-            let is_weak = !write.is_serial() && !(write.is_covered() && write.written().is_some());
+            let is_weak = !(write.is_serial() || write.is_covered() && write.written().is_some());
             let is_unrecorded = self
                 .key
                 .losses

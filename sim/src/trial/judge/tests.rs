@@ -321,3 +321,21 @@ fn a_scan_may_miss_only_a_key_that_has_ended() {
         check(&facts, broken);
     }
 }
+
+#[test]
+fn only_a_write_that_a_snapshot_has_caught_halfway_may_resurface() {
+    for (taken, broken) in [(6, None), (4, Some(Linearizable))] {
+        let slow = Deed {
+            returned: at(7),
+            ..put(5, Level::Serial)
+        };
+        let mut facts = facts(vec![
+            put(1, Level::Serial),
+            slow,
+            read(21, Some(1)),
+            read(22, Some(5)),
+        ]);
+        facts.keys[0].losses.push(loss(true, taken));
+        check(&facts, broken);
+    }
+}
