@@ -15,7 +15,7 @@ use super::operator::Operator;
 use super::part::{Part, Parts};
 use super::plan::keys::Usage;
 use super::plan::troubles::{Scope, Trouble};
-use super::settling::{await_equality, await_health, verify, what_is_left};
+use super::settling::{await_equality, await_health, check_disks, verify, what_is_left};
 #[cfg(feature = "backups")]
 use super::users::backups::Backups;
 use super::users::locks::Lockers;
@@ -209,19 +209,20 @@ impl Cast {
         }
         self.expect("the recovery", Box::pin(await_health(world)))
             .await?;
-        let space = random.index(journal.plan.spaces.len());
-        // Either follows the good news at once.
+        // Either requests or `verify` follow the good news at once.
         if random.chance(0.25)
             || journal
                 .round()
                 .parts
                 .has_any(&[Part::Rot, Part::FailedReads])
         {
-            self.expect(
-                "verify",
-                Box::pin(verify(&journal, &operator.client, space)),
-            )
-            .await?;
+            for space in 0..journal.plan.spaces.len() {
+                self.expect(
+                    "verify",
+                    Box::pin(verify(&journal, &operator.client, space)),
+                )
+                .await?;
+            }
         }
         self.demand(Phase::Final).await;
         if let Some(lockers) = &self.lockers {
@@ -239,6 +240,7 @@ impl Cast {
 
     async fn audit(&mut self) -> Option<()> {
         await_equality(&self.journal).await?;
+        (0..self.journal.plan.keys.len()).for_each(|key| check_disks(&self.journal, key));
         self.demand(Phase::Audit).await;
         if let Some(watcher) = &self.watcher {
             watcher.audit().await;

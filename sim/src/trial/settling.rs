@@ -83,7 +83,7 @@ pub(super) async fn verify(journal: &Journal, client: &Client, space: usize) {
 }
 
 /// Checks that each replica can read the record of a key, and all its chunks.
-fn check_disks(journal: &Journal, key: usize) {
+pub(super) fn check_disks(journal: &Journal, key: usize) {
     let (topology, subject) = (journal.topology(), &journal.plan.keys[key]);
     for holder in journal
         .replicas(key, &topology)

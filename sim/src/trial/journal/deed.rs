@@ -7,7 +7,7 @@ use dunlin_protocol::{
     Action, Consistency, Expiry, Level, Mutation, OpId, Outcome, Stamp, Status, Tick,
 };
 
-use crate::checker::history::Value;
+use super::value::number_in;
 use crate::trace::seconds;
 
 /// An operation on one key.
@@ -146,14 +146,6 @@ impl Deed {
                 Consistency::LocalOne | Consistency::Level(_)
             )
     }
-}
-
-/// Returns the number that a value of the users stands for.
-pub(in crate::trial) fn number_in(value: &[u8]) -> Value {
-    let number = std::str::from_utf8(value)
-        .ok()
-        .and_then(|text| text.parse().ok());
-    number.expect("users write numbers only")
 }
 
 /// Whether a write with this status was applied, or never will be.

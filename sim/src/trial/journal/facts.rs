@@ -66,7 +66,7 @@ pub(in crate::trial) struct View {
     pub(in crate::trial) restored: Option<Range<Tick>>,
     /// The version that a watch has.
     pub(in crate::trial) version: Option<Stamp>,
-    /// The value that a backup has.
+    /// The value that it has. A watch leaves out those in chunks.
     pub(in crate::trial) value: Option<Value>,
     /// Whether it must equal the last read, because nothing was written or can have expired since.
     pub(in crate::trial) is_final: bool,

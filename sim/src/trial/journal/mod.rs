@@ -3,6 +3,7 @@
 pub(super) mod deed;
 pub(super) mod facts;
 pub(super) mod sighting;
+pub(super) mod value;
 
 use std::cell::{Cell, RefCell, RefMut};
 use std::collections::BTreeSet;

@@ -6,7 +6,8 @@ use dunlin_protocol::{
 
 use crate::checker::change::{self, Change, Renewal};
 use crate::checker::history::{Call, Ending, Event, Expect, Expiry, Promise, Reply};
-use crate::trial::journal::deed::{Deed, number_in};
+use crate::trial::journal::deed::Deed;
+use crate::trial::journal::value::number_in;
 
 pub(super) fn call_of(action: &Action) -> Call {
     let (conditions, mutation) = match action {

@@ -9,8 +9,9 @@ use super::{Case, Findings};
 use crate::checker::history::Value;
 use crate::trace::seconds;
 use crate::trial::invariant::Invariant;
-use crate::trial::journal::deed::{Deed, number_in};
+use crate::trial::journal::deed::Deed;
 use crate::trial::journal::facts::{Look, View};
+use crate::trial::journal::value::number_in;
 use crate::trial::plan::keys::Usage;
 
 /// Returns the promise that the lack of a write breaks, if there is no more specific one.
@@ -234,6 +235,22 @@ impl Case<'_> {
             .unwrap_or(Stamp::MAX)
     }
 
+    /// Whether a write can have left a view's value, under the version that it has there.
+    fn was_written(self, value: Value, view: &View) -> bool {
+        let stores = |it: &Deed| it.bytes().map(number_in) == Some(value);
+        let mut writes = self
+            .key
+            .deeds
+            .iter()
+            .filter(|it| it.mutation().is_some() && it.invoked < view.at);
+        match view.version.and_then(|it| self.put_of(it)) {
+            Some(put) => stores(put),
+            None => {
+                writes.any(|it| stores(it) || matches!(it.mutation(), Some(Mutation::Edit { .. })))
+            }
+        }
+    }
+
     fn check_view(self, view: &View, findings: &mut Findings) {
         // The restored keyspace may lose writes like any other.
         if view
@@ -242,6 +259,13 @@ impl Case<'_> {
             .is_some_and(|it| self.facts.has_upheaval(it) || self.facts.is_unsynced(it))
         {
             return;
+        }
+        if view.value.is_some_and(|it| !self.was_written(it, view)) {
+            findings.add(
+                Invariant::ReadersFollow,
+                self,
+                format!("nobody has written this: {view:?}"),
+            );
         }
         let seen_at = view.restored.as_ref().map_or(view.at, |it| it.end);
         let shown = view.version.or(view.value.map(|it| self.version_of(it)));

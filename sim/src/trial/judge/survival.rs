@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use dunlin_protocol::{Consistency, Mutation, OpId, RecordHead, Stamp, Tick};
+use dunlin_protocol::{Consistency, Mutation, OpId, RecordHead, Stamp, Status, Tick};
 
 use super::Case;
 use crate::checker::history::Expiry;
@@ -55,13 +55,13 @@ impl Case<'_> {
         earlier.any(|it| !self.is_calm_between(it.at.min(write.invoked), it.at.max(write.invoked)))
     }
 
-    /// Whether no serial operation or query has met the key.
+    /// Whether no serial write or query has met the key, and no replica was seen with a ballot.
     pub(super) fn is_plain(self) -> bool {
         !self
             .key
             .deeds
             .iter()
-            .any(|it| it.is_serial() || it.asked.is_some())
+            .any(|it| it.is_serial() && it.mutation().is_some() || it.asked.is_some())
             && self.key.looks.iter().all(|it| it.seen.ballot.is_zero())
     }
 
@@ -70,9 +70,8 @@ impl Case<'_> {
         let losses = self.key.losses.iter();
         let mut losses = losses.filter(|it| it.time.start <= by && write.invoked <= it.time.end);
         if let Some(spread) = self.spread_at(write).filter(|at| *at <= by) {
-            return losses.any(|it| {
-                it.has_quorum && spread < it.time.start && !self.is_vouched(write, it.fresh)
-            });
+            return losses
+                .any(|it| it.has_quorum && spread < it.time.start && self.takes(it, write, by));
         }
         if !write.is_serial() && self.facts.is_unsynced(&(write.invoked..write.returned)) {
             return true;
@@ -164,6 +163,29 @@ impl Case<'_> {
         }
     }
 
+    /// Returns the highest version that a write can have got by this time.
+    fn highest_version(self, write: &Deed, by: Tick) -> Stamp {
+        let is_plain =
+            write.settled() == Status::NotApplied || !write.op_id.is_zero() && self.is_plain();
+        // No write is pending once the replicas are in sync.
+        let calm = self
+            .key
+            .calms
+            .iter()
+            .find(|(at, _)| write.returned < *at && *at <= by);
+        let settled = calm.map(
+            |(at, head)| match head.tombstone || head.expires_at.is_some() {
+                true => self.held(*head, *at),
+                false => Stamp::ZERO,
+            },
+        );
+        write
+            .written()
+            .or(is_plain.then_some(write.op_id))
+            .or(settled)
+            .unwrap_or(Stamp::MAX)
+    }
+
     /// Returns the highest version at which the key may have had no value by this time.
     pub(super) fn newest_absence(self, by: Tick) -> Stamp {
         let writes = self
@@ -171,7 +193,7 @@ impl Case<'_> {
             .deeds
             .iter()
             .filter(|it| it.may_have_written() && it.invoked <= by);
-        let version = |it: &Deed| it.written().unwrap_or(Stamp::MAX);
+        let version = |it: &Deed| self.highest_version(it, by);
         let expired = writes
             .clone()
             .filter(|it| self.expiry(it).earliest <= by.0)

@@ -339,3 +339,53 @@ fn only_a_write_that_a_snapshot_has_caught_halfway_may_resurface() {
         check(&facts, broken);
     }
 }
+
+#[test]
+fn a_write_that_a_survivor_holds_is_not_lost() {
+    for (kept, broken) in [(1, None), (5, Some(WritesLast))] {
+        let mut facts = facts(vec![put(1, Level::Serial), put(5, Level::Serial)]);
+        facts.keys[0].losses.push(Loss {
+            kept: vec![version(kept)],
+            ..loss(true, 0)
+        });
+        facts.keys[0].calms.push((at(30), head(1, false)));
+        check(&facts, broken);
+    }
+}
+
+#[test]
+fn a_loss_of_power_takes_only_plain_writes_that_were_not_synced() {
+    for (level, since, broken) in [
+        (Level::Quorum, 4, None),
+        (Level::Quorum, 6, Some(WritesLast)),
+        (Level::Serial, 4, Some(WritesLast)),
+    ] {
+        let mut facts = facts(vec![put(1, level), put(5, level), read(9, Some(1))]);
+        facts.unsynced.push(at(since)..at(7));
+        check(&facts, broken);
+    }
+}
+
+#[test]
+fn a_backup_has_no_invented_value_and_no_gap_after_a_delete_in_doubt() {
+    let delete = Deed {
+        outcome: Outcome::of(Status::Timeout),
+        ..write(1, Level::One, Vec::new(), Mutation::Delete)
+    };
+    let mut facts = facts(vec![delete, put(2, Level::Quorum)]);
+    for (value, broken) in [
+        (Some(2), None),
+        (Some(3), Some(ReadersFollow)),
+        (None, Some(ReadersFollow)),
+    ] {
+        facts.keys[0].views = vec![View {
+            vouched: at(5),
+            at: at(6),
+            restored: Some(at(7)..at(8)),
+            version: None,
+            value,
+            is_final: false,
+        }];
+        check(&facts, broken);
+    }
+}

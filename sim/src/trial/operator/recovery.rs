@@ -278,8 +278,7 @@ impl Operator {
             .borrow()
             .as_ref()
             .is_some_and(|it| facts.upgraded_at < it.at);
-        if is_upgraded && !has_salvaged && !self.world().machines.iter().any(|it| it.has_flipped())
-        {
+        if is_upgraded && !has_salvaged {
             facts.close_losses(now);
         }
         // Only the lost nodes may have known that a machine has joined.

@@ -15,8 +15,8 @@ use object_store::memory::InMemory;
 use crate::checker::history::Value;
 use crate::random::Random;
 use crate::trial::journal::Journal;
-use crate::trial::journal::deed::number_in;
 use crate::trial::journal::facts::View;
+use crate::trial::journal::value::verified;
 use crate::trial::part::Part;
 use crate::trial::plan::keys::PREFIX;
 
@@ -170,7 +170,7 @@ impl Backups {
                 true => Some(entry.value),
                 false => client.get(entry.key.to_bytes()).await?.map(|it| it.value),
             };
-            values.extend(value.map(|it| (entry.key, number_in(&it))));
+            values.extend(value.map(|it| (entry.key, verified(&it))));
         }
         Ok(values)
     }

@@ -14,6 +14,7 @@ use super::workload::{Phase, Wish, Workload};
 use crate::faults::Fault;
 use crate::random::Random;
 use crate::trial::journal::deed::{Asked, Deed, Intent, is_acknowledged, is_decided, is_told};
+use crate::trial::journal::value::verified;
 use crate::trial::journal::{CHUNK_LEN, Journal, RETRY};
 use crate::trial::part::Part;
 use crate::trial::plan::keys::Usage;
@@ -389,6 +390,9 @@ impl User {
             .lock()
             .trace
             .add(deed.returned, "finished", &numbers, || deed.to_string());
+        if let Some(read) = deed.bytes().filter(|_| deed.has_read()) {
+            verified(read);
+        }
         if status == Status::NotApplied && !deed.op_id.is_zero() {
             self.check_not_applied(&deed);
         }

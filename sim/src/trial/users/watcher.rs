@@ -10,6 +10,7 @@ use dunlin_protocol::{Status, Tick};
 
 use crate::random::Random;
 use crate::trial::journal::facts::View;
+use crate::trial::journal::value::verified;
 use crate::trial::journal::{Journal, RETRY};
 use crate::trial::part::Part;
 use crate::trial::plan::keys::PREFIX;
@@ -68,11 +69,7 @@ impl Watcher {
                     Ok(event) => self.apply(event),
                     Err(error) => {
                         // A rollback may give its keyspace another name (docs/protocol.md 2.11).
-                        let renames = journal
-                            .plan
-                            .rounds
-                            .iter()
-                            .any(|it| it.parts.has(Part::Rename));
+                        let renames = error.status() == Status::UnknownKeyspace;
                         let is_undone = renames && !journal.facts.borrow().upheavals.is_empty();
                         // All its nodes have answered as another cluster, and the error says so.
                         let is_foreign = error.status() == Status::ClusterMismatch
@@ -143,17 +140,18 @@ impl Watcher {
 
     fn note(&self, vouched: Tick, is_final: bool) {
         for key in self.keys.iter().copied() {
-            let version = self
+            let entry = self
                 .copy
                 .borrow()
                 .get(&self.journal.plan.keys[key].name)
-                .map(|it| it.version);
+                .cloned();
+            let version = entry.as_ref().map(|it| it.version);
             let view = View {
                 vouched,
                 at: self.journal.now(),
                 restored: None,
                 version,
-                value: None,
+                value: entry.filter(Entry::has_value).map(|it| verified(&it.value)),
                 is_final,
             };
             self.journal.key(key).views.push(view);

@@ -15,6 +15,7 @@ use dunlin_protocol::{
 
 use crate::random::Random;
 use crate::trial::journal::deed::Intent;
+use crate::trial::journal::value::encode;
 use crate::trial::journal::{CHUNK_LEN, Journal};
 use crate::trial::part::Part;
 use crate::trial::plan::keys::{PREFIX, Usage};
@@ -127,12 +128,11 @@ impl Workload {
         }
     }
 
-    /// Returns a value that was never written before. All values are numbers, so that increments
-    /// work on any of them. They are so far apart that no increment turns one into another. Leading
-    /// zeros make some values large.
+    /// Returns a value that was never written before. Their numbers are so far apart that no
+    /// increment turns one into another.
     fn value(&mut self) -> Bytes {
         self.written += 1;
-        let number = ((self.written * 100 + self.user as u64) * 1_000_000).to_string();
+        let number = (self.written * 100 + self.user as u64) * 1_000_000;
         let len = match self.has(Part::LargeValues) {
             true if self.journal.plan.has_megabytes => {
                 self.random
@@ -142,7 +142,7 @@ impl Workload {
             _ => self.random.weighted(&[(9, 0), (1, 600)]),
         };
         let len = self.random.between(len / 4, len) as usize;
-        Bytes::from("0".repeat(len.saturating_sub(number.len())) + &number)
+        encode(number as i64, len)
     }
 
     /// Returns the next wish of a burst. Most use the same keys for all users.
