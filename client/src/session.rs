@@ -138,11 +138,14 @@ impl Session {
     /// Handles a reply whose time is far behind the highest stamp. Drops the stamp if it comes from
     /// a time that the cluster does not have, because every request with it would be refused.
     fn doubt_seen(&mut self, node: NodeId, sent: Tick, reply: &ClientReply) {
+        // A node of an older release may only report its own clock, which has stepped.
+        if !matches!(&reply.body, ReplyBody::Outcome(it) if it.status == Status::ClockSkew) {
+            return;
+        }
         // A time that a majority has confirmed does not go back this far.
         let is_retracted = node == self.source.0 && sent > self.source.1;
         // One refusal proves nothing: that node may have been paused.
-        let stays_refused = matches!(&reply.body, ReplyBody::Outcome(it) if it.status == Status::ClockSkew)
-            && sent.since(*self.refused_since.get_or_insert(sent)) >= REFUSED_FOR;
+        let stays_refused = sent.since(*self.refused_since.get_or_insert(sent)) >= REFUSED_FOR;
         if is_retracted || stays_refused {
             (self.seen, self.source) = (Stamp::new(reply.now, 0, 0), (node, sent));
             (self.refused_since, self.confirmed) = (None, None);

@@ -10,6 +10,7 @@ use dunlin_protocol::{Epoch, NodeId, Status, Tick, Topology};
 use super::{ANSWER_TIMEOUT, Core, Names, decode_topology};
 use crate::Boxed;
 use crate::error::{Error, ProtocolError};
+use crate::net::pool::check_directory;
 use crate::route::Route;
 use crate::task::boxed;
 
@@ -94,7 +95,8 @@ impl Core {
             match body {
                 ReplyBody::Topology(bytes) if bytes.is_empty() => {
                     let left = deadline.since(self.ticks.now());
-                    // If the comparison fails, the next refresh repeats it.
+                    let left = left.min(ANSWER_TIMEOUT + 4 * self.distance());
+                    // It needs a majority if the node lags. The next refresh tries again.
                     let _ = tokio::time::timeout(left, self.compare_after_reconnect()).await;
                     Ok(self.topology())
                 }
@@ -139,7 +141,7 @@ impl Core {
                 // Operations need a connection on which the node has confirmed its directory.
                 let hello = hello.with_callee(member.id, member.data);
                 let dialed = self.dialer.dial(address, Some(member.id), &hello, within);
-                let connection = dialed.await.ok()?;
+                let connection = check_directory(dialed.await.ok()?, member).await.ok()?;
                 let reply = connection.ask(request).ok()?.await.ok()?;
                 self.pool.add(Arc::new(connection));
                 Some(reply.body)

@@ -42,10 +42,13 @@ struct Slot {
 
 /// Fails if a node of an older release runs on another data directory than its member. Newer nodes
 /// refuse such a connection themselves.
-async fn check_directory(
+pub(crate) async fn check_directory(
     connection: Connection,
     member: &Member,
 ) -> Result<Connection, ConnectError> {
+    if connection.version >= Version::ORIGINS {
+        return Ok(connection);
+    }
     let (address, request) = (
         member.address.clone(),
         ClientRequest::Topology { epoch: Epoch(0) },
@@ -55,11 +58,14 @@ async fn check_directory(
         let reason = "no topology in time".to_owned();
         return Err(ConnectError::Unreachable { address, reason });
     };
-    if let ReplyBody::Topology(bytes) = reply.body
-        && let Ok(theirs) = rmp_serde::from_slice::<Topology>(&bytes)
-        && theirs
+    // A node that is still bootstrapping sends no bytes.
+    let is_own = |theirs: Topology| {
+        theirs
             .member(member.id)
-            .is_some_and(|it| it.data != member.data)
+            .is_none_or(|it| it.data == member.data)
+    };
+    if let ReplyBody::Topology(bytes) = reply.body
+        && !rmp_serde::from_slice(&bytes).is_ok_and(is_own)
     {
         let message = format!(
             "node {} belongs to another bootstrap of this cluster: check that the nodes' volumes are mounted",
@@ -185,9 +191,7 @@ impl Pool {
         // gives up.
         tokio::spawn(boxed(async move {
             let dialed = match pool.dialer.dial(&address, Some(node), &hello, within).await {
-                Ok(connection) if connection.version < Version::ORIGINS => {
-                    check_directory(connection, &member).await
-                }
+                Ok(connection) => check_directory(connection, &member).await,
                 dialed => dialed,
             };
             let mut slots = pool.slots();

@@ -382,7 +382,20 @@ impl Feed {
         // Nodes that are only slow get more time at their second turn.
         let has_others = chosen.iter().all(|at| {
             let group = &groups[*at];
-            (is_beginning || group.origin == Origin::Now) && group.failures.is_empty()
+            // A resumed watch asks for few partitions first, so no other answer lets it begin.
+            let mut others = self
+                .holders
+                .topology
+                .members
+                .iter()
+                .map(|it| it.id)
+                .filter(|it| *it != node);
+            let has_untried = group.turn <= Turn::Owed
+                && others.any(|it| {
+                    !group.failures.contains_key(&it) && !self.holders.known(it, group).is_empty()
+                });
+            (is_beginning || group.origin == Origin::Now)
+                && (group.failures.is_empty() || has_untried)
         });
         for at in chosen {
             let group = &mut groups[at];
