@@ -151,15 +151,25 @@ impl Memtable {
         }
     }
 
-    /// Removes the cached entries of what was discarded. No lock is held for long.
+    /// Removes the cached entries of what was discarded, and all of the partitions that were given up
+    /// as a whole. Tables may have lost those, and a recount would then miss their records. No lock
+    /// is held for long.
     pub(crate) fn forget_cached(&self, discards: &Discards) {
         let shard_of =
             |[p0, p1, ..]: &Prefix| usize::from(u16::from_be_bytes([*p0, *p1])) % self.shards.len();
-        for number in BTreeSet::from_iter(discards.pairs.keys().map(shard_of)) {
+        let whole = discards
+            .partitions
+            .keys()
+            .map(|it| usize::from(it.0) % self.shards.len());
+        let is_whole = |key: &[u8]| {
+            crate::key::split_key(key)
+                .is_some_and(|it| discards.partitions.contains_key(&it.partition))
+        };
+        for number in BTreeSet::from_iter(discards.pairs.keys().map(shard_of).chain(whole)) {
             let mut from = Some(0);
             while let Some(tag) = from {
                 let cache = &mut self.lock_shard(number).cache;
-                from = cache.remove_some(tag, |key| discards.has_key(key));
+                from = cache.remove_some(tag, |key| discards.has_key(key) || is_whole(key));
             }
         }
     }

@@ -140,6 +140,37 @@ fn rot(disk: &MemoryDisk, names: &str, eighths: &[u64]) {
     assert!(found > 0);
 }
 
+/// A recount misses such entries. Moving their records would then make a live segment seem dead.
+#[test]
+fn no_cache_keeps_the_entries_that_tables_have_lost_of_a_kept_generation() {
+    let (disk, options) = (
+        MemoryDisk::new(),
+        Options {
+            cache_bytes: 8 << 20,
+            ..OPTIONS
+        },
+    );
+    let (engine, _) = Engine::open(Arc::new(disk.clone()), options).expect("opens");
+    fill(&engine, 0..PARTITIONS, generation(0));
+    to_table(&engine);
+    check(&engine, 0..PARTITIONS, generation(0));
+    rot(&disk, ".tbl", &[4]);
+    scrub(&engine);
+    let named = Vec::from_iter(engine.suspect_partitions().named());
+    engine.discard(&[], &named).expect("discards");
+    while engine.maintain(1 << 20).unwrap_or(true) {}
+    let visible = |engine: Engine| {
+        let keys = (0..PARTITIONS).flat_map(|partition| (0..KEYS).map(move |n| (partition, n)));
+        keys.filter(|(partition, n)| {
+            value(&engine, key(*partition, generation(0), &n.to_be_bytes())).is_some()
+        })
+        .count() as u64
+    };
+    let cached = visible(engine);
+    assert!(cached < u64::from(PARTITIONS) * KEYS);
+    assert_eq!(cached, visible(open(&disk).0));
+}
+
 #[test]
 fn rot_in_tables_heals() {
     for eighths in [&[1][..], &[4], &[2, 5], &[1, 2, 3, 4, 5, 6, 7]] {

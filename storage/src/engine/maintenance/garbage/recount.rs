@@ -87,6 +87,10 @@ impl Engine {
             self.note_counted(&self.view().discards);
             return Ok(None);
         }
+        // Until their discarding has ended, caches may show entries of a damaged block.
+        if !self.view().discards.partitions.is_empty() {
+            return Ok(None);
+        }
         let suspects = self.suspect_partitions();
         // Entries that damage hides for now may come back, and need their records.
         if self
