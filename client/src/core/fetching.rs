@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use dunlin_protocol::message::{ClientRequest, Hello, ReplyBody};
 use dunlin_protocol::{Epoch, NodeId, Status, Tick, Topology};
+use tokio::task::JoinSet;
 
 use super::{ANSWER_TIMEOUT, Core, Names, decode_topology};
 use crate::Boxed;
@@ -13,6 +14,9 @@ use crate::error::{Error, ProtocolError};
 use crate::net::pool::check_directory;
 use crate::route::Route;
 use crate::task::boxed;
+
+/// Maximum number of members that a client without any connection dials at once.
+const MOST_DIALS: usize = 16;
 
 impl Core {
     /// Adopts the topology of the nearest node that answers soon. Nodes refuse an outdated name
@@ -177,6 +181,38 @@ impl Core {
             self.heard.fetch_max(epoch.0, Ordering::Relaxed);
             self.refresh_in_background();
         }
+    }
+
+    /// Dials many members at once if none is connected, and fetches the topology from the first
+    /// that answers. If most are lost, one dial after the other would outlast any timeout.
+    pub(super) fn search_in_background(self: &Arc<Self>) {
+        let topology = self.topology();
+        let members = topology.members.iter().map(|it| it.id);
+        if members.clone().any(|it| self.pool.live(it).is_some())
+            || self.searching.swap(true, Ordering::AcqRel)
+        {
+            return;
+        }
+        let mut dials = JoinSet::new();
+        for node in members
+            .filter(|it| !self.pool.has_failed(*it))
+            .take(MOST_DIALS)
+        {
+            if let Some(dial) = self.dial(&self.pool, node) {
+                dials.spawn(boxed(dial));
+            }
+        }
+        let core = self.clone();
+        tokio::spawn(boxed(async move {
+            while let Some(dialed) = dials.join_next().await {
+                if let Ok(Ok(connection)) = dialed
+                    && core.refresh_from(connection.node).await.is_ok()
+                {
+                    break;
+                }
+            }
+            core.searching.store(false, Ordering::Release);
+        }));
     }
 
     pub(super) fn refresh_in_background(self: &Arc<Self>) {

@@ -76,6 +76,8 @@ pub(crate) struct Core {
     fetching: tokio::sync::Mutex<()>,
     /// Whether a task is fetching a newer topology.
     following: AtomicBool,
+    /// Whether a task is looking for a member that answers.
+    searching: AtomicBool,
     bytes: Semaphore,
     chunk_bytes: Semaphore,
     seed: AtomicU64,
@@ -150,6 +152,7 @@ impl Core {
             compared_at: AtomicU64::new(0),
             fetching: tokio::sync::Mutex::default(),
             following: AtomicBool::new(false),
+            searching: AtomicBool::new(false),
             bytes,
             chunk_bytes,
             seed: AtomicU64::new(seed),
@@ -456,6 +459,8 @@ impl Core {
     fn report(self: &Arc<Self>, attempts: &mut Attempts, attempt: u32, event: Event) {
         if let Event::Reply(reply) = &event {
             self.saw_epoch(reply.epoch);
+        } else if matches!(event, Event::NotSent) {
+            self.search_in_background();
         }
         let now = self.ticks.now();
         attempts.handle(now, &mut self.session(), attempt, event);
