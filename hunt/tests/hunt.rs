@@ -93,7 +93,7 @@ fn pairs_that_have_never_met_fail_the_hunt() {
     assert_eq!(summary["pairs"]["watches"]["backups"], 1);
     assert_eq!(summary["pairs"]["watches"]["locks"], 0);
     assert!(
-        errors.contains("has never met") && !errors.contains("locks"),
+        errors.contains("has never met") && !errors.contains(" locks"),
         "{errors}"
     );
 }

@@ -345,7 +345,9 @@ impl Machine {
     fn failure(&self) -> Option<Duration> {
         let excuse = self.excuse.get();
         let (delay, why) = if let Some(why) = self.refused.take() {
-            if excuse.is_none() && self.hardware().is_on_own_volume() {
+            // Within the skew of clocks, a second bootstrap may seem older while it runs.
+            let is_outranked = why.contains("a second bootstrap");
+            if excuse.is_none() && !is_outranked && self.hardware().is_on_own_volume() {
                 self.mishap(&format!("does not start: {why}"));
                 return None;
             }

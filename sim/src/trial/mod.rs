@@ -1,10 +1,9 @@
 //! The trial of Dunlin itself: clients that use every feature while everything fails, and the judge
 //! of what they were told.
 //!
-//! A seed draws a `plan`: a subset of all [`Part`]s, and its sizes. `users` and an `operator` `play`
-//! it in rounds, while an `observer` looks into the machines. All note facts in the `journal`, on
-//! which the `judge` gives a [`Verdict`]. Each `invariant` has a [`canary`] or a doctored history
-//! that it must catch.
+//! A seed draws a `plan`: a subset of all [`Part`]s, and its sizes. `users` and an `operator`
+//! `play` it in rounds, while an `observer` looks into the machines. All note facts in the
+//! `journal`, on which the `judge` gives a [`Verdict`]. The checks must catch each [`canary`].
 
 pub mod canary;
 pub mod coverage;

@@ -103,6 +103,8 @@ pub(in crate::trial) struct Loss {
     pub(in crate::trial) fresh: Tick,
     /// The same for all writes.
     pub(in crate::trial) complete: Tick,
+    /// Whether the cluster was too old to let readers notice it.
+    pub(in crate::trial) is_unrecorded: bool,
     /// The versions that the survivors held.
     pub(in crate::trial) kept: Vec<Stamp>,
     /// Whether another region has kept all its replicas.

@@ -310,11 +310,7 @@ impl Case<'_> {
                 _ => lasts(write) == Invariant::StaysDeleted,
             };
             let is_weak = !(write.is_serial() || write.is_covered() && write.written().is_some());
-            let is_unrecorded = self
-                .key
-                .losses
-                .iter()
-                .any(|it| !it.regions.is_empty() && it.time.start < self.facts.upgraded_at);
+            let is_unrecorded = self.key.losses.iter().any(|it| it.is_unrecorded);
             is_shown
                 && write.may_have_written()
                 && (is_weak && self.has_moved(write, view.at) || is_unrecorded)

@@ -17,8 +17,8 @@ impl Case<'_> {
         for deed in &self.key.deeds {
             let told = deed.outcome.status;
             let is_fine = match told {
-                // An attempt found the condition false, and its answer was lost. The library may not
-                // replace the user's id. The history has to show that the condition was false.
+                // An attempt found the condition false, and its answer was lost. The library keeps
+                // the user's id. The history has to show that the condition was false.
                 Status::NotApplied => deed.has_own_id,
                 Status::OutcomeUnknown => self.met_a_turn(deed),
                 status => is_acknowledged(status),

@@ -79,7 +79,7 @@ impl Case<'_> {
         if write.is_covered() {
             return losses.any(|it| self.takes(it, write, by));
         }
-        // A write below a quorum loses to any serial record, and goes with the replicas that have it.
+        // A write below a quorum loses to any serial record, and goes with its replicas.
         let vouched = losses
             .clone()
             .find(|it| self.is_vouched(write, it.complete));

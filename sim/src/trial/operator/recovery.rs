@@ -77,7 +77,7 @@ impl Operator {
 
     /// Loses machines for good. They may be cut off first, so that only they have the last writes.
     async fn lose(&self, nodes: &[usize], cut: Fault, random: &mut Random) {
-        // A node that restarts has no watermarks, so under faults the commands seldom vouch for any.
+        // A node that restarts has no watermarks, so under faults the commands seldom vouch.
         let is_sudden = random.chance(0.4);
         if is_sudden {
             let left = self.journal.healed_at().since(self.journal.now());
@@ -256,7 +256,9 @@ impl Operator {
             let seen = journal.sightings(key).into_iter();
             let sound = seen
                 .filter(|it| it.is_up_to_date && !world.machine(it.node.0 as usize).has_flipped());
+            let is_unrecorded = *at < journal.facts.borrow().upgraded_at;
             journal.key(key).losses.push(Loss {
+                is_unrecorded,
                 kept: sound.map(|it| it.head.version).collect(),
                 time: *at..Tick::NEVER,
                 has_quorum: is_old || is_harmed && (has_rot || told.is_some_and(has_quorum)),

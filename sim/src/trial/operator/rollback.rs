@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use dunlin_protocol::Version;
+
 use super::Operator;
 use crate::random::Random;
 use crate::trial::journal::facts::Loss;
@@ -12,6 +14,9 @@ impl Operator {
         let (journal, net) = (&self.journal, &self.journal.net);
         let (members, taken) = (self.world().members(), journal.stamp());
         let snapshots = Vec::from_iter(members.iter().map(|it| net.files(*it)));
+        let is_unrecorded = members
+            .iter()
+            .any(|it| self.world().machine(*it).program() < Version::WITNESSES);
         self.say("takes snapshots of all disks");
         net.sleep(random.millis(1_000, 4_000)).await;
         // A node that has left meanwhile has no machine any more.
@@ -31,6 +36,7 @@ impl Operator {
         let loss = Loss {
             time: time.clone(),
             has_quorum: true,
+            is_unrecorded,
             fresh: taken,
             complete: taken,
             ..Loss::default()

@@ -41,7 +41,7 @@ impl Operator {
                         .inject(Fault::crash(node).lasting(random.millis(50, 1_000)));
                 }
             }
-            // No node goes back from here on. The first attempts come too early, and must do no harm.
+            // No node goes back from here on. The first attempts are too early, and must do no harm.
             if step == 2 {
                 finishing = Some(tokio::task::spawn_local(self.clone().finish_upgrade()));
             }
@@ -89,7 +89,7 @@ impl Operator {
                     versions.values().is_sorted(),
                     "the version falls: {versions:?}"
                 );
-                // A machine may join with an older program. It gets nothing until it has a newer one.
+                // A machine may join with an older program. It gets nothing until its upgrade.
                 for member in topology.staying() {
                     let program = world.machine(member.id.0 as usize).program();
                     assert!(

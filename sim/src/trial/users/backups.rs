@@ -127,7 +127,11 @@ impl Backups {
             options.at = Some(Moment::Run(run.id));
             match Box::pin(Restore::plan(&self.client, &self.store, options)).await {
                 // The answer of an earlier attempt was lost.
-                Err(Error::Exists(_)) => {}
+                Err(Error::Exists(names)) if names.contains(&name) => {}
+                // The record of the earlier attempt was given up, so its keyspace is in the way.
+                Err(Error::Exists(names)) if !journal.facts.borrow().upheavals.is_empty() => {
+                    self.client.drop_keyspace(&names[0]).await?
+                }
                 planned => drop(Box::pin(planned?.run()).await?),
             }
             Ok(Box::pin(self.read(&name)).await?)
