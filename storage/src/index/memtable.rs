@@ -151,9 +151,9 @@ impl Memtable {
         }
     }
 
-    /// Removes the cached entries of what was discarded, and all of the partitions that were given up
-    /// as a whole. Tables may have lost those, and a recount would then miss their records. No lock
-    /// is held for long.
+    /// Removes the cached entries of what was discarded, and all of the partitions that were given
+    /// up as a whole. Tables may have lost those, and a recount would then miss their records. No
+    /// lock is held for long.
     pub(crate) fn forget_cached(&self, discards: &Discards) {
         let shard_of =
             |[p0, p1, ..]: &Prefix| usize::from(u16::from_be_bytes([*p0, *p1])) % self.shards.len();

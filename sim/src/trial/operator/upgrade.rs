@@ -41,7 +41,7 @@ impl Operator {
                         .inject(Fault::crash(node).lasting(random.millis(50, 1_000)));
                 }
             }
-            // No node goes back from here on. The first attempts are too early, and must do no harm.
+            // No node goes back from here on. Attempts that are too early must do no harm.
             if step == 2 {
                 finishing = Some(tokio::task::spawn_local(self.clone().finish_upgrade()));
             }
