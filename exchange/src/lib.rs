@@ -17,6 +17,9 @@ mod writer;
 pub use export::{ExportError, ExportOptions, Exported, export};
 pub use format::Format;
 pub use import::{Event, ImportError, ImportOptions, Imported, dry_run, import};
-pub use read::{Encoding, Header, Item, MAX_ROW_LEN, ReadError, ReadOptions, Reader, Remark};
+pub use read::{
+    Encoding, Header, Item, KeyTemplate, MAX_ROW_LEN, ReadError, ReadOptions, Reader, Remark,
+    TemplateError,
+};
 pub use row::{Expiry, Row};
 pub use writer::Writer;

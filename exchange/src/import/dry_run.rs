@@ -4,6 +4,7 @@ use std::io::{self, Write};
 
 use dunlin_protocol::Status;
 
+use super::losses::Losses;
 use super::{Event, Imported};
 use crate::read::{Item, ReadError, Reader};
 use crate::writer::Writer;
@@ -25,9 +26,12 @@ pub fn dry_run<W: Write>(
     // The length of the latest value, and how much of it has come.
     let (mut len, mut written) = (0, 0);
     let mut is_lock = false;
+    let mut losses = Losses::default();
     for item in reader {
+        imported.read += u64::from(matches!(item, Ok(Item::Row(..) | Item::Bad(_))));
         match item {
             Ok(Item::Row(_, row)) => {
+                losses.see(&row, false, &mut tell);
                 is_lock = row.attributes.is_lock();
                 if is_lock {
                     imported.locks += 1;
@@ -43,6 +47,7 @@ pub fn dry_run<W: Write>(
             }
             Ok(Item::Bad(remark)) => {
                 imported.bad += 1;
+                tell(Event::Advanced(imported));
                 tell(Event::Bad(Status::InvalidArgument, remark));
                 continue;
             }
@@ -63,6 +68,7 @@ pub fn dry_run<W: Write>(
             }
         }
     }
+    losses.check(&mut tell);
     tell(Event::Advanced(imported));
     writer.finish()?;
     Ok(failure.map_or(Ok(imported), Err))

@@ -4,6 +4,7 @@
 //! overlap, so its last row wins.
 
 mod dry_run;
+mod losses;
 mod store;
 
 use std::collections::BTreeMap;
@@ -18,6 +19,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::JoinSet;
 
+use self::losses::Losses;
 use self::store::{Store, Stored};
 use crate::read::{Item, ReadError, Reader, Remark};
 use crate::row::Row;
@@ -53,6 +55,8 @@ pub struct Imported {
     pub locks: u64,
     /// Number of rows that made no sense, or that the cluster refused.
     pub bad: u64,
+    /// Number of rows that were read, including bad rows and rows in flight.
+    pub read: u64,
 }
 
 /// What an import tells while it runs.
@@ -102,6 +106,7 @@ struct Import<F> {
     /// The keys that are being written, each with the rows that wait for that, in order.
     busy: BTreeMap<Key, Vec<Pending>>,
     imported: Imported,
+    losses: Losses,
     failure: Option<ImportError>,
     tell: F,
 }
@@ -123,6 +128,7 @@ pub async fn import(
         writes: JoinSet::new(),
         busy: BTreeMap::new(),
         imported: Imported::default(),
+        losses: Losses::default(),
         failure: None,
         tell,
     };
@@ -137,6 +143,7 @@ pub async fn import(
             },
         }
     }
+    import.losses.check(&mut import.tell);
     import.drain().await;
     import.failure.map_or(Ok(import.imported), Err)
 }
@@ -174,9 +181,12 @@ fn read_ahead(reader: Reader) -> Result<mpsc::Receiver<Queued>, ReadError> {
 
 impl<F: FnMut(Event)> Import<F> {
     async fn take(&mut self, (item, room): Queued, items: &mut mpsc::Receiver<Queued>) {
+        self.imported.read += u64::from(matches!(item, Ok(Item::Row(..) | Item::Bad(_))));
         let Ok(Item::Row(line, row)) = item else {
             return self.pass_on(item);
         };
+        let is_expired = self.store.has_expired(&row);
+        self.losses.see(&row, is_expired, &mut self.tell);
         let pending = Pending {
             line,
             row,
@@ -210,8 +220,8 @@ impl<F: FnMut(Event)> Import<F> {
 
     fn bad(&mut self, status: Status, remark: Remark) {
         self.imported.bad += 1;
-        (self.tell)(Event::Bad(status, remark));
         (self.tell)(Event::Advanced(self.imported));
+        (self.tell)(Event::Bad(status, remark));
     }
 
     fn start(&mut self, pending: Pending) {

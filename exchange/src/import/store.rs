@@ -91,7 +91,7 @@ impl Store {
         }
     }
 
-    fn has_expired(&self, row: &Row) -> bool {
+    pub(super) fn has_expired(&self, row: &Row) -> bool {
         let Expiry::At(time) = row.expiry else {
             return false;
         };

@@ -11,6 +11,7 @@ use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
 use super::options::ReadOptions;
+use super::template::KeyTemplate;
 use super::{excerpt, listed};
 use crate::hex;
 use crate::row::{COLUMNS, Expiry, Row};
@@ -31,6 +32,8 @@ pub(super) struct Piece {
     pub(super) names_expiry: bool,
     /// Whether the row is of an export, but was read by other columns than its own.
     pub(super) is_remapped: bool,
+    /// Why the template may give another row the same key.
+    pub(super) ambiguity: Option<String>,
 }
 
 /// The content of a cell or a field.
@@ -52,7 +55,10 @@ pub(super) enum Mapping {
     /// The fields are Dunlin's own.
     Own,
     /// The user has named them. Without a value, the whole row is one.
-    Named { key: String, value: Option<String> },
+    Named {
+        key: KeyTemplate,
+        value: Option<String>,
+    },
 }
 
 impl Piece {
@@ -62,19 +68,33 @@ impl Piece {
             offset: 0,
             names_expiry: false,
             is_remapped: false,
+            ambiguity: None,
         }
     }
 }
 
 impl Mapping {
     pub(super) fn of(options: &ReadOptions) -> Self {
-        match (options.key.clone(), options.value.clone()) {
+        let column = options.key.as_deref().map(KeyTemplate::of_column);
+        match (
+            options.key_template.clone().or(column),
+            options.value.clone(),
+        ) {
             (None, None) => Self::Own,
             (key, value) => Self::Named {
-                key: key.unwrap_or_else(|| "key".to_owned()),
+                key: key.unwrap_or_else(|| KeyTemplate::of_column("key")),
                 value,
             },
         }
+    }
+
+    /// Returns the columns that the user has named.
+    pub(super) fn columns(&self) -> impl Iterator<Item = &String> {
+        let (key, value) = match self {
+            Self::Own => (&[][..], None),
+            Self::Named { key, value } => (&key.columns[..], value.as_ref()),
+        };
+        key.iter().chain(value)
     }
 
     /// Returns what a record means, or why it is bad. `whole` returns it as JSON.
@@ -94,17 +114,20 @@ impl Mapping {
             || (has("key") || has("key_hex"))
                 && matches!(text(fields, "version"), Ok(Some(it)) if it.parse::<Stamp>().is_ok());
         if is_export {
-            if key == "key" && value.as_deref() == Some("value") {
+            let keeps_value = value.as_ref().map_or(!key.is_plain(), |it| it == "value");
+            if keeps_value && key.columns == ["key"] {
                 // Somebody may have added columns.
                 let known = fields.iter().filter(|(name, _)| is_own(name));
-                return own(&known.copied().collect::<Vec<_>>());
+                let mut piece = own(&known.copied().collect::<Vec<_>>())?;
+                piece.row.key = key.fill(&[piece.row.key])?;
+                return Ok(piece);
             }
             if is_part {
                 return Err(
                     "it is a part of an exported value: leave out --key and --value".into(),
                 );
             }
-            for name in [key].into_iter().chain(value) {
+            for name in self.columns() {
                 check_form(fields, name)?;
             }
         }
@@ -112,18 +135,39 @@ impl Mapping {
             Some(content) => Ok(content),
             None => {
                 let names = listed(fields.iter().map(|(name, _)| *name));
-                Err(format!("there is no field `{name}`. The row has {names}"))
+                let advice = advice(name, fields);
+                Err(format!(
+                    "there is no field `{name}`. The row has {names}{advice}"
+                ))
             }
         };
-        let key = key_of(key, required(key)?)?;
+        let cells = key.columns.iter().map(|name| key_of(name, required(name)?));
+        let cells = cells.collect::<Result<Vec<_>, _>>()?;
         let value = match value {
             Some(name) => value_of(name, required(name)?)?,
             None => whole(),
         };
         Ok(Piece {
             is_remapped: is_export,
-            ..Piece::of(Row::new(key, value))
+            ambiguity: key.ambiguity(&cells),
+            ..Piece::of(Row::new(key.fill(&cells)?, value))
         })
+    }
+}
+
+/// Returns a sentence about the likely reason why a field is missing, or nothing.
+fn advice(name: &str, fields: &[Field<'_>]) -> &'static str {
+    let quoted = format!("\"{}\"", name.rsplit('.').next().unwrap_or(name));
+    let is_around = |(_, content): &Field<'_>| match content {
+        Content::Json(raw) => raw.get().starts_with(['[', '{']) && raw.get().contains(&quoted),
+        Content::Cell(_) => false,
+    };
+    if name.contains('{') {
+        ". For a template, use --key-template"
+    } else if fields.iter().any(is_around) {
+        ". Only top-level fields count: extract nested rows first, as with jq -c '.data[]'"
+    } else {
+        ""
     }
 }
 

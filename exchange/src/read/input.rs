@@ -1,17 +1,20 @@
 //! [`Input`]: the bytes of a file, unpacked and converted to UTF-8, with their lines counted.
 
-use std::io::{self, Cursor, ErrorKind, Read};
+use std::io::{self, Cursor, ErrorKind, Read, Take};
 
 use encoding_rs::{Decoder, DecoderResult, UTF_8, UTF_16BE, UTF_16LE};
 use flate2::read::MultiGzDecoder;
 
 use super::ReadError;
+use super::gap::Gap;
 use super::options::Encoding;
 
 /// Number of bytes that are read at once.
 const BLOCK_LEN: usize = 64 << 10;
 /// Maximum number of bytes that are looked at to find out how a file was saved.
 const HEAD_LEN: usize = 1 << 20;
+/// Maximum number of consecutive bytes of gzip that decompress to nothing.
+const MAX_PADDING_LEN: u64 = 1 << 20;
 /// The byte order mark in UTF-8.
 pub(super) const BOM: &[u8] = b"\xef\xbb\xbf";
 /// The cause for a row with bytes that are not UTF-8.
@@ -59,7 +62,11 @@ pub(super) struct Input {
     has_ended: bool,
     /// The number of the line that the next byte is in.
     pub(super) line: u64,
+    pub(super) gap: Gap,
 }
+
+/// Decompresses gzip. The decoder alone would read empty members and blocks for ever.
+struct Unpacked(MultiGzDecoder<Take<Source>>);
 
 /// Converts text to UTF-8. What is malformed stays invalid, so that its row is reported.
 struct Decoded {
@@ -121,6 +128,7 @@ impl Input {
             end: 0,
             has_ended: false,
             line: 1,
+            gap: Gap::default(),
         }
     }
 
@@ -177,6 +185,14 @@ impl Input {
         Ok(None)
     }
 
+    /// Counts a row that has no data. Fails after too many of them.
+    pub(super) fn count_empty_row(&mut self) -> Result<(), ReadError> {
+        self.gap.empty += 1;
+        self.gap
+            .check()
+            .map_err(|why| ReadError::invalid(self.line, why))
+    }
+
     /// Returns whether the rest of the input has been read.
     pub(super) fn is_at_hand(&self) -> bool {
         self.has_ended
@@ -184,22 +200,27 @@ impl Input {
 
     /// Returns the first two bytes that are neither white space nor part of a byte order mark.
     pub(super) fn first_signs(&mut self) -> io::Result<Vec<u8>> {
-        let signs = |head: &[u8]| {
-            let is_sign = |byte: &u8| !byte.is_ascii_whitespace() && !BOM.contains(byte);
-            head.iter()
-                .copied()
-                .filter(is_sign)
-                .take(2)
-                .collect::<Vec<_>>()
-        };
-        self.head(|head| signs(head).len() == 2).map(signs)
+        let is_sign = |byte: &&u8| !byte.is_ascii_whitespace() && !BOM.contains(byte);
+        let head = self.head(2, |byte| is_sign(&byte))?;
+        Ok(head.iter().filter(is_sign).take(2).copied().collect())
     }
 
-    /// Reads ahead until `is_enough`, the end or [`HEAD_LEN`]. Consumes nothing.
-    pub(super) fn head(&mut self, is_enough: impl Fn(&[u8]) -> bool) -> io::Result<&[u8]> {
+    /// Reads ahead until `wanted` bytes count, the end or [`HEAD_LEN`]. Consumes nothing.
+    pub(super) fn head(
+        &mut self,
+        wanted: usize,
+        counts: impl Fn(&u8) -> bool,
+    ) -> io::Result<&[u8]> {
+        let (mut seen, mut found) = (0, 0);
         loop {
             let head = &self.buffer[self.at..self.end];
-            if self.has_ended || head.len() >= HEAD_LEN || is_enough(head) {
+            found += head[seen..]
+                .iter()
+                .filter(|it| counts(it))
+                .take(wanted)
+                .count();
+            seen = head.len();
+            if self.has_ended || seen >= HEAD_LEN || found >= wanted {
                 return Ok(&self.buffer[self.at..self.end]);
             }
             self.fill()?;
@@ -207,6 +228,9 @@ impl Input {
     }
 
     fn fill(&mut self) -> io::Result<()> {
+        self.gap
+            .check()
+            .map_err(|why| io::Error::new(ErrorKind::InvalidData, why))?;
         if self.at > 0 {
             self.buffer.copy_within(self.at..self.end, 0);
             (self.at, self.end) = (0, self.end - self.at);
@@ -216,7 +240,10 @@ impl Input {
         }
         match self.source.read(&mut self.buffer[self.end..]) {
             Ok(0) => self.has_ended = true,
-            Ok(len) => self.end += len,
+            Ok(len) => {
+                self.end += len;
+                self.gap.bytes += len as u64;
+            }
             Err(error) if error.kind() == ErrorKind::Interrupted => {}
             Err(error) => return Err(error),
         }
@@ -234,9 +261,22 @@ fn peek(mut source: Source) -> io::Result<(Vec<u8>, Source)> {
 fn unpack(source: Source) -> io::Result<Source> {
     let (magic, source) = peek(source)?;
     Ok(match magic.starts_with(b"\x1f\x8b") {
-        true => Box::new(MultiGzDecoder::new(source)),
+        true => Box::new(Unpacked(MultiGzDecoder::new(source.take(MAX_PADDING_LEN)))),
         false => source,
     })
+}
+
+impl Read for Unpacked {
+    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
+        self.0.get_mut().set_limit(MAX_PADDING_LEN);
+        let read = self.0.read(out);
+        if self.0.get_ref().limit() == 0 && !matches!(read, Ok(1..)) {
+            let why =
+                "1 MiB of the gzip has no data, and so no rows. Check the program that writes it";
+            return Err(io::Error::new(ErrorKind::InvalidData, why));
+        }
+        read
+    }
 }
 
 impl Read for Decoded {

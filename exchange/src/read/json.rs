@@ -1,17 +1,21 @@
 //! [`Json`]: reads objects, each on a line or indented, alone or in lists.
 
+use std::mem::replace;
+
 use serde_json::error::Category;
 
 use super::fields::{Content, Mapping, Members, compact};
 use super::input::{BOM, Input, NO_TEXT};
 use super::options::ReadOptions;
-use super::{Found, MAX_ROW_LEN, ReadError, Remark, objects};
+use super::{Found, MAX_ROW_LEN, ReadError, Remark, is_fence, objects};
 
 pub(super) struct Json {
     mapping: Mapping,
     /// The list that the input is in, and the line at which it begins.
     list: Option<(List, u64)>,
     text: Vec<u8>,
+    /// Whether a note has said that a list is only a page.
+    has_told_page: bool,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -27,6 +31,7 @@ impl Json {
             mapping: Mapping::of(options),
             list: None,
             text: Vec::new(),
+            has_told_page: false,
         }
     }
 
@@ -44,9 +49,11 @@ impl Json {
                 }
                 (Some(b']'), Some((list, _))) => {
                     input.consume(1);
+                    input.count_empty_row()?;
                     self.list = None;
                     if list == List::Entries
                         && let Some(note) = self.end_of_entries(input)?
+                        && !replace(&mut self.has_told_page, true)
                     {
                         return Ok(Some(note));
                     }
@@ -69,15 +76,18 @@ impl Json {
                 }
                 (Some(_), list) => {
                     objects::read(input, list.is_some(), &mut self.text)?;
-                    if let Some(found) = self.parse(line)? {
-                        return Ok(Some(found));
+                    match self.parse(line)? {
+                        Some(Found::Note(_)) if replace(&mut self.has_told_page, true) => {}
+                        Some(found) => return Ok(Some(found)),
+                        None => {}
                     }
+                    input.count_empty_row()?;
                 }
             }
         }
     }
 
-    /// Returns `None` for an object that only ends one of Dunlin's lists.
+    /// Returns `None` for an object that only ends one of Dunlin's lists, and for a code fence.
     fn parse(&self, line: u64) -> Result<Option<Found>, ReadError> {
         let bad = |why: String| Ok(Some(Found::Bad(Remark::new(line, why))));
         let Ok(text) = str::from_utf8(&self.text) else {
@@ -85,6 +95,10 @@ impl Json {
         };
         let members: Members<'_> = match serde_json::from_str(text) {
             Ok(members) => members,
+            Err(_) if is_fence(&self.text) => return Ok(None),
+            Err(_) if ["#", "//", "/*"].iter().any(|it| text.starts_with(it)) => {
+                return bad("it is no JSON object, but a comment: remove it".to_owned());
+            }
             Err(_) if !text.starts_with('{') => return bad("it is no JSON object".to_owned()),
             Err(error) if error.classify() == Category::Eof => {
                 return bad("the object lacks a closing quote or bracket".to_owned());
@@ -96,7 +110,14 @@ impl Json {
                     0 | 1 => format!("at byte {} of the row", error.column()),
                     other => format!("in line {}", line + other - 1),
                 };
-                return bad(format!("it is no valid JSON: {why} {place}"));
+                let rest = text.lines().nth(error.line().saturating_sub(1));
+                let rest = rest.and_then(|it| it.get(error.column().saturating_sub(1)..));
+                let advice =
+                    match rest.is_some_and(|it| it.starts_with("NaN") || it.starts_with("Inf")) {
+                        true => ". JSON has no NaN or Infinity: write null or a string",
+                        false => "",
+                    };
+                return bad(format!("it is no valid JSON: {why} {place}{advice}"));
             }
         };
         let has = |name| members.named(name).is_some();
@@ -150,12 +171,16 @@ fn check_summary(members: &Members<'_>, line: u64) -> Result<Option<Found>, Read
 
 /// Consumes what may stand between two objects.
 fn skip_gap(input: &mut Input) -> Result<(), ReadError> {
+    let first = input.line;
     let (mut line, mut len) = (input.line, 0);
     loop {
         match input.peek()? {
             // The last two are DOS's end of a file, and the separator of RFC 7464.
             Some(b' ' | b'\t' | b',' | 0x1a | 0x1e) => input.consume(1),
             Some(b'\n' | b'\r') => {
+                if line > first {
+                    input.count_empty_row()?;
+                }
                 input.line_end()?;
                 (line, len) = (input.line, 0);
             }

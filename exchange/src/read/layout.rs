@@ -7,6 +7,7 @@ use std::cmp::Reverse;
 
 use dunlin_protocol::forms::trim;
 
+use super::columns::{by_name, column, is_number, unique};
 use super::fields::Mapping;
 use super::input::{Input, NO_TEXT, ZERO_BYTE};
 use super::options::{Header, ReadOptions};
@@ -41,7 +42,14 @@ struct Sample {
 }
 
 /// How well a row suits as the header. More is better.
-type Score = (bool, bool, bool, Reverse<u64>, usize, usize);
+type Score = (
+    Option<usize>,
+    bool,
+    bool,
+    Reverse<u64>,
+    usize,
+    (usize, usize),
+);
 
 impl Layout {
     pub(super) fn of(input: &mut Input, options: &ReadOptions) -> Result<Self, ReadError> {
@@ -49,8 +57,8 @@ impl Layout {
             Header::Line(line) => HEAD_LINES.saturating_add(line as usize),
             _ => HEAD_LINES,
         };
-        let is_enough = |head: &[u8]| head.iter().filter(|b| **b == b'\n').count() > lines;
-        let head = input.head(is_enough).map_err(|e| ReadError::of(0, &e))?;
+        let head = input.head(lines.saturating_add(1), |byte| *byte == b'\n');
+        let head = head.map_err(|error| ReadError::of(0, &error))?;
         let hint = match head.strip_prefix(b"\"").unwrap_or(head) {
             [
                 b's' | b'S',
@@ -107,7 +115,7 @@ impl Layout {
         let header = &sample.rows[at];
         let usual_len = sample.usual_len(if is_absent { 0 } else { at + 1 });
         let usual_len = usual_len.unwrap_or(header.len());
-        let names = match is_absent {
+        let mut names = match is_absent {
             true => (1..=usual_len).map(|number| number.to_string()).collect(),
             false if header.cells().any(|cell| str::from_utf8(cell).is_err()) => {
                 return Err(ReadError::invalid(header.line, NO_TEXT));
@@ -117,6 +125,16 @@ impl Layout {
             }
             false => names_of(header),
         };
+        // R's `write.table` has no cell above its row names.
+        let wants_index = mapping.columns().any(|name| trim(name).is_empty());
+        let is_longer = |row: &Record| {
+            row.cells()
+                .nth(header.len())
+                .is_some_and(|it| !it.is_empty())
+        };
+        if wants_index && usual_len == names.len() + 1 && sample.rows[at..].iter().any(is_longer) {
+            names.insert(0, String::new());
+        }
         let layout = Self {
             dialect: sample.dialect,
             header_line: if is_absent { 0 } else { header.line },
@@ -155,21 +173,33 @@ impl Layout {
             return Ok(());
         };
         let line = self.header_line;
-        // A higher number, such as a year, can only be a name.
-        if trim(key)
-            .parse()
-            .is_ok_and(|n: usize| n <= self.names.len())
-        {
+        let found = evidence(&self.names, mapping);
+        // Without a name to go by, only an empty key shows that the row is no data.
+        let is_unnamed =
+            |name: &String| column(&self.names, name).is_some_and(|at| self.names[at].is_empty());
+        let is_header = found > Some(0) || key.columns.iter().any(is_unnamed);
+        let is_both =
+            |name: &&String| is_number(&self.names, name) && by_name(&self.names, name).is_some();
+        if let Some(key) = key.columns.iter().find(is_both) {
             let why = format!(
-                "`{key}` may be the number of a column, or its name in this row. Add --no-header, or --header-row {line}"
+                "`{key}` may be the number of a column, or its name in this row. Add --no-header, or --header-row {line} for the name, or write 'column {key}' for the number"
             );
             return Err(ReadError::invalid(line, why));
         }
+        if !is_header {
+            let why = format!(
+                "this row may be the header, or data. Add --no-header, or --header-row {line}"
+            );
+            return Err(ReadError::invalid(line, why));
+        }
+        let Some(key) = mapping.columns().find(|it| names_column(&self.names, it)) else {
+            return Ok(());
+        };
         let is_rival = |row: &&Record| {
             let names = names_of(row);
             row.line <= HEAD_LINES as u64
                 && names != self.names
-                && missing(&names, mapping).is_none()
+                && evidence(&names, mapping) >= found
         };
         match below.iter().find(is_rival).map(|row| row.line) {
             Some(other) => {
@@ -184,15 +214,21 @@ impl Layout {
 
     /// Fails unless the columns of the keys and the values are there.
     fn check(&self, mapping: &Mapping) -> Result<(), ReadError> {
-        let Some(name) = missing(&self.names, mapping) else {
+        let lacks_index = self.names.first().is_some_and(|name| !name.is_empty());
+        let index = mapping
+            .columns()
+            .map(|it| trim(it))
+            .find(|it| it.is_empty() && lacks_index);
+        let Some(name) = missing(&self.names, mapping).or(index) else {
             return Ok(());
         };
-        let names = listed(self.names.iter().map(String::as_str));
+        let names = listed(unique(&self.names).iter().map(String::as_str));
         let advice = match mapping {
             Mapping::Own if self.dialect.delimiter == b'\t' => {
                 "Name the column of the keys with --key. For what `dunlin scan` prints, add --format scan"
             }
             Mapping::Own => "Name the column of the keys with --key",
+            _ if name.contains('{') => "For a template, use --key-template",
             _ if self.header_line == 0 => "Without a header, columns have numbers",
             _ => "If that is not the header, see --delimiter, --header-row and --no-header",
         };
@@ -269,21 +305,31 @@ impl Sample {
                 .iter()
                 .filter(|row| row.len() == usual_len)
                 .count();
-            return (true, usual_len > 1, true, Reverse(0), fitting, usual_len);
+            return (
+                None,
+                usual_len > 1,
+                true,
+                Reverse(0),
+                fitting,
+                (0, usual_len),
+            );
         }
         let names = names_of(row);
         let filled = filled(&names);
-        let has_columns = missing(&names, mapping).is_none();
+        let evidence = evidence(&names, mapping);
         // A title has one cell, also if a spreadsheet has added empty ones. Among rows that name
         // the columns nothing else counts before the line: rows above the header are left out.
-        let fits = has_columns || 2 * fitting >= below().count();
+        let fits = evidence > Some(0) || 2 * fitting >= below().count();
+        // The header of a pandas series has one name, too, but in its last cell.
+        let is_series =
+            evidence <= Some(0) && matches!(&names[..], [_, .., last] if !last.is_empty());
         (
-            has_columns,
-            filled > 1,
+            evidence,
+            filled > 1 || is_series,
             fits,
             Reverse(row.line),
             fitting,
-            filled,
+            (filled, names.len()),
         )
     }
 }
@@ -322,11 +368,20 @@ pub(super) fn names_of(row: &Record) -> Vec<String> {
     row.cells().map(name).collect()
 }
 
-/// Returns the column with this name, or else the first whose name differs only in case.
-pub(super) fn column(names: &[String], name: &str) -> Option<usize> {
-    let (name, lower) = (trim(name), trim(name).to_lowercase());
-    let exact = names.iter().position(|other| other == name);
-    exact.or_else(|| names.iter().position(|other| other.to_lowercase() == lower))
+/// Returns how many of the needed columns a row has by name, or `None` if it lacks a column. A
+/// position is no evidence for a header, because every row has it.
+fn evidence(names: &[String], mapping: &Mapping) -> Option<usize> {
+    missing(names, mapping).is_none().then(|| match mapping {
+        Mapping::Own => 2,
+        _ => mapping
+            .columns()
+            .filter(|it| names_column(names, it))
+            .count(),
+    })
+}
+
+fn names_column(names: &[String], name: &str) -> bool {
+    !is_number(names, name) && by_name(names, name).is_some()
 }
 
 /// Returns a column that the mapping needs and `names` lack.
@@ -338,9 +393,8 @@ fn missing<'a>(names: &[String], mapping: &'a Mapping) -> Option<&'a str> {
                 .iter()
                 .all(|form| lacks(&format!("{name}{form}")))
         }),
-        Mapping::Named { key, value } => [key]
-            .into_iter()
-            .chain(value)
+        Mapping::Named { .. } => mapping
+            .columns()
             .map(String::as_str)
             .find(|name| lacks(name)),
     }

@@ -1,11 +1,13 @@
 //! [`Reader`]: turns a file into rows.
 //!
 //! `input` unpacks and decodes the bytes. `table`, `json` and `listing` cut the text into records,
-//! `layout` finds a table's delimiter and header, and `fields` says what a record means. `parts`
-//! puts large values together. What is ambiguous is an error or gets a note, and is never guessed
-//! in silence.
+//! `layout` finds a table's delimiter and header, `columns` names its columns, and `fields` and
+//! `template` say what a record means. `parts` puts large values together, and `gap` stops input
+//! without rows. What is ambiguous is an error or gets a note, and is never guessed in silence.
 
+mod columns;
 mod fields;
+mod gap;
 mod input;
 mod json;
 mod layout;
@@ -15,6 +17,7 @@ mod options;
 mod parts;
 mod records;
 mod table;
+mod template;
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -32,6 +35,7 @@ use crate::format::Format;
 use crate::row::{Expiry, Row};
 
 pub use options::{Encoding, Header, ReadOptions};
+pub use template::{KeyTemplate, TemplateError};
 
 /// Maximum length of a row in the file, in bytes of UTF-8.
 pub const MAX_ROW_LEN: usize = 8 << 20;
@@ -85,6 +89,10 @@ pub struct Reader {
     expiry: Option<Expiry>,
     /// Whether a note has said that an export is read by other columns than its own.
     has_told_remapping: bool,
+    /// Whether a note has said that the template may give different rows the same key.
+    has_told_ambiguity: bool,
+    /// Whether the source has had a row, good or bad.
+    has_rows: bool,
 }
 
 enum Source {
@@ -116,6 +124,7 @@ impl Reader {
             false => Input::of_text(input, options.encoding),
         }
         .map_err(unreadable)?;
+        input.gap.limit = options.max_skipped;
         let source = if options.is_listing {
             Source::Listing
         } else {
@@ -135,16 +144,16 @@ impl Reader {
                 false => Source::Table(Box::new(Table::new(&mut input, options)?)),
             }
         };
-        // That is also what a program leaves that has failed.
-        let note = matches!(source, Source::Empty).then(|| Remark::new(0, "it is empty"));
         Ok(Self {
             input,
             source,
             joiner: Joiner::default(),
-            items: note.map(Item::Note).into_iter().collect(),
+            items: VecDeque::new(),
             end: None,
             expiry: options.ttl.map(Expiry::of_ttl),
             has_told_remapping: false,
+            has_told_ambiguity: false,
+            has_rows: false,
         })
     }
 
@@ -156,6 +165,7 @@ impl Reader {
             Source::Listing => listing::next(&mut self.input)?,
             Source::Empty => None,
         };
+        self.has_rows |= matches!(found, Some(Found::Piece(..) | Found::Bad(_)));
         match found {
             Some(Found::Piece(line, mut piece)) => {
                 if let (Some(expiry), false) = (self.expiry, piece.names_expiry) {
@@ -165,12 +175,34 @@ impl Reader {
                     let text = "this is an export, but its attributes and expiry are not applied. To restore it, leave out --key and --value";
                     self.joiner.note(Remark::new(line, text), &mut self.items);
                 }
+                if let Some(text) = piece.ambiguity.take()
+                    && !std::mem::replace(&mut self.has_told_ambiguity, true)
+                {
+                    self.joiner.note(Remark::new(line, text), &mut self.items);
+                }
+                match piece.row.value.is_empty() && !piece.row.is_whole() {
+                    true => self.input.count_empty_row()?,
+                    false => self.input.gap.close(),
+                }
                 self.joiner.piece(line, piece, &mut self.items);
             }
-            Some(Found::Bad(remark)) => self.joiner.bad(remark, &mut self.items),
+            Some(Found::Bad(remark)) => {
+                let line = remark.line;
+                self.joiner.bad(remark, &mut self.items);
+                self.input.gap.bad += 1;
+                self.input
+                    .gap
+                    .check()
+                    .map_err(|why| ReadError::invalid(line, why))?;
+            }
             Some(Found::Note(remark)) => self.joiner.note(remark, &mut self.items),
             None => {
                 self.joiner.abandon(&mut self.items);
+                // That is also what a program leaves that has failed.
+                if !self.has_rows {
+                    self.items
+                        .push_back(Item::Note(Remark::new(0, "it is empty")));
+                }
                 return Ok(false);
             }
         }
@@ -243,6 +275,12 @@ impl ReadError {
             },
         }
     }
+}
+
+/// Returns whether a line opens or closes a code block of Markdown.
+fn is_fence(line: &[u8]) -> bool {
+    let language = line.trim_ascii().strip_prefix(b"```");
+    language.is_some_and(|word| word.iter().all(u8::is_ascii_alphanumeric))
 }
 
 /// Returns the beginning of a text, for a message.

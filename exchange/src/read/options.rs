@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::template::KeyTemplate;
 use crate::format::Format;
 
 /// How a file is read. By default it has Dunlin's own fields, and all else is sniffed.
@@ -10,6 +11,8 @@ use crate::format::Format;
 pub struct ReadOptions {
     /// The column or field of the keys.
     pub key: Option<String>,
+    /// The pattern for the keys. It takes the place of `key`.
+    pub key_template: Option<KeyTemplate>,
     /// The column or field of the values. Without it but with `key`, a value is its row as JSON.
     pub value: Option<String>,
     /// The format.
@@ -30,6 +33,9 @@ pub struct ReadOptions {
     pub trims: bool,
     /// Time to live of rows that name no expiry. Zero means never.
     pub ttl: Option<Duration>,
+    /// Maximum number of consecutive rows that are empty or bad. The default is 2,000,000, and
+    /// 100,000 bad rows before the first good one.
+    pub max_skipped: Option<u64>,
 }
 
 impl ReadOptions {

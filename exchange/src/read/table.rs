@@ -5,21 +5,22 @@ use std::collections::{BTreeSet, VecDeque};
 
 use dunlin_protocol::forms::trim;
 
+use super::columns::{column, unique};
 use super::fields::{Content, Field, Mapping, Piece, foreign, is_own};
 use super::input::{Input, NO_TEXT, ZERO_BYTE};
-use super::layout::{Layout, column, names_of};
+use super::layout::{Layout, names_of};
 use super::options::ReadOptions;
 use super::records::Record;
-use super::{Found, ReadError, Remark, excerpt};
+use super::{Found, ReadError, Remark, excerpt, is_fence, listed};
 use crate::spreadsheet::{MARK, is_rounded};
 
 pub(super) struct Table {
     layout: Layout,
-    /// The names of the columns, without the unnamed ones at the end.
+    /// A unique name for each column.
     columns: Vec<String>,
+    /// Number of cells that a row needs. It may lack the unnamed columns at the end.
+    min_len: usize,
     mapping: Mapping,
-    /// The column of the keys, if there is a plain one.
-    key: Option<usize>,
     /// Whether Dunlin has written the table. Only then do its cells have marks.
     is_export: bool,
     trims: bool,
@@ -34,6 +35,9 @@ pub(super) struct Table {
 enum Oddity {
     Title,
     Spaced,
+    RepeatedName,
+    Unnamed,
+    Fence,
     RepeatedHeader,
     Padding,
     Mark,
@@ -61,48 +65,45 @@ impl Table {
         let layout = Layout::of(input, options)?;
         let wrong = |why: String| ReadError::invalid(layout.header_line, why);
         let named = layout.names.iter().rposition(|name| !name.is_empty());
-        let mut columns = layout.names[..named.map_or(0, |last| last + 1)].to_vec();
+        let mut min_len = named.map_or(0, |last| last + 1);
+        let mut columns = unique(&layout.names);
         let mut mapping = Mapping::of(options);
-        let key = match &mut mapping {
+        match &mut mapping {
             Mapping::Own => {
-                columns
-                    .iter_mut()
-                    .for_each(|name| name.make_ascii_lowercase());
-                if let Some(name) = columns
-                    .iter()
-                    .find(|name| !name.is_empty() && !is_own(name))
-                {
-                    return Err(wrong(foreign(name)));
-                }
-                column(&columns, "key")
-            }
-            Mapping::Named { key, value } => {
-                for name in [&mut *key].into_iter().chain(value) {
-                    if let Some(at) = column(&columns, name) {
-                        name.clone_from(&columns[at]);
+                let mut seen = BTreeSet::new();
+                let all = layout.names.iter().zip(&mut columns);
+                for (name, column) in all.filter(|(name, _)| !name.is_empty()) {
+                    *column = name.to_ascii_lowercase();
+                    if !is_own(column) {
+                        return Err(wrong(foreign(column)));
+                    }
+                    if !seen.insert(column.clone()) {
+                        return Err(wrong(format!(
+                            "two columns are called `{column}`: choose with --key and --value. The second one is `{column}.1`"
+                        )));
                     }
                 }
-                column(&columns, key)
             }
-        };
-        let is_used = |name: &String| match &mapping {
-            Mapping::Named {
-                key,
-                value: Some(value),
-            } => name == key || name == value,
-            _ => !name.is_empty(),
-        };
-        let mut seen = BTreeSet::new();
-        if let Some(name) = columns
-            .iter()
-            .find(|name| is_used(name) && !seen.insert(*name))
-        {
-            return Err(wrong(format!(
-                "two columns are called {}: rename one",
-                excerpt(name)
-            )));
+            Mapping::Named { key, value } => {
+                for name in key.columns.iter_mut().chain(value) {
+                    if let Some(at) = column(&layout.names, name) {
+                        name.clone_from(&columns[at]);
+                        min_len = min_len.max(at + 1);
+                    }
+                }
+            }
         }
         let mut notes = Notes::default();
+        let renamed = layout.names.iter().zip(&columns).filter(|(name, column)| {
+            !name.is_empty() && !name.eq_ignore_ascii_case(column) && is_stored(&mapping, name)
+        });
+        let renamed = Vec::from_iter(renamed.map(|(_, column)| column.as_str()));
+        if !renamed.is_empty() {
+            notes.add(Oddity::RepeatedName, layout.header_line, || {
+                let names = listed(renamed);
+                format!("a repeated name means its first column. The others are called {names}")
+            });
+        }
         if layout.rows_above > 0 {
             notes.add(Oddity::Title, layout.header_line, || {
                 match layout.rows_above {
@@ -123,7 +124,7 @@ impl Table {
             layout,
             columns,
             mapping,
-            key,
+            min_len,
             notes,
         })
     }
@@ -141,13 +142,24 @@ impl Table {
             }
             let (record, line) = (&self.record, self.record.line);
             let is_hint = self.layout.has_hint && line == 1;
-            if line <= self.layout.header_line || is_hint || record.is_blank() {
+            if line <= self.layout.header_line || is_hint {
+                continue;
+            }
+            if record.is_blank() {
+                input.count_empty_row()?;
+                continue;
+            }
+            if self.layout.rows_above > 0 && record.len() == 1 && record.cells().all(is_fence) {
+                let text = "this code fence of Markdown is left out";
+                self.notes.add(Oddity::Fence, line, || text.to_owned());
+                input.count_empty_row()?;
                 continue;
             }
             if self.is_header() {
                 let text = "the header is repeated here, and left out";
                 self.notes
                     .add(Oddity::RepeatedHeader, line, || text.to_owned());
+                input.count_empty_row()?;
                 continue;
             }
             let shape = self.check_shape();
@@ -189,12 +201,16 @@ impl Table {
             .cells()
             .skip(columns)
             .all(|cell| cell.trim_ascii().is_empty());
-        if len >= columns && is_usual && is_rest_empty {
+        if len >= self.min_len && is_usual && is_rest_empty {
             return Ok(());
         }
         let delimiter = layout.dialect.delimiter.escape_ascii();
         let cells = if len == 1 { "cell" } else { "cells" };
         let advice = match len > columns {
+            true if len == columns + 1 && len == layout.usual_len => format!(
+                ". A cell with a `{delimiter}` needs quotes. If the rows begin with names, as from R, add --key '' --header-row {}",
+                layout.header_line
+            ),
             true => format!(". A cell with a `{delimiter}` needs quotes"),
             false => String::new(),
         };
@@ -222,18 +238,17 @@ impl Table {
             );
         }
         let all = || self.columns.iter().zip(&cells).enumerate();
-        let named = all().filter(|(_, (name, _))| !name.is_empty());
+        let is_unnamed = |at: usize| self.layout.names[at].is_empty();
+        let is_field = |at| !is_unnamed(at) || !matches!(self.mapping, Mapping::Own);
+        let named = all().filter(|(at, _)| is_field(*at));
         let fields: Vec<Field<'_>> = named
             .map(|(_, (name, cell))| (name.as_str(), Content::Cell(cell)))
             .collect();
         let piece = self.mapping.apply(&fields, || {
             let member = |(at, (name, cell)): (usize, (&String, &Cow<'_, str>))| {
-                let name = match name.as_str() {
-                    "" if cell.is_empty() => return None,
-                    "" => format!("column {}", at + 1),
-                    name => name.to_owned(),
-                };
-                Some((name, cell.as_ref().into()))
+                let is_padding = is_unnamed(at)
+                    && (cell.is_empty() || at >= self.min_len && trim(cell).is_empty());
+                (!is_padding).then(|| (name.clone(), cell.as_ref().into()))
             };
             let object = serde_json::Value::Object(all().filter_map(member).collect());
             object.to_string().into_bytes()
@@ -243,16 +258,19 @@ impl Table {
         }
         let (notes, line) = (&mut self.notes, self.record.line);
         for (at, (name, cell)) in all() {
-            let is_stored = match &self.mapping {
-                Mapping::Named {
-                    value: Some(value), ..
-                } => name == value || Some(at) == self.key,
-                _ => true,
-            };
-            if !is_stored {
+            let shown = || excerpt(cell);
+            if !is_field(at) || !is_stored(&self.mapping, name) {
+                // A delimiter without quotes may have pushed the end of a value there.
+                if at >= self.min_len && !trim(cell).is_empty() {
+                    notes.add(Oddity::Unnamed, line, || {
+                        format!(
+                            "{} is in the unnamed `{name}`, which is not stored",
+                            shown()
+                        )
+                    });
+                }
                 continue;
             }
-            let shown = || excerpt(cell);
             if trim(cell).len() < cell.len() {
                 notes.add(Oddity::Padding, line, || {
                     format!(
@@ -277,7 +295,7 @@ impl Table {
         }
         if self.record.inner_lines > 0 {
             let delimiter = char::from(self.layout.dialect.delimiter);
-            let per_row = self.columns.len() - 1;
+            let per_row = self.record.len() - 1;
             let is_like_rows = |cell: &Cow<'_, str>| {
                 let ends = cell.matches('\n').count();
                 ends > 0 && cell.matches(delimiter).count() == ends * per_row
@@ -306,4 +324,10 @@ impl Table {
         }
         Ok(piece)
     }
+}
+
+/// Returns whether the cells of a column become part of a key or a value.
+fn is_stored(mapping: &Mapping, name: &str) -> bool {
+    let is_chosen = matches!(mapping, Mapping::Named { value: Some(_), .. });
+    !is_chosen || mapping.columns().any(|it| it == name)
 }

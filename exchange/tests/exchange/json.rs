@@ -46,7 +46,7 @@ fn a_bad_row_costs_no_other_one() {
         ),
         (
             r#"{"k":"x","v":NaN}"#,
-            "it is no valid JSON: expected value at byte 14 of the row",
+            "it is no valid JSON: expected value at byte 14 of the row. JSON has no NaN or Infinity: write null or a string",
         ),
         (r#"{"k":"x","k":"y","v":1}"#, "`k` is there twice"),
         (r#"{"k":"x","v":null}"#, "`v` is null"),
@@ -67,7 +67,10 @@ fn a_bad_row_costs_no_other_one() {
             "the key `k` must be a string or a whole number",
         ),
         ("[1,2]", "it is no JSON object"),
-        ("# a {comment", "it is no JSON object"),
+        (
+            "# a {comment",
+            "it is no JSON object, but a comment: remove it",
+        ),
     ] {
         let file = format!("{{\"k\":\"a\",\"v\":1}}\n{row}\n{{\"k\":\"b\",\"v\":[2, 3]}}\n");
         check(

@@ -1,7 +1,9 @@
 //! Tests of the reader and the writer. The tests of the program import and export on a cluster.
 
+mod columns;
 mod fuzzing;
 mod json;
+mod mistakes;
 mod round_trip;
 mod tables;
 

@@ -176,10 +176,35 @@ fn cells_stay_text_in_a_spreadsheet() {
         "Mar-24",
         "SEPT2",
         "'x",
+        "{=1+1}",
+        "Mon Jan 5 2024",
+        "Sun 1/2/2024",
+        "Montag, 5 Jan",
+        "maj-24",
+        "XII 2024",
+        "январь 2024",
+        "H31.4.30",
+        "Jan ５",
+        "PRAWDA",
+        "ИСТИНА",
+        "zł 5",
+        "NT$5",
+        &format!("TRUE{:70}", ""),
     ];
     for (texts, mark) in [
         (&converted[..], "'"),
-        (&["user:1", "hello", "{\"a\":1}", "Zoë 2"], ""),
+        (
+            &[
+                "user:1",
+                "hello",
+                "{\"a\":1}",
+                "Zoë 2",
+                "v1",
+                "product-1",
+                "ключ:1",
+            ],
+            "",
+        ),
     ] {
         let rows: Vec<_> = texts.iter().map(|text| plain(text, *text)).collect();
         let file = written(&rows, Format::Csv, false);

@@ -165,9 +165,9 @@ fn nothing_is_misread_silently() {
         &["bad line 2: `3` is no version.."],
     );
     check(
-        "k,v,v\n",
-        &named("k", ""),
-        &["stop line 1: two columns are called `v`.."],
+        "key,value,Value\n",
+        &named("", ""),
+        &["stop line 1: two columns are called `value`.."],
     );
     check(
         "Title\na;b\n1;2\n",

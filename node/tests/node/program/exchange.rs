@@ -126,6 +126,14 @@ fn the_last_row_of_a_key_wins_and_bad_rows_are_counted() {
         home.pipe(old, "import - --json").expect(0).json()["expired"],
         1
     );
+    let ran = home.pipe(&old.repeat(300), "import -").expect(0);
+    assert_eq!(ran.err.matches("rows have expired").count(), 1);
+    let rows = String::from_iter((0..50).map(|n| format!("{n}{long}")));
+    let ran = home.pipe(
+        &rows,
+        "import - --no-header --key-template k:{1} --keyspace small",
+    );
+    assert!(ran.expect(7).err.contains("50 rows failed like line"));
     home.dunlin("get old").expect(3);
     dev.stop();
 }
@@ -191,4 +199,31 @@ fn an_export_and_an_import_fail_if_their_keyspace_is_swapped() {
     }
     assert!(exported(&home, "live").is_empty());
     dev.stop();
+}
+
+#[test]
+fn a_mistake_in_most_rows_is_told_once() {
+    let home = Home::new();
+    let row = |n| json!({"id": n, "v": (n % 100 > 0).then_some(n)}).to_string() + "\n";
+    fs::write(
+        home.path("a.jsonl"),
+        String::from_iter((1..=1_000).map(row)),
+    )
+    .expect("written");
+    for (options, shown, total) in [
+        ("--key ID", 3, "1000 bad rows"),
+        ("--key ID --all-errors", 1_000, "1000 bad rows"),
+        ("--key ID --max-skipped 20", 3, "the first 21 rows"),
+        ("--key id --value v", 10, "10 bad rows"),
+    ] {
+        let ran = home
+            .dunlin(&format!("import a.jsonl --dry-run {options}"))
+            .expect(2);
+        let errors = ran.err.lines().filter(|it| it.contains('`')).count();
+        assert!(
+            errors == shown && ran.err.replace(',', "").contains(total),
+            "{}",
+            ran.err
+        );
+    }
 }

@@ -1,4 +1,7 @@
-//! `dunlin import`.
+//! `dunlin import`. The crate `dunlin-exchange` reads and stores the rows; this module parses
+//! the options and reports.
+
+mod repeats;
 
 use std::fs::File;
 use std::io::{self, IsTerminal, Read};
@@ -12,10 +15,11 @@ use dunlin_exchange::{
     Reader, Remark, Writer, dry_run, import,
 };
 use dunlin_protocol::Status;
-use dunlin_protocol::forms::{is_word, printable, unquote};
+use dunlin_protocol::forms::{is_word, parse_integer, printable, unquote};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
+use self::repeats::{Repeats, Shown};
 use super::command::{Common, level, ttl};
 use super::context::with_client;
 use super::export::{interruption, stdout};
@@ -24,15 +28,15 @@ use super::output::{Output, counted, done, human_bytes};
 use super::progress::Progress;
 use super::values::blocking;
 
-/// Maximum number of bad rows in the JSON object. Stderr has all of them.
+/// Maximum number of bad rows in the JSON object.
 const LISTED: usize = 100;
 
 /// Store the rows of a file: an export, or your own CSV, TSV or JSON Lines
 ///
 /// Without --key, the file has Dunlin's own fields, as `dunlin export`, `dunlin scan --json` and
-/// the lists of HTTP have them. With --key, each row is stored as a JSON object, or only its column
-/// of --value. Stored values are replaced. If a key is in several rows, the last one wins. Locks
-/// are neither imported nor replaced.
+/// the lists of HTTP have them. With --key or --key-template, each row is stored as a JSON object,
+/// or only its column of --value. Stored values are replaced. If a key is in several rows, the last
+/// one wins. Locks are neither imported nor replaced.
 ///
 /// Gzip, UTF-8 or UTF-16, the format, the delimiter and the header are found by themselves. A row
 /// has at most 8 MiB.
@@ -44,14 +48,21 @@ const LISTED: usize = 100;
 Examples:
   dunlin import all.jsonl.gz --keyspace copy
   dunlin import users.csv --key id --dry-run
+  dunlin import users.csv --key-template 'user:{org}:{id}'
+  dunlin import dataframe.csv --key 'column 1'
   dunlin import prices.csv --key sku --value price --ttl 7d
   dunlin import list.txt --no-header --key 1 --value 2 --encoding latin1")]
 pub(crate) struct RawImport {
     /// File to read, or `-` for stdin
     file: PathBuf,
-    /// Column or field that has the keys
-    #[arg(long, value_name = "COLUMN")]
+    /// Column or field that has the keys. A column without a name is 'column 1', 'column 2' and so
+    /// on
+    #[arg(long, value_name = "COLUMN", group = "keys")]
     key: Option<String>,
+    /// Build each key from columns or fields, as in 'user:{org}:{id}'. `{{` and `}}` are literal
+    /// braces
+    #[arg(long, value_name = "TEMPLATE", group = "keys")]
+    key_template: Option<String>,
     /// Column or field that has the values [default: the row as JSON]
     #[arg(long, value_name = "COLUMN")]
     value: Option<String>,
@@ -62,6 +73,13 @@ pub(crate) struct RawImport {
     /// Print what would be stored, as JSON Lines. This needs no cluster
     #[arg(long)]
     dry_run: bool,
+    /// Print every bad row, even if many have the same cause
+    #[arg(long)]
+    all_errors: bool,
+    /// Stop after more than this many consecutive empty or bad rows [default: 2000000, or 100000
+    /// bad rows before the first good one]
+    #[arg(long, value_name = "ROWS")]
+    max_skipped: Option<String>,
     /// Consistency: one, two, three, a number, quorum, all, serial, local-one, local-quorum,
     /// each-quorum, session or bounded=TIME [default: the keyspace's]
     #[arg(long, value_name = "LEVEL")]
@@ -81,7 +99,7 @@ pub(crate) struct RawImport {
     /// No line names the columns. They are called 1, 2 and so on
     #[arg(
         long,
-        requires = "key",
+        requires = "keys",
         conflicts_with = "header_row",
         help_heading = "How the file was saved"
     )]
@@ -98,6 +116,7 @@ pub(crate) struct RawImport {
 pub(crate) struct Import {
     file: PathBuf,
     is_dry_run: bool,
+    shows_all_errors: bool,
     reading: ReadOptions,
     storing: ImportOptions,
 }
@@ -141,7 +160,16 @@ impl TryFrom<RawImport> for Import {
         (reading.key, reading.value) = (raw.key, raw.value);
         (reading.ignores_quotes, reading.trims) = (raw.no_quotes, raw.trim);
         reading.ttl = ttl(raw.ttl)?;
-        let has_columns = reading.key.is_some() || reading.value.is_some();
+        if let Some(text) = raw.key_template {
+            let wrong = |why| Failure::usage(format!("--key-template `{text}` {why}"));
+            reading.key_template = Some(text.parse().map_err(wrong)?);
+        }
+        if let Some(text) = raw.max_skipped {
+            let wrong = |why| Failure::usage(format!("--max-skipped {why}"));
+            reading.max_skipped = Some(parse_integer(&text).map_err(wrong)?);
+        }
+        let has_columns =
+            reading.key.is_some() || reading.key_template.is_some() || reading.value.is_some();
         if reading.is_listing
             && (has_columns || reading.encoding.is_some() || reading.shapes_a_table())
         {
@@ -153,6 +181,7 @@ impl TryFrom<RawImport> for Import {
         Ok(Self {
             file: raw.file,
             is_dry_run: raw.dry_run,
+            shows_all_errors: raw.all_errors,
             reading,
             storing,
         })
@@ -191,6 +220,8 @@ struct Report {
     imported: Imported,
     /// The status of the first bad row.
     status: Option<Status>,
+    /// `None` if every bad row is printed.
+    repeats: Option<Repeats>,
     errors: Vec<Value>,
     notes: Vec<Value>,
 }
@@ -222,6 +253,7 @@ pub(crate) async fn run(common: &Common, task: Import, output: &mut Output) -> R
         progress: Progress::new(is_quiet, "rows"),
         imported: Imported::default(),
         status: None,
+        repeats: (!task.shows_all_errors).then(Repeats::default),
         errors: Vec::new(),
         notes: Vec::new(),
         name: name.clone(),
@@ -303,8 +335,14 @@ impl Report {
                 }
             }
             Event::Bad(status, remark) => {
-                self.progress
-                    .note(&format!("error: {}", placed(&self.name, &remark)));
+                let (repeats, read) = (self.repeats.as_mut(), self.imported.read);
+                match repeats.map_or(Shown::Error, |it| it.count(&remark, read)) {
+                    Shown::Error => self
+                        .progress
+                        .note(&format!("error: {}", placed(&self.name, &remark))),
+                    Shown::Note(text) => self.progress.note(&format!("note: {text}")),
+                    Shown::Nothing => {}
+                }
                 self.status.get_or_insert(status);
                 if self.errors.len() < LISTED {
                     let (line, code) = (remark.line, status.code());
@@ -329,6 +367,9 @@ impl Report {
         output: &mut Output,
     ) -> Result<(), Failure> {
         self.progress.finish();
+        for total in self.repeats.iter().flat_map(Repeats::totals) {
+            self.progress.note(&format!("note: {total}"));
+        }
         let Imported {
             rows,
             bytes,
