@@ -145,7 +145,7 @@ fn millionths(text: &str) -> Result<u32, String> {
     let number = text.strip_suffix('%').or((text == "0").then_some(text));
     let percent = number.and_then(|number| trim(number).parse::<f64>().ok());
     let percent = percent.filter(|it| (0.0..=100.0).contains(it));
-    let millionths = percent.map(|percent| (percent * 1e4).round() as u32);
+    let millionths = percent.map(|it| ((it * 1e4).round() as u32).max(u32::from(it > 0.0)));
     millionths.ok_or_else(|| format!("{text:?} is no share from 0% to 100%, such as \"0.1%\""))
 }
 
@@ -166,7 +166,12 @@ mod tests {
         ] {
             assert_eq!(traces_url(typed).ok().as_deref(), url, "{typed}");
         }
-        for (typed, share) in [("0", 0), ("0.5 %", 5_000), ("100%", 1_000_000)] {
+        for (typed, share) in [
+            ("0", 0),
+            ("0.00001%", 1),
+            ("0.5 %", 5_000),
+            ("100%", 1_000_000),
+        ] {
             assert_eq!(millionths(typed), Ok(share), "{typed}");
         }
         for wrong in ["1", "0.01", "101%", "-1%", "NaN%", ""] {

@@ -35,7 +35,9 @@ impl Tracer {
                 reply_to,
                 request,
             } => {
-                if let Some(parent) = parent_of(reply_to).filter(|it| it.is_sampled()) {
+                if let Some(parent) =
+                    parent_of(reply_to).filter(|it| it.is_sampled() && self.samples_child(*it))
+                {
                     self.serve_peer(now, (*from, *reply_to, request), parent, topology);
                 }
             }
@@ -51,6 +53,19 @@ impl Tracer {
         }
     }
 
+    fn samples_child(&self, parent: TraceParent) -> bool {
+        match self.config.follows_callers {
+            true => parent.is_sampled(),
+            false => self.is_within_ratio(parent.trace_id() as u64),
+        }
+    }
+
+    /// OpenTelemetry's `TraceIdRatioBased`, on the low half of a trace id as in its Rust SDK. All
+    /// nodes decide alike, and a higher ratio samples all the traces of a lower one.
+    fn is_within_ratio(&self, low: u64) -> bool {
+        (u128::from(low) * 1_000_000) >> 64 < self.config.sampled_millionths.into()
+    }
+
     /// Decides whether a client's request is traced, and begins its span.
     fn serve_client(
         &mut self,
@@ -59,9 +74,10 @@ impl Tracer {
         parent: Option<TraceParent>,
         topology: &Topology,
     ) {
+        let low = self.draw_id();
         let is_sampled = match parent {
-            Some(parent) if self.config.follows_callers => parent.is_sampled(),
-            _ => self.random.draw() % 1_000_000 < self.config.sampled_millionths.into(),
+            Some(parent) => self.samples_child(parent),
+            None => self.is_within_ratio(low),
         };
         if !is_sampled {
             return;
@@ -80,10 +96,7 @@ impl Tracer {
             Some(parent) => (parent.trace_id(), parent.span_id()),
             // Programs read the cluster's own records all the time.
             None if keyspace == KeyspaceId::SYSTEM => return,
-            None => {
-                let (high, low) = (self.draw_id(), self.draw_id());
-                (u128::from(high) << 64 | u128::from(low), 0)
-            }
+            None => (u128::from(self.draw_id()) << 64 | u128::from(low), 0),
         };
         if let Some(kind) = RequestKind::of(request, topology) {
             let mut span = self.begin(place, (SpanKind::Request, kind.operation), now);

@@ -2,12 +2,14 @@
 //!
 //! The nodes of a process put their spans into one bounded [`queue`], and never wait. A task on the
 //! process's main thread takes them out in batches, encodes them ([`otlp`]) and posts them
-//! ([`sender`]). [`settings`] adds what the environment says to the configuration.
+//! ([`sender`], [`backoff`]). [`settings`] adds the [`variables`] to the configuration.
 
+mod backoff;
 mod otlp;
 mod queue;
 mod sender;
 mod settings;
+mod variables;
 
 pub(super) use queue::{SpanCounts, SpanQueue};
 
@@ -20,8 +22,10 @@ use tokio::time::timeout;
 use super::DaemonError;
 use crate::config::Config;
 use dunlin_client::boxed;
+use dunlin_protocol::forms::printable;
 use sender::Sender;
 use settings::Settings;
+use variables::Variables;
 
 /// How long a stopping process waits for the collector.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -40,14 +44,18 @@ impl Exporter {
         let Some(mut tracing) = configs.first().map(|first| first.tracing.clone()) else {
             return Ok(None);
         };
-        let variable = |name: &str| std::env::var(name).ok();
-        let Some(settings) = Settings::read(&mut tracing, variable)? else {
+        let mut variables = Variables::new(std::env::vars_os());
+        let settings = Settings::read(&mut tracing, &mut variables)?;
+        for warning in &variables.warnings {
+            tracing::warn!("{}", printable(warning));
+        }
+        let Some(settings) = settings else {
             return Ok(None);
         };
         for config in configs {
             config.tracing.tracer = tracing.tracer;
         }
-        let queue = SpanQueue::new(tracing.queue_bytes);
+        let queue = SpanQueue::new(tracing.queue_bytes, settings.queue_len, settings.batch_len);
         let (stop, stopping) = watch::channel(false);
         let sender = match Sender::new(settings, queue.clone(), stopping) {
             Ok(sender) => sender,

@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use dunlin_protocol::forms::printable;
 use dunlin_protocol::{NodeId, Tick};
 use serde::Serialize;
 use serde_json::Value;
@@ -115,12 +116,27 @@ pub(super) fn encode(
     serde_json::to_vec(&Export { resource_spans }).expect("all keys are text")
 }
 
-/// Returns how many spans a collector has rejected, by the body of its successful response.
-pub(super) fn rejected(response: &[u8]) -> u64 {
+/// What a collector says in the body of a response.
+pub(super) struct Answer {
+    /// Number of spans that it has rejected in a partial success.
+    pub(super) rejected: usize,
+    /// The beginning of its error or warning, fit for the log. May be empty.
+    pub(super) message: String,
+}
+
+/// Decodes an `ExportTraceServiceResponse`, or the `Status` of a failure.
+pub(super) fn decode(response: &[u8], is_success: bool) -> Answer {
     let response: Value = serde_json::from_slice(response).unwrap_or_default();
     let count = &response["partialSuccess"]["rejectedSpans"];
-    let count = count.as_u64().or_else(|| count.as_str()?.parse().ok());
-    count.unwrap_or(0)
+    let count = count.as_f64().or_else(|| count.as_str()?.parse().ok());
+    let message = match is_success {
+        true => &response["partialSuccess"]["errorMessage"],
+        false => &response["message"],
+    };
+    Answer {
+        rejected: count.unwrap_or(0.0) as usize,
+        message: format!("{:.500}", printable(message.as_str().unwrap_or_default())),
+    }
 }
 
 fn resource_of<'a>(source: &'a Source, given: &'a BTreeMap<String, String>) -> Resource<'a> {

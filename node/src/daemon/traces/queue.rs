@@ -11,9 +11,6 @@ use tokio::time::Instant;
 use crate::config::Config;
 use crate::{Server, Span, Subject};
 
-/// Maximum number of spans in one request to the collector.
-pub(super) const BATCH: usize = 1_024;
-
 /// The spans of all nodes of a process. Clones share them.
 #[derive(Clone)]
 pub(in crate::daemon) struct SpanQueue(Arc<Shared>);
@@ -22,6 +19,9 @@ struct Shared {
     /// The spans, and their size. The lock is held only to move spans.
     waiting: Mutex<(VecDeque<Queued>, usize)>,
     max_bytes: usize,
+    /// Maximum number of spans in the queue, and in a batch.
+    max_len: usize,
+    batch_len: usize,
     /// Notified when it is time for a batch.
     filled: Notify,
 }
@@ -58,10 +58,12 @@ impl SpanCounts {
 }
 
 impl SpanQueue {
-    pub(super) fn new(max_bytes: usize) -> Self {
+    pub(super) fn new(max_bytes: usize, max_len: usize, batch_len: usize) -> Self {
         Self(Arc::new(Shared {
             waiting: Mutex::default(),
             max_bytes,
+            max_len,
+            batch_len,
             filled: Notify::new(),
         }))
     }
@@ -84,7 +86,7 @@ impl SpanQueue {
         let bytes = byte_len(&span);
         let mut waiting = self.lock();
         let (spans, held) = &mut *waiting;
-        if *held + bytes > self.0.max_bytes {
+        if *held + bytes > self.0.max_bytes || spans.len() >= self.0.max_len {
             source.counts.overflowed.fetch_add(1, Ordering::Relaxed);
             return;
         }
@@ -111,13 +113,13 @@ impl SpanQueue {
     pub(super) fn take_batch(&self) -> Vec<Queued> {
         let mut waiting = self.lock();
         let (spans, held) = &mut *waiting;
-        let batch = Vec::from_iter(spans.drain(..spans.len().min(BATCH)));
+        let batch = Vec::from_iter(spans.drain(..spans.len().min(self.0.batch_len)));
         *held -= batch.iter().map(|(_, span)| byte_len(span)).sum::<usize>();
         batch
     }
 
     fn is_due(&self, spans: usize, bytes: usize) -> bool {
-        spans >= BATCH || bytes >= self.0.max_bytes / 2
+        spans >= self.0.batch_len || bytes >= self.0.max_bytes / 2
     }
 
     fn lock(&self) -> MutexGuard<'_, (VecDeque<Queued>, usize)> {

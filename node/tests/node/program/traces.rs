@@ -9,7 +9,7 @@ use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
 use dunlin_client::{Client, KeyspaceId, Options, TraceParent, in_trace};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::metrics::scrape;
 use super::{Home, STARTING};
@@ -28,26 +28,38 @@ fn collector() -> (String, Receiver<String>) {
     let (bodies, taken) = channel();
     std::thread::spawn(move || {
         for (count, stream) in listener.incoming().enumerate() {
-            let mut stream = BufReader::new(stream.expect("a connection"));
-            let lines = stream.by_ref().lines().map_while(Result::ok);
-            let head = Vec::from_iter(lines.take_while(|line| !line.is_empty()));
-            assert_eq!(head[0], "POST /v1/traces HTTP/1.1");
-            assert!(head.contains(&"content-type: application/json".to_owned()));
-            let len = head
-                .iter()
-                .find_map(|it| it.strip_prefix("content-length: "));
-            let mut body = vec![0; len.expect("a length").parse().expect("a number")];
-            stream.read_exact(&mut body).expect("a body");
+            let mut stream = stream.expect("a connection");
+            let (_, body) = receive(&mut stream);
             if count > 0 && bodies.send(String::from_utf8(body).expect("text")).is_err() {
                 return;
             }
             let status = if count > 0 { "200 OK" } else { "503 Busy" };
-            let response =
-                format!("HTTP/1.1 {status}\r\nconnection: close\r\ncontent-length: 2\r\n\r\n{{}}");
-            (stream.get_mut().write_all(response.as_bytes())).expect("it reads");
+            respond(&mut stream, status, "{}");
         }
     });
     (url, taken)
+}
+
+/// Reads the head and the body of an export request.
+fn receive(stream: &mut TcpStream) -> (Vec<String>, Vec<u8>) {
+    let mut stream = BufReader::new(stream);
+    let lines = stream.by_ref().lines().map_while(Result::ok);
+    let head = Vec::from_iter(lines.take_while(|line| !line.is_empty()));
+    assert_eq!(head[0], "POST /v1/traces HTTP/1.1");
+    assert!(head.contains(&"content-type: application/json".to_owned()));
+    let len = head
+        .iter()
+        .find_map(|it| it.strip_prefix("content-length: "));
+    let mut body = vec![0; len.expect("a length").parse().expect("a number")];
+    stream.read_exact(&mut body).expect("a body");
+    (head, body)
+}
+
+fn respond(stream: &mut TcpStream, status: &str, body: &str) {
+    let len = body.len();
+    let response =
+        format!("HTTP/1.1 {status}\r\nconnection: close\r\ncontent-length: {len}\r\n\r\n{body}");
+    stream.write_all(response.as_bytes()).expect("it reads");
 }
 
 /// Returns the spans of one trace.
@@ -262,4 +274,69 @@ fn a_collector_that_hangs_costs_only_spans() {
     let request = String::from_utf8_lossy(&request);
     assert!(request.contains("x-token: a b\r\n") && !request.contains(VALUE));
     assert!(request.contains(r#"{"key":"dunlin.key","value":{"stringValue":"shown"}}"#));
+}
+
+#[test]
+fn the_exporter_follows_otlp_and_its_variables() {
+    let home = Home::new();
+    let first = home.dev(1);
+    let ports_stay_free = STARTING.lock().unwrap_or_else(PoisonError::into_inner);
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    first.stop();
+    let url = format!("http://{}", listener.local_addr().expect("bound"));
+    let mut node = (home.program())
+        .args(["serve", "--stop-with-stdin", "--config", "d/n1/config.toml"])
+        .env("OTEL_EXPORTER_OTLP_ENDPOINT", url)
+        .env("OTEL_EXPORTER_OTLP_COMPRESSION", "gzip")
+        .env("OTEL_BSP_MAX_EXPORT_BATCH_SIZE", "1")
+        .env("OTEL_BSP_EXPORT_TIMEOUT", "60000")
+        .env("OTEL_TRACES_SAMPLER", "always_on")
+        .env("OTEL_PROPAGATORS", "b3")
+        .stdin(Stdio::piped())
+        .stderr(std::fs::File::create(home.path("log")).expect("created"))
+        .spawn()
+        .expect("it starts");
+    for _ in 0..3 {
+        (home.dunlin("--context d/context.toml put k 1 --timeout 30s")).expect(0);
+    }
+    drop(ports_stay_free);
+    let partial =
+        |count, why: &str| json!({"partialSuccess": {"rejectedSpans": count, "errorMessage": why}});
+    let responses = [
+        ("503 Busy", json!({})),
+        ("200 OK", partial("0", "deprecated\nfield")),
+        ("200 OK", partial("1", &"too old ".repeat(4_000))),
+        ("500 Error", json!({"message": "no tenant"})),
+        (
+            "429 Busy\r\nretry-after: Fri, 01 Jan 2100 00:00:00 GMT",
+            json!({}),
+        ),
+    ];
+    let bodies = responses.map(|(status, response)| {
+        let mut stream = listener.accept().expect("a connection").0;
+        let ((head, packed), mut body) = (receive(&mut stream), String::new());
+        assert!(head.contains(&"content-encoding: gzip".to_owned()));
+        (flate2::read::GzDecoder::new(&packed[..]).read_to_string(&mut body)).expect("gzip");
+        assert_eq!(body.matches("startTimeUnixNano").count(), 1);
+        respond(&mut stream, status, &response.to_string());
+        body
+    });
+    assert_eq!(bodies[0], bodies[1]);
+    assert_eq!(BTreeSet::from(bodies).len(), 4, "only the 503 is retried");
+    // The last batch cannot be retried within its timeout.
+    let dropped = "dunlin_spans_dropped_total{node=\"1\",cause=\"collector\"} 3";
+    assert!((0..super::LOOKS).any(|_| scrape(&home, 0).contains(dropped)));
+    drop(node.stdin.take());
+    assert!(node.wait().expect("it ends").success());
+    listener.set_nonblocking(true).expect("set");
+    assert!(listener.accept().is_err(), "later batches wait, too");
+    let log = std::fs::read_to_string(home.path("log")).expect("text");
+    for part in [
+        "OTEL_PROPAGATORS is ignored",
+        "deprecated\\",
+        "too old",
+        "no tenant",
+    ] {
+        assert!(log.contains(part), "{part}: {log}");
+    }
 }

@@ -457,6 +457,13 @@ impl Net {
         self.send_as(Version::NEWEST, node, request)
     }
 
+    /// Makes the next request to a node part of a trace.
+    pub(crate) fn announce(&mut self, node: usize, parent: dunlin_protocol::TraceParent) {
+        let (stream, request_id) = (CLIENTS, self.last_request + 1);
+        let reply_to = ReplyTo { stream, request_id };
+        self.input(node, Input::Traced { reply_to, parent });
+    }
+
     /// Like [`send`](Self::send), for a client of this version.
     pub(crate) fn send_as(&mut self, version: Version, node: usize, request: ClientRequest) -> u64 {
         self.last_request += 1;

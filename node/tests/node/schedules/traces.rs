@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_node::{Span, SpanKind, TracerConfig};
-use dunlin_protocol::{Level, NodeId, Operation, Status};
+use dunlin_protocol::{Level, NodeId, Operation, Status, TraceParent};
 use tracing::Dispatch;
 
 use super::net::{Net, increment, put, read};
@@ -183,4 +183,28 @@ fn check_shared(operation: &Operation, step: &str) {
         assert_eq!(calls.count(), 3, "{round:?}");
     }
     assert!(spans.iter().any(|it| it.link.is_some()));
+}
+
+#[test]
+fn the_ratio_sampler_decides_by_the_trace_id() {
+    let mut net = Net::new(3);
+    trace_all(&mut net);
+    for (node, tenths) in [(0, 5), (1, 5), (2, 2), (0, 0), (1, 10)] {
+        let mut config = TracerConfig::default();
+        (config.sampled_millionths, config.follows_callers) = (tenths * 100_000, false);
+        net.nodes[node].configure_tracer(config);
+        let traces = Vec::from_iter((1..=10).map(|n| (7 << 64) | u128::from(u64::MAX / 10 * n)));
+        for (at, trace) in traces.iter().enumerate() {
+            net.announce(node, TraceParent::new(*trace, 1, at % 2 == 0).expect("ids"));
+            net.operate(node, put("k", "v", Level::All));
+        }
+        let requests = SPANS
+            .take()
+            .into_iter()
+            .filter(|it| it.kind == SpanKind::Request);
+        assert_eq!(
+            Vec::from_iter(requests.map(|it| it.trace)),
+            traces[..tenths as usize]
+        );
+    }
 }
