@@ -126,7 +126,8 @@ impl Layout {
             false => names_of(header),
         };
         // R's `write.table` has no cell above its row names.
-        let wants_index = mapping.columns().any(|name| trim(name).is_empty());
+        let wants_index =
+            !names[0].is_empty() && mapping.columns().any(|name| trim(name).is_empty());
         let is_longer = |row: &Record| {
             row.cells()
                 .nth(header.len())
@@ -188,7 +189,7 @@ impl Layout {
         }
         if !is_header {
             let why = format!(
-                "this row may be the header, or data. Add --no-header, or --header-row {line}"
+                "this row may be the header, or data. Add --no-header, or the line of the header, as in --header-row {line}"
             );
             return Err(ReadError::invalid(line, why));
         }

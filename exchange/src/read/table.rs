@@ -207,10 +207,15 @@ impl Table {
         let delimiter = layout.dialect.delimiter.escape_ascii();
         let cells = if len == 1 { "cell" } else { "cells" };
         let advice = match len > columns {
-            true if len == columns + 1 && len == layout.usual_len => format!(
-                ". A cell with a `{delimiter}` needs quotes. If the rows begin with names, as from R, add --key '' --header-row {}",
-                layout.header_line
-            ),
+            true if len == columns + 1
+                && len == layout.usual_len
+                && !layout.names[0].is_empty() =>
+            {
+                format!(
+                    ". A cell with a `{delimiter}` needs quotes. If the rows begin with names, as from R, add --key '' --header-row {}",
+                    layout.header_line
+                )
+            }
             true => format!(". A cell with a `{delimiter}` needs quotes"),
             false => String::new(),
         };

@@ -42,6 +42,7 @@ fn the_index_of_a_data_frame_can_be_the_key() {
     let mut row_names = named(" ", "y");
     row_names.header = Header::Line(1);
     check("x,y\na,1,2\n", &row_names, &["a=2"]);
+    check(",y\na,1,5\n", &row_names, &["bad line 2: it has 3 cells.."]);
     check(
         "x,y\n1,2\n",
         &row_names,

@@ -165,8 +165,9 @@ impl TryFrom<RawImport> for Import {
             reading.key_template = Some(text.parse().map_err(wrong)?);
         }
         if let Some(text) = raw.max_skipped {
-            let wrong = |why| Failure::usage(format!("--max-skipped {why}"));
-            reading.max_skipped = Some(parse_integer(&text).map_err(wrong)?);
+            let rows = parse_integer(&text).ok().filter(|rows: &u64| *rows > 0);
+            let wrong = || wrong("--max-skipped", "a number of rows, at least 1", &text);
+            reading.max_skipped = Some(rows.ok_or_else(wrong)?);
         }
         let has_columns =
             reading.key.is_some() || reading.key_template.is_some() || reading.value.is_some();
