@@ -45,6 +45,8 @@ pub(super) struct Terms {
     pub(super) limit: Option<u64>,
     /// Time after which the stream ends.
     pub(super) duration: Option<Duration>,
+    /// Longest silence, if the client has asked for `heartbeat` events.
+    pub(super) heartbeat: Option<Duration>,
     pub(super) pass: Pass,
     /// The [generation](crate::link::Link::generation) of the watch's client.
     pub(super) generation: u64,
@@ -68,7 +70,7 @@ struct Deleted {
     version: String,
 }
 
-/// The data of a `progress`, and without its field that of `ready` and `reset`.
+/// The data of a `progress`, and without its field that of `ready`, `reset` and `heartbeat`.
 #[derive(Serialize, Default)]
 struct Progress {
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -114,7 +116,13 @@ impl Events {
     /// Sends events and heartbeats until the stream ends.
     async fn send(&self, mut watch: Watch, out: &Out) -> Result<(), Problem> {
         // Heartbeats also tell the connection that it has not stalled.
-        let heartbeat = HEARTBEAT.min(self.app.stall_timeout / 2);
+        let longest = HEARTBEAT.min(self.app.stall_timeout / 2);
+        let heartbeat = self.terms.heartbeat.unwrap_or(longest).min(longest);
+        let beat_text = match self.terms.heartbeat {
+            // A browser hides comments from its scripts.
+            Some(_) => event("heartbeat", None, &Progress::default()),
+            None => Bytes::from_static(b":\n\n"),
+        };
         let (mut changes, mut beat) = (0, Instant::now() + heartbeat);
         while Some(changes) != self.terms.limit {
             let Some(room) = self.room(out).await? else {
@@ -138,7 +146,7 @@ impl Events {
                     self.text_of(next, watch.token())
                 }
                 Some(None) => break,
-                None => (Instant::now() >= beat).then_some(Bytes::from_static(b":\n\n")),
+                None => (Instant::now() >= beat).then(|| beat_text.clone()),
             };
             if let Some(text) = text {
                 room.send(Ok(text));

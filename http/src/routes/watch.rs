@@ -3,6 +3,7 @@
 //! This file reads the request and begins the watch. [`events`](super::events) sends the stream.
 
 use std::future::IntoFuture;
+use std::time::Duration;
 
 use axum::extract::{Request, State};
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
@@ -25,6 +26,7 @@ use crate::request::headers::LAST_EVENT_ID;
 use crate::request::{Query, Target};
 
 const ROOT: &str = "/v1/watch/";
+const MIN_HEARTBEAT: Duration = Duration::from_millis(500);
 const HEADERS: [(HeaderName, &str); 4] = [
     (CONTENT_TYPE, "text/event-stream"),
     (X_CONTENT_TYPE_OPTIONS, "nosniff"),
@@ -51,6 +53,10 @@ struct Watching {
     /// The stream ends after this time, such as `30s` or `1h`. Default: never.
     #[param(example = "30s")]
     duration: Option<String>,
+    /// Sends a `heartbeat` event after at most this much silence, so that the client can detect a
+    /// dead connection. At least `500ms`. Default: a comment line after 15 s.
+    #[param(pattern = "^[1-9][0-9]?s$", example = "1s")]
+    heartbeat: Option<String>,
     /// Time limit for beginning the watch, at most `60s`. Default: `5s`.
     #[param(pattern = "^[1-9][0-9]{0,3}ms$|^([1-9]|[1-5][0-9]|60)s$")]
     timeout: Option<String>,
@@ -144,7 +150,11 @@ async fn answer(
     let resumed = last_event_id(request.headers())?.or(resumed);
     let (limit, duration) = (query.integer::<u64>("limit")?, query.duration("duration")?);
     let timeout = query.timeout(app.longest_timeout)?;
+    let heartbeat = query.duration("heartbeat")?;
     query.end()?;
+    if heartbeat.is_some_and(|period| period < MIN_HEARTBEAT) {
+        return Err(Problem::invalid("`heartbeat` is at least 500ms"));
+    }
     if limit == Some(0) {
         return Err(Problem::invalid("`limit` is at least 1"));
     }
@@ -177,6 +187,7 @@ async fn answer(
         keys_only,
         limit,
         duration,
+        heartbeat,
         pass,
         generation,
     };

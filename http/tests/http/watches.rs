@@ -105,9 +105,12 @@ fn changes_arrive_and_a_stream_is_resumed() {
     assert_eq!(all.expect("put").data["key"], "a/old");
     assert_eq!(all.any().name, "progress");
 
+    Stream::open(&setup, "default/idle?heartbeat=500ms", "").expect("heartbeat");
+
     for (path, id, status) in [
         ("default?prefix=b", &*last.id, 400),
         ("default", "nonsense", 400),
+        ("default?heartbeat=499ms", "", 400),
         ("default/", "", 400),
         ("default/a?prefix=a", "", 400),
         ("default?limit=0", "", 400),
