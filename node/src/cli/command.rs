@@ -270,7 +270,12 @@ impl TryFrom<RawCommon> for Common {
             .context
             .or_else(|| std::env::var_os("DUNLIN_CONTEXT"))
             .and_then(named_file);
-        let keyspace = raw.keyspace.as_deref().map_or("default", trim);
+        let variable = std::env::var("DUNLIN_KEYSPACE").unwrap_or_default();
+        let fallback = match unquote(&variable) {
+            "" => "default",
+            name => name,
+        };
+        let keyspace = raw.keyspace.as_deref().map_or(fallback, trim);
         // A node that is named says more about this command than the environment does.
         let usual = || {
             std::env::var("DUNLIN_REGION")

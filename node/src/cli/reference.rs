@@ -19,6 +19,10 @@ const VARIABLES: &[(&str, &str)] = &[
         "The [context file](docs/reference/configuration.md#a-client), unless `--context` names one. The Rust client reads it, too. Without both, the running `dunlin dev` is used",
     ),
     (
+        "DUNLIN_KEYSPACE",
+        "The keyspace that replaces `default`, unless `--keyspace` names one. It does not narrow commands that cover all keyspaces, such as `backup` and `restore`. The Python client reads it, too",
+    ),
+    (
         "DUNLIN_REGION",
         "The [region](docs/regions.md) that the command line is in, unless `--region` or `--at` names one",
     ),

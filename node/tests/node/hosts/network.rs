@@ -166,6 +166,7 @@ impl Network {
         command
             .env_remove("DUNLIN_CONTEXT")
             .env_remove("DUNLIN_CONFIG")
+            .env_remove("DUNLIN_KEYSPACE")
             .env_remove("DUNLIN_REGION")
             .stdin(Stdio::null());
         command

@@ -131,6 +131,7 @@ impl Home {
             .env("XDG_RUNTIME_DIR", self.folder.path())
             .env_remove("DUNLIN_CONTEXT")
             .env_remove("DUNLIN_CONFIG")
+            .env_remove("DUNLIN_KEYSPACE")
             .env_remove("DUNLIN_REGION")
             .env_remove("OTEL_EXPORTER_OTLP_ENDPOINT")
             .env_remove("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT")
