@@ -1,6 +1,7 @@
 """The package installs as its page says, and runs the page's examples."""
 
 import os
+import pickle
 import re
 import shutil
 import socket
@@ -11,10 +12,12 @@ import zipfile
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import pytest
 from flit_core import buildapi
 
+import dunlin
 from dunlin import Client
 from dunlin.testing import Cluster
 
@@ -96,3 +99,43 @@ def test_the_example_of_a_test_passes(dunlin_cluster: Cluster, dunlin_client: Cl
     names: dict[str, Any] = {}
     exec(block, names)
     names["test_no_sale_is_lost"](dunlin_cluster, dunlin_client)
+
+
+def test_the_wheel_has_its_licences_and_version(wheel: Path) -> None:
+    with zipfile.ZipFile(wheel) as archive:
+        for name in ("LICENSE-APACHE", "LICENSE-MIT"):
+            packed = archive.read(f"dunlin-{dunlin.__version__}.dist-info/licenses/{name}")
+            assert packed == (PACKAGE.parent / name).read_bytes()
+
+
+def test_the_process_pool_works_with_each_start_method(
+    dunlin_environment: dict[str, str], db: Client, tmp_path: Path
+) -> None:
+    [block] = [block for block in BLOCKS if "ProcessPoolExecutor" in block]
+    for method in ("fork", "forkserver", "spawn"):
+        choice = f"import multiprocessing\nmultiprocessing.set_start_method({method!r}, True)\n"
+        (script := tmp_path / "pool.py").write_text(choice + block)
+        assert (
+            subprocess.check_output([sys.executable, script], env=dunlin_environment) == b"4950\n"
+        )
+    assert db.count("text:") == 100
+
+    entry = db.get_entry("text:1")
+    assert pickle.loads(pickle.dumps(entry)) == entry
+    with pytest.raises(dunlin.BatchError) as raised:
+        db.batch([dunlin.op.incr("text:1")])
+    assert pickle.loads(pickle.dumps(raised.value)).errors[0].code == "NOT_A_NUMBER"
+    with pytest.raises(TypeError, match="in each worker"):
+        pickle.dumps(db)
+
+
+def test_the_environment_has_the_keyspace_unless_one_is_named(
+    dunlin_environment: dict[str, str], cluster: Cluster, db: Client
+) -> None:
+    run(cluster.program, "put", "own", "1", env=dunlin_environment)
+    run(cluster.program, "delete", "own", "--keyspace", "default", env=dunlin_environment)
+    assert db.get("own") == b"1"
+    assert "DUNLIN_KEYSPACE" not in cluster.environment
+    with mock.patch.dict(os.environ, dunlin_environment):
+        assert dunlin.AsyncClient().keyspace == db.keyspace
+        assert Client(keyspace="default").keyspace == "default"

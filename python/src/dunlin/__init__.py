@@ -24,6 +24,8 @@ from .errors import (
 )
 from .results import Entry, Event, Written
 
+__version__ = "0.1.1"
+
 __all__ = [
     "AccessDenied",
     "AsyncClient",

@@ -7,20 +7,24 @@ cookies, and send requests through the proxy of the environment.
 from __future__ import annotations
 
 import asyncio
+import re
 import socket
 import ssl
 import threading
 import time
+import weakref
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Iterator, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, suppress
 from functools import partial
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, NoReturn, TypeVar
 
 import httpx
 
+from ._connector import Connector
 from ._core import process
-from ._core.io import Broken, Message, NotSent, Source, Untrusted, Unusable
+from ._core.io import Broken, Message, NotSent, Rejected, Source, Untrusted, Unusable
 from ._core.process import PerProcess
+from ._tls import Tls
 from ._transport import Given, Owner
 
 T = TypeVar("T")
@@ -28,11 +32,12 @@ T = TypeVar("T")
 # Each watch has a connection, so the pool must not make requests wait for one.
 _KEPT = 64
 _LIMITS = httpx.Limits(max_connections=None, max_keepalive_connections=_KEPT, keepalive_expiry=60)
-# Further calls of an event loop wait before their time limit begins. Each has a connection, and a
-# node takes 512 from one address.
+# Further calls of an event loop wait. Each has a connection, and a node takes 512 from one address.
 _CALLS_IN_FLIGHT = 32
 # Seconds between the attempts to lock a mutex that another event loop holds.
 _MUTEX_POLL = 0.002
+# The alerts with which a server aborts the handshake because of the client's certificate.
+_REJECTION = re.compile(r"_ALERT_(\w*CERTIFICATE\w*|UNKNOWN_CA|ACCESS_DENIED|DECRYPT_ERROR)")
 
 
 def run(work: Coroutine[Any, Any, T]) -> T:
@@ -66,14 +71,36 @@ def _translated() -> Iterator[None]:
     try:
         yield
     except (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout) as error:
-        is_untrusted = "CERTIFICATE_VERIFY_FAILED" in str(error)
-        if is_untrusted:
-            raise Untrusted(f"{error}. Pass the cluster's authority as `ca`") from None
         raise NotSent(str(error) or "no connection in time") from None
     except httpx.TimeoutException:
         raise Broken("it stayed silent") from None
     except (httpx.TransportError, ssl.SSLError) as error:
         raise Broken(str(error) or "the connection broke") from None
+
+
+@contextmanager
+def _sending(tls: Tls) -> Iterator[None]:
+    """Also recognizes a failed handshake. In TLS 1.3, the client learns of it only as it reads."""
+    try:
+        with _translated():
+            yield
+    except (NotSent, Broken) as error:
+        text = str(error)
+        stale = f". The changed files are not in use: {tls.failure}" if tls.failure else ""
+        if alert := _REJECTION.search(text):
+            reason = alert[1].lower().replace("_", " ")
+            way = "renew `cert` with the cluster's CA"
+            raise Rejected(
+                f"it refuses the client's certificate ({reason}): {way}{stale}"
+            ) from None
+        if isinstance(error, NotSent) and "CERTIFICATE_VERIFY_FAILED" in text:
+            way = "Pass the cluster's authority as `ca`"
+            if "expired" in text or "not yet valid" in text:
+                way = "Check this machine's clock, and the dates of the node's certificate and `ca`"
+            raise Untrusted(f"{text}. {way}{stale}") from None
+        if isinstance(error, NotSent) and "WRONG_VERSION_NUMBER" in text:
+            raise Untrusted(f"{text}. This port does not speak TLS") from None
+        raise
 
 
 class _Answer:
@@ -93,16 +120,44 @@ class _Answer:
             process.leak(self)
 
 
-class _Clock:
+class _Driver:
+    _tls: Tls
     now = staticmethod(time.monotonic)
 
     def wall(self) -> float:
         return time.time()
 
+    def credentials(self) -> object:
+        return self._tls.current()
+
+    def __reduce__(self) -> NoReturn:
+        way = "create one in each worker, such as in the `initializer` of a process pool"
+        raise TypeError(f"a client of Dunlin cannot be pickled: {way}")
+
+
+class _Pool:
+    """The blocking connections with one TLS context. They close when their last user has ended."""
+
+    def __init__(self, tls: ssl.SSLContext) -> None:
+        self.tls, self.transport = tls, httpx.HTTPTransport(verify=tls, limits=_LIMITS)
+        # httpx does not pass this argument of its pool on.
+        self.transport._pool._network_backend = Connector()
+        weakref.finalize(self, self._close, self.transport, process.current()).atexit = False
+
+    @staticmethod
+    def _close(transport: httpx.HTTPTransport, creator: object) -> None:
+        if creator == process.current():
+            transport.close()
+        else:
+            process.leak(transport)
+
 
 class _BlockingStream(_Answer):
-    def __init__(self, request: httpx.Request, response: httpx.Response, message: Message) -> None:
+    def __init__(
+        self, request: httpx.Request, response: httpx.Response, message: Message, pool: _Pool | None
+    ) -> None:
         super().__init__(request, response, message)
+        self._pool = pool
         assert isinstance(response.stream, httpx.SyncByteStream)
         self._parts = filter(None, response.stream)
         self._reading = threading.Lock()
@@ -125,6 +180,7 @@ class _BlockingStream(_Answer):
                 socket.socket.shutdown(network.get_extra_info("socket"), socket.SHUT_RDWR)
         with self._reading:
             self._response.close()
+        self._pool = None
 
 
 class _Thread(Generic[T]):
@@ -169,37 +225,48 @@ class _BlockingSignal:
 
 class _BlockingMutex:
     def __init__(self) -> None:
-        self._lock = threading.Lock()
+        self._lock = PerProcess(threading.Lock)
 
-    async def __aenter__(self) -> None:
-        self._lock.acquire()
+    @asynccontextmanager
+    async def hold(self, timeout: float) -> AsyncIterator[bool]:
+        lock = self._lock.get()
+        is_held = lock.acquire(timeout=min(timeout, threading.TIMEOUT_MAX))
+        try:
+            yield is_held
+        finally:
+            if is_held:
+                lock.release()
 
-    async def __aexit__(self, *_: object) -> None:
-        self._lock.release()
 
-
-class BlockingIo(_Clock):
+class BlockingIo(_Driver):
     """Does everything at once, on the caller's thread."""
 
-    def __init__(self, tls: ssl.SSLContext, transport: httpx.BaseTransport | None) -> None:
+    def __init__(self, tls: Tls, transport: httpx.BaseTransport | None) -> None:
+        self._tls = tls
         self._given = None if transport is None else Given(transport, httpx.HTTPTransport)
         # Two processes on one connection would read each other's answers.
-        self._own = PerProcess(lambda: httpx.HTTPTransport(verify=tls, limits=_LIMITS))
+        self._own = PerProcess(lambda: _Pool(tls.current()))
         # httpx imports modules for its first pool, and a fork during an import deadlocks the child.
         self._transport()
 
     def owner(self) -> Owner:
         return process.current(), None
 
-    def _transport(self) -> httpx.BaseTransport:
-        return self._given.claim(self.owner()) if self._given else self._own.get()
+    def _transport(self) -> tuple[httpx.BaseTransport, _Pool | None]:
+        """The caller must keep the pool for as long as it uses the transport."""
+        if self._given:
+            return self._given.claim(self.owner()), None
+        if (pool := self._own.get()).tls is not (tls := self._tls.current()):
+            self._own.set(pool := _Pool(tls))
+        return pool.transport, pool
 
     async def send(self, message: Message) -> _BlockingStream:
         body = message.body
         parts = body if isinstance(body, bytes) else iter(lambda: run(body.read()), b"")
         request = _request(message, parts)
-        with _translated():
-            return _BlockingStream(request, self._transport().handle_request(request), message)
+        transport, pool = self._transport()
+        with _sending(self._tls):
+            return _BlockingStream(request, transport.handle_request(request), message, pool)
 
     async def sleep(self, seconds: float) -> None:
         time.sleep(seconds)
@@ -216,12 +283,12 @@ class BlockingIo(_Clock):
     def signal(self) -> _BlockingSignal:
         return _BlockingSignal()
 
-    def mutex(self) -> Callable[[], AbstractAsyncContextManager[Any]]:
-        return PerProcess(_BlockingMutex).get
+    def mutex(self) -> Callable[[float], AbstractAsyncContextManager[bool]]:
+        return _BlockingMutex().hold
 
     def close(self) -> None:
         with suppress(Unusable):
-            self._transport().close()
+            self._transport()[0].close()
 
 
 def _async_owner() -> Owner:
@@ -245,6 +312,20 @@ class _PerLoop(Generic[T]):
         return values[loop]
 
 
+@asynccontextmanager
+async def _acquired(lock: asyncio.Lock | asyncio.Semaphore, timeout: float) -> AsyncIterator[bool]:
+    """Holds the lock, or yields `False` after the timeout."""
+    is_held = False
+    try:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(timeout):
+                is_held = await lock.acquire()
+        yield is_held
+    finally:
+        if is_held:
+            lock.release()
+
+
 class _AsyncMutex:
     """Tasks queue within their loop, and the first of each loop competes with other threads."""
 
@@ -252,14 +333,16 @@ class _AsyncMutex:
         self._queue, self._lock = _PerLoop(asyncio.Lock), PerProcess(threading.Lock)
 
     @asynccontextmanager
-    async def hold(self) -> AsyncIterator[None]:
-        async with self._queue.get():
-            while not (lock := self._lock.get()).acquire(blocking=False):
+    async def hold(self, timeout: float) -> AsyncIterator[bool]:
+        end, lock, is_held = time.monotonic() + timeout, self._lock.get(), False
+        async with _acquired(self._queue.get(), timeout) as is_first:
+            while is_first and not (is_held := lock.acquire(False)) and time.monotonic() < end:
                 await asyncio.sleep(_MUTEX_POLL)
             try:
-                yield
+                yield is_held
             finally:
-                lock.release()
+                if is_held:
+                    lock.release()
 
 
 class _AsyncStream(_Answer):
@@ -343,9 +426,9 @@ class _Loop:
     wrong moment. So each request borrows a pool for itself, which is closed unless all goes well.
     """
 
-    def __init__(self, tls: ssl.SSLContext) -> None:
-        self._tls = tls
-        self._open: set[httpx.AsyncBaseTransport] = set()
+    def __init__(self) -> None:
+        self._tls: ssl.SSLContext | None = None
+        self._open: dict[httpx.AsyncBaseTransport, ssl.SSLContext] = {}
         self._idle: list[httpx.AsyncBaseTransport] = []
         self._closer: AsyncGenerator[None, None] | None = None
         self.places = asyncio.Semaphore(_CALLS_IN_FLIGHT)
@@ -353,23 +436,27 @@ class _Loop:
         self._tasks: set[asyncio.Task[Any]] = set()
         self._finishing: set[asyncio.Task[Any]] = set()
 
-    async def borrow(self) -> httpx.AsyncBaseTransport:
+    async def borrow(self, tls: ssl.SSLContext) -> httpx.AsyncBaseTransport:
+        if tls is not self._tls:
+            self._tls = tls
+            while self._idle:
+                self.give_back(self._idle.pop(), False)
         if self._idle:
             return self._idle.pop()
         if self._closer is None:
             self._closer = _close_at_shutdown(self._idle)
             await anext(self._closer)
-        transport = httpx.AsyncHTTPTransport(verify=self._tls, limits=_LIMITS)
-        self._open.add(transport)
+        transport = httpx.AsyncHTTPTransport(verify=tls, limits=_LIMITS)
+        self._open[transport] = tls
         return transport
 
     def give_back(self, transport: httpx.AsyncBaseTransport, is_sound: bool) -> None:
         if transport not in self._open:
             return
-        if is_sound and len(self._idle) < _KEPT:
+        if is_sound and self._open[transport] is self._tls and len(self._idle) < _KEPT:
             self._idle.append(transport)
         else:
-            self._open.remove(transport)
+            del self._open[transport]
             self.spawn(transport.aclose(), must_finish=True)
 
     def spawn(self, work: Coroutine[Any, Any, T], *, must_finish: bool) -> asyncio.Task[T]:
@@ -394,7 +481,7 @@ class _Loop:
         if self._closer is not None:
             await self._closer.aclose()
         while self._open:
-            self.spawn(self._open.pop().aclose(), must_finish=True)
+            self.spawn(self._open.popitem()[0].aclose(), must_finish=True)
         await self.drain()
 
 
@@ -408,25 +495,30 @@ async def _close_at_shutdown(idle: list[httpx.AsyncBaseTransport]) -> AsyncGener
             await idle.pop().aclose()
 
 
-class AsyncIo(_Clock):
+class AsyncIo(_Driver):
     """Runs on the event loop of its caller, which may be another one for each call."""
 
-    def __init__(self, tls: ssl.SSLContext, transport: httpx.AsyncBaseTransport | None) -> None:
+    def __init__(self, tls: Tls, transport: httpx.AsyncBaseTransport | None) -> None:
+        self._tls = tls
         self._given = None if transport is None else Given(transport, httpx.AsyncHTTPTransport)
-        self._loop = _PerLoop(lambda: _Loop(tls))
+        self._loop = _PerLoop(_Loop)
 
     def owner(self) -> Owner:
         return _async_owner()
 
-    def places(self) -> asyncio.Semaphore:
-        return self._loop.get().places
+    def place(self, timeout: float) -> AbstractAsyncContextManager[bool]:
+        """Counts a call as in flight, or yields `False` if too many are until the timeout."""
+        return _acquired(self._loop.get().places, timeout)
 
     async def send(self, message: Message) -> _AsyncStream:
         body, loop = message.body, self._loop.get()
         request = _request(message, body if isinstance(body, bytes) else _parts(body))
-        transport = self._given.claim(self.owner()) if self._given else await loop.borrow()
+        if self._given:
+            transport = self._given.claim(self.owner())
+        else:
+            transport = await loop.borrow(self._tls.current())
         try:
-            with _translated():
+            with _sending(self._tls):
                 response = await transport.handle_async_request(request)
         except BaseException:
             loop.give_back(transport, False)
@@ -450,7 +542,7 @@ class AsyncIo(_Clock):
     def signal(self) -> _AsyncSignal:
         return _AsyncSignal()
 
-    def mutex(self) -> Callable[[], AbstractAsyncContextManager[Any]]:
+    def mutex(self) -> Callable[[float], AbstractAsyncContextManager[bool]]:
         return _AsyncMutex().hold
 
     async def drain(self) -> None:

@@ -15,6 +15,7 @@ from pathlib import Path
 import httpx
 
 from ._core.operations import FilePath
+from ._tls import Tls, Track
 from .errors import DunlinError, error_of
 
 _PEM = "-----BEGIN"
@@ -31,7 +32,14 @@ class Settings:
 
     urls: list[str]
     token: str | None
-    tls: ssl.SSLContext
+    tls: Tls
+
+
+class _Default(str):
+    """Tells the default of an argument from the same text that a caller has passed."""
+
+
+DEFAULT_KEYSPACE: str = _Default("default")
 
 
 def _wrong(detail: str) -> DunlinError:
@@ -40,6 +48,11 @@ def _wrong(detail: str) -> DunlinError:
 
 def _variable(name: str) -> str | None:
     return os.environ.get(name, "").strip().strip("\"'") or None
+
+
+def keyspace(given: str) -> str:
+    """Completes the argument `keyspace` from the environment."""
+    return (_variable("DUNLIN_KEYSPACE") or "default") if given is DEFAULT_KEYSPACE else given
 
 
 def find(
@@ -56,26 +69,41 @@ def find(
     if urls is None and context is None:
         urls = _variable("DUNLIN_URL")
         context = None if urls else _variable("DUNLIN_CONTEXT") or _dev_context()
-    if context is not None:
-        file = Path(context).expanduser()
+    file = None if context is None else Path(context).expanduser().absolute()
+    pems: dict[str, FilePath] = {}
+    if file is not None:
         addresses, pems = _read_context(file)
         if urls is None and not addresses:
             raise _wrong(f'{file} names no HTTP address: add `http = ["HOST:7480"]` to it')
         urls = addresses if urls is None else urls
-        ca = ca or pems.get("ca")
-        # The certificate may have more rights than the token was meant to give.
-        if cert is None and token is None and "cert" in pems and "key" in pems:
-            cert = pems["cert"], pems["key"]
     listed = urls.replace(",", " ").split() if isinstance(urls, str) else list(urls or ())
     if not listed:
         raise _wrong("the list of addresses is empty")
     checked = [_checked(url) for url in listed]
     if isinstance(ca, ssl.SSLContext):
-        return Settings(checked, token, ca)
-    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    if any(url.startswith("https:") for url in checked):
-        _load(tls, ca or _variable("DUNLIN_CA"), cert)
-    return Settings(checked, token, tls)
+        return Settings(checked, token, Tls(lambda _: ca))
+    if not any(url.startswith("https:") for url in checked):
+        return Settings(checked, token, Tls(lambda _: ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)))
+    own_ca, usual_ca = (_anchored(it) if it else None for it in (ca, _variable("DUNLIN_CA")))
+    own_cert = None if cert is None else [_anchored(it) for it in cert]
+
+    def load(track: Track) -> ssl.SSLContext:
+        if file is not None and file.is_file():
+            # A file that is being rewritten may lack some fields.
+            pems.update(_read_context(track(file))[1])
+        chain = own_cert
+        # The certificate may have more rights than the token was meant to give.
+        if chain is None and token is None and "cert" in pems and "key" in pems:
+            chain = [pems["cert"], pems["key"]]
+        return _load(own_ca or pems.get("ca") or usual_ca, chain, track)
+
+    return Settings(checked, token, Tls(load))
+
+
+def _anchored(source: FilePath) -> FilePath:
+    """Makes a path independent of later changes of the working directory."""
+    is_path = isinstance(source, os.PathLike) or (isinstance(source, str) and _PEM not in source)
+    return Path(source).expanduser().absolute() if is_path else source
 
 
 def _checked(text: str) -> str:
@@ -149,28 +177,28 @@ def _with_scheme(address: str, is_dev: bool) -> str:
     return f"http://{address}" if is_plain else f"https://{address}"
 
 
-def _pem(source: FilePath) -> str:
-    text = (
-        source if isinstance(source, str) and _PEM in source else _text(Path(source).expanduser())
-    )
+def _pem(source: FilePath, track: Track) -> str:
+    text = source if isinstance(source, str) else _text(track(Path(source)))
     return "".join(f"{line.strip()}\n" for line in text.splitlines())
 
 
-def _load(tls: ssl.SSLContext, ca: FilePath | None, cert: tuple[FilePath, FilePath] | None) -> None:
+def _load(ca: FilePath | None, cert: list[FilePath] | None, track: Track) -> ssl.SSLContext:
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     try:
         if ca is None:
             tls.load_default_certs()
         else:
-            tls.load_verify_locations(cadata=_pem(ca))
+            tls.load_verify_locations(cadata=_pem(ca, track))
     except (OSError, ValueError, TypeError) as error:
         raise _wrong(f"cannot use the certificate of the authority (`ca`): {error}") from None
     if cert is None:
-        return
+        return tls
     try:
         # The library reads keys only from files. Only this user can read this one.
         with tempfile.NamedTemporaryFile("w", suffix=".pem") as both:
-            both.write("".join(map(_pem, cert)))
+            both.write("".join(_pem(it, track) for it in cert))
             both.flush()
             tls.load_cert_chain(both.name)
     except (OSError, ValueError) as error:
         raise _wrong(f"cannot use the client's certificate and key (`cert`): {error}") from None
+    return tls

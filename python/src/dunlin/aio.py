@@ -6,6 +6,7 @@ import asyncio
 import math
 import ssl
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
+from dataclasses import replace
 from datetime import timedelta
 from typing import Any, Concatenate, ParamSpec, Self, TypeVar, Unpack
 
@@ -13,7 +14,7 @@ import httpx
 
 from . import _settings
 from ._base import BaseClient, described
-from ._core import forms, operations
+from ._core import forms, operations, queueing
 from ._core.download import Download
 from ._core.forms import Key, Level, Value
 from ._core.lock import Holder
@@ -34,8 +35,15 @@ def _method(
     operation: Callable[Concatenate[Scope, P], Coroutine[Any, Any, T]],
 ) -> Callable[Concatenate[AsyncClient, P], Coroutine[Any, Any, T]]:
     async def method(self: AsyncClient, /, *args: P.args, **kwargs: P.kwargs) -> T:
-        async with self._io.places():
-            return await operation(self._scope.begin(), *args, **kwargs)
+        scope, io = self._scope.begin(), self._io
+        began = io.now()
+        async with io.place(scope.timeout * (1 - queueing.RESERVE)) as has_place:
+            # Without a place every request fails, which each operation reports in its own way. But
+            # uploads would first open their files, all at once.
+            if not has_place and operation.__name__ == "put_file":
+                raise queueing.timed_out("calls of this client")
+            queued = queueing.Queued(io.now() - began, not has_place)
+            return await operation(replace(scope, queued=queued), *args, **kwargs)
 
     return described(method, operation)
 
@@ -50,7 +58,7 @@ class AsyncClient(BaseClient):
         self,
         urls: str | Sequence[str] | None = None,
         *,
-        keyspace: str = "default",
+        keyspace: str = _settings.DEFAULT_KEYSPACE,
         level: Level | None = None,
         timeout: float | timedelta = 10,
         plain_writes: bool = False,
@@ -62,6 +70,7 @@ class AsyncClient(BaseClient):
     ) -> None:
         settings = _settings.find(urls, context, token, ca, cert)
         self._io = AsyncIo(settings.tls, transport)
+        keyspace = _settings.keyspace(keyspace)
         super().__init__(self._io, settings, keyspace, level, timeout, plain_writes)
 
     get = _method(operations.get)

@@ -57,15 +57,16 @@ class Client(BaseClient):
     Args:
         urls: The HTTP addresses of some nodes. Without them and without `context`, the client takes
             DUNLIN_URL, or DUNLIN_CONTEXT, or the running `dunlin dev`.
-        keyspace: The keyspace of all requests.
+        keyspace: The keyspace of all requests. Default: DUNLIN_KEYSPACE, or `default`.
         level: The level of reads, and of writes without a condition. Default: the keyspace's.
-        timeout: Seconds for a request with all its retries.
+        timeout: Seconds for a request with all its retries, and its waits inside the client.
         plain_writes: Sends puts and deletes that have no condition without an idempotency key.
             They are faster, and are not repeated if their answer is lost.
         token: What `dunlin token create` prints. Default: DUNLIN_TOKEN.
         ca: The certificate of the cluster's authority, as a path or as PEM, or a whole TLS context.
             Default: that of the context file, or DUNLIN_CA, or the authorities of the system.
-        cert: The client's certificate and its key, in place of a token.
+        cert: The client's certificate and its key, in place of a token. Files of `ca`, `cert` and
+            `context` are read again when they change.
         context: A context file, which names the addresses, `ca` and `cert`.
         transport: A transport of httpx, such as one with a proxy. It has TLS settings of its own.
     """
@@ -74,7 +75,7 @@ class Client(BaseClient):
         self,
         urls: str | Sequence[str] | None = None,
         *,
-        keyspace: str = "default",
+        keyspace: str = _settings.DEFAULT_KEYSPACE,
         level: Level | None = None,
         timeout: float | timedelta = 10,
         plain_writes: bool = False,
@@ -86,6 +87,7 @@ class Client(BaseClient):
     ) -> None:
         settings = _settings.find(urls, context, token, ca, cert)
         self._io = BlockingIo(settings.tls, transport)
+        keyspace = _settings.keyspace(keyspace)
         super().__init__(self._io, settings, keyspace, level, timeout, plain_writes)
 
     get = _method(operations.get)

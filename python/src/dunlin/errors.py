@@ -15,6 +15,8 @@ class DunlinError(Exception):
 
     keyspace_changed: bool = False
     """Whether the name has stopped meaning the keyspace with which the call began."""
+    _is_permanent: bool = False
+    """Whether TLS handshakes have failed, so that waiting is of no use."""
 
     def __init__(self, code: str, detail: str, status: int | None = None) -> None:
         super().__init__(code, detail, status)

@@ -202,6 +202,8 @@ class Batch:
         if isinstance(error, Unavailable) or error.code == "TIMEOUT" or error.__cause__:
             detail = f"the item was not sent, because an earlier one has failed: {error}"
             self._given_up = error_of("UNAVAILABLE", detail)
+        elif error._is_permanent:
+            self._given_up = error
 
     async def _together(self, places: list[int]) -> None:
         scope, items = self._scope, self._items
@@ -209,7 +211,7 @@ class Batch:
         level = None if is_serial else self._level
         has_writes = any(items[at].op != "get" for at in places)
         op_id = scope.link.draw_id() if has_writes and scope.needs_id(level, is_serial) else None
-        attempts = Attempts(scope.link, scope.timeout)
+        attempts = scope.attempts()
         trials: dict[int, Trial] = {}
         # These wait for another id until all repetitions under the present one have ended.
         anew: list[int] = []
@@ -236,6 +238,7 @@ class Batch:
                 attempts.renew()
             if not await attempts.go_on():
                 for at in places + anew:
+                    attempts.conclude(trials[at])
                     self._fail(at, trials[at].failure())
                 return
             if not places:

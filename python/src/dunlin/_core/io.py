@@ -16,7 +16,11 @@ class NotSent(Exception):
 
 
 class Untrusted(NotSent):
-    """The certificate of the node was refused. Waiting does not change that."""
+    """The TLS handshake has failed in a way that waiting does not change."""
+
+
+class Rejected(Untrusted):
+    """The node has refused the certificate of the client."""
 
 
 class Unusable(Exception):
@@ -100,6 +104,9 @@ class Io(Protocol):
     def owner(self) -> object:
         """Identifies the process and the event loop. Tasks and connections belong to one owner."""
 
+    def credentials(self) -> object:
+        """Identifies the certificates that the next request uses."""
+
     async def sleep(self, seconds: float) -> None: ...
 
     async def send(self, message: Message) -> Stream:
@@ -115,5 +122,8 @@ class Io(Protocol):
 
     def signal(self) -> Signal: ...
 
-    def mutex(self) -> Callable[[], AbstractAsyncContextManager[Any]]:
-        """Returns a function that locks a new mutex. A fork finds it unlocked."""
+    def mutex(self) -> Callable[[float], AbstractAsyncContextManager[bool]]:
+        """Returns a function that locks a new mutex, and yields `False` if that times out.
+
+        A fork finds it unlocked.
+        """

@@ -16,8 +16,8 @@ from typing import Any, Protocol
 from urllib.parse import quote
 
 from ..errors import DunlinError, OutcomeUnknown, error_in, error_of
-from . import attributes, forms
-from .io import Broken, Io, Message, NotSent, Source, Stream, Untrusted, Unusable
+from . import attributes, forms, queueing
+from .io import Broken, Io, Message, NotSent, Rejected, Source, Stream, Untrusted, Unusable
 from .pin import HEADER, Pin
 from .process import PerProcess
 from .session import Session
@@ -27,8 +27,8 @@ from .trial import OUTDATED, WRONG_TIME, Next, Trial
 _FIRST_SHARE = 1 / 5
 # Nodes refuse a longer `timeout`.
 _LONGEST_ATTEMPT = 60.0
-# A watch has a heartbeat every 15 s.
-_LONGEST_SILENCE = 20.0
+# Maximum seconds for the first attempt of a watch or a lock.
+_FIRST_URGENT = 2.0
 # Seconds between the health checks of a node with idle watches, and for the answer to one.
 CHECK_PERIOD = 2.0
 # These errors reveal the state of a key, so they pin the call to its keyspace like a success.
@@ -76,7 +76,8 @@ class Request:
     is_batch: bool = False
     is_stream: bool = False
     """Whether the caller reads the body of a success."""
-    is_watch: bool = False
+    max_silence: float | None = None
+    """Seconds for each part of the body of a watch."""
     is_whole: Callable[[Answer], object] | None = None
     """Validates a 2xx response. One that fails is treated like a broken connection."""
 
@@ -156,22 +157,28 @@ class Link:
         """Whether a node answers at all. All watches share a recent answer."""
         if self.is_closed or self.io.now() < self._healthy_at[node] + CHECK_PERIOD / 2:
             return True
-        url, limit = f"{self.urls[node]}/healthz", CHECK_PERIOD
-        try:
-            stream = await self.io.send(Message("GET", url, self.headers, b"", limit, limit, limit))
-            await _body(stream)
-        except (NotSent, Broken):
-            return False
-        if stream.status >= 500:
+        status = await self.probe(node, "/healthz")
+        if status is None or status >= 500:
             return False
         self._healthy_at[node] = self.io.now()
         return True
 
-    async def ask(self, request: Request, trial: Trial, timeout: float) -> Answer:
+    async def probe(self, node: int, path: str) -> int | None:
+        """Returns the status of a health check, or `None` without an answer."""
+        url, limit = f"{self.urls[node]}{path}", CHECK_PERIOD
+        try:
+            stream = await self.io.send(Message("GET", url, self.headers, b"", limit, limit, limit))
+            await _body(stream)
+        except (NotSent, Broken):
+            return None
+        return stream.status
+
+    async def ask(self, request: Request, trial: Trial, attempts: Attempts) -> Answer:
         """Sends a request until it succeeds, fails for good, or has no time left."""
         try:
-            if answer := await self._repeat(request, trial, Attempts(self, timeout)):
+            if answer := await self._repeat(request, trial, attempts):
                 return answer
+            attempts.conclude(trial)
         except Exception as cause:
             if trial.doubt is None:
                 raise
@@ -212,15 +219,36 @@ class AttemptFailed(Exception):
 class Attempts:
     """The time and the nodes that are left for one request."""
 
-    def __init__(self, link: Link, timeout: float) -> None:
-        self._link, self._timeout = link, timeout
+    def __init__(
+        self, link: Link, timeout: float, queued: queueing.Queued | None, is_urgent: bool
+    ) -> None:
+        self._link, self._timeout, self._is_urgent = link, timeout, is_urgent
         self._node = link.node
-        self._untrusted = 0
+        # The failed TLS handshakes, by node.
+        self._refusals: dict[int, DunlinError] = {}
+        self._has_answer = False
         self.renew()
+        self._lacks_place = queued is not None and queued.has_timed_out
+        if queued is not None:
+            self._charge(queued.take())
+
+    def _charge(self, waited: float) -> None:
+        """Counts a wait inside the client. The reserve stays, also if the waiter woke up late."""
+        self._left -= min(waited, self._spare())
+
+    def _spare(self) -> float:
+        return max(0, self._left - self._timeout * queueing.RESERVE)
+
+    def conclude(self, trial: Trial) -> None:
+        """Blames a failure on TLS if no node has answered, and at least half of them refuse."""
+        if not self._has_answer and 2 * len(self._refusals) >= len(self._link.urls):
+            trial.error = next(iter(self._refusals.values()))
 
     def renew(self) -> None:
         """Gives the whole time again."""
         self._left, self._patience = self._timeout, self._timeout * _FIRST_SHARE
+        if self._is_urgent:
+            self._patience = min(self._patience, _FIRST_URGENT)
         self._failures = 0
         self._backoff = Backoff()
 
@@ -232,17 +260,29 @@ class Attempts:
         if self._failures % len(link.urls) == 0:
             pause = self._backoff.next()
             self._left -= pause
-            if self._left <= 0 or self._untrusted == self._failures:
+            is_refused = not self._has_answer and len(self._refusals) == len(link.urls)
+            if self._left <= 0 or is_refused:
                 return False
             await link.io.sleep(pause)
         return self._left > 0
 
     async def send(self, request: Request, is_write: bool, op_id: str | None) -> Answer:
         """Makes one attempt. Raises `AttemptFailed`."""
-        link, url = self._link, self._link.urls[self._node]
+        link, session, arrived = self._link, request.session, self._link.io.now()
         if link.is_closed:
             raise AttemptFailed(error_of("LOCAL", "the client is closed"))
-        async with request.session.turn() if request.session else nullcontext():
+        if self._lacks_place:
+            self._left = 0
+            raise AttemptFailed(queueing.timed_out("calls of this client"))
+        async with session.turn(self._spare()) if session else nullcontext(True) as has_turn:
+            if not has_turn:
+                self._left = 0
+                raise AttemptFailed(queueing.timed_out("requests of its session"))
+            self._charge(link.io.now() - arrived)
+            if not self._failures:
+                # An earlier request may have left a silent node meanwhile.
+                self._node = link.node
+            url = link.urls[self._node]
             began, patience = link.io.now(), min(self._patience, self._left, _LONGEST_ATTEMPT)
             # A write without an id cannot be repeated, so it waits for as long as it may.
             is_only = is_write and op_id is None
@@ -255,9 +295,13 @@ class Attempts:
             except Unusable as cause:
                 raise AttemptFailed(error_of("LOCAL", str(cause))) from None
             except NotSent as cause:
-                self._untrusted += isinstance(cause, Untrusted)
+                detail = f"cannot reach {url}: {cause}"
+                if isinstance(cause, Untrusted):
+                    code = "UNAUTHENTICATED" if isinstance(cause, Rejected) else "CONNECT"
+                    refusal = self._refusals[self._node] = error_of(code, detail)
+                    refusal._is_permanent = True
                 link.avoid(self._node)
-                raise AttemptFailed(error_of("CONNECT", f"cannot reach {url}: {cause}")) from None
+                raise AttemptFailed(error_of("CONNECT", detail)) from None
             except Exception as cause:
                 may_apply = is_write and (isinstance(request.body, bytes) or request.body.is_sent)
                 if may_apply:
@@ -298,11 +342,12 @@ class Attempts:
         url = f"{self._link.urls[self._node]}{request.path}?{'&'.join(query)}"
         # The node's own report of a timeout says more than silence, so it gets time to arrive.
         head = limit + min(limit / 4, 1) + 0.1
-        body = _LONGEST_SILENCE if request.is_watch else head
+        body = request.max_silence or head
         return Message(request.method, url, headers, request.body, patience + 0.1, head, body)
 
     async def _exchange(self, request: Request, message: Message) -> Answer:
         stream = await self._link.io.send(message)
+        self._has_answer = True
         if request.session is not None:
             request.session.token = stream.headers.get("x-dunlin-session", request.session.token)
         is_success = 200 <= stream.status < 300

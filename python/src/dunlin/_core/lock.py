@@ -26,7 +26,6 @@ from ..errors import (
     LockLost,
     LockTaken,
     OutcomeUnknown,
-    Unavailable,
     error_of,
     invalid,
 )
@@ -36,6 +35,7 @@ from .forms import Key, Value
 from .io import Task
 from .link import Backoff
 from .scope import Scope
+from .trial import is_outage
 from .watch import Feed
 
 log = logging.getLogger("dunlin")
@@ -80,7 +80,7 @@ class Terms:
     def __init__(self, scope: Scope, name: Key, ttl: float | timedelta, value: Value) -> None:
         if not (raw := forms.key_bytes(name)):
             raise invalid("the name of a lock is empty")
-        self.scope = replace(scope, level=None, session=scope.session_at(None))
+        self.scope = replace(scope, level=None, session=scope.session_at(None), is_urgent=True)
         self.key = forms.checked_key(b"lock:" + raw)
         self.lease = round(forms.seconds("ttl", ttl), 3)
         self.value = forms.value_bytes(value)
@@ -120,10 +120,6 @@ class Terms:
             if claim is None or not is_own(claim):
                 return False
             version = claim.version
-
-
-def _is_passing(error: DunlinError) -> bool:
-    return isinstance(error, Unavailable | OutcomeUnknown)
 
 
 class Acquisition:
@@ -173,7 +169,7 @@ class Acquisition:
                     raise error_of("READ_TIMEOUT", detail)
                 self._see(await self._terms.read(self._scope))
             except DunlinError as error:
-                if not _is_passing(error) or io.now() >= end or late_grants == _MAX_LATE_GRANTS:
+                if not is_outage(error) or io.now() >= end or late_grants == _MAX_LATE_GRANTS:
                     raise
                 await io.sleep(max(0, min(end - io.now(), backoff.next())))
                 continue
@@ -201,6 +197,8 @@ class Acquisition:
             is_refused = not isinstance(error, OutcomeUnknown)
             if isinstance(error, ConditionFailed):
                 return None
+            if trial.error is not None and trial.error._is_permanent:
+                raise trial.error from None
             raise
         finally:
             if not is_refused and trial.op_id is not None:

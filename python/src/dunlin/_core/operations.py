@@ -159,7 +159,7 @@ async def update(
     attributes, and gets the time to live of `ttl` or else of its keyspace.
     """
     key, io, backoff = forms.checked_key(key), scope.link.io, Backoff(0.004)
-    end = io.now() + scope.timeout
+    end = io.now() + scope.timeout - (scope.queued.seconds if scope.queued else 0)
     while True:
         old = await scope.entry(key, "serial")
         made = change(None if old is None else old.value)

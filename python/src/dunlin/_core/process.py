@@ -48,3 +48,6 @@ class PerProcess(Generic[T]):
                     leak(value)
             self._values.setdefault(process, self._create())
         return self._values[process]
+
+    def set(self, value: T) -> None:
+        self._values[current()] = value

@@ -11,8 +11,9 @@ from ..op import Item
 from ..results import Entry, Written
 from . import attributes, forms
 from .forms import Key, Level
-from .link import Answer, Link, Request, Upload
+from .link import Answer, Attempts, Link, Request, Upload
 from .pin import Pin
+from .queueing import Queued
 from .session import Session
 from .sources import Bytes
 from .trial import Trial
@@ -34,6 +35,9 @@ class Scope:
     timeout: float
     plain_writes: bool
     session: Session | None = None
+    queued: Queued | None = None
+    is_urgent: bool = False
+    """Whether to leave a silent node within seconds, however long `timeout` is."""
 
     @property
     def keyspace(self) -> str:
@@ -61,8 +65,11 @@ class Scope:
         name = forms.level_name(level)
         return is_serial or name == "serial" or not (self.plain_writes or name in _NEAR_LEVELS)
 
+    def attempts(self) -> Attempts:
+        return Attempts(self.link, self.timeout, self.queued, self.is_urgent)
+
     async def read(self, request: Request, key: str = "") -> Answer:
-        return await self.link.ask(request, Trial(self.pin, key, False), self.timeout)
+        return await self.link.ask(request, Trial(self.pin, key, False), self.attempts())
 
     def reading(self, key: str, level: Level | None) -> Request:
         return self.request("GET", f"/{forms.escaped(key)}", self.level_of(level))
@@ -134,7 +141,7 @@ class Scope:
         request = self.request("POST", f":{item.op}", self.level_of(level, item.is_serial))
         request.headers, request.body = JSON, json.dumps(item.json()).encode()
         request.is_whole = lambda answer: answer.json()["version"]
-        fields = (await self.link.ask(request, trial, self.timeout)).json()
+        fields = (await self.link.ask(request, trial, self.attempts())).json()
         return Written(fields["version"], fields.get("number"))
 
     async def upload(
@@ -156,7 +163,7 @@ class Scope:
                 case "if_absent":
                     request.headers["if-none-match"] = "*"
         request.is_whole = lambda answer: forms.version_in(answer.headers)
-        answer = await self.link.ask(request, trial, self.timeout)
+        answer = await self.link.ask(request, trial, self.attempts())
         return Written(forms.version_in(answer.headers))
 
 

@@ -23,20 +23,24 @@ class Session:
         self._turn: object = None
 
     @asynccontextmanager
-    async def turn(self) -> AsyncIterator[None]:
+    async def turn(self, timeout: float) -> AsyncIterator[bool]:
+        """Yields `False` if other requests keep the session until the timeout."""
         if not self._takes_turns:
-            yield
+            yield True
             return
         if self._turn in (outer := _turns.get()):
             raise invalid(
                 "the source of an upload would wait for the upload's own session: "
                 "read it through `db.session(session.session_token)`"
             )
-        async with self._mutex():
+        async with self._mutex(timeout) as is_held:
+            if not is_held:
+                yield False
+                return
             self._turn = object()
             _turns.set((*outer, self._turn))
             try:
-                yield
+                yield True
             finally:
                 self._turn = None
                 _turns.set(outer)

@@ -16,6 +16,11 @@ WRONG_TIME = ("CLOCK_SKEW", "OP_EXPIRED", "REDRAW")
 OUTDATED = ("NOT_APPLIED", "OUTCOME_UNKNOWN")
 
 
+def is_outage(error: DunlinError) -> bool:
+    """Whether watches and waiters for a lock wait until the error has passed."""
+    return isinstance(error, Unavailable | OutcomeUnknown) and not error._is_permanent
+
+
 class Next(Enum):
     """What to do after an error."""
 

@@ -10,7 +10,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Any, Literal
 
-from ..errors import Unavailable, error_in, error_of, invalid
+from ..errors import DunlinError, InvalidRequest, Unavailable, error_in, error_of, invalid
 from ..results import Entry, Event
 from . import attributes, forms
 from .forms import Key
@@ -18,11 +18,17 @@ from .io import Broken, Stream, Task
 from .link import CHECK_PERIOD, Answer, Backoff, Request
 from .process import PerProcess
 from .scope import Scope
+from .trial import is_outage
 
 # Seconds for a read of all replicas, of which one may be down.
 _ASK_ALL = 1.0
 # Minimum seconds for reconnecting. A node begins a watch slowly while another one is down.
 _RECONNECT = 20.0
+# Heartbeats reveal a dead stream also behind a load balancer, where another node may answer a
+# health check. Nodes of release 0.1.0 send one only every 15 s.
+_HEARTBEAT, _MAX_SILENCE, _MAX_OLD_SILENCE = "1s", 3.0, 20.0
+# Seconds without fresh progress after which the node may be cut off from its peers.
+_STALE = 12.0
 
 
 class Feed:
@@ -40,9 +46,9 @@ class Feed:
     ) -> None:
         if (key is None) == (prefix is None):
             raise invalid('a watch needs either a key or a `prefix`, which is "" for all keys')
-        self._scope, self._io = scope, scope.link.io
+        self._scope, self._io = replace(scope, is_urgent=True), scope.link.io
         path = f"/v1/watch/{forms.escaped(scope.keyspace)}"
-        self._request = Request("GET", path, scope.pin, is_stream=True, is_watch=True)
+        self._request = Request("GET", path, scope.pin, is_stream=True)
         if key is not None:
             self._request.path += f"/{forms.escaped(forms.checked_key(key))}"
         elif prefix is not None:
@@ -52,20 +58,23 @@ class Feed:
         """Where a watch goes on behind the last event that `next` has returned."""
         self.is_closed = self._has_tried = False
         self._stream: Stream | None = None
-        self._node = 0
+        self._node = self._checks = 0
         self._rest = b""
         self._events: deque[tuple[str, str | None, Any]] = deque()
         self._advancing: Task[None] | None = None
         self._checking: Task[None] | None = None
-        self._check_at = 0.0
+        self._check_at = self._stale_at = 0.0
+        self._credentials: object = None
         self._owner: object = None
         self._guard = PerProcess(threading.Lock)
         self._backoff = Backoff()
 
     async def begin(self) -> None:
         """Returns once every later write is seen. Fails if the cluster does not begin in time."""
+        self._credentials = self._io.credentials()
         answer = await self._open({} if self.token is None else {"resume": self.token})
         self._stream, self._node, self._rest = answer.stream, answer.node, b""
+        self._stale_at = self._io.now() + _STALE
         while self._stream is not None and not self._events and not self.is_closed:
             await self._receive(self._stream)
         if self.is_closed:
@@ -81,7 +90,14 @@ class Feed:
         scope = self._scope
         if self._has_tried:
             scope = replace(scope, timeout=max(scope.timeout, _RECONNECT))
-        return await scope.read(replace(self._request, query=self._request.query | query))
+        request = replace(self._request, query=self._request.query | query)
+        try:
+            query = request.query | {"heartbeat": _HEARTBEAT}
+            return await scope.read(replace(request, query=query, max_silence=_MAX_SILENCE))
+        except InvalidRequest as error:
+            if "heartbeat" not in error.detail:
+                raise
+        return await scope.read(replace(request, max_silence=_MAX_OLD_SILENCE))
 
     async def next(self, timeout: float | None) -> Event | None:
         """Returns `None` if the time is over, or the watch is closed."""
@@ -124,11 +140,23 @@ class Feed:
         await self._disconnect()
 
     async def _check_node(self) -> None:
-        """Ends the stream of a frozen node, long before its heartbeat is overdue."""
+        """Ends the stream of a frozen node that sends no frequent heartbeats."""
         stream, node, link = self._stream, self._node, self._scope.link
         if stream is not None and not await link.is_alive(node):
             link.avoid(node)
             await stream.close()
+
+    async def _check_quorum(self) -> None:
+        """Leaves a node that has no quorum, if another one has."""
+        link, self._stale_at = self._scope.link, self._io.now() + _STALE / 2
+        path = f"/readyz?keyspace={forms.escaped(self._scope.keyspace)}&consistency=quorum"
+        if len(link.urls) > 1 and await link.probe(self._node, path) == 503:
+            # One at a time, because events wait meanwhile.
+            self._checks += 1
+            other = (self._node + 1 + self._checks % (len(link.urls) - 1)) % len(link.urls)
+            if await link.probe(other, path) == 200:
+                link.node = other
+                await self._disconnect()
 
     def _lacks_value(self) -> bool:
         return bool(self._events[0][2].get("value_omitted"))
@@ -137,9 +165,14 @@ class Feed:
         kind, token, fields = self._events.popleft()
         if kind == "failure":
             # The stream ends behind it.
-            if not isinstance(error := error_in(fields), Unavailable):
-                raise error
-            return None
+            error = error_in(fields)
+            is_renewed = self._credentials is not self._io.credentials()
+            if is_outage(error) or (error.code == "UNAUTHENTICATED" and is_renewed):
+                return None
+            raise error
+        if "fresh_millis" in fields:
+            fresh_at = self._io.now() - fields["fresh_millis"] / 1000
+            self._stale_at = max(self._stale_at, fresh_at + _STALE)
         self.token, self._backoff = token or self.token, Backoff()
         if kind == "reset":
             return Event("reset", "", None, "", None, {})
@@ -153,9 +186,11 @@ class Feed:
 
     async def _advance(self) -> None:
         """Does the next step that needs a node. A watch waits through outages."""
-        with suppress(Unavailable):
+        try:
             if self._events:
                 await self._fetch_value()
+            elif self._stream is not None and self._io.now() >= self._stale_at:
+                await self._check_quorum()
             elif self._stream is not None:
                 await self._receive(self._stream)
             else:
@@ -163,6 +198,9 @@ class Feed:
                     await self._io.sleep(self._backoff.next())
                 self._has_tried = True
                 await self.begin()
+        except DunlinError as error:
+            if not is_outage(error):
+                raise
 
     async def _fetch_value(self) -> None:
         """Replaces the first event, whose value is too large for one, by the key's state."""
@@ -198,7 +236,7 @@ class Feed:
         *blocks, self._rest = (self._rest + part).split(b"\n\n")
         for block in blocks:
             lines = dict(line.partition(b": ")[::2] for line in block.split(b"\n"))
-            # A heartbeat is a comment.
+            # The heartbeat of an older node is a comment.
             if b"event" in lines:
                 token = lines[b"id"].decode() if b"id" in lines else None
                 self._events.append((lines[b"event"].decode(), token, json.loads(lines[b"data"])))

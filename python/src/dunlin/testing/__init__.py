@@ -1,6 +1,7 @@
 """Real clusters for tests, whose nodes can be killed, restarted and paused.
 
-With pytest, use the fixtures `dunlin_cluster` and `dunlin_client`, which need no import.
+With pytest, use the fixtures `dunlin_cluster`, `dunlin_client` and `dunlin_environment`, which need
+no import.
 """
 
 from .cluster import Cluster, Node

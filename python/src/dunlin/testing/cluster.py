@@ -173,7 +173,9 @@ class Cluster:
                     options += [option, names if isinstance(names, str) else ",".join(names)]
             self._found(options, auth, tls)
             settings = _settings.find(self.urls, self.context, None, None, None)
-            self._http = undo.enter_context(httpx.Client(verify=settings.tls, trust_env=False))
+            self._http = undo.enter_context(
+                httpx.Client(verify=settings.tls.current(), trust_env=False)
+            )
             for node in self.nodes:
                 node.restart(wait=False)
             if auth:

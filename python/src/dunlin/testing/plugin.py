@@ -35,3 +35,10 @@ def dunlin_client(dunlin_cluster: Cluster) -> Iterator[Client]:
         yield client
     dunlin_cluster.heal()
     dunlin_cluster.drop_keyspace(keyspace)
+
+
+@pytest.fixture
+def dunlin_environment(dunlin_cluster: Cluster, dunlin_client: Client) -> dict[str, str]:
+    """The environment for a subprocess whose clients use the keyspace of `dunlin_client`."""
+    own = {"DUNLIN_URL": ",".join(dunlin_cluster.urls), "DUNLIN_KEYSPACE": dunlin_client.keyspace}
+    return dunlin_cluster.environment | own
