@@ -1,5 +1,6 @@
 # Three nodes in the namespace `dunlin`, for Kubernetes 1.31 or newer. They need the Secret
 # `dunlin-certificates`, and your image in two places. docs/containers.md has the steps.
+# Once the cluster runs, apply this file with rollout.py, which also restarts the pods safely.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -105,20 +106,54 @@ spec:
     matchLabels:
       app.kubernetes.io/name: dunlin
 ---
+# Keeps an outdated copy of this file from deleting the pods of a cluster that has grown.
+# `kubectl scale` is not affected. Only this policy and its binding need cluster-wide rights.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: dunlin-replicas
+spec:
+  matchConstraints:
+    objectSelector:
+      matchLabels:
+        app.kubernetes.io/name: dunlin
+    resourceRules:
+      - { apiGroups: [apps], apiVersions: [v1], operations: [UPDATE], resources: [statefulsets] }
+  validations:
+    - expression: object.spec.replicas >= oldObject.spec.replicas
+      messageExpression: >-
+        'this would delete nodes of Dunlin: set `replicas: ' + string(oldObject.spec.replicas) +
+        '` in the file. To shrink, use `dunlin node leave` and then `kubectl scale`'
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: dunlin-replicas
+spec:
+  policyName: dunlin-replicas
+  validationActions: [Deny]
+---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: dunlin
   namespace: dunlin
+  labels:
+    app.kubernetes.io/name: dunlin
 spec:
   serviceName: dunlin
+  # Keep this equal to the size of your cluster. Without the field, `kubectl apply` scales to one.
   replicas: 3
   ordinals:
     start: 1
-  # The founders have to run at the same time, and after an outage a majority has to. Updates still
-  # take one pod after the other.
+  # The founders have to run at the same time, and after an outage a majority has to.
   podManagementPolicy: Parallel
-  # Lets a node catch up before the next one stops.
+  # A rolling update would delete a pod while another one is down. rollout.py restarts them instead.
+  updateStrategy:
+    type: OnDelete
+    # Clears the default that a StatefulSet without this strategy has stored.
+    rollingUpdate: null
+  # rollout.py stops a pod only when all others have been healthy for this long.
   minReadySeconds: 30
   persistentVolumeClaimRetentionPolicy:
     whenDeleted: Retain

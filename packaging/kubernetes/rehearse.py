@@ -30,6 +30,8 @@ NAMESPACE = SET["metadata"]["namespace"]
 DOMAIN = f"{SET['spec']['serviceName']}.{NAMESPACE}.svc"
 USER = SPEC["securityContext"]["runAsUser"]
 PREPARE, NODE = SPEC["initContainers"][0], SPEC["containers"][0]
+GUIDE = (HERE / "../../docs/containers.md").read_text().split("## Kubernetes")[1]
+CERTIFICATES, _, DELEGATE = [it.removeprefix("sh\n") for it in GUIDE.split("```")[1:6:2]]
 
 
 def sh(script: str) -> None:
@@ -158,27 +160,36 @@ def invite(number: int, command: str) -> None:
     publish()
 
 
-def rehearse() -> None:
-    guide = (HERE / "../../docs/containers.md").read_text().split("## Kubernetes")[1]
-    certificates, _, delegate = [it.removeprefix("sh\n") for it in guide.split("```")[1:6:2]]
+def prepare() -> None:
+    """Creates the network, the certificates, and the volumes of the Secret and the ConfigMap."""
     sh("""ip link set lo up; ip link add lan type bridge; ip addr add 10.0.0.254/24 dev lan
         ip link set lan up; mkdir bin etc settings certificates authority
-        ln -s /var/lib/program bin/dunlin; echo 'hosts: files' >etc/nsswitch.conf""")
-    sh(f'dunlin() {{ {shlex.quote(sys.argv[1])} "$@"; }}\n{certificates}')
+        ln -s /var/lib/program bin/dunlin; echo 'hosts: files' >etc/nsswitch.conf
+        echo 'multi on' >etc/host.conf""")
+    sh(f'dunlin() {{ {shlex.quote(sys.argv[1])} "$@"; }}\n{CERTIFICATES}')
     publish()
     for name, text in SETTINGS.items():
         # Fewer partitions move sooner.
         text = text.replace("[cluster]\n", "[cluster]\npartition_bits = 6\n")
         Path("settings", name).write_text(text)
+
+
+def initialize() -> None:
+    """Writes the key `a`, and lets the cluster issue certificates."""
+    wait("a put", lambda: Pod.running[1].run("dunlin put a 1 --level all").returncode == 0)
+    expect([1, 2, 3], "the pods have founded a cluster")
+    archive = subprocess.check_output(["tar", "c", "ca.pem", "ca-key.pem"])
+    assert b"from now on" in Pod.running[1].run(DELEGATE.split("'")[1], archive).stdout
+
+
+def rehearse() -> None:
+    prepare()
     first = SET["spec"]["ordinals"]["start"]
     founders = range(first, first + SET["spec"]["replicas"])
 
     for number in founders:
         Pod(number).start()
-    wait("a put", lambda: Pod.running[1].run("dunlin put a 1 --level all").returncode == 0)
-    expect([1, 2, 3], "the pods have founded a cluster")
-    archive = subprocess.check_output(["tar", "c", "ca.pem", "ca-key.pem"])
-    assert b"from now on" in Pod.running[1].run(delegate.split("'")[1], archive).stdout
+    initialize()
 
     assert [Pod.running[number].delete() for number in founders] == [0, 0, 0]
     for number in founders:
@@ -199,13 +210,13 @@ def rehearse() -> None:
     expect([1, 3, 4, 5], "it has kept its id through a restart")
 
 
-def main() -> None:
+def main(run: Callable[[], None]) -> None:
     os.umask(0o022)
     with tempfile.TemporaryDirectory() as folder:
         os.chmod(folder, 0o755)
         os.chdir(folder)
         try:
-            rehearse()
+            run()
         except BaseException:
             subprocess.run("tail -n 15 *.log >&2", shell=True, check=False)
             raise
@@ -215,4 +226,4 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    main(rehearse)
