@@ -133,7 +133,9 @@ impl Reading<'_> {
             return Ok(Lack::default());
         }
         let owner = match self.owner_of(upload) {
-            Err(ReadError::Damaged(_)) => self.replace_owner(upload, wall)?,
+            Err(ReadError::Damaged(_) | ReadError::Gone { .. }) => {
+                self.replace_owner(upload, wall)?
+            }
             owner => owner?,
         };
         let Some(owner) = owner else {
