@@ -10,6 +10,7 @@ mod admission;
 mod decoding;
 mod drive;
 mod flight;
+mod job_turns;
 mod launch;
 mod load;
 mod machine;
@@ -124,6 +125,7 @@ pub(crate) struct Coordinator {
     in_flight_bytes: usize,
     serial: SerialKeys,
     contention: serial::Contention,
+    pub(crate) job_turns: job_turns::JobTurns,
     quotas: Quotas,
     rounds: Rounds,
     /// What keyspaces and keys hold of the room for operations and scans.
@@ -144,6 +146,7 @@ impl Coordinator {
             in_flight_bytes: 0,
             serial: SerialKeys::default(),
             contention: serial::Contention::default(),
+            job_turns: job_turns::JobTurns::default(),
             quotas: Quotas::default(),
             rounds: Rounds::default(),
             shares: Shares::new(config.max_in_flight, config.max_in_flight_bytes),

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use dunlin_protocol::{
-    Action, Key, KeyspaceId, Level, NodeId, OpId, Operation, RequestOptions, Stamp,
+    Action, Key, KeyspaceId, Level, NodeId, OpId, Operation, Outcome, RequestOptions, Stamp, Status,
 };
 
 use super::flight::Requester;
@@ -36,7 +36,11 @@ impl Coordinator {
     /// Starts an operation of a job. Its outcome goes to the dispatch, under this id.
     pub(crate) fn start(&mut self, id: RequestId, own: OwnOperation, cx: &mut Context<'_>) {
         let requester = Requester::Job(id, own.route);
-        let (keyspace, key, timeout) = (own.keyspace, own.key, own.timeout);
+        let Some(timeout) = self.take_turn(id, &own, cx) else {
+            let why = "earlier attempts have timed out, so the nodes take turns";
+            return self.deliver(requester, Outcome::because(Status::NotReady, why), cx);
+        };
+        let (keyspace, key) = (own.keyspace, own.key);
         let options = RequestOptions::at(Level::Serial);
         let mut request = own_request(keyspace, key, options, own.op_id, own.action, timeout, cx);
         if let Route::Only(_) = own.route {
@@ -50,6 +54,31 @@ impl Coordinator {
             }
         }
         self.launch(requester, request, cx.now.tick + timeout, cx);
+    }
+
+    /// Returns the time limit of an operation, or `None` if it is another node's turn.
+    fn take_turn(
+        &mut self,
+        id: RequestId,
+        own: &OwnOperation,
+        cx: &Context<'_>,
+    ) -> Option<Duration> {
+        // A job writes only after a read has succeeded.
+        if matches!(own.route, Route::Only(_)) || matches!(own.action, Action::Write { .. }) {
+            return Some(own.timeout);
+        }
+        let partition = cx.placement.partition_of(own.keyspace, &own.key);
+        let list = cx.placement.preference_list(own.keyspace, partition);
+        let is_far = |node: &NodeId| !cx.placement.share_region(*node, cx.me);
+        let Some(list) = list.filter(|it| it.nodes.iter().any(is_far)) else {
+            return Some(own.timeout);
+        };
+        let rank = list.number_of(cx.me).map_or(cx.me.0, |it| it as u64);
+        let (key, place) = (
+            (own.keyspace, own.key.clone()),
+            (rank, list.nodes.len() as u32),
+        );
+        self.job_turns.admit(id, key, place, own.timeout, cx.now)
     }
 }
 

@@ -152,6 +152,9 @@ impl Machines {
     /// Gives the jobs what the coordinator has left for them: outcomes, and chunks for far regions.
     fn drain_outcomes(&mut self, cx: &mut Context<'_>) {
         while let Some((id, outcome)) = cx.dispatch.pop_outcome() {
+            self.coordinator
+                .job_turns
+                .finish(id, outcome.status, cx.now.tick);
             if let Owner::Job(kind) = id.owner() {
                 self.with_jobs(cx, |jobs, cx| {
                     jobs.get(kind).handle_outcome(id, *outcome, cx)
