@@ -5,6 +5,7 @@
 
 mod clocks;
 mod founding;
+mod leaving;
 mod polls;
 mod spreading;
 mod topology_store;
@@ -15,7 +16,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dunlin_membership::{Placement, Pledge, RollStep, Swim, SwimConfig, SwimEffect};
 use dunlin_protocol::message::{Life, PeerReply, PeerReplyBody, PeerRequest};
-use dunlin_protocol::{DataId, Epoch, Keyspace, Millis, NodeId, Now, Status, Tick};
+use dunlin_protocol::{DataId, Epoch, Extended, Keyspace, Millis, NodeId, Now, Status, Tick};
 
 use self::founding::Founding;
 use self::polls::Polls;
@@ -53,6 +54,8 @@ pub(crate) struct Gossip {
     pub(crate) polls: Polls,
     /// The highest epoch that any peer has reported.
     heard: Epoch,
+    /// A decided topology without this node, which no remaining member is known to have.
+    removal: Option<Extended>,
     /// This node must stop, because of its data directory.
     is_disowned: bool,
     pub(crate) lives: Lives,
@@ -86,6 +89,7 @@ impl Gossip {
             topologies,
             polls: Polls::new(seed),
             heard: Epoch(0),
+            removal: None,
             is_disowned: false,
             lives,
             marks: (life.mark, life.mark),
@@ -119,6 +123,9 @@ impl Gossip {
             let by = self.placement().topology().member(by);
             if by.is_some_and(|member| member.is_leaving) {
                 return;
+            }
+            if let Some(removal) = self.removal.take() {
+                return self.topologies.learn_decided(removal);
             }
             self.is_disowned = true;
             return out.stop(status, "the node has left the cluster");
@@ -245,6 +252,7 @@ impl Gossip {
             let settled = self.timekeeper.confirmed() && self.is_founded();
             let is_eager = !settled || self.is_behind() || !self.topologies.is_whole();
             self.polls.begin_round(now.tick, is_eager);
+            self.announce_removal(now, out);
             for node in peers.review_replies(now.tick) {
                 self.ask(node, now, out);
             }

@@ -280,7 +280,7 @@ impl Node {
             }) {}
         }
         if let Some(topology) = self.machines.jobs.topology.take_decided() {
-            self.gossip.topologies.learn_decided(topology);
+            self.gossip.take_decided(topology);
         }
         if let Some(until) = self.next_reserve(self.time(now)) {
             out.store_reserve(until);

@@ -320,3 +320,26 @@ fn renewed_replica_stores_nothing_until_its_damage_is_forgotten() {
     let found = net.operate(0, read("k1", Level::Quorum));
     assert_eq!(value(&found), Some(&b"new"[..]), "{}", found.message);
 }
+
+#[test]
+fn node_that_decides_its_own_removal_stays_until_a_member_knows() {
+    let mut net = Net::replicated(1, 1, |_| {});
+    let new = net.join(0, None);
+    net.hold(|m| matches!(&m.body, Body::Request(_, PeerRequest::Change(_))));
+    net.await_share(new, new);
+    net.hold(|m| {
+        matches!(
+            &m.body,
+            Body::Request(_, PeerRequest::Change(_) | PeerRequest::Topology { .. })
+        )
+    });
+    net.decide(new, Change::Leave(NodeId(2)));
+    net.restart(0);
+    net.pass_seconds(2);
+    assert!(net.stopped.is_empty());
+    net.let_go();
+    net.pass_seconds(3);
+    assert_eq!(net.stopped, [new].into());
+    assert_eq!(net.nodes[0].placement().topology().members.len(), 1);
+    assert!(net.nodes[0].is_ready());
+}
