@@ -35,6 +35,8 @@ pub struct Session {
     seen: Stamp,
     /// The node that reported `seen`, and when.
     source: (NodeId, Tick),
+    /// Whether that node is leaving the cluster, or has left.
+    is_source_gone: bool,
     /// Since when nodes have refused `seen`, and none has served by such a time.
     refused_since: Option<Tick>,
     silent: BTreeMap<NodeId, Silence>,
@@ -60,6 +62,7 @@ impl Session {
             last_drawn: 0,
             seen: Stamp::ZERO,
             source: (NodeId(0), Tick(0)),
+            is_source_gone: false,
             refused_since: None,
             silent: BTreeMap::new(),
             times: Times::default(),
@@ -153,7 +156,8 @@ impl Session {
         let is_retracted = node == self.source.0 && sent > self.source.1;
         // One refusal proves nothing: that node may have been paused.
         let stays_refused = sent.since(*self.refused_since.get_or_insert(sent)) >= REFUSED_FOR;
-        if is_retracted || stays_refused {
+        if is_retracted || stays_refused || self.is_source_gone {
+            self.is_source_gone = false;
             (self.seen, self.source) = (Stamp::new(reply.now, 0, 0), (node, sent));
             (self.refused_since, self.confirmed) = (None, None);
         }
@@ -212,6 +216,11 @@ impl Session {
         nodes.sort_by_key(|node| self.silent.get(node).map(|silence| silence.until));
     }
 
+    /// Notes which members stay. A node that is replaced for its wrong time never retracts it.
+    pub(crate) fn note_staying(&mut self, stays: impl Fn(NodeId) -> bool) {
+        self.is_source_gone = !stays(self.source.0);
+    }
+
     /// Forgets all nodes that are no longer members.
     pub fn retain(&mut self, is_member: impl Fn(NodeId) -> bool) {
         self.clock.retain(&is_member);
@@ -262,6 +271,7 @@ impl Session {
             .is_some_and(|time| stamp.wall() <= time + self.times.max_clock_skew);
         if plausible && stamp > self.seen {
             (self.seen, self.source, self.refused_since) = (stamp, (node, now), None);
+            self.is_source_gone = false;
         }
     }
 }
@@ -368,9 +378,10 @@ mod tests {
             body: ReplyBody::Outcome(Outcome::of(Status::ClockSkew)),
             ..reply(50_000, Stamp::ZERO)
         };
-        for (node, seconds) in [(1, 1), (2, 31)] {
+        for (node, seconds, stays) in [(1, 1, true), (2, 31, true), (2, 1, false)] {
             let mut session = Session::new(1);
             session.replied(NodeId(1), Tick(0), Tick(0), &reply(9_000_000, far));
+            session.note_staying(|_| stays);
             for second in 1..=seconds {
                 assert_eq!(session.seen(), far);
                 let now = Tick(0) + Duration::from_secs(second);

@@ -169,6 +169,8 @@ impl Core {
                 .retain(|node| topology.member(node).is_some());
             self.session()
                 .retain(|node| topology.member(node).is_some());
+            self.session()
+                .note_staying(|node| topology.member(node).is_some_and(|it| !it.is_leaving));
         }
         names.topology.clone()
     }

@@ -251,11 +251,20 @@ impl Write {
     }
 
     /// Sends the write, which carries no more than a request may have.
-    pub(super) async fn send(self) -> Result<Written, Error> {
-        let now = self.draft.client.core.latest_time();
-        if let Some(now) = now.filter(|_| !self.op_id.is_zero())
-            && Times::default().check_chosen(self.op_id, now) == Err(Status::ClockSkew)
-        {
+    pub(super) async fn send(mut self) -> Result<Written, Error> {
+        let (core, op_id) = (&self.draft.client.core, self.op_id);
+        let is_early = |now: &_| {
+            !op_id.is_zero() && Times::default().check_chosen(op_id, *now) == Err(Status::ClockSkew)
+        };
+        let mut behind = core.latest_time().filter(is_early);
+        if behind.is_some() {
+            // The cluster's time may have stepped forward since the last reply.
+            let began = tokio::time::Instant::now();
+            crate::task::boxed(core.refresh_nearby(self.draft.timeout / 2)).await;
+            self.draft.timeout = self.draft.timeout.saturating_sub(began.elapsed());
+            behind = core.latest_time().filter(is_early);
+        }
+        if let Some(now) = behind {
             // Earlier attempts were refused, too. For them, the id was even further ahead.
             let ahead = self.op_id.wall().since(now).as_secs();
             let message = format!("the operation id is {ahead} s ahead of the cluster's time");
