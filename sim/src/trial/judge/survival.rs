@@ -126,9 +126,22 @@ impl Case<'_> {
         let pauses = self.facts.freezes.iter();
         pauses
             .filter(|it| since < it.end && it.start < at)
-            .filter(|it| at <= it.end + RESYNC + UNNOTICED || it.end.since(it.start) <= UNNOTICED)
+            .filter(|it| {
+                at <= self.resync_after(it.end) + UNNOTICED || it.end.since(it.start) <= UNNOTICED
+            })
             .map(|it| it.end.since(it.start))
             .sum()
+    }
+
+    /// Returns when the clocks are corrected after a pause. Another pause before then puts it off.
+    fn resync_after(self, end: Tick) -> Tick {
+        self.facts.freezes.iter().fold(end + RESYNC, |due, next| {
+            if next.start < due {
+                due.max(next.end + RESYNC)
+            } else {
+                due
+            }
+        })
     }
 
     fn is_vouched(self, write: &OpRecord, mark: Tick) -> bool {

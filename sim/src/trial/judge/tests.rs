@@ -416,6 +416,26 @@ fn an_id_is_ahead_only_while_a_pause_keeps_the_time_behind() {
 }
 
 #[test]
+fn pauses_add_up_only_if_the_clocks_were_not_corrected_between_them() {
+    for (second, broken) in [(22, None), (24, Some(Succeeds))] {
+        let asked = Asked {
+            since: at(27),
+            returned: at(27),
+            outcome: Outcome::of(Status::ClockSkew),
+            must_succeed: true,
+        };
+        let mut facts = facts(vec![OpRecord {
+            outcome: Outcome::of(Status::Timeout),
+            asked: Some(asked),
+            ..put(18, Level::Serial)
+        }]);
+        facts.freezes = vec![at(5)..at(20), at(second)..at(26)];
+        facts.lag = Duration::from_secs(19);
+        check(&facts, broken);
+    }
+}
+
+#[test]
 fn a_backup_shows_a_delete_in_doubt_only_until_the_replicas_agree_on_a_value() {
     let delete = OpRecord {
         outcome: Outcome::of(Status::Timeout),
