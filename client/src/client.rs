@@ -354,6 +354,17 @@ impl Client {
         self.core.refresh_from(node).await
     }
 
+    /// Passes the topology of an established member to one that cannot learn it by gossip.
+    ///
+    /// # Errors
+    /// Fails if either does not answer, or `to` refuses the topology.
+    #[doc(hidden)]
+    pub async fn relay_topology(&self, from: NodeId, to: NodeId) -> Result<(), Error> {
+        let bytes = self.core.encoded_topology_of(from, Epoch(0)).await?;
+        let (request, timeout) = (ClientRequest::LearnTopology(bytes), self.core.timeout());
+        self.administer(request, vec![to], timeout).await.map(drop)
+    }
+
     /// Takes the topology of a majority, even if a rollback has lowered its epoch.
     ///
     /// # Errors

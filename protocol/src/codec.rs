@@ -247,6 +247,7 @@ impl ClientRequest {
             Self::Change { .. } => Opcode::ClientChange,
             Self::Join(_) => Opcode::ClientJoin,
             Self::AcceptClock => Opcode::ClientAcceptClock,
+            Self::LearnTopology(_) => Opcode::ClientLearnTopology,
             Self::Drain(_) => Opcode::ClientDrain,
             Self::Upgrade(_) => Opcode::ClientUpgrade,
             Self::RepairStatus => Opcode::ClientRepair,
@@ -280,6 +281,7 @@ impl ClientRequest {
             Self::Hot(asked) => encode_body(out, asked),
             Self::Change { change, epoch } => encode_body(out, &(change, epoch)),
             Self::Join(joining) => encode_body(out, joining),
+            Self::LearnTopology(encoded) => encode_body(out, encoded),
             Self::Drain(is_drained) => encode_body(out, is_drained),
             Self::Upgrade(step) => encode_body(out, step),
             Self::ReplicaScan(scan) => encode_body(out, scan),
@@ -362,6 +364,9 @@ impl ClientRequest {
             Opcode::ClientEditKeyspace => decode_body(opcode, &frame.body)
                 .map(|(keyspace, edit, epoch)| Self::EditKeyspace(keyspace, edit, epoch)),
             Opcode::ClientAcceptClock => empty(frame).map(|()| Self::AcceptClock),
+            Opcode::ClientLearnTopology => {
+                decode_body(opcode, &frame.body).map(Self::LearnTopology)
+            }
             Opcode::ClientDrain => decode_body(opcode, &frame.body).map(Self::Drain),
             Opcode::ClientUpgrade => decode_body(opcode, &frame.body).map(Self::Upgrade),
             other => Err(DecodeError::Unexpected(other)),

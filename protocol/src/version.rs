@@ -33,6 +33,8 @@ impl Version {
     pub const ORIGINS: Self = Self(3);
     /// The version that brought [`AcceptClock`](crate::message::ClientRequest::AcceptClock).
     pub const ACCEPT_CLOCK: Self = Self(3);
+    /// The version that brought [`LearnTopology`](crate::message::ClientRequest::LearnTopology).
+    pub const LEARN_TOPOLOGY: Self = Self(3);
     /// The version that brought [`DiskSpace`](crate::message::DiskSpace).
     pub const DISK_SPACE: Self = Self(3);
     /// The version that brought sorted scans and counts.

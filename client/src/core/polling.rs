@@ -67,11 +67,23 @@ impl Core {
         node: NodeId,
         epoch: Epoch,
     ) -> Result<Option<Names>, Error> {
+        let bytes = self.encoded_topology_of(node, epoch).await?;
+        let names = (!bytes.is_empty()).then(|| decode_topology(&bytes));
+        names
+            .transpose()
+            .map_err(|error| Error::refused(Status::BadFrame, error.to_string()))
+    }
+
+    /// Returns the topology as one member sends it. It is empty unless it is newer than an epoch.
+    pub(crate) async fn encoded_topology_of(
+        &self,
+        node: NodeId,
+        epoch: Epoch,
+    ) -> Result<bytes::Bytes, Error> {
         let request = ClientRequest::Topology { epoch };
         let bad = |error: ProtocolError| Error::refused(Status::BadFrame, error.to_string());
         match self.ask(&request, vec![node], self.timeout()).await?.body {
-            ReplyBody::Topology(bytes) if bytes.is_empty() => Ok(None),
-            ReplyBody::Topology(bytes) => decode_topology(&bytes).map(Some).map_err(bad),
+            ReplyBody::Topology(bytes) => Ok(bytes),
             ReplyBody::Outcome(outcome) => Err(Error::of(outcome)),
             _ => Err(bad(ProtocolError::Unexpected)),
         }

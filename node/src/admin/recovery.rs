@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_client::{Client, NodeId, RepairStatus};
-use dunlin_protocol::{Change, Epoch, Status, Topology, Version};
+use dunlin_protocol::phrase::STOP_NODE;
+use dunlin_protocol::{Change, Epoch, Replicas, Status, Topology, Version};
 use tokio::time::{Instant, sleep};
 
 use super::members::{CHANGE_TIMEOUT, POLL_INTERVAL};
@@ -13,6 +14,8 @@ use super::{AdminError, Statuses};
 
 /// Time after which all members know that a replica is salvaged, and have compared theirs with it.
 const SPREAD: Duration = Duration::from_secs(5);
+/// How long a member has to report its status.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// What is wrong with a cluster.
 #[derive(Debug)]
@@ -24,6 +27,8 @@ pub struct Damage {
     pub(super) by: NodeId,
     /// Whether that node runs a release whose quorums may miss what only some survivors have.
     pub(super) is_old_release: bool,
+    /// The members that answer, but do not know that node.
+    pub(super) unaware: Vec<NodeId>,
     /// The members that are down.
     pub gone: BTreeSet<NodeId>,
     /// The members with damaged replicas, and what they say of them.
@@ -32,13 +37,16 @@ pub struct Damage {
 
 /// Finds the members that are down or damaged. Fails if that is not certain at the moment.
 pub async fn assess(client: &Client, statuses: &Statuses) -> Result<Damage, AdminError> {
+    let wider = ask_unlisted(client, statuses).await?;
+    let statuses = wider.as_ref().unwrap_or(statuses);
     let newest = statuses.answering().max_by_key(|status| status.epoch);
     let Some((by, epoch)) = newest.map(|status| (status.node, status.epoch)) else {
         return Err(AdminError::NoAnswer);
     };
     let mut topology = client.topology();
     if topology.epoch < epoch {
-        topology = client.refresh_topology().await?;
+        client.refresh_topology_from(by).await?;
+        topology = client.topology();
     }
     if topology.epoch != epoch {
         return Err(AdminError::TopologyChanging);
@@ -58,16 +66,23 @@ pub async fn assess(client: &Client, statuses: &Statuses) -> Result<Damage, Admi
         .filter(|status| status.suspect_partitions > 0);
     let damaged = damaged.map(|status| (status.node, status.reason.clone()));
     let mut current = None;
-    for status in statuses.answering().filter(|it| it.epoch == epoch) {
+    let mut informed = Vec::from_iter(statuses.answering().filter(|it| it.epoch == epoch));
+    informed.sort_by_key(|it| topology.newcomers.contains_key(&it.node));
+    for status in informed {
         if client.member_version(status.node).await?.newest >= Version::SURVIVORS.0 {
             current = Some(status.node);
             break;
         }
     }
+    let by = current.unwrap_or(by);
+    let unaware = statuses.answering().filter(|status| {
+        topology.member(status.node).is_some() && status.members.iter().all(|it| it.node != by)
+    });
     Ok(Damage {
+        unaware: unaware.map(|status| status.node).collect(),
         damaged: damaged.collect(),
         topology,
-        by: current.unwrap_or(by),
+        by,
         is_old_release: current.is_none(),
         gone,
     })
@@ -169,6 +184,7 @@ pub(super) async fn give_up_nodes(
     damage: &Damage,
     gone: &BTreeSet<NodeId>,
 ) -> Result<Arc<Topology>, AdminError> {
+    introduce_survivors(client, damage).await?;
     restore_fallbacks(client, damage, gone).await?;
     let epoch = damage.topology.epoch;
     let change = Change::Recover {
@@ -181,13 +197,71 @@ pub(super) async fn give_up_nodes(
     {
         // The answer may have been lost, and the change made all the same.
         let topology = client.refresh_topology().await?;
-        let is_there = |node: &NodeId| topology.member(*node).is_some_and(|m| !m.is_leaving);
-        if topology.epoch <= epoch || gone.iter().any(is_there) {
+        if topology.epoch <= epoch || !is_given_up(&topology, gone) {
             return Err(error.into());
         }
     }
     await_epoch(client, epoch).await?;
     Ok(client.topology())
+}
+
+/// Whether these members all leave, and nothing counts on them any more.
+pub(super) fn is_given_up(topology: &Topology, gone: &BTreeSet<NodeId>) -> bool {
+    let mut members = gone.iter().filter_map(|node| topology.member(*node));
+    let partitions = topology.assignments.iter().flat_map(|it| &it.partitions);
+    let mut voters = partitions.flat_map(Replicas::voters);
+    gone.is_empty()
+        || members.all(|member| member.is_leaving)
+            && topology.keepers.has_quorum(|node| !gone.contains(&node))
+            && voters.all(|holder| !gone.contains(&holder.node))
+}
+
+/// Passes the newest topology to the survivors that were away when its holder joined. They refuse
+/// that node as a peer, and the members that could tell them of it may all be lost.
+async fn introduce_survivors(client: &Client, damage: &Damage) -> Result<(), AdminError> {
+    let by = damage.by;
+    for node in damage.unaware.iter().copied() {
+        if damage.topology.newcomers.contains_key(&by) {
+            // Its topology may lack the extension.
+            return Err(AdminError::Unfinished(format!(
+                "the new node {by} holds no data, and node {node} has not heard of it: wait some seconds, {STOP_NODE}"
+            )));
+        }
+        if client.member_version(node).await?.newest < Version::LEARN_TOPOLOGY.0 {
+            return Err(AdminError::Unfinished(format!(
+                "node {node} has not heard that node {by} has joined: wait some seconds, or restart node {node} with this release"
+            )));
+        }
+        client.relay_topology(by, node).await?;
+        let until = Instant::now() + CHANGE_TIMEOUT;
+        while Instant::now() < until {
+            let seen = client.status_of(by, CHANGE_TIMEOUT).await?;
+            if seen.members.iter().any(|it| it.node == node && it.alive) {
+                break;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+    Ok(())
+}
+
+/// Asks all members again if one answers that the first node did not know.
+async fn ask_unlisted(
+    client: &Client,
+    statuses: &Statuses,
+) -> Result<Option<Statuses>, AdminError> {
+    let topology = client.topology();
+    if statuses.answering().any(|it| it.epoch >= topology.epoch) {
+        return Ok(None);
+    }
+    for node in topology.members.iter().map(|it| it.id) {
+        if !statuses.answers.contains_key(&node)
+            && let Ok(seen) = client.status_of(node, STATUS_TIMEOUT).await
+        {
+            return Statuses::ask(client, seen, STATUS_TIMEOUT).await.map(Some);
+        }
+    }
+    Ok(None)
 }
 
 /// Lets a node give up its replicas that cannot heal, once it has the epoch `least`.

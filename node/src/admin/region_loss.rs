@@ -6,13 +6,13 @@ use std::time::Duration;
 use dunlin_client::{Client, KeyspaceSettings, NodeId};
 use dunlin_membership::Losses;
 use dunlin_protocol::{
-    Keyspace, Level, NodeList, RegionSettings, Replicas, Serial, Setting, Status, Topology,
+    Keyspace, Level, NodeList, RegionSettings, Serial, Setting, Status, Topology,
 };
 use tokio::time::{Instant, sleep};
 
 pub use super::loss::{KeyspaceLoss, Loss};
 use super::members::{CHANGE_TIMEOUT, POLL_INTERVAL};
-use super::recovery::{self, Damage, give_up_nodes};
+use super::recovery::{self, Damage, give_up_nodes, is_given_up};
 use super::regions::members_of;
 use super::{AdminError, Statuses};
 
@@ -125,17 +125,6 @@ impl RegionLoss {
         }
         Ok(())
     }
-}
-
-/// Whether these members all leave, and nothing counts on them any more.
-fn is_given_up(topology: &Topology, gone: &BTreeSet<NodeId>) -> bool {
-    let mut members = gone.iter().filter_map(|node| topology.member(*node));
-    let partitions = topology.assignments.iter().flat_map(|it| &it.partitions);
-    let mut voters = partitions.flat_map(Replicas::voters);
-    gone.is_empty()
-        || members.all(|member| member.is_leaving)
-            && topology.keepers.has_quorum(|node| !gone.contains(&node))
-            && voters.all(|holder| !gone.contains(&holder.node))
 }
 
 /// Asks all members. Returns what is down. Fails unless the region can be given up.

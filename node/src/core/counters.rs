@@ -47,6 +47,7 @@ impl RequestKind {
             | ClientRequest::Join(_)
             | ClientRequest::Upgrade(_)
             | ClientRequest::AcceptClock
+            | ClientRequest::LearnTopology(_)
             | ClientRequest::Drain(_) => None,
         }
     }

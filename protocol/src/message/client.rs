@@ -115,6 +115,8 @@ pub enum ClientRequest {
     /// Take the machine's clock for right. The outcome's number says by how many milliseconds it
     /// was ahead of the node's clock.
     AcceptClock,
+    /// Adopt this topology if it is newer. These are the unchanged bytes of an established member.
+    LearnTopology(Bytes),
     /// Take a step of an upgrade.
     Upgrade(Upgrade),
     /// Tell how far the node is with catch-up and collection.
@@ -194,6 +196,7 @@ impl ClientRequest {
             Self::Drain(_)
             | Self::ConfigureKeyspace(..)
             | Self::AcceptClock
+            | Self::LearnTopology(_)
             | Self::Upgrade(_)
             | Self::ReplicaScan(_)
             | Self::EditKeyspace(..)

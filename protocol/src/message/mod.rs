@@ -86,6 +86,7 @@ pub enum Opcode {
     ClientCount = 0x51,
     ClientHot = 0x52,
     ClientAcceptClock = 0x56,
+    ClientLearnTopology = 0x57,
     ClientFollow = 0x58,
     ClientActivity = 0x5c,
     ClientDiskSpace = 0x5d,
@@ -93,7 +94,7 @@ pub enum Opcode {
 }
 
 impl Opcode {
-    const ALL: [Self; 40] = [
+    const ALL: [Self; 41] = [
         Self::Hello,
         Self::Welcome,
         Self::Trace,
@@ -118,6 +119,7 @@ impl Opcode {
         Self::ClientJoin,
         Self::ClientDrain,
         Self::ClientAcceptClock,
+        Self::ClientLearnTopology,
         Self::ClientUpgrade,
         Self::ClientRepair,
         Self::ClientActivity,
@@ -176,6 +178,7 @@ impl Opcode {
             | Self::ClientEditKeyspace
             | Self::ClientReplicaScan => Version(2),
             Self::ClientAcceptClock => Version::ACCEPT_CLOCK,
+            Self::ClientLearnTopology => Version::LEARN_TOPOLOGY,
             Self::ClientDiskSpace => Version::DISK_SPACE,
             Self::ClientConfigureKeyspace => Version::DEFAULT_LEVELS,
             Self::ClientFollow => Version::WITNESSES,

@@ -11,6 +11,7 @@ mod version_3_feed;
 mod version_3_levels;
 mod version_3_names;
 mod version_3_origins;
+mod version_3_topology;
 
 use std::fmt::Debug;
 

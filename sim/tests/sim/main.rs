@@ -18,4 +18,5 @@ mod resuming;
 mod sessions;
 mod slow_nodes;
 mod sorted;
+mod survivors;
 mod turns;

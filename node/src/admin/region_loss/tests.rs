@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use dunlin_membership::Founders;
 use dunlin_protocol::message::{KeyspaceRepair, RepairStatus};
-use dunlin_protocol::{DataId, KeyspaceId, Member, Partitioning};
+use dunlin_protocol::{DataId, KeyspaceId, Member, Partitioning, Replicas};
 
 use super::*;
 use crate::admin::Lags;
@@ -41,6 +41,7 @@ fn damage(old: &[u64], new: &[u64]) -> Damage {
         topology: Arc::new(topology),
         by: NodeId(1),
         is_old_release: false,
+        unaware: Vec::new(),
         gone: ids(&[4, 5, 6]),
         damaged: Default::default(),
     }

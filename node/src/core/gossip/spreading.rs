@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use dunlin_membership::{Exchange, decode_extended, exchange_extended};
 use dunlin_protocol::message::PeerReplyBody;
-use dunlin_protocol::{Epoch, Extended, KeyspaceId, NodeId, Now, Size, Status};
+use dunlin_protocol::{Epoch, Extended, KeyspaceId, NodeId, Now, Outcome, Size, Status};
 
 use super::Gossip;
 use crate::core::outbox::Outbox;
@@ -52,6 +52,30 @@ impl Gossip {
             Bytes::new()
         };
         PeerReplyBody::Topology { topology, sizes }
+    }
+
+    /// Stores a newer topology that an administrator has brought from a member which this node does
+    /// not know, and so refuses as a peer.
+    pub(crate) fn learn_relayed(&mut self, encoded: &Bytes) -> Outcome {
+        let refuse = |why: String| Outcome::because(Status::InvalidArgument, why);
+        let own = self.placement().topology();
+        let exchanged = decode_extended(encoded)
+            .map_err(Into::into)
+            .and_then(|it| exchange_extended(own, it.topology.epoch, encoded));
+        match exchanged {
+            Ok(Exchange::Adopt(whole)) => {
+                if whole.topology.member(self.me).map(|it| it.data) != Some(self.data) {
+                    return refuse("the topology lacks this node or its data directory".into());
+                }
+                if whole.extension.version < self.topologies.version() {
+                    return refuse("the topology has an older cluster version".into());
+                }
+                self.topologies.learn_decided(*whole);
+            }
+            Ok(_) => {}
+            Err(error) => return refuse(error.to_string()),
+        }
+        Outcome::of(Status::Ok)
     }
 
     /// Stores a peer's topology if it is a newer one of this cluster.

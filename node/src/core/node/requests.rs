@@ -271,6 +271,10 @@ impl Node {
                 None => self.ask_feed(now, to, rights, asked, true, out),
             },
             ClientRequest::Upgrade(step) => self.upgrade(now, to, step, out),
+            ClientRequest::LearnTopology(encoded) => {
+                let outcome = self.gossip.learn_relayed(&encoded);
+                self.reply_client(now, to, ReplyBody::Outcome(outcome), out);
+            }
             ClientRequest::AcceptClock => {
                 let outcome = self.accept_clock(now);
                 self.reply_client(now, to, ReplyBody::Outcome(outcome), out);

@@ -261,6 +261,7 @@ fn of_request(request: &ClientRequest, name: &dyn Fn(KeyspaceId) -> String) -> O
         }
         ClientRequest::Join(joining) => Entry::new("invitation.use", &joining.address, ""),
         ClientRequest::AcceptClock => Entry::new("clock.accept", "", ""),
+        ClientRequest::LearnTopology(_) => Entry::new("topology.learn", "", ""),
         ClientRequest::Drain(true) => Entry::new("member.drain", "", ""),
         ClientRequest::Drain(false) => Entry::new("member.undrain", "", ""),
         ClientRequest::Upgrade(Upgrade::Lock(version)) => Entry::new("upgrade.lock", version, ""),

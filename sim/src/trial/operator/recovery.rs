@@ -199,7 +199,8 @@ impl Operator {
     fn heed(&self, error: &AdminError) {
         for node in self.world().members() {
             let machine = self.world().machine(node);
-            let is_new = machine.probe().is_some_and(|it| it.version().is_none());
+            let is_new = machine.probe().is_some_and(|it| it.version().is_none())
+                || error.to_string().contains(&format!("new node {node} "));
             if is_new && error.to_string().contains(STOP_NODE) {
                 self.say(format!("stops the new node {node}"));
                 machine.lose();
@@ -320,7 +321,9 @@ impl Operator {
                 .voters()
                 .map(|it| it.node)
                 .filter(|it| !is_left(*it));
-            lost.any(|node| !replicas.meets_every_quorum(is_left) || is_off && lacks_half(node))
+            is_off && !replicas.has_quorum(|node| !self.is_lost(node))
+                || lost
+                    .any(|node| !replicas.meets_every_quorum(is_left) || is_off && lacks_half(node))
         };
         let is_keeper = |node: NodeId| {
             !self.is_lost(node) && {
