@@ -24,6 +24,7 @@ from pathlib import Path
 from statistics import median
 
 import growth
+import serial_puts
 from dunlin_dev import Cluster, Processes, folder_on_disk
 from growth import bench, url
 from peers import Garage, Valkey, output
@@ -103,6 +104,10 @@ def alone(plan: Plan) -> list[str]:
                 f"| `{work}` | {clients} | {rate:,.0f} | {p50:.1f} / {p99:.1f} | {cpu:.0f} |"
             )
     return lines
+
+
+def serial(plan: Plan) -> list[str]:
+    return serial_puts.measure(plan.program, plan.seconds, turns=1 if plan.is_quick else 3)
 
 
 def etcd(plan: Plan) -> list[str]:
@@ -201,6 +206,7 @@ def grow(plan: Plan, nodes: int, sizes: list[int]) -> list[str]:
 
 PARTS: dict[str, Callable[[Plan], list[str]]] = {
     "cluster": alone,
+    "serial": serial,
     "etcd": etcd,
     "valkey": valkey,
     "garage": garage,

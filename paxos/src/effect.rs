@@ -17,6 +17,15 @@ pub enum Effect {
         /// What is asked.
         request: RegisterRequest,
     },
+    /// Send a Commit whose answer nobody needs. It may wait for a batch, but should precede the
+    /// next request to its replica. See
+    /// [`allow_notifications`](crate::Proposer::allow_notifications).
+    Notify {
+        /// The replica's number.
+        replica: usize,
+        /// The Commit, which carries no record.
+        request: RegisterRequest,
+    },
     /// An operation has ended. This comes exactly once for each.
     Finish {
         /// The number that the driver gave the operation.

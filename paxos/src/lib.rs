@@ -1,6 +1,6 @@
 //! The serial path of docs/protocol.md: CASPaxos (Rystsov 2018) with the proposer of 1.5, the
-//! single round trip of 1.7, the outcome query of 1.8, the turns of 1.12, combined operations
-//! (2.1) and the expiry decision of 2.3.
+//! single round trip of 1.7, the outcome query of 1.8, the turns of 1.12, the fast round of 1.13,
+//! combined operations (2.1) and the expiry decision of 2.3.
 //!
 //! A [`Proposer`] decides all serial operations of a node on one key. Its driver hands it
 //! operations, answers and the time, and carries out the [`Effect`]s that it asks for. Its

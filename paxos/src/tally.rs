@@ -91,7 +91,16 @@ impl Tally {
     }
 
     pub(crate) fn has_answered(&self, replica: usize) -> bool {
-        self.yes.contains(replica) || self.no().contains(replica)
+        self.answered().contains(replica)
+    }
+
+    pub(crate) fn answered(&self) -> ReplicaSet {
+        self.yes.or(self.no())
+    }
+
+    /// The replicas that were not asked, or refused without storing a record.
+    pub(crate) fn untouched(&self) -> ReplicaSet {
+        self.refused.or(self.not_sent).without(self.doubtful)
     }
 
     pub(crate) fn all_answered(&self, quorums: &Quorums) -> bool {
@@ -109,7 +118,7 @@ impl Tally {
             self.skewed,
             self.lost,
         ];
-        sets.iter().flat_map(|set| set.iter()).collect()
+        sets.into_iter().fold(ReplicaSet::EMPTY, ReplicaSet::or)
     }
 
     /// Whether a quorum can still agree.

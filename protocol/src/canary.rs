@@ -55,6 +55,8 @@ pub enum Canary {
     EmptyVolumeFounds,
     /// A node follows every step of its wall clock at once.
     ClockStepIsAdopted,
+    /// A replica accepts a fast proposal whatever record it follows.
+    FastIgnoresBase,
 }
 
 thread_local! {
@@ -84,6 +86,7 @@ impl Canary {
         Self::ChunksStayRotten,
         Self::EmptyVolumeFounds,
         Self::ClockStepIsAdopted,
+        Self::FastIgnoresBase,
     ];
 
     /// Whether this build has the bugs.

@@ -8,7 +8,9 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
 
 use crate::frame::{Frame, FrameError, write_frame};
-use crate::message::{ClientReply, ClientRequest, Hello, Opcode, PeerReply, PeerRequest, Welcome};
+use crate::message::{
+    ClientReply, ClientRequest, Commits, Hello, Opcode, PeerReply, PeerRequest, Welcome,
+};
 use crate::outgoing::Outgoing;
 use crate::shared;
 use crate::trace_parent::TraceParent;
@@ -177,6 +179,7 @@ impl PeerRequest {
             Self::Change(_) => Opcode::PeerChange,
             Self::FindEmpty(_) => Opcode::PeerFindEmpty,
             Self::Found { .. } => Opcode::PeerFound,
+            Self::Commits(_) => Opcode::PeerCommits,
             Self::Repair(_) => Opcode::PeerRepair,
             Self::OperateAt(..) => Opcode::PeerOperateAt,
             Self::Relay(_) => Opcode::PeerRelay,
@@ -188,6 +191,7 @@ impl PeerRequest {
     pub fn write(&self, out: &mut Outgoing, request_id: u64) -> Result<(), FrameError> {
         write_frame(out, self.opcode(), request_id, |out| match self {
             Self::Register(call) => encode_body(out, call),
+            Self::Commits(commits) => encode_body(out, commits),
             Self::Scan(scan) => encode_body(out, scan),
             Self::Topology {
                 epoch,
@@ -222,6 +226,14 @@ impl PeerRequest {
             Opcode::PeerPing => empty(frame).map(|()| Self::Ping),
             Opcode::PeerOperate => decode_body(opcode, &frame.body).map(Self::Operate),
             Opcode::PeerChange => decode_body(opcode, &frame.body).map(Self::Change),
+            Opcode::PeerCommits if frame.body.len() > Commits::MAX_LEN => {
+                Err(DecodeError::TooLong {
+                    opcode,
+                    len: frame.body.len(),
+                    max: Commits::MAX_LEN,
+                })
+            }
+            Opcode::PeerCommits => decode_body(opcode, &frame.body).map(Self::Commits),
             Opcode::PeerFindEmpty => decode_body(opcode, &frame.body).map(Self::FindEmpty),
             Opcode::PeerRepair => decode_body(opcode, &frame.body).map(Self::Repair),
             Opcode::PeerRelay => decode_body(opcode, &frame.body).map(Self::Relay),

@@ -127,6 +127,14 @@ marks! {
     PendingSettled,
     /// A tombstone, a stub or a promise was dropped from all replicas.
     KeyCollected,
+    /// All deciding replicas accepted a fast proposal.
+    FastChosen,
+    /// A fast round continued with an Accept's ballot, as if it had been a Prepare.
+    FastFallsBack,
+    /// A quorum did not store a fast proposal, so it can never be chosen.
+    FastIsVoid,
+    /// A read asked the remaining replicas whether a fast proposal is chosen.
+    ReadConfirmsFast,
 }
 
 thread_local! {

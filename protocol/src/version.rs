@@ -37,6 +37,9 @@ impl Version {
     pub const LEARN_TOPOLOGY: Self = Self(3);
     /// The version that brought [`DiskSpace`](crate::message::DiskSpace).
     pub const DISK_SPACE: Self = Self(3);
+    /// The version that brought the [fast round](crate::register::RegisterRequest::Fast), and
+    /// [batches of Commits](crate::message::PeerRequest::Commits).
+    pub const FAST_ROUND: Self = Self(3);
     /// The version that brought sorted scans and counts.
     pub const GATHER: Self = Self(2);
     /// The version that brought quorums that [rely on

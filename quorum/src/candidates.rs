@@ -70,6 +70,16 @@ impl Candidates {
         Some(next)
     }
 
+    /// Counts a replica as asked. Returns `false` if it was asked before.
+    pub(crate) fn ask(&mut self, replica: usize) -> bool {
+        self.asked.insert(replica)
+    }
+
+    /// The living replicas that have neither answered nor failed.
+    pub(crate) fn open(&self) -> ReplicaSet {
+        self.target.alive.without(self.answered.or(self.failed))
+    }
+
     /// Like [`next`](Self::next), but returns `None` if no living replica is left.
     pub(crate) fn next_alive(&mut self) -> Option<usize> {
         self.target.alive.without(self.asked).iter().next()?;

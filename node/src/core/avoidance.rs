@@ -106,10 +106,10 @@ impl Avoidance {
     /// Notes a request of a peer. An ejected proposer that still has clients gets its keys back,
     /// however slow it is. A faster one beside it would outbid it for ever.
     pub(crate) fn asked_by(&mut self, from: NodeId, request: &PeerRequest, now: Tick) {
-        use RegisterRequest::{Accept, Prepare};
+        use RegisterRequest::{Accept, Fast, Prepare};
         if self.proposers.is_ejected(from)
             && let PeerRequest::Register(call) = request
-            && matches!(call.request, Prepare { .. } | Accept { .. })
+            && matches!(call.request, Prepare { .. } | Accept { .. } | Fast { .. })
         {
             self.proposers.tolerate(from, LAST_PROPOSAL, now);
         }
@@ -173,12 +173,12 @@ pub(crate) fn shape_of(request: &PeerRequest) -> Option<(Traffic, Duration)> {
     let allowance = match &call.request {
         RegisterRequest::Read { .. } => return Some((Traffic::Read, Duration::ZERO)),
         RegisterRequest::Prepare { .. } => Duration::ZERO,
-        RegisterRequest::Write { record } | RegisterRequest::Accept { record, .. } => {
-            match record.content.manifest() {
-                Some(_) => MANIFEST_ALLOWANCE,
-                None => Outliers::transfer_time(record.content.byte_len()),
-            }
-        }
+        RegisterRequest::Write { record }
+        | RegisterRequest::Accept { record, .. }
+        | RegisterRequest::Fast { record, .. } => match record.content.manifest() {
+            Some(_) => MANIFEST_ALLOWANCE,
+            None => Outliers::transfer_time(record.content.byte_len()),
+        },
         _ => return None,
     };
     Some((Traffic::Write, allowance))

@@ -38,6 +38,11 @@ impl Context<'_> {
         Distance::of(nodes, self.me, self.placement.topology(), self.peers)
     }
 
+    /// Returns whether the cluster version is at least `version`.
+    pub(crate) fn has_version(&self, version: Version) -> bool {
+        (self.placement.extension()).is_some_and(|it| it.version >= version)
+    }
+
     /// Returns whether a node is in another region.
     pub(crate) fn is_remote(&self, node: NodeId) -> bool {
         are_apart(self.me, node, self.placement.topology())
@@ -116,7 +121,7 @@ impl Context<'_> {
         call.keyspace.is_chunks()
             && matches!(call.request, RegisterRequest::Write { .. })
             && self.is_remote(to)
-            && (self.placement.extension()).is_some_and(|it| it.version >= Version::REGIONS)
+            && self.has_version(Version::REGIONS)
     }
 
     /// Pings the nodes whose last ping is answered and `gap` old, to compare them as proposers.

@@ -62,6 +62,12 @@ pub(crate) enum Rule {
     LoserAfterChoice,
     /// T2: a loser learns of a later record only if that fails its condition, too.
     LoserStillFails,
+    /// F3: nothing is answered from the local replica's record.
+    GuessAnswersNothing,
+    /// F3: a fast proposal makes its operations tried.
+    FastIsTried,
+    /// F4: only all deciding replicas choose a fast proposal.
+    FastNeedsAll,
 }
 
 /// Returns what a proposer without the rule sees of the views.

@@ -217,7 +217,9 @@ impl Network {
         request: &RegisterRequest,
         wall: Millis,
     ) -> RegisterReply {
-        if let RegisterRequest::Accept { ballot, record, .. } = request {
+        if let RegisterRequest::Accept { ballot, record, .. }
+        | RegisterRequest::Fast { ballot, record, .. } = request
+        {
             let carried = self.proposals.entry(*ballot).or_insert(record.stamp);
             self.contradicts |= *carried != record.stamp;
         }
@@ -233,6 +235,7 @@ impl Network {
             let record = match request {
                 RegisterRequest::Write { record }
                 | RegisterRequest::Accept { record, .. }
+                | RegisterRequest::Fast { record, .. }
                 | RegisterRequest::Install { record, .. }
                 | RegisterRequest::Commit {
                     record: Some(record),

@@ -1,8 +1,10 @@
 //! Many schedules, with all rules and with one taken away.
 
+use dunlin_protocol::Mark;
+
 use super::Rule;
 use super::counts::Counts;
-use super::schedule::{CONTESTS, run};
+use super::schedule::{CONTESTS, FAST, run};
 
 fn seeds(default: u64) -> u64 {
     std::env::var("DUNLIN_PAXOS_SEEDS")
@@ -79,6 +81,24 @@ fn every_contest_is_linearizable() {
 }
 
 #[test]
+fn every_schedule_with_fast_rounds_is_linearizable() {
+    let mut met = [Mark::FastChosen, Mark::FastFallsBack, Mark::FastIsVoid].map(|mark| (mark, 0));
+    let count = seeds(3000);
+    for seed in (0..count)
+        .chain(CONTESTS..CONTESTS + count / 10)
+        .map(|seed| seed | FAST)
+    {
+        let was_met =
+            Mark::watch(|| assert!(run(seed, None).is_some(), "seed {seed}: no legal order"));
+        for (mark, times) in &mut met {
+            *times += u64::from(was_met(*mark));
+        }
+    }
+    println!("{met:?}");
+    assert!(met.iter().all(|(_, times)| *times > 50), "{met:?}");
+}
+
+#[test]
 fn the_same_seed_gives_the_same_schedule() {
     let of = |seed| format!("{:?}", run(seed, None));
     for seed in 0..20 {
@@ -93,7 +113,7 @@ fn the_same_seed_gives_the_same_schedule() {
 /// `DUNLIN_PAXOS_SEEDS`, the number of seeds to try, it begins at the first seed of its kind.
 fn check_needed(rule: Rule, from: u64) {
     let from = if std::env::var_os("DUNLIN_PAXOS_SEEDS").is_some() {
-        from & CONTESTS
+        from & (CONTESTS | FAST)
     } else {
         from
     };
@@ -130,6 +150,9 @@ fn each_rule_is_needed() {
         (Rule::LoserBeforeAccept, CONTESTS),
         (Rule::LoserAfterChoice, CONTESTS + 700),
         (Rule::LoserStillFails, CONTESTS),
+        (Rule::GuessAnswersNothing, FAST + 1_350),
+        (Rule::FastIsTried, FAST),
+        (Rule::FastNeedsAll, FAST + 550),
     ] {
         check_needed(rule, from);
     }

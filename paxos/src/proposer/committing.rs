@@ -5,6 +5,7 @@ use dunlin_protocol::register::{RegisterReply, RegisterRequest};
 use dunlin_protocol::{Answer, ReplicaSet, Tick};
 
 use crate::config::Context;
+use crate::effect::Effect;
 
 use super::Proposer;
 use super::item::Item;
@@ -66,7 +67,30 @@ impl Proposer {
             State::Rest(Some(commit)) if may_wait => {
                 commit.deferred.insert(replica);
             }
-            _ => self.send_commit(cx, replica, !has_accepted),
+            _ if has_accepted => self.commit_accepted(cx, replica),
+            _ => self.send_commit(cx, replica, true),
+        }
+    }
+
+    /// Sends the Commit to a replica that has accepted the record. It needs an answer only if an
+    /// operation waits for Commits.
+    fn commit_accepted(&mut self, cx: &Context<'_>, replica: usize) {
+        if !self.notifies || !self.owed.is_empty() {
+            return self.send_commit(cx, replica, false);
+        }
+        let State::Rest(Some(commit)) = &mut self.state else {
+            return;
+        };
+        let request = RegisterRequest::Commit {
+            ballot: commit.ballot,
+            stamp: commit.record.stamp,
+            record: None,
+        };
+        self.effects.push_back(Effect::Notify { replica, request });
+        self.lacking = self.lacking.without(only(replica));
+        commit.committing = commit.committing.without(only(replica));
+        if commit.committing.is_empty() {
+            self.state = State::Rest(None);
         }
     }
 
@@ -74,7 +98,7 @@ impl Proposer {
     pub(super) fn send_deferred_commits(&mut self, cx: &Context<'_>) {
         if let State::Rest(Some(commit)) = &mut self.state {
             for replica in std::mem::take(&mut commit.deferred).iter() {
-                self.send_commit(cx, replica, false);
+                self.commit_accepted(cx, replica);
             }
         }
     }

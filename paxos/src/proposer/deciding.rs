@@ -41,8 +41,10 @@ impl Proposer {
         if !combination.stable {
             self.undecided_at = combination.holders;
         }
+        let ballot = combination.current.ballot;
+        let is_own_fast = ballot.is_fast() && ballot == self.proposed;
         for item in &mut self.batch {
-            item.repaired |= !combination.stable;
+            item.repaired |= !combination.stable && !is_own_fast;
         }
         let mut found = Found {
             current: combination.current.find(&views).clone(),
@@ -129,6 +131,9 @@ impl Proposer {
             }
         }
         self.batch = batch;
+        if self.ballot.is_fast() {
+            return self.propose_fast(cx, found.current, &present);
+        }
         let is_same = present.head.stamp == found.current.head.stamp;
         if is_same && is_sure {
             self.finish_decided(0);
@@ -268,7 +273,7 @@ impl Proposer {
     }
 
     /// Adds the lineage and the reach to a record that is to be proposed.
-    fn remember(&mut self, cx: &Context<'_>, record: Record) -> Record {
+    pub(super) fn remember(&mut self, cx: &Context<'_>, record: Record) -> Record {
         let (stamp, op_id) = (record.stamp, record.op_id);
         let now = cx.now.wall;
         let (lineage, reach) = self.memory.propose(stamp, op_id, &self.config, now);

@@ -200,7 +200,7 @@ impl Proposer {
 }
 
 /// Whether replicas may refuse a round with this status because of a single operation in it.
-fn concerns_one(status: Status) -> bool {
+pub(super) fn concerns_one(status: Status) -> bool {
     matches!(
         status,
         Status::DiskFull

@@ -3,13 +3,14 @@
 //! This file has the operations that wait, and the rounds: ballots, answers, timeouts and back-off.
 //! `deciding.rs` has the steps from the promises to the proposal, `fetching.rs` those that read
 //! missing parts of a record, and `committing.rs` those after the decision. `contending.rs` lets
-//! compare-and-sets take turns. What an operation does to a record is judged in
-//! [`judge`](crate::judge).
+//! compare-and-sets take turns, and `fast.rs` has the fast round. What an operation does to a
+//! record is judged in [`judge`](crate::judge).
 
 mod committing;
 mod contending;
 mod deciding;
 mod ending;
+mod fast;
 mod fetching;
 mod item;
 mod state;
@@ -61,6 +62,14 @@ pub struct Proposer {
     nearest: usize,
     /// The usual round trips to a quorum, and to the farthest replica.
     round_trips: (Duration, Duration),
+    /// The local replica, if the next round may be fast.
+    local: Option<usize>,
+    /// The time in which all deciding replicas usually answer a fast round.
+    fast_round_trip: Duration,
+    /// The replicas that a fast round has waited for in vain.
+    overdue: ReplicaSet,
+    /// Whether the driver takes [`Effect::Notify`].
+    notifies: bool,
     /// Whether the present ballot came from a Prepare, and not with the last decision.
     has_prepared: bool,
     /// When the last proposal was chosen.
@@ -127,6 +136,10 @@ impl Proposer {
             quorums,
             nearest: 0,
             round_trips: Default::default(),
+            local: None,
+            fast_round_trip: Duration::ZERO,
+            overdue: ReplicaSet::EMPTY,
+            notifies: false,
             has_prepared: false,
             chosen_at: Tick(0),
             is_outbid: false,
@@ -182,6 +195,11 @@ impl Proposer {
     /// with them.
     pub fn set_round_trips(&mut self, quorum: Duration, farthest: Duration) {
         self.round_trips = (quorum, farthest);
+    }
+
+    /// Lets the Commits that no operation waits for leave as [`Effect::Notify`].
+    pub fn allow_notifications(&mut self) {
+        self.notifies = true;
     }
 
     /// How long the present round waits for the answers that it needs.
@@ -251,6 +269,11 @@ impl Proposer {
             return;
         }
         match (&mut self.state, answer) {
+            (State::Guess { .. }, Answer::Reply(RegisterReply::View(view))) if !skewed => {
+                self.guessed(cx, view)
+            }
+            (State::Guess { .. }, _) => self.prepare(cx),
+            (State::Fast(_), answer) => self.count_fast(cx, replica, answer, skewed),
             (State::Prepare { views }, Answer::Reply(RegisterReply::Promise(view)))
                 if !skewed && view.promised == self.ballot =>
             {
@@ -291,13 +314,16 @@ impl Proposer {
             State::Rest(_) => self.stop_waiting(cx),
             // Refusals have left no quorum, and the wait for the remaining answers is over.
             State::Accept { .. } if !self.tally.is_possible(&self.quorums) => self.conclude(cx),
-            State::Prepare { .. } | State::Accept { .. } => {
-                self.timeouts = (self.timeouts + 1).min(MAX_DOUBLINGS);
-                self.prepare(cx);
-            }
+            State::Prepare { .. } | State::Accept { .. } => self.retry_after_timeout(cx),
+            State::Guess { .. } | State::Fast(_) => self.fast_timeout(cx),
             State::BackOff => self.prepare(cx),
             State::Fetch { .. } => self.fetch_next(cx),
         }
+    }
+
+    fn retry_after_timeout(&mut self, cx: &mut Context<'_>) {
+        self.timeouts = (self.timeouts + 1).min(MAX_DOUBLINGS);
+        self.prepare(cx);
     }
 
     /// Returns the next effect, if there is one.
@@ -391,11 +417,12 @@ impl Proposer {
             return self.rest(cx);
         }
         self.interrupt_commit(cx);
-        match self.next.take() {
-            Some(next) if cx.now.wall < next.until => {
+        match (self.next.take(), self.local.take()) {
+            (Some(next), _) if cx.now.wall < next.until => {
                 self.gather();
                 self.go_on(cx, next);
             }
+            (_, Some(local)) => self.guess(cx, local),
             _ => self.prepare(cx),
         }
     }
@@ -510,7 +537,7 @@ impl Proposer {
     fn next_round(&mut self, cx: &Context<'_>) {
         self.round += 1;
         self.tally = Tally::default();
-        if !matches!(self.state, State::BackOff) {
+        if !matches!(self.state, State::BackOff | State::Guess { .. }) {
             let items = self.batch.iter_mut();
             items.for_each(|item| item.round_trips += 1);
         }

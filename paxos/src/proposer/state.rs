@@ -3,11 +3,17 @@
 use dunlin_protocol::register::{RecordView, View};
 use dunlin_protocol::{Ballot, Content, Millis, Record, ReplicaSet};
 
+use super::fast::FastRound;
+
 /// What a proposer is waiting for.
 #[derive(Debug)]
 pub(super) enum State {
     /// An operation. The last chosen record may be on its way to the replicas.
     Rest(Option<Commit>),
+    /// The record of the local replica, on which a fast round builds.
+    Guess { local: usize },
+    /// All deciding replicas, to accept a fast proposal.
+    Fast(Box<FastRound>),
     /// Promises of a quorum.
     Prepare { views: Vec<(usize, View)> },
     /// Parts of the current record that no promise carried.

@@ -11,6 +11,7 @@
 
 mod activity;
 mod client;
+mod commits;
 mod feed;
 mod gather;
 mod hello;
@@ -26,6 +27,7 @@ pub use client::{
     ClientReply, ClientRequest, EntryView, Health, NodeSummary, ReplyBody, ScanCursor, ScanPage,
     ScanRequest,
 };
+pub use commits::Commits;
 pub use feed::{AskFeed, FeedPage, FeedReply, Since, Witness};
 pub use gather::{Counted, Direction, Gather, GatherTask, Gathered, Share, Tally};
 pub use hello::{Hello, Life, Welcome};
@@ -66,6 +68,7 @@ pub enum Opcode {
     PeerRelay = 0x1a,
     PeerGather = 0x1b,
     PeerReply = 0x1f,
+    PeerCommits = 0x24,
     ClientOperate = 0x40,
     ClientScan = 0x41,
     ClientTopology = 0x42,
@@ -99,6 +102,7 @@ impl Opcode {
         Self::Welcome,
         Self::Trace,
         Self::PeerRegister,
+        Self::PeerCommits,
         Self::PeerScan,
         Self::PeerTopology,
         Self::PeerPing,
@@ -179,6 +183,7 @@ impl Opcode {
             | Self::ClientReplicaScan => Version(2),
             Self::ClientAcceptClock => Version::ACCEPT_CLOCK,
             Self::ClientLearnTopology => Version::LEARN_TOPOLOGY,
+            Self::PeerCommits => Version::FAST_ROUND,
             Self::ClientDiskSpace => Version::DISK_SPACE,
             Self::ClientConfigureKeyspace => Version::DEFAULT_LEVELS,
             Self::ClientFollow => Version::WITNESSES,

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::{DataId, Epoch, KeyspaceId, NodeId, PartitionId};
 use crate::key::Key;
+use crate::message::commits::Commits;
 use crate::message::gather::{Gather, Gathered};
 use crate::message::repair::{RepairReply, RepairRequest};
 use crate::operation::{Operation, Outcome, Terms};
@@ -162,6 +163,8 @@ pub struct Partitions {
 pub enum PeerRequest {
     /// Read or change one key.
     Register(RegisterCall),
+    /// Commit proposals that the receiver has accepted. It gets no reply.
+    Commits(Commits),
     /// Show a page of keys.
     Scan(ReplicaScan),
     /// Compare topologies. The reply carries the receiver's if it is newer.

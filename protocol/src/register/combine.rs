@@ -37,7 +37,7 @@ impl Current {
 /// The result of P2: the current record, and whether it is stable.
 ///
 /// The **top entry** is the record with a ballot, or the pending, that has the highest ballot in
-/// the views.
+/// the views. A fast pending proposal counts only if a quorum of the old replicas shows it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Combination {
     /// The current record: `cur` in P2.
@@ -63,7 +63,7 @@ pub struct Combination {
 /// # Panics
 /// If there is no view.
 pub fn combine(views: &[(usize, View)], quorums: &Quorums) -> Combination {
-    let entry = highest_entry(views).filter(|entry| !was_dropped_in_part(entry, views));
+    let entry = highest_entry(views, quorums).filter(|entry| !was_dropped_in_part(entry, views));
     let seen = views
         .iter()
         .map(|(_, v)| v.highest_stamp())
@@ -83,12 +83,12 @@ pub fn combine(views: &[(usize, View)], quorums: &Quorums) -> Combination {
                 .map(|(r, _)| *r)
                 .collect();
             let committed = !current.pending;
-            (
-                current,
-                committed,
-                holders,
-                committed || quorums.is_quorum(holders),
-            )
+            let is_chosen = if current.ballot.is_fast() {
+                quorums.deciding().without(holders).is_empty()
+            } else {
+                quorums.is_quorum(holders)
+            };
+            (current, committed, holders, committed || is_chosen)
         }
         None => {
             let current = newest_plain(views);
@@ -121,7 +121,15 @@ pub fn combine(views: &[(usize, View)], quorums: &Quorums) -> Combination {
 }
 
 /// Returns the top entry. If a record and a pending have the same ballot, this is the record.
-fn highest_entry(views: &[(usize, View)]) -> Option<Current> {
+fn highest_entry(views: &[(usize, View)], quorums: &Quorums) -> Option<Current> {
+    // F2 of 1.13: no Prepare preceded a fast proposal. Only a quorum that accepted it proves that
+    // it follows the current record.
+    let is_entry = |ballot: Ballot| {
+        let holders = views
+            .iter()
+            .filter(|(_, v)| v.fast_ballot() == Some(ballot));
+        !ballot.is_fast() || quorums.is_quorum_of_old(holders.map(|(r, _)| *r).collect())
+    };
     let mut best: Option<Current> = None;
     let mut offer = |found: Current| {
         let better = match &best {
@@ -135,7 +143,9 @@ fn highest_entry(views: &[(usize, View)]) -> Option<Current> {
         }
     };
     for (replica, view) in views {
-        if let Some(pending) = &view.pending {
+        if let Some(pending) = &view.pending
+            && is_entry(pending.ballot)
+        {
             let stamp = pending.record.head.stamp;
             offer(Current {
                 replica: *replica,

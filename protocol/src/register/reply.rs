@@ -18,7 +18,7 @@ pub enum RegisterReply<V = View> {
     View(V),
     /// To Prepare: the replica promised. Shows the register as it is after the promise.
     Promise(V),
-    /// To Prepare and Accept: the ballot is too low.
+    /// To Prepare, Accept and Fast: the ballot is too low.
     Reject {
         /// The highest ballot promised or committed here.
         max: Ballot,
@@ -51,6 +51,14 @@ pub enum RegisterReply<V = View> {
     Dropped,
     /// To Drop: the replica holds something else, or the key has not aged.
     NotDropped,
+    /// To Fast: promised and accepted. The proposer knows the rest of the view. A replica that only
+    /// promises answers [`Promise`](Self::Promise).
+    AcceptedFast {
+        /// The ballot of the proposal.
+        ballot: Ballot,
+        /// The ballot of the record that it follows here, or zero if that is plain or absent.
+        base_ballot: Ballot,
+    },
 }
 
 impl RegisterReply<Want> {
@@ -61,6 +69,13 @@ impl RegisterReply<Want> {
             Self::Promise(want) => RegisterReply::Promise(view(want)?),
             Self::Reject { max } => RegisterReply::Reject { max },
             Self::Accepted { ballot } => RegisterReply::Accepted { ballot },
+            Self::AcceptedFast {
+                ballot,
+                base_ballot,
+            } => RegisterReply::AcceptedFast {
+                ballot,
+                base_ballot,
+            },
             Self::Committed => RegisterReply::Committed,
             Self::NeedRecord => RegisterReply::NeedRecord,
             Self::Written { stamp } => RegisterReply::Written { stamp },

@@ -61,4 +61,17 @@ pub enum RegisterRequest {
         /// The time at which the collector started, by its own clock.
         started_at: Millis,
     },
+    /// Promise `next`, and accept a proposal if it follows the replica's record (1.13).
+    Fast {
+        /// The ballot of the proposal. It is [fast](Stamp::is_fast).
+        ballot: Ballot,
+        /// The stamp of the record that the proposal follows.
+        base: Stamp,
+        /// The proposed record.
+        record: Record,
+        /// The higher ballot to promise, for the fallback or the next round.
+        next: Ballot,
+        /// How much to show if the proposal is not accepted.
+        want: Want,
+    },
 }

@@ -1,6 +1,7 @@
 //! `Register`: what a replica holds for a key, and the rule by which it changes (docs/protocol.md
 //! 1.3).
 
+use crate::canary::Canary;
 use crate::record::{Record, RecordHead};
 use crate::time::{Ballot, Millis, Stamp, Times};
 
@@ -127,6 +128,13 @@ impl<P: Copy> Register<P> {
                 )
             }
             RegisterRequest::Accept { ballot, next, .. } => self.decide_accept(*ballot, *next),
+            RegisterRequest::Fast {
+                ballot,
+                base,
+                next,
+                want,
+                ..
+            } => self.decide_fast(*ballot, *base, *next, *want),
             RegisterRequest::Commit {
                 ballot,
                 stamp,
@@ -194,6 +202,31 @@ impl<P: Copy> Register<P> {
             return answer(accepted);
         }
         change(accepted, Change::Accept { ballot, promised })
+    }
+
+    /// F1 of 1.13.
+    fn decide_fast(&self, ballot: Ballot, base: Stamp, next: Ballot, want: Want) -> Decision {
+        let max = self.promised.max(self.ballot);
+        if ballot <= max || next <= ballot || !ballot.is_fast() {
+            return answer(RegisterReply::Reject { max });
+        }
+        let follows = self.head().stamp == base && self.pending.is_none();
+        if !follows && !Canary::FastIgnoresBase.is_planted() {
+            return change(
+                RegisterReply::Promise(want),
+                Change::Promise { ballot: next },
+            );
+        }
+        change(
+            RegisterReply::AcceptedFast {
+                ballot,
+                base_ballot: self.ballot,
+            },
+            Change::Accept {
+                ballot,
+                promised: next,
+            },
+        )
     }
 
     fn decide_commit(&self, ballot: Ballot, stamp: Stamp, has_record: bool) -> Decision {

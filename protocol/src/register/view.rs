@@ -121,6 +121,12 @@ impl View {
         !self.promised.is_zero() || !self.ballot.is_zero() || self.pending.is_some()
     }
 
+    /// Returns the ballot of the pending proposal, if that came from a fast round.
+    pub fn fast_ballot(&self) -> Option<Ballot> {
+        let ballot = self.pending.as_ref()?.ballot;
+        ballot.is_fast().then_some(ballot)
+    }
+
     /// The records in the view: what the replica holds, then the pending.
     pub fn records(&self) -> impl Iterator<Item = &RecordView> {
         let pending = self.pending.as_ref().map(|pending| &pending.record);

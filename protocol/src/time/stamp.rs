@@ -35,6 +35,8 @@ pub struct ParseStampError;
 /// Because clocks differ, a stamp can have a later time than one that was drawn after it, but not
 /// by more than this.
 const LARGEST_CLOCK_ERROR: Duration = Duration::from_secs(20);
+/// The upper half of a fast ballot's origin. The lower half is the proposer's node id.
+const FAST_ORIGIN: u64 = 0xFA57_BA11 << 32;
 const ALPHABET: &[u8; 32] = b"0123456789ABCDEFGHJKMNPQRSTVWXYZ";
 const TEXT_LEN: usize = 26;
 
@@ -77,6 +79,18 @@ impl Stamp {
     /// Whether this is [`Stamp::ZERO`].
     pub const fn is_zero(self) -> bool {
         self.0 == 0
+    }
+
+    /// Marks a new ballot as belonging to a fast round (docs/protocol.md 1.13). The mark is part of
+    /// the origin, so it is stored and sent wherever the ballot is. Returns `None` if the origin
+    /// needs more than 32 bits.
+    pub fn to_fast(self) -> Option<Self> {
+        (self.origin() >> 32 == 0).then(|| Self::from_hlc(self.hlc(), FAST_ORIGIN | self.origin()))
+    }
+
+    /// Whether this ballot belongs to a fast round.
+    pub const fn is_fast(self) -> bool {
+        self.origin() >> 32 == FAST_ORIGIN >> 32
     }
 
     /// Whether this stamp was certainly drawn after `other`, however wrong the clocks were.

@@ -208,6 +208,12 @@ impl Quorums {
             && (self.each.is_empty() || self.parts().all(is_met))
     }
 
+    /// Whether `set` contains what every quorum needs of the old replicas.
+    pub fn is_quorum_of_old(&self, set: ReplicaSet) -> bool {
+        let [_, (old, need)] = self.majorities();
+        set.and(old).len() >= need
+    }
+
     /// Whether `set` is enough for a level, where each key has this number of replicas.
     pub fn meets(&self, level: Level, replicas: usize, set: ReplicaSet) -> bool {
         let missing = self.all().without(set).len();
@@ -304,12 +310,17 @@ impl Quorums {
 
     /// The replicas that count for no majority, neither as old nor as new ones.
     pub fn followers(&self) -> ReplicaSet {
+        self.all().without(self.deciding())
+    }
+
+    /// The replicas that count for a majority, as old or as new ones.
+    pub fn deciding(&self) -> ReplicaSet {
         let [(new, _), (old, _)] = self.majorities();
-        self.all().without(old.or(new))
+        old.or(new)
     }
 
     /// Whether no replica comes, goes or changes its role.
-    pub(super) fn is_settled(&self) -> bool {
+    pub fn is_settled(&self) -> bool {
         let [old, new] = self.followers;
         self.old == self.new && self.old_len == self.new.len() && old == new
     }

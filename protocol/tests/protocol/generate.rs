@@ -154,6 +154,15 @@ pub(crate) fn register_request() -> impl Strategy<Value = RegisterRequest> {
             record,
             next
         }),
+        ([stamp(), stamp(), stamp()], record(), want()).prop_map(
+            |([ballot, base, next], record, want)| RegisterRequest::Fast {
+                ballot,
+                base,
+                record,
+                next,
+                want
+            }
+        ),
         (stamp(), stamp(), option::of(record())).prop_map(|(ballot, stamp, record)| {
             RegisterRequest::Commit {
                 ballot,

@@ -6,6 +6,7 @@
 //! the rule of quorum reads, so this machine serves them, too. `read_only.rs` answers when the
 //! replicas can store neither a write-back nor a proposal.
 
+mod confirming;
 mod fetching;
 mod read_only;
 mod write_back;
@@ -194,6 +195,10 @@ impl Read {
             self.hedge_at = None;
             if let Phase::WritingBack(_) = self.phase {
                 self.greedy = true;
+                return self.try_again(now);
+            }
+            if matches!(self.phase, Phase::Asking) && self.candidates.is_met() {
+                // A replica is too slow to confirm a fast proposal.
                 return self.try_again(now);
             }
             Mark::ReadHedged.meet();
@@ -397,6 +402,7 @@ impl Read {
                 Some(record) => self.write_back(record),
                 None => self.fetch(now, current.stamp),
             },
+            ReadJudgement::Propose if self.confirm_fast(now) => {}
             ReadJudgement::Propose => self.try_again(now),
         }
     }

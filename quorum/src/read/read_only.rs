@@ -103,7 +103,12 @@ impl Read {
 fn judge(views: &[(usize, View)], target: &Target) -> Option<Verdict> {
     let mut rest = views.to_vec();
     while has_all_acknowledged(&rest, target) {
-        let top = combine(&rest, &target.quorums);
+        let (shown, fast) = without_unchosen_fast(&rest, target);
+        let top = combine(&shown, &target.quorums);
+        if fast > Some(top.current.ballot) {
+            // These replicas are no quorum, so P2 has left out a proposal that may be chosen.
+            return None;
+        }
         if !top.has_entry {
             // A ballot without a top entry belongs to a tombstone that was collected in part.
             let is_collected = rest.iter().any(|(_, it)| !it.ballot.is_zero());
@@ -123,6 +128,27 @@ fn judge(views: &[(usize, View)], target: &Target) -> Option<Verdict> {
         rest.retain(|(replica, _)| !top.holders.contains(*replica));
     }
     None
+}
+
+/// Removes the fast proposals that a deciding old replica lacks: they were not chosen before the
+/// read, or that replica shows a later entry. Also returns the ballot of the one that remains.
+fn without_unchosen_fast(
+    views: &[(usize, View)],
+    target: &Target,
+) -> (Vec<(usize, View)>, Option<Ballot>) {
+    let deciding = target.quorums.of_old(false).deciding();
+    let voters = views
+        .iter()
+        .filter(|(replica, _)| deciding.contains(*replica));
+    let mut ballots = voters.map(|(_, view)| view.fast_ballot());
+    let first = ballots.next().flatten();
+    let common = first.filter(|_| ballots.all(|it| it == first));
+    let mut views = views.to_vec();
+    for (_, view) in &mut views {
+        view.pending
+            .take_if(|it| it.ballot.is_fast() && Some(it.ballot) != common);
+    }
+    (views, common)
 }
 
 /// Finds the newest plain record that a quorum holds or has overwritten.

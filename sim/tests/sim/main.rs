@@ -5,6 +5,7 @@ mod cluster;
 mod deletion;
 mod examples;
 mod far;
+mod fast;
 mod large;
 mod local;
 mod locks;

@@ -88,7 +88,10 @@ fn each_level_crosses_the_ocean_as_often_as_it_must() {
             let get = global.get("key").consistency(level);
             assert_eq!(crossings(&net, get).await?, expected, "{level}");
         }
-        assert_eq!(crossings(&net, global.increment("sum", 1)).await?, 2);
+        // The first serial write of a key makes one round trip to the farthest region.
+        let (first, time) = timed(&net, global.increment("sum", 1)).await;
+        first?;
+        assert!(R < time && time < R * 3 / 2, "{time:?}");
         assert_eq!(crossings(&net, global.increment("sum", 1)).await?, 1);
         assert_eq!(crossings(&net, home.put("lock", 1).if_absent()).await?, 0);
         let put = off.put("key", 1).consistency(LocalQuorum);

@@ -36,6 +36,8 @@ pub(crate) struct Demand {
     pub(crate) is_exempt: bool,
     /// It has to be synced, whatever the options say.
     pub(crate) must_sync: bool,
+    /// It commits a record that is in the log already, and may wait for another frame's batch.
+    pub(crate) is_commit: bool,
 }
 
 /// The room that is allocated ahead of the log.
@@ -66,11 +68,15 @@ struct State {
     is_at_rest: bool,
     /// The writer thread will look for another batch by itself, so nobody has to wake it.
     is_writer_busy: bool,
+    /// The owner has called [`Engine::defer_commits`](crate::Engine::defer_commits).
+    defers_commits: bool,
+    /// `gathering` has a frame for which the writer thread has to be woken.
+    is_due: bool,
 }
 
 impl State {
     fn is_pending(&self) -> bool {
-        !self.gathering.is_empty() || self.wants_room
+        self.is_due || self.wants_room
     }
 
     fn room(&self) -> u64 {
@@ -128,6 +134,8 @@ impl LogTail {
             wants_room: false,
             is_at_rest: false,
             is_writer_busy: false,
+            defers_commits: false,
+            is_due: false,
         };
         Self {
             state: Mutex::new(state),
@@ -207,8 +215,21 @@ impl LogTail {
         state.pending_bytes += len;
         let position = run.segment.position(state.active.offset);
         state.end = position.0;
-        *wake = !was_pending && !state.is_writer_busy;
+        state.is_due |= !(demand.is_commit && state.defers_commits);
+        *wake = state.is_due && !was_pending && !state.is_writer_busy;
         Ok((place, position))
+    }
+
+    pub(crate) fn defer_commits(&self) {
+        self.lock().defers_commits = true;
+    }
+
+    /// Makes deferred commits pending. Returns whether the writer thread has to be woken.
+    pub(crate) fn release_commits(&self) -> bool {
+        let mut state = self.lock();
+        let was_pending = state.is_pending();
+        state.is_due = !state.gathering.is_empty();
+        state.is_due && !was_pending && !state.is_writer_busy
     }
 
     /// Tells the owner that something is pending: now, or at the end of the turn.
@@ -229,7 +250,7 @@ impl LogTail {
         }
     }
 
-    fn wake(&self) {
+    pub(crate) fn wake(&self) {
         // A waiting thread has counted itself under the lock under which work became pending.
         if self.waiting.load(Ordering::Relaxed) > 0 {
             self.pending.notify_all();
@@ -265,7 +286,7 @@ impl LogTail {
     /// there is nothing. `synced_upto` is the position up to which the log is synced.
     pub(crate) fn take_batch(&self, synced_upto: u64) -> Option<Arc<Vec<Run>>> {
         let mut state = self.lock();
-        state.wants_room = false;
+        (state.wants_room, state.is_due) = (false, false);
         state.is_writer_busy = !state.gathering.is_empty();
         if state.gathering.is_empty() {
             return None;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dunlin_protocol::message::{PeerReplyBody, ReplyBody};
+use dunlin_protocol::message::{PeerReplyBody, PeerRequest, ReplyBody};
 use dunlin_protocol::register::{RegisterReply, RegisterRequest};
 use dunlin_protocol::{
     Action, Answer, ChunkKey, Millis, NodeId, Operation, Outcome, Stamp, Status,
@@ -71,10 +71,11 @@ impl Coordinator {
         if matches!(request, RegisterRequest::Commit { .. }) {
             requests.await_commit(replica);
         }
-        let call = requests.call(request, deadline);
+        let call = PeerRequest::Register(requests.call(request, deadline));
         if cx.tracer.is_busy() {
             self.trace_call(number, round, to, id, &call, cx);
         }
+        self.commits.send_to(to, cx);
         cx.ask(to, id, &call);
     }
 
@@ -139,6 +140,10 @@ impl Coordinator {
         let is_refused = matches!(answer, Answer::Reply(RegisterReply::Reject { .. }));
         cx.counters.refused_ballots += u64::from(is_refused);
         let Some(flight) = self.flights.get_mut(&number) else {
+            if let Some(node) = node {
+                self.acceptors
+                    .observe(node, &answer, cx.now.tick.since(sent.at));
+            }
             return self.serial_reply(number, replica, sent.round, answer, cx);
         };
         match &mut flight.machine {

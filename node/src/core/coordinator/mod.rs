@@ -126,6 +126,8 @@ pub(crate) struct Coordinator {
     serial: SerialKeys,
     contention: serial::Contention,
     pub(crate) job_turns: job_turns::JobTurns,
+    acceptors: serial::Acceptors,
+    commits: serial::CommitBatches,
     quotas: Quotas,
     rounds: Rounds,
     /// What keyspaces and keys hold of the room for operations and scans.
@@ -147,6 +149,8 @@ impl Coordinator {
             serial: SerialKeys::default(),
             contention: serial::Contention::default(),
             job_turns: job_turns::JobTurns::default(),
+            acceptors: serial::Acceptors::default(),
+            commits: serial::CommitBatches::default(),
             quotas: Quotas::default(),
             rounds: Rounds::default(),
             shares: Shares::new(config.max_in_flight, config.max_in_flight_bytes),

@@ -15,6 +15,7 @@ impl Coordinator {
     /// Nothing that they had counted counts any more.
     pub(crate) fn handle_placement(&mut self, cx: &mut Context<'_>) {
         let placement = cx.placement;
+        self.acceptors.retain_members(placement.topology());
         let is_over = |requests: &Requests| {
             let list = placement.preference_list(requests.keyspace, requests.partition);
             list.is_none_or(|list| list.number != requests.list.number)

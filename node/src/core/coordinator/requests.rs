@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use dunlin_protocol::message::{PeerRequest, RegisterCall};
+use dunlin_protocol::message::RegisterCall;
 use dunlin_protocol::register::RegisterRequest;
 use dunlin_protocol::{
     Key, KeyspaceId, Millis, NodeId, PartitionId, PreferenceList, ReplicaSet, Tick,
@@ -159,15 +159,15 @@ impl Requests {
         self.asked = ReplicaSet::EMPTY;
     }
 
-    pub(super) fn call(&self, request: RegisterRequest, deadline: Millis) -> PeerRequest {
-        PeerRequest::Register(RegisterCall {
+    pub(super) fn call(&self, request: RegisterRequest, deadline: Millis) -> RegisterCall {
+        RegisterCall {
             keyspace: self.keyspace,
             partition: self.partition,
             key: self.key.clone(),
             number: self.list.number,
             deadline,
             request,
-        })
+        }
     }
 
     /// Returns the request that an answer belongs to, unless it is a late one.

@@ -248,6 +248,7 @@ impl Node {
             .gossip
             .next_timeout()
             .min(self.replica.reclaimer.next_at())
+            .min(self.replica.commits_due())
             .min(self.feed.next_timeout())
             .min(self.next_round());
         self.dispatch
@@ -296,6 +297,8 @@ impl Node {
             let wall = self.time(now);
             self.advance_feed(Now { wall, ..now }, out);
         }
+        let is_awaited = self.feed.waits_for_log() || self.machines.jobs.catch_up.waits_for_log();
+        self.replica.release_commits(is_awaited);
         while let Some(read) = self.replica.reads.pop() {
             out.read(read);
         }

@@ -109,6 +109,13 @@ impl Node {
                 self.hear_epoch(judging, from, epoch, out);
                 Some((asker, answer))
             }
+            PeerRequest::Commits(commits) => {
+                for call in commits.into_calls().filter(|_| self.gossip.is_founded()) {
+                    self.replica
+                        .commit(judging.wall, &placement, &mut self.clock, &call);
+                }
+                None
+            }
             PeerRequest::Ping => Some((asker, PeerReplyBody::Pong)),
             PeerRequest::Change(change) => {
                 self.with_jobs(judging, out, |jobs, cx| {

@@ -2,9 +2,9 @@
 
 use dunlin_membership::Placement;
 use dunlin_protocol::message::{PeerReplyBody, RegisterCall, ReplicaScan, Unit};
-use dunlin_protocol::register::{Change, Register, RegisterReply, RegisterRequest};
+use dunlin_protocol::register::{Change, Register, RegisterReply, RegisterRequest, View, Want};
 use dunlin_protocol::{Epoch, HybridClock, KeyspaceId, Millis, PartitionId, Stamp, Status};
-use dunlin_storage::{Place, Position, ReadError, Wait, WriteError};
+use dunlin_storage::{KeyRef, Place, Position, ReadError, Wait, WriteError};
 
 use super::cold_read::{Preparation, Ready, Work, key_of, record_of};
 use super::reading::{Reading, Unread};
@@ -120,6 +120,7 @@ impl Replica {
         let record_in = |it: &Register<Place>| it.record.map(|held| (it.ballot, held.head.stamp));
         let mut before = None;
         let mut dropped = None;
+        let mut is_commit = false;
         let replaces = record.is_some() && self.store.is_damaged(key);
         let updated = self.store.try_update(
             key,
@@ -140,6 +141,7 @@ impl Replica {
                 }
                 let decision = register.decide(request, wall, &self.times);
                 dropped = matches!(decision.change, Some(Change::Forget)).then(|| register.head());
+                is_commit = matches!(decision.change, Some(Change::Commit { .. }));
                 (decision.reply, decision.change)
             },
         );
@@ -162,6 +164,9 @@ impl Replica {
         let (entry, reply) = (updated.entry, updated.reply);
         if let (Some(drops), Some(head)) = (&mut self.drops, dropped) {
             drops.push((call.keyspace, call.key.clone(), head));
+        }
+        if is_commit {
+            self.note_commit(entry.position);
         }
         if replaces {
             self.engine().clear_damaged_chunk(self.store.stored(key));
@@ -214,7 +219,7 @@ impl Replica {
         if call.number != number {
             return Err(other_number(call.partition, call.number, number));
         }
-        if let RegisterRequest::Prepare { .. } = call.request
+        if let RegisterRequest::Prepare { .. } | RegisterRequest::Fast { .. } = call.request
             && placement.topology().is_serial_off(call.keyspace)
         {
             return Err(refuse(
@@ -285,6 +290,13 @@ impl Replica {
         }
     }
 
+    /// Returns what the replica holds for a key, if that is in memory. The view may be neither
+    /// durable nor current, so it serves only as a fast round's guess.
+    pub(crate) fn peek(&self, key: KeyRef<'_>, want: Want) -> Option<View> {
+        let entry = self.store.try_entry(key, None).ok()?;
+        self.reading().view(key, &entry, want).ok()
+    }
+
     /// Reads on the node's thread, which never waits for the disk.
     fn reading(&self) -> Reading<'_> {
         Reading {
@@ -346,6 +358,12 @@ fn observe_all(
             ballot,
             record,
             next,
+        }
+        | RegisterRequest::Fast {
+            ballot,
+            record,
+            next,
+            ..
         } => [*ballot, record.stamp, *next],
         RegisterRequest::Commit { ballot, stamp, .. } => [*ballot, *stamp, Stamp::ZERO],
         RegisterRequest::Install { ballot, record } => [*ballot, record.stamp, Stamp::ZERO],

@@ -424,6 +424,7 @@ pub(crate) fn record_of(request: &RegisterRequest) -> Option<&Record> {
     match request {
         RegisterRequest::Write { record }
         | RegisterRequest::Accept { record, .. }
+        | RegisterRequest::Fast { record, .. }
         | RegisterRequest::Install { record, .. }
         | RegisterRequest::Commit {
             record: Some(record),

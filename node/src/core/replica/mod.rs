@@ -8,6 +8,7 @@
 mod carry_out;
 mod cold_read;
 mod collector;
+mod commits;
 mod cuts;
 mod damage;
 mod disk_queue;
@@ -52,6 +53,7 @@ use dunlin_storage::{Engine, Found, Position};
 use crate::core::holdings::Holdings;
 use crate::core::reply_to::ReplyTo;
 use carry_out::Stop;
+use commits::DeferredCommits;
 use cuts::Cuts;
 use damage::ChunkAudit;
 use disk_queue::DiskQueue;
@@ -92,6 +94,7 @@ pub(crate) struct Replica {
     renewed: BTreeSet<PartitionId>,
     pub(crate) cuts: Cuts,
     pub(crate) pendings: Pendings,
+    commits: Option<DeferredCommits>,
     pub(crate) watchers: Watchers,
     /// The drops that were carried out, if a simulation records them.
     pub(crate) drops: Option<Vec<(KeyspaceId, Key, RecordHead)>>,
@@ -144,6 +147,7 @@ impl Replica {
         times: Times,
         reserve: Millis,
     ) -> Self {
+        store.engine.defer_commits();
         Self {
             me,
             config,
@@ -158,6 +162,7 @@ impl Replica {
             cuts: Cuts::new(reserve),
             pendings: Pendings::default(),
             watchers: Watchers::default(),
+            commits: None,
             drops: None,
             tick: Tick::default(),
             called_at: None,
@@ -223,6 +228,7 @@ impl Replica {
             PeerRequest::Topology { .. }
             | PeerRequest::Found { .. }
             | PeerRequest::Ping
+            | PeerRequest::Commits(_)
             | PeerRequest::Change(_)
             | PeerRequest::OperateAt(..)
             | PeerRequest::Relay(_)

@@ -28,6 +28,8 @@ struct Waiting {
     since: Option<Tick>,
     /// When a pending with a higher ballot first took its place.
     replaced_at: Option<Tick>,
+    /// Whether the present pending proposal came from a fast round.
+    is_fast: bool,
 }
 
 impl Pendings {
@@ -46,13 +48,17 @@ impl Pendings {
             ballot: pending,
             since: Some(since),
             replaced_at: None,
+            is_fast: pending.is_fast(),
         };
         let is_full = self.keys.len() >= MAX_TRACKED;
         let is_unknown = self.unknown.contains_key(&unit);
         match self.keys.get_mut(&place) {
             // A busy key always has a pending. Each record moves its time on.
             Some(it) if register.ballot >= it.ballot => *it = fresh(it.replaced_at.unwrap_or(now)),
-            Some(it) if pending > it.ballot => drop(it.replaced_at.get_or_insert(now)),
+            Some(it) if pending > it.ballot => {
+                it.replaced_at.get_or_insert(now);
+                it.is_fast = pending.is_fast();
+            }
             Some(_) => {}
             None if is_full => self.doubt(unit),
             None => {
@@ -91,6 +97,7 @@ impl Pendings {
             self.keys.entry((unit, key)).or_insert(Waiting {
                 ballot,
                 since: None,
+                is_fast: ballot.is_fast(),
                 replaced_at: None,
             });
         }
@@ -108,6 +115,15 @@ impl Pendings {
     /// Whether a key is known to have a pending.
     pub(crate) fn has(&self, unit: Unit, key: &Key) -> bool {
         self.keys.contains_key(&(unit, key.clone()))
+    }
+
+    /// Returns the units that may have a fast pending proposal.
+    pub(crate) fn fast_units(&self) -> BTreeSet<Unit> {
+        let fast = self.keys.iter().filter(|(_, it)| it.is_fast);
+        fast.map(|((unit, _), _)| unit)
+            .chain(self.unknown.keys())
+            .copied()
+            .collect()
     }
 
     /// The keys, and since when each has waited, if that is known.

@@ -36,6 +36,11 @@ impl ReplyQueue {
         self.used.count
     }
 
+    /// Returns whether a reply waits for this position of the log, or for a later one.
+    pub(super) fn awaits(&self, position: Position) -> bool {
+        self.queue.back().is_some_and(|(last, _)| *last >= position)
+    }
+
     /// Returns whether the queue is full, or a reply of this size would exceed the call's share.
     pub(super) fn is_full(&self, call: Option<&RegisterCall>, bytes: usize) -> bool {
         let claim = call.map(|call| Claim::of_key(call.keyspace, &call.key));

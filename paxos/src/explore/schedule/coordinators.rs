@@ -85,7 +85,13 @@ impl World {
             Focus::Contest => self.random.pick(&[8, 100, 100]),
             _ => 0,
         });
+        let is_fast = self.has_fast_rounds && self.random.percent(85);
+        let local = node % self.network.replicas();
         self.drive(machine, |proposer, cx| {
+            if is_fast {
+                proposer.allow_fast_round(local, Duration::from_millis(5));
+                proposer.allow_notifications();
+            }
             proposer.submit_with_slack(cx, attempt as u64, asked, slack)
         });
     }
@@ -137,6 +143,11 @@ impl World {
                 } => self
                     .network
                     .send(machine, replica, round, request, &mut self.random),
+                // No round has the number 0, so the answer counts for nothing.
+                Effect::Notify { replica, request } => {
+                    self.network
+                        .send(machine, replica, 0, request, &mut self.random)
+                }
                 Effect::Finish {
                     number,
                     ending,

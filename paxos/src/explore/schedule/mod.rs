@@ -26,6 +26,8 @@ const START: Millis = Millis(1_000_000_000);
 const MAX_OPERATIONS: usize = 12;
 /// The first seed of the schedules with [`Focus::Contest`].
 pub(super) const CONTESTS: u64 = 1 << 32;
+/// Seeds with this bit mix fast and classic rounds.
+pub(super) const FAST: u64 = 1 << 31;
 /// How much more often a machine's timer fires than an attempt ends.
 const MACHINES: usize = 12;
 
@@ -158,6 +160,7 @@ struct World {
     deaf_for: usize,
     next_value: i64,
     focus: Focus,
+    has_fast_rounds: bool,
     expiring: bool,
     with_queries: bool,
     counts: Counts,
@@ -233,7 +236,11 @@ impl World {
                 refused: 0,
             },
         };
-        let replicas = random.pick(&[3, 3, 3, 3, 5, 2]);
+        let replicas = if seed & FAST == 0 {
+            random.pick(&[3, 3, 3, 3, 5, 2])
+        } else {
+            random.pick(&[3, 3, 3, 4, 5, 2])
+        };
         let forgetful = random.percent(20);
         let times = Times {
             // Short enough for operations to leave the lineage while the schedule runs.
@@ -318,6 +325,7 @@ impl World {
             deaf_for: 0,
             next_value: 100,
             focus,
+            has_fast_rounds: seed & FAST != 0,
             expiring,
             with_queries,
             counts: Counts::default(),

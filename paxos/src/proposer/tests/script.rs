@@ -76,6 +76,7 @@ impl Script {
                     round,
                     request,
                 } => self.sent.push((replica, round, request)),
+                Effect::Notify { .. } => unreachable!("no script allows notifications"),
                 Effect::Finish {
                     number,
                     ending,

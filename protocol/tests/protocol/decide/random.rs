@@ -16,7 +16,7 @@ proptest! {
             let Some(change) = change else { continue };
             let record = match request {
                 RegisterRequest::Write { record } | RegisterRequest::Accept { record, .. } => Some(record),
-                RegisterRequest::Install { record, .. } => Some(record),
+                RegisterRequest::Install { record, .. } | RegisterRequest::Fast { record, .. } => Some(record),
                 RegisterRequest::Commit { record, .. } => record.as_ref(),
                 _ => None,
             };
@@ -81,6 +81,19 @@ fn small(
         RegisterRequest::Install { ballot, record } => RegisterRequest::Install {
             ballot: shrink(ballot),
             record: shrunk(record),
+        },
+        RegisterRequest::Fast {
+            ballot: b,
+            base,
+            record,
+            next,
+            want,
+        } => RegisterRequest::Fast {
+            ballot: ballot(b).to_fast().expect("a small origin"),
+            base: shrink(base),
+            record: shrunk(record),
+            next: shrink(next),
+            want,
         },
         RegisterRequest::Drop {
             ballot,

@@ -65,6 +65,10 @@ impl Bend {
     /// Returns what the machine sees of a reply.
     pub(crate) fn reply(&mut self, reply: RegisterReply) -> RegisterReply {
         match reply {
+            RegisterReply::View(mut view) if self.broken == Break::ReadIgnoresFast => {
+                view.pending.take_if(|it| it.ballot.is_fast());
+                RegisterReply::View(self.view(view))
+            }
             RegisterReply::View(view) => RegisterReply::View(self.view(view)),
             RegisterReply::Promise(view) => RegisterReply::Promise(self.view(view)),
             // The record was written back because it was the newest seen. So the highest stamp seen
@@ -84,6 +88,9 @@ impl Bend {
         }
         self.record(&mut view.record);
         if let Some(pending) = &mut view.pending {
+            if self.broken == Break::FastIsAlwaysEntry && pending.ballot.is_fast() {
+                pending.ballot = Stamp::from_hlc(pending.ballot.hlc(), 0);
+            }
             self.record(&mut pending.record);
         }
         view

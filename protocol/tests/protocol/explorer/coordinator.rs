@@ -44,7 +44,7 @@ impl Task {
         )
     }
 
-    fn action(self) -> Action {
+    pub(crate) fn action(self) -> Action {
         let write = |condition: Option<Condition>, mutation| Action::Write {
             conditions: condition.into_iter().collect(),
             mutation,
@@ -96,11 +96,13 @@ pub(crate) struct Terms {
     pub(crate) lineage_limit: usize,
     /// Whether plain writes wait for a quorum rather than for one replica.
     pub(crate) plain_at_quorum: bool,
+    /// The replica whose record a fast round builds on, or `None` for classic rounds.
+    pub(crate) local: Option<usize>,
     pub(crate) broken: Break,
 }
 
 impl Terms {
-    /// Returns the terms by which one client goes. They differ only if a rule is broken.
+    /// Returns the terms by which one client goes. Quorums differ only if a rule is broken.
     pub(crate) fn of_client(self, client: usize) -> Self {
         let nobody = ReplicaSet::EMPTY;
         let quorums = match (self.broken, client % 2) {
@@ -109,7 +111,13 @@ impl Terms {
             (Break::CountOneHome, _) => self.quorums.of_new(),
             _ => self.quorums,
         };
-        Self { quorums, ..self }
+        let is_fast = self.local.is_some() && client % 4 != 2;
+        let local = is_fast.then(|| client % quorums.all().len());
+        Self {
+            quorums,
+            local,
+            ..self
+        }
     }
 }
 
@@ -360,6 +368,11 @@ impl Coordinator {
                     round,
                     request,
                 },
+                Serial::Notify { replica, request } => Step::Send {
+                    replica,
+                    round: 0,
+                    request,
+                },
                 Serial::Finish { ending, .. } => {
                     Step::Finish(Finish::Ended(self.of_serial(&ending)))
                 }
@@ -424,6 +437,10 @@ fn propose(
         wants_current: false,
     };
     let mut proposer = Proposer::new(config, terms.quorums, seed);
+    if let Some(local) = terms.local {
+        proposer.allow_fast_round(local, Duration::ZERO);
+        proposer.allow_notifications();
+    }
     proposer.submit(&mut clock.context(tick, now), 0, attempt);
     Machine::Propose(Box::new(proposer))
 }
@@ -469,7 +486,7 @@ fn mutation(value: u32) -> Mutation {
     }
 }
 
-fn content(value: u32) -> Content {
+pub(crate) fn content(value: u32) -> Content {
     if value == 0 {
         Content::Tombstone
     } else {

@@ -13,6 +13,7 @@ mod bend;
 mod clock;
 mod collector;
 mod coordinator;
+mod fast_histories;
 mod linearizability;
 mod partition;
 mod replica;
@@ -20,6 +21,8 @@ mod rng;
 mod scenario;
 mod schedule;
 mod world;
+
+use dunlin_protocol::Mark;
 
 use linearizability::{Entry, Status};
 use scenario::{Mode, Roles};
@@ -62,7 +65,22 @@ pub(crate) enum Break {
     CountFollowers,
     /// 2.10: while the home moves, some coordinators count only the old one, and some the new one.
     CountOneHome,
+    /// F1: Fast does not look at the promise.
+    FastBelowPromise,
+    /// F1: a replica that declines a fast proposal promises nothing.
+    FastWithoutPromise,
+    /// F1: Fast does not compare the base.
+    FastOnAnyBase,
+    /// F1: Fast replaces a pending proposal.
+    FastOverPending,
+    /// F2: coordinators treat a fast pending proposal like any other.
+    FastIsAlwaysEntry,
+    /// F2: reads leave all fast pending proposals out.
+    ReadIgnoresFast,
 }
+
+/// Seeds with this bit mix fast and classic rounds.
+const FAST: u64 = 1 << 32;
 
 const MODES: [Mode; 7] = [
     Mode::Serial,
@@ -152,6 +170,49 @@ fn broken_rules_of_followers_are_caught() {
     ] {
         let is_caught = |seed: &u64| !run_with(*seed, Mode::Serial, roles, broken, false).is_legal;
         let caught = (1..=SEEDS_UNTIL_CAUGHT).find(is_caught);
+        println!("{broken:?}: caught by seed {caught:?}");
+        assert!(caught.is_some(), "{broken:?} was not caught");
+    }
+}
+
+#[test]
+fn every_history_with_fast_rounds_has_a_legal_order() {
+    let first = variable("DUNLIN_EXPLORE_SEED").unwrap_or(1) | FAST;
+    let count = variable("DUNLIN_EXPLORE_SEEDS").unwrap_or(SEEDS / 3);
+    let was_met = Mark::watch(|| {
+        for (seed, mode) in (first..first + count).flat_map(|seed| MODES.map(|it| (seed, it))) {
+            let roles = match seed % 8 {
+                0 => Roles::Home,
+                1 => Roles::HomeOfOne,
+                _ => Roles::Equal,
+            };
+            if !run_with(seed, mode, roles, Break::Nothing, false).is_legal {
+                report(seed, mode, roles);
+            }
+        }
+    });
+    for mark in [
+        Mark::FastChosen,
+        Mark::FastFallsBack,
+        Mark::FastIsVoid,
+        Mark::ReadConfirmsFast,
+    ] {
+        assert!(count < 100 || was_met(mark), "{mark:?}");
+    }
+}
+
+#[test]
+fn broken_rules_of_fast_rounds_are_caught() {
+    for (broken, mode) in [
+        (Break::FastBelowPromise, Mode::Serial),
+        (Break::FastWithoutPromise, Mode::Serial),
+        (Break::FastOnAnyBase, Mode::OneWriter),
+        (Break::FastOverPending, Mode::Serial),
+        (Break::FastIsAlwaysEntry, Mode::OneWriter),
+        (Break::ReadIgnoresFast, Mode::Serial),
+    ] {
+        let caught =
+            (1..=SEEDS_UNTIL_CAUGHT).find(|seed| !run(seed | FAST, mode, broken, false).is_legal);
         println!("{broken:?}: caught by seed {caught:?}");
         assert!(caught.is_some(), "{broken:?} was not caught");
     }

@@ -46,8 +46,8 @@ impl Replica {
             return None;
         }
         let decision = self.decide(request, wall, times);
+        let promised = self.register.promised;
         if let Some(change) = decision.change {
-            let promised = self.register.promised;
             let held = record_of(request)
                 .filter(|_| change.takes_record())
                 .map(|record| self.store(record));
@@ -56,7 +56,16 @@ impl Replica {
                 self.register.promised = self.register.promised.max(promised);
             }
         }
-        Some(self.reply(decision.reply))
+        let reply = self.reply(decision.reply);
+        if let (
+            Break::FastWithoutPromise,
+            RegisterRequest::Fast { .. },
+            RegisterReply::Promise(_),
+        ) = (self.broken, request, &reply)
+        {
+            self.register.promised = promised;
+        }
+        Some(reply)
     }
 
     /// Applies the real rule. If a rule is broken, the part of the register that it ignores is
@@ -66,6 +75,13 @@ impl Replica {
         match (self.broken, request) {
             (Break::AcceptBelowPromise, RegisterRequest::Accept { .. }) => {
                 seen.promised = Ballot::ZERO
+            }
+            (Break::FastBelowPromise, RegisterRequest::Fast { .. }) => seen.promised = Ballot::ZERO,
+            (Break::FastOverPending, RegisterRequest::Fast { .. }) => seen.pending = None,
+            (Break::FastOnAnyBase, RegisterRequest::Fast { base, .. }) => {
+                let mut head = seen.head();
+                head.stamp = *base;
+                seen.record = Some(Held { head, place: 0 });
             }
             (Break::WriteOnSerialKey, RegisterRequest::Write { .. }) => {
                 (seen.promised, seen.ballot, seen.pending) = (Ballot::ZERO, Ballot::ZERO, None);
@@ -151,6 +167,7 @@ pub(crate) fn record_of(request: &RegisterRequest) -> Option<&Record> {
     match request {
         RegisterRequest::Write { record }
         | RegisterRequest::Accept { record, .. }
+        | RegisterRequest::Fast { record, .. }
         | RegisterRequest::Install { record, .. } => Some(record),
         RegisterRequest::Commit { record, .. } => record.as_ref(),
         RegisterRequest::Read { .. }

@@ -65,6 +65,7 @@ pub(crate) struct Scenario {
     pub(crate) tasks: Vec<Task>,
     pub(crate) lineage_limit: usize,
     pub(crate) plain_at_quorum: bool,
+    pub(crate) has_fast_rounds: bool,
     pub(crate) collects: bool,
     pub(crate) repairs: bool,
     pub(crate) purges: bool,
@@ -88,7 +89,7 @@ pub(crate) struct Scenario {
 const MOST_OPS: usize = 10;
 
 impl Scenario {
-    pub(crate) fn draw(rng: &mut Rng, mode: Mode, roles: Roles) -> Self {
+    pub(crate) fn draw(rng: &mut Rng, mode: Mode, roles: Roles, has_fast_rounds: bool) -> Self {
         let is = |m: Mode| mode == m;
         let mix = is(Mode::Mix);
         let asks_again = is(Mode::Retry) || is(Mode::Collect) && rng.chance(50) || mix;
@@ -156,6 +157,7 @@ impl Scenario {
 
         let (first, all) = (ReplicaSet::first, Quorums::majority);
         let quorums = match roles {
+            Roles::Equal if has_fast_rounds => all(rng.pick(&[2, 3, 3, 3, 4, 5])),
             Roles::Equal => all(if rng.chance(12) { 5 } else { 3 }),
             Roles::Home => all(5).with_followers(first(2), first(2)),
             Roles::HomeOfOne => all(3).with_followers(first(2), first(2)),
@@ -169,6 +171,7 @@ impl Scenario {
             tasks: draft.tasks,
             lineage_limit: rng.pick(&[1, 1, 1, 2, 2, 4]),
             plain_at_quorum: !(mix && rng.chance(15)),
+            has_fast_rounds,
             collects,
             repairs: rng.chance(50),
             purges,

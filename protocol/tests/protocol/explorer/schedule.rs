@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use dunlin_protocol::register::RegisterRequest;
 
-use super::Break;
 use super::coordinator::Task;
 use super::linearizability::{Entry, is_legal};
 use super::rng::Rng;
 use super::scenario::{Mode, Roles, Scenario};
 use super::world::{TIMES, World};
+use super::{Break, FAST};
 
 /// The result of a schedule.
 pub(crate) struct Outcome {
@@ -48,7 +48,7 @@ pub(crate) fn run_with(
     traced: bool,
 ) -> Outcome {
     let mut rng = Rng::new(seed);
-    let scenario = Scenario::draw(&mut rng, mode, roles);
+    let scenario = Scenario::draw(&mut rng, mode, roles, seed & FAST != 0);
     let mut world = World::new(&scenario, broken, traced);
     let mut weather = Weather {
         slow: rng.pick(&[10, 25, 40, 60]),

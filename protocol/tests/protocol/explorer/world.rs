@@ -112,6 +112,7 @@ impl<'a> World<'a> {
             quorums: scenario.quorums,
             lineage_limit: scenario.lineage_limit,
             plain_at_quorum: scenario.plain_at_quorum,
+            local: scenario.has_fast_rounds.then_some(0),
             broken,
         };
         Self {

@@ -73,6 +73,7 @@ pub(super) fn demand(
     };
     Demand {
         is_exempt: ends || is_clusters_own(key),
+        is_commit: matches!(change, Change::Commit { .. }),
         must_sync: matches!(change, Change::Promise { .. } | Change::Accept { .. }),
     }
 }

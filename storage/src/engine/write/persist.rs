@@ -128,7 +128,12 @@ impl Engine {
         if writer.synced < position {
             self.sync_if_dirty(&mut writer)?;
         }
-        Ok(writer.synced >= position)
+        let is_synced = writer.synced >= position;
+        drop(writer);
+        if !is_synced && self.log.release_commits() {
+            self.log.wake();
+        }
+        Ok(is_synced)
     }
 
     pub(crate) fn lock_writer(&self) -> MutexGuard<'_, Writer> {

@@ -40,6 +40,20 @@ impl Engine {
         self.log.end_turn();
     }
 
+    /// Stops waking the writer thread for the commit of a pending proposal, which then shares the
+    /// sync of the next other change. The owner calls [`release_commits`](Self::release_commits) if
+    /// it cannot wait for that.
+    pub fn defer_commits(&self) {
+        self.log.defer_commits();
+    }
+
+    /// Wakes the writer thread for the commits that have been deferred so far, as an update would.
+    pub fn release_commits(&self) {
+        if self.log.release_commits() {
+            self.log.announce();
+        }
+    }
+
     /// Blocks until something is pending or `timeout` is over. Returns whether something is
     /// pending.
     pub fn wait_pending(&self, timeout: Duration) -> bool {

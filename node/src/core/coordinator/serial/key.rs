@@ -3,8 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_paxos::Proposer;
-use dunlin_protocol::{Key, KeyspaceId, Tick};
+use dunlin_protocol::register::{RegisterReply, RegisterRequest};
+use dunlin_protocol::{Answer, Key, KeyspaceId, Tick};
+use dunlin_storage::KeyRef;
 
+use crate::core::coordinator::Context;
 use crate::core::coordinator::requests::Requests;
 
 type Place = (KeyspaceId, Key);
@@ -43,6 +46,39 @@ impl SerialKey {
             names: Vec::new(),
             rests: None,
         }
+    }
+
+    /// Answers a fast round's read of the local replica, unless that needs the disk. Returns
+    /// `false` if the request has to be sent.
+    pub(super) fn guess_from_memory(
+        &mut self,
+        replica: usize,
+        round: u32,
+        request: &RegisterRequest,
+        cx: &mut Context<'_>,
+    ) -> bool {
+        let key = KeyRef {
+            partition: self.requests.partition,
+            keyspace: self.requests.keyspace,
+            key: self.requests.key.as_bytes(),
+        };
+        if let RegisterRequest::Read { want } = request
+            && self.proposer.is_guessing()
+            && let Some(view) = cx.replica.peek(key, *want)
+        {
+            let times = &mut dunlin_paxos::Context {
+                now: cx.now,
+                clock: cx.clock,
+            };
+            self.proposer.handle(
+                times,
+                replica,
+                round,
+                Answer::Reply(RegisterReply::View(view)),
+            );
+            return true;
+        }
+        false
     }
 
     fn place(&self) -> Place {

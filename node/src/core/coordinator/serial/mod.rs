@@ -3,13 +3,18 @@
 //! All serial operations on a key should meet at one proposer, which decides them together. This is
 //! the key's first live replica. [`hand_over`] gives an operation to that node and [`proposing`] to
 //! the proposer of this one. Where the replicas are in several regions, each region has a proposer
-//! of its own, unless there is [`contention`].
+//! of its own, unless there is [`contention`]. [`acceptors`] says when a round may be fast, and
+//! [`commits`] batches the Commits.
 
+mod acceptors;
+mod commits;
 mod contention;
 mod hand_over;
 mod key;
 mod proposing;
 
+pub(super) use acceptors::Acceptors;
+pub(super) use commits::CommitBatches;
 pub(super) use contention::Contention;
 pub(super) use hand_over::{HandOver, is_answer};
 pub(super) use key::SerialKeys;

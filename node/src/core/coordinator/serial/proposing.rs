@@ -2,9 +2,10 @@
 
 use dunlin_paxos::{Attempt, Config, Effect, Ending, Proposer};
 use dunlin_protocol::register::RegisterRequest;
-use dunlin_protocol::{Answer, Level};
+use dunlin_protocol::{Answer, Level, Version};
 use dunlin_quorum::Scope;
 
+use super::CommitBatches;
 use super::key::SerialKey;
 use crate::core::coordinator::drive::SOONEST;
 use crate::core::coordinator::flight::Requester;
@@ -57,6 +58,14 @@ impl Coordinator {
         serial.proposer.set_nearest(nearest.unwrap_or(0));
         let (quorum, farthest) = cx.peers.round_trips(list);
         serial.proposer.set_round_trips(quorum, farthest);
+        if cx.has_version(Version::FAST_ROUND) {
+            serial.proposer.allow_notifications();
+        }
+        if serial.proposer.needs_ballot(cx.now.wall)
+            && let Some((local, round_trip)) = self.acceptors.plan(&serial.requests, cx)
+        {
+            serial.proposer.allow_fast_round(local, round_trip);
+        }
         if flight.wants_regions() {
             serial.requests.time_answers();
         }
@@ -134,6 +143,9 @@ impl Coordinator {
 
     /// Handles a proposer's timer.
     pub(crate) fn serial_timeout(&mut self, key: u64, cx: &mut Context<'_>) {
+        if key == CommitBatches::number() {
+            return self.commits.send_all(cx);
+        }
         if let Some(serial) = self.serial.get_mut(key) {
             serial.timer = None;
         }
@@ -165,6 +177,10 @@ impl Coordinator {
             clock: cx.clock,
         };
         act(&mut serial.proposer, &mut times);
+        for replica in serial.proposer.take_overdue().iter() {
+            self.acceptors
+                .note_failure(serial.requests.list.nodes[replica]);
+        }
         let mut endings = Vec::new();
         while let Some(serial) = self.serial.get_mut(key) {
             match serial.proposer.poll_effect() {
@@ -173,11 +189,19 @@ impl Coordinator {
                     round,
                     request,
                 }) => {
+                    if serial.guess_from_memory(replica, round, &request, cx) {
+                        continue;
+                    }
                     let deadline = match &request {
                         RegisterRequest::Read { .. } => cx.now.wall + self.times.op_lifetime,
                         _ => serial.proposer.deadline(),
                     };
                     self.ask_replica(key, replica, round, request, deadline, cx);
+                }
+                Some(Effect::Notify { replica, request }) => {
+                    let call = serial.requests.call(request, serial.proposer.deadline());
+                    self.commits
+                        .push(serial.requests.list.nodes[replica], call, cx);
                 }
                 Some(Effect::Finish {
                     number,
@@ -202,6 +226,10 @@ impl Coordinator {
         }
         for (number, ending, in_doubt, confirmed) in endings {
             self.end_serial(number, key, ending, in_doubt, confirmed, cx);
+        }
+        if self.in_flight() == 0 {
+            // No request is likely to follow soon.
+            self.commits.send_all(cx);
         }
         self.set_serial_timer(key, cx);
         self.yield_key(key, cx);

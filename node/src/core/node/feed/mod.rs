@@ -72,6 +72,11 @@ impl Feed {
         self.polls.len() + self.unsent.len()
     }
 
+    /// Whether a page waits until what it shows is durable.
+    pub(super) fn waits_for_log(&self) -> bool {
+        !self.unsent.is_empty()
+    }
+
     pub(super) fn next_timeout(&self) -> Tick {
         self.parked.first().map_or(Tick::NEVER, |(until, _)| *until)
     }

@@ -13,11 +13,12 @@ mod steps;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use dunlin_protocol::Stamp;
 use dunlin_protocol::{
     Change, Key, KeyspaceId, Mark, Moving, NodeId, Outcome, PreferenceList, Quorums, Tick, Topology,
 };
+use dunlin_protocol::{Stamp, Version};
 use dunlin_quorum::{CopyEffect, PartitionCopy};
+use dunlin_storage::Position;
 
 use crate::core::context::Context;
 use crate::core::dispatch::{JobKind, Owner, Reply, RequestId};
@@ -62,6 +63,8 @@ pub(crate) struct Transfers {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Safety {
     Written,
+    /// The replica has no fast pending proposal, once its log is written up to this position.
+    Settled(Position),
     Syncing,
     Synced,
 }
@@ -231,13 +234,44 @@ impl Transfers {
     /// It syncs the log first, even if the node otherwise does that late or never. The old replicas
     /// forget their data after the report, so a loss of power would cost more than recent writes.
     pub(crate) fn sync_or_report(&mut self, cx: &mut Context<'_>) -> Option<Change> {
-        let is_written = self.done.values().any(|s| *s == Safety::Written);
-        if is_written && !self.is_syncing && cx.replica.defer(Work::Sync).is_ok() {
+        self.note_settled(cx);
+        let durable = cx.replica.engine().durable_upto();
+        let is_due = |safety: &Safety| matches!(safety, Safety::Settled(at) if *at <= durable);
+        if self.done.values().any(is_due)
+            && !self.is_syncing
+            && cx.replica.defer(Work::Sync).is_ok()
+        {
             self.is_syncing = true;
-            self.advance(Safety::Written, Safety::Syncing);
+            for safety in self.done.values_mut().filter(|it| is_due(it)) {
+                *safety = Safety::Syncing;
+            }
             return None;
         }
         self.report_synced(cx.me)
+    }
+
+    /// F5 of docs/protocol.md 1.13: holds a copy back until its fast pending proposals are settled.
+    /// A proposal that a minority of the old replicas holds could be at a quorum of the new ones.
+    fn note_settled(&mut self, cx: &Context<'_>) {
+        let mut written = self
+            .done
+            .iter_mut()
+            .filter(|(_, it)| **it == Safety::Written)
+            .peekable();
+        if written.peek().is_none() {
+            return;
+        }
+        let mut units = cx.replica.pendings.fast_units();
+        units.retain(|_| cx.has_version(Version::FAST_ROUND));
+        let (topology, end) = (cx.placement.topology(), cx.replica.engine().end());
+        for (moving, safety) in written {
+            let mut open = units
+                .iter()
+                .filter(|unit| unit.partition == moving.partition);
+            if !open.any(|unit| belongs(unit.keyspace, *moving, topology)) {
+                *safety = Safety::Settled(end);
+            }
+        }
     }
 
     /// Goes on after the log was synced, or could not be. Returns the report.
@@ -264,6 +298,7 @@ impl Transfers {
 
     /// Begins the next copies, if there is room.
     fn begin_copies(&mut self, cx: &mut JobContext<'_, '_>) {
+        self.note_settled(cx);
         while self.has_room()
             && let Some((moving, mut keyspaces)) = self.waiting.pop_first()
         {

@@ -17,6 +17,7 @@ mod catch_up;
 mod ending;
 mod history;
 mod needed;
+mod needed_for_fast;
 mod needed_in_regions;
 mod node;
 mod operations;
@@ -26,7 +27,7 @@ mod schedule;
 mod upkeep;
 mod world;
 
-use super::variable;
+use super::{FAST, variable};
 use world::{Case, World};
 
 /// The number of nodes in a cluster of one region.
@@ -100,6 +101,8 @@ enum Rule {
     LocalReadsHeedPendings,
     /// A key that is settled for a copy counts as copied once the copier has committed it.
     CopierCommits,
+    /// F5: a member with a fast pending proposal does not report its copy.
+    CopierSettlesFast,
 }
 
 /// What went wrong in a schedule.
@@ -160,6 +163,22 @@ fn regions_without_serial_operations_keep_their_promises() {
     ];
     explore(SEEDS_IN_REGIONS, &cases, 2, |seed, broken, is_traced| {
         schedule::run_in_regions(seed, true, broken, is_traced)
+    });
+}
+
+#[test]
+fn fast_rounds_keep_all_promises() {
+    let cases = [
+        Case::FastAccepted,
+        Case::Finished,
+        Case::Dropped,
+        Case::CutWithPending,
+    ];
+    explore(SEEDS / 3, &cases, 5, |seed, broken, is_traced| {
+        schedule::run(seed | FAST, broken, is_traced)
+    });
+    explore(SEEDS_IN_REGIONS, &cases, 2, |seed, broken, is_traced| {
+        schedule::run_in_regions(seed | FAST, false, broken, is_traced)
     });
 }
 

@@ -267,6 +267,15 @@ impl World {
             ..Config::default()
         };
         let mut proposer = Proposer::new(config, it.target.quorums, task as u64);
+        let Task {
+            node, placement, ..
+        } = &self.tasks[task];
+        if let Some(local) = placement.replica_of(*node)
+            && self.has_fast_rounds
+            && placement.members().contains(*node)
+        {
+            proposer.allow_fast_round(local, Duration::ZERO);
+        }
         proposer.submit(&mut self.context(task, it.tick), 0, attempt);
         it.machine = Machine::Propose(Box::new(proposer));
     }
@@ -300,6 +309,7 @@ impl World {
                         round,
                         request,
                     }) => (replica, round, request),
+                    Some(Serial::Notify { .. }) => unreachable!("copies here wait for Commits"),
                     Some(Serial::Finish { ending, .. }) => {
                         self.end_serial(task, &mut it, &ending);
                         continue;

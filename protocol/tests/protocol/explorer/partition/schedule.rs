@@ -10,13 +10,14 @@ use super::operations::Does;
 use super::placement::REPLICAS;
 use super::regions::{NODES_IN_REGION, REGIONS, Serial, nodes_in, region_of};
 use super::world::{Message, World};
-use super::{KEYS, NODES, Rule};
+use super::{FAST, KEYS, NODES, Rule};
 
 const STEPS: usize = 700;
 
 /// How often things happen in a schedule.
 struct Schedule {
     rng: Rng,
+    has_fast_rounds: bool,
     /// Percent of the messages.
     lost: u64,
     slow: u64,
@@ -57,10 +58,12 @@ pub(super) fn run_in_regions(
 impl Schedule {
     fn new(seed: u64) -> Self {
         let mut rng = Rng::new(seed);
+        let has_fast_rounds = seed & FAST != 0;
         Self {
+            has_fast_rounds,
             lost: rng.pick(&[2, 10, 20]),
             slow: rng.pick(&[0, 5, 15]),
-            serial: rng.pick(&[0, 0, 15, 60]),
+            serial: rng.pick(&[0, 0, 15, 60]) + 35 * u64::from(has_fast_rounds),
             changes: rng.pick(&[0, 0, 6, 16]),
             restarts: rng.pick(&[0, 1, 3]),
             leaps: rng.pick(&[0, 4, 10]),
@@ -71,6 +74,7 @@ impl Schedule {
     }
 
     fn run(mut self, mut world: World, steps: usize) -> World {
+        world.has_fast_rounds = self.has_fast_rounds;
         world.history.checks_cursors = true;
         (0..world.nodes.len()).for_each(|node| world.confirm(node, self.skew()));
         for _ in 0..steps {

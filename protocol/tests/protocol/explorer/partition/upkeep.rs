@@ -7,10 +7,10 @@ use dunlin_protocol::{Key, Millis, PartitionId, ReplicaSet, Replicas};
 use dunlin_quorum::{CopyEffect, CopyState, PartitionCopy};
 
 use super::super::world::TIMES;
-use super::Rule;
 use super::placement::Placement;
 use super::regions::MAX_NODES;
 use super::world::{Case, Reply, Request, Work, World};
+use super::{KEYS, Rule};
 
 pub(super) struct Collection {
     key: usize,
@@ -220,7 +220,14 @@ impl World {
             }
         }
         if it.0.state() == CopyState::Done && number == self.placement.number {
-            self.copied.insert(node);
+            let is_fast = |key: &usize| self.nodes[node].view(*key).fast_ballot().is_some();
+            match (0..KEYS).find(is_fast) {
+                Some(key) if self.keeps(Rule::CopierSettlesFast) => {
+                    self.meet(Case::CopyAwaitsFast);
+                    self.settle(node, key, None);
+                }
+                _ => drop(self.copied.insert(node)),
+            }
         }
         (it.0.state() == CopyState::Working).then_some(Work::Transfer(it))
     }

@@ -95,6 +95,9 @@ pub(super) enum Case {
     /// The same for a write.
     LocalWrite,
     EachRegionCommitted,
+    FastAccepted,
+    /// F5 kept a member from reporting its copy.
+    CopyAwaitsFast,
 }
 
 impl Case {
@@ -116,6 +119,8 @@ pub(super) type Cases = BTreeMap<Case, u64>;
 pub(super) struct World {
     broken: Option<Rule>,
     is_traced: bool,
+    /// Whether proposers at replicas try a fast round.
+    pub(super) has_fast_rounds: bool,
     /// The true time. Every step takes at least a millisecond.
     pub(super) now: Millis,
     /// The newest placement.
@@ -146,6 +151,7 @@ impl World {
         Self {
             broken,
             is_traced,
+            has_fast_rounds: false,
             now: Millis(1_000_000),
             placement,
             replicas: None,
@@ -225,6 +231,9 @@ impl World {
             ));
             if let Some(Reply::Register(key, RegisterReply::Dropped)) = reply {
                 self.history.dropped[key] = self.now;
+            }
+            if let Some(Reply::Register(_, RegisterReply::AcceptedFast { .. })) = reply {
+                self.meet(Case::FastAccepted);
             }
             if reply.is_some() {
                 let due = None;
