@@ -67,6 +67,7 @@ fn listed(net: &Net) -> [u64; 3] {
 
 fn is_commit(message: &Message) -> bool {
     matches!(message.register(), Some(RegisterRequest::Commit { .. }))
+        || super::fast::is_batch(message)
 }
 
 fn is_list(message: &Message) -> bool {

@@ -56,7 +56,7 @@ fn fail_to_read(net: &Net, node: usize, key: &str) {
     assert!(net.engines[node].get(key).is_err());
 }
 
-fn tidy(net: &Net, node: usize) {
+pub(super) fn tidy(net: &Net, node: usize) {
     let engine = &net.engines[node];
     while engine.maintain(1 << 20).expect("maintains") || engine.rest().expect("rests") {}
 }

@@ -15,6 +15,7 @@ mod dropping;
 mod edits;
 mod expiry;
 mod explore;
+mod fast;
 mod floods;
 mod gathers;
 mod hand_over;

@@ -35,7 +35,7 @@ pub(super) fn lock_all(net: &mut Net) {
 }
 
 /// Three nodes whose upgrade is finished.
-fn upgraded() -> Net {
+pub(super) fn upgraded() -> Net {
     let mut net = Net::new(3);
     lock_all(&mut net);
     assert_eq!(finish(&mut net, 0, Epoch(1)).status, Status::Ok);

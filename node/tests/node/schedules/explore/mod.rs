@@ -25,6 +25,9 @@ enum Break {
     LateRefusals,
 }
 
+/// From this seed on, the cluster has the newest version, and so fast rounds.
+const UPGRADED: u64 = 1 << 32;
+
 fn seeds(usual: u64) -> u64 {
     let seeds = std::env::var("DUNLIN_NODE_SEEDS").ok();
     seeds.and_then(|seeds| seeds.parse().ok()).unwrap_or(usual)
@@ -81,6 +84,22 @@ fn every_schedule_keeps_its_promises_with_an_even_number_of_replicas() {
         }
     }
     assert!(Mark::take_met().any(|mark| mark == Mark::ReplicaRenewed));
+}
+
+#[test]
+fn every_schedule_keeps_its_promises_with_fast_rounds() {
+    let was_met = Mark::watch(|| {
+        for seed in UPGRADED..UPGRADED + seeds(20) {
+            let ended = match seed % 10 {
+                replicas @ 2..=4 => run_changing(seed, replicas as u8),
+                _ => run(seed, Break::Nothing),
+            };
+            if let Err((why, ledger)) = ended {
+                panic!("seed {seed}: {why}\n{ledger:#x?}");
+            }
+        }
+    });
+    assert!(was_met(Mark::FastChosen) && was_met(Mark::FastFallsBack));
 }
 
 /// Without this test, the first one could pass because it looks at nothing. To save time, the

@@ -115,6 +115,10 @@ impl World {
                 config.standing = Standing::new(config.node, topology);
             }
         });
+        if seed >= super::UPGRADED {
+            crate::schedules::expiry::upgrade(&mut net);
+            net.replies.clear();
+        }
         if seed % 2 == 1 {
             // The tracer checks its own tables, and changes no run.
             crate::schedules::traces::trace_all(&mut net);
