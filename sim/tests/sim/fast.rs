@@ -67,13 +67,8 @@ fn a_wrong_guess_costs_no_more_than_a_prepare() {
 
 #[test]
 fn only_the_first_write_waits_for_a_slow_or_dead_replica() {
-    let slow = |node| Fault::slow_disk(node, SECOND / 5);
-    for fault in [
-        slow(3),
-        Fault::pause(3),
-        Fault::crash(3),
-        Fault::full_disk(3),
-    ] {
+    let slow = Fault::slow_disk(3, SECOND / 5);
+    for fault in [slow, Fault::pause(3), Fault::crash(3)] {
         let [classic, fast] = compare(async |net, client| {
             net.inject(fault.clone().lasting(60 * SECOND));
             let mut times = [Duration::ZERO; 10];

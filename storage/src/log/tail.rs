@@ -224,6 +224,14 @@ impl LogTail {
         self.lock().defers_commits = true;
     }
 
+    /// Counts the writer thread as idle if only deferred commits have gathered.
+    pub(crate) fn skip_deferred_commits(&self) -> bool {
+        let mut state = self.lock();
+        let skips = !state.is_pending() && !state.gathering.is_empty() && state.writing.is_none();
+        state.is_writer_busy &= !skips;
+        skips
+    }
+
     /// Makes deferred commits pending. Returns whether the writer thread has to be woken.
     pub(crate) fn release_commits(&self) -> bool {
         let mut state = self.lock();

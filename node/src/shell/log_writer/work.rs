@@ -54,7 +54,7 @@ impl Work {
         // Most replies wait for the log, so it comes first. It gets one batch in a step, or the
         // reserve would never get its turn under load.
         if orders.log && !self.log_failed {
-            match self.engine.write_pending() {
+            match self.engine.write_due() {
                 Ok(true) => {
                     self.idle_at = None;
                     shared.report(|p| p.log = true);

@@ -123,8 +123,9 @@ fn a_write_at_all_waits_for_its_commits() {
     let request = net.ask(
         a,
         Operation {
-            level: Some(Level::All),
-            ..increment("k")
+            is_foreign: true,
+            op_id: Stamp::new(net.wall(), 0, 77),
+            ..put("k", "X", Level::All)
         },
     );
     assert_eq!(net.outcome(request), None);

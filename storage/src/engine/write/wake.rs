@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::engine::Engine;
+use crate::error::WriteError;
 use crate::place::Position;
 
 impl Engine {
@@ -45,6 +46,15 @@ impl Engine {
     /// it cannot wait for that.
     pub fn defer_commits(&self) {
         self.log.defer_commits();
+    }
+
+    /// Like [`write_pending`](Self::write_pending), but writes no batch of only deferred commits.
+    ///
+    /// # Errors
+    /// As for `write_pending`.
+    pub fn write_due(&self) -> Result<bool, WriteError> {
+        self.check_poison()?;
+        Ok(!self.log.skip_deferred_commits() && self.write_pending()?)
     }
 
     /// Wakes the writer thread for the commits that have been deferred so far, as an update would.

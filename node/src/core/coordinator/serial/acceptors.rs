@@ -5,11 +5,15 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use dunlin_protocol::register::RegisterReply;
-use dunlin_protocol::{Answer, KeyspaceId, NodeId, Topology, Version};
+use dunlin_protocol::{Answer, KeyspaceId, MAX_REPLICAS, NodeId, Topology, Version};
 use dunlin_quorum::Latency;
 
 use crate::core::coordinator::Context;
 use crate::core::coordinator::requests::Requests;
+
+/// How much jitter counts against a quorum. On busy nodes, queueing alone makes latencies differ,
+/// and classic rounds would add to it.
+const MAX_JITTER: Duration = Duration::from_millis(2);
 
 /// How long each node takes to vote, this node included. Unlike the round trips of reads and pings,
 /// that includes a sync.
@@ -71,22 +75,30 @@ impl Acceptors {
             return None;
         }
         let deciding = list.quorums.deciding();
-        let of = |replica: usize| self.latency(list.nodes[replica], cx);
-        let slowest = deciding
-            .iter()
-            .try_fold(Duration::ZERO, |max, it| Some(max.max(of(it)?)))?;
-        let twice_as_fast = deciding.iter().filter(|it| of(*it) < Some(slowest / 2));
+        // This node stands in for the region's first replica, so that replica is in trouble.
+        if deciding.and(list.quorums.region_of(local)).iter().next() != Some(local) {
+            return None;
+        }
+        let (mut slowest, mut bounds) = (Duration::ZERO, [Duration::ZERO; MAX_REPLICAS]);
+        for replica in deciding.iter() {
+            let latency = self.latency(list.nodes[replica], cx)?;
+            slowest = slowest.max(latency.estimate());
+            bounds[replica] = latency.p95().min(latency.estimate() + MAX_JITTER);
+        }
+        let twice_as_fast = deciding.iter().filter(|it| 2 * bounds[*it] < slowest);
         (!list.quorums.is_quorum(twice_as_fast.collect())).then_some((local, slowest))
     }
 
     /// Returns how long a node takes to vote, or `None` if it is not expected to.
-    fn latency(&self, node: NodeId, cx: &Context<'_>) -> Option<Duration> {
+    fn latency(&self, node: NodeId, cx: &Context<'_>) -> Option<Latency> {
         if !cx.peers.is_alive(node) || cx.peers.avoidance.replicas.is_ejected(node) {
             return None;
         }
-        match self.0.get(&node) {
-            Some(acceptor) => (!acceptor.is_failing).then(|| acceptor.latency.estimate()),
-            None => Some(cx.peers.round_trip(node)),
+        if let Some(acceptor) = self.0.get(&node) {
+            return (!acceptor.is_failing).then_some(acceptor.latency);
         }
+        let mut latency = Latency::default();
+        latency.observe(cx.peers.round_trip(node));
+        Some(latency)
     }
 }

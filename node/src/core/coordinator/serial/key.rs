@@ -11,6 +11,8 @@ use crate::core::coordinator::Context;
 use crate::core::coordinator::requests::Requests;
 
 type Place = (KeyspaceId, Key);
+#[expect(clippy::disallowed_types, reason = "it is never iterated")]
+type Numbers = std::collections::HashMap<Place, u64>;
 
 /// The approximate size in bytes of a proposer's requests and of its places in the maps.
 const OVERHEAD: usize = 1024;
@@ -91,7 +93,7 @@ impl SerialKey {
 #[derive(Default)]
 pub(in crate::core::coordinator) struct SerialKeys {
     keys: BTreeMap<u64, Box<SerialKey>>,
-    numbers: BTreeMap<Place, u64>,
+    numbers: Numbers,
     /// The proposers whose requests have another number than they.
     named: BTreeMap<u64, u64>,
     /// The idle ones, the longest idle first.

@@ -280,6 +280,11 @@ impl Coordinator {
             }
         }
         if serial.proposer.is_idle() && serial.operations == 0 {
+            // Within a region, another fast round takes hardly longer than an Accept at `next`.
+            // Keeping every cold key's proposer would evict those of busy keys.
+            if serial.proposer.has_cold_key() && !serial.requests.list.quorums.spans_regions() {
+                return self.drop_proposer(key, cx);
+            }
             self.in_flight_bytes -= serial.requests.forget_answers();
             let most = self.config.remembered_bytes;
             self.serial.rest(key, cx.now.tick, most);
