@@ -23,6 +23,7 @@ from operator import itemgetter
 from pathlib import Path
 from statistics import median
 
+import batches
 import growth
 import serial_puts
 from dunlin_dev import Cluster, Processes, folder_on_disk
@@ -186,6 +187,10 @@ def own(plan: Plan) -> list[str]:
         return [*lines, plan.row(name, partial(distinct, "--hot"), distinct)]
 
 
+def batched(plan: Plan) -> list[str]:
+    return list(batches.table(plan.program, plan.seconds, 1 if plan.is_quick else 3))
+
+
 def engine(plan: Plan) -> list[str]:
     cargo = ["cargo", "bench", "-q", "--manifest-path", ROOT / "benches/Cargo.toml"]
     cargo += ["--bench", "engine", "--features", "rocksdb", "--"]
@@ -211,6 +216,7 @@ PARTS: dict[str, Callable[[Plan], list[str]]] = {
     "valkey": valkey,
     "garage": garage,
     "own": own,
+    "batches": batched,
     "engine": engine,
     "growth": partial(grow, nodes=3, sizes=[200_000, 2_000_000, 20_000_000]),
     "one-node": partial(grow, nodes=1, sizes=[1_000_000, 10_000_000, 100_000_000]),

@@ -198,8 +198,8 @@ impl Client {
         GetStream::new(self, key)
     }
 
-    /// Reads many keys, up to 64 at the same time. Await the returned [`GetMany`] to get all
-    /// values, or take them one by one.
+    /// Reads many keys in batches. Await the returned [`GetMany`] to get all values, or take them
+    /// one by one.
     pub fn get_many<'a, K: IntoBytes>(
         &self,
         keys: impl IntoIterator<Item = K, IntoIter: Send + 'a>,
@@ -248,7 +248,7 @@ impl Client {
         Write::expire(self, key, ttl)
     }
 
-    /// Makes many writes, up to 64 at the same time. Each succeeds or fails by itself: this is no
+    /// Makes many writes, the plain ones in batches. Each succeeds or fails by itself: this is no
     /// transaction. Await the returned [`WriteMany`] to get all results, or take them one by one.
     pub fn write_many<'a>(
         &self,

@@ -1,16 +1,16 @@
-//! `DeletePrefix`: scans the keys with a prefix, and deletes them concurrently.
+//! `DeletePrefix`: scans the keys with a prefix, and deletes them in batches.
 
 use std::time::Duration;
 
 use bytes::Bytes;
-use dunlin_protocol::message::{Direction, ScanCursor};
+use dunlin_protocol::message::{Batch, Direction, ScanCursor};
 use dunlin_protocol::{Consistency, Key, Status};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::client::Client;
 use crate::error::Error;
-use crate::request::Write;
+use crate::request::{Batched, Write, Written};
 use crate::retries::Retries;
 use crate::scan::{Pages, Scan};
 use crate::value::IntoBytes;
@@ -18,7 +18,10 @@ use crate::{Boxed, boxed};
 
 /// Number of keys that are listed per request.
 const PAGE: u32 = 1_000;
-/// Maximum number of deletes in flight.
+/// Maximum number of batches in flight. A slice has one.
+const BATCHES: usize = 4;
+
+/// Maximum number of single deletes in flight.
 const WINDOW: usize = 64;
 /// The window of a slice, which shares its client with other HTTP requests.
 const SLICE_WINDOW: usize = 32;
@@ -249,7 +252,11 @@ impl Deletion {
             let started = self.start(&keys, hooks).await;
             self.drain_to(0, hooks).await;
             let has_failed = |key| self.report.failed.iter().any(|(failed, _)| failed == key);
-            let done = keys.iter().position(has_failed).unwrap_or(started);
+            let done = keys
+                .iter()
+                .take(started)
+                .position(has_failed)
+                .unwrap_or(started);
             if done < keys.len() {
                 if let Some(last) = keys[..done].last() {
                     self.report.cursor = Some(Direction::Ascending.cursor(Some(last.clone())));
@@ -266,20 +273,61 @@ impl Deletion {
         if_late
     }
 
-    /// Starts to delete keys as the window allows. Returns how many deletes it has started.
+    /// Starts to delete keys as the window allows. Returns the index of the first key whose delete
+    /// it has not started.
     async fn start(&mut self, keys: &[Key], hooks: &mut impl DeleteHooks) -> usize {
-        let window = self.deadline.map_or(WINDOW, |_| SLICE_WINDOW);
-        for (started, key) in keys.iter().cloned().enumerate() {
-            self.drain_to(window - 1, hooks).await;
-            // A slice that deleted nothing would be repeated forever.
-            if self.is_late() && self.report.deleted > 0 || !hooks.may_continue(&self.report) {
-                return started;
+        let (window, batches) = self
+            .deadline
+            .map_or((WINDOW, BATCHES), |_| (SLICE_WINDOW, 1));
+        let step = batches * Batch::MAX_KEYS;
+        for (first, part) in (0..).step_by(step).zip(keys.chunks(step)) {
+            if self.must_stop(hooks) {
+                return first;
             }
-            let write = self.client.delete(key.to_bytes());
-            let deleting = delete(write.consistency(self.consistency), self.deadline);
-            self.in_flight.spawn(boxed(async { (key, deleting.await) }));
+            let left = self
+                .deadline
+                .map(|it| it.saturating_duration_since(Instant::now()));
+            let writes = Vec::from_iter(
+                part.iter()
+                    .map(|key| left.into_iter().fold(self.write(key), Write::timeout)),
+            );
+            let mut singles = Vec::new();
+            for (at, batched) in (first..).zip(Client::write_batch(writes).await) {
+                match batched {
+                    Batched::Done(Ok(_)) => {
+                        hooks.ended(&keys[at], None);
+                        self.report.deleted += 1;
+                    }
+                    Batched::Done(Err(_)) => self.spawn(&keys[at], batched),
+                    Batched::Single(_) => singles.push((at, batched)),
+                }
+            }
+            for (at, batched) in singles {
+                self.drain_to(window - 1, hooks).await;
+                if self.must_stop(hooks) {
+                    return at;
+                }
+                self.spawn(&keys[at], batched);
+            }
         }
         keys.len()
+    }
+
+    fn must_stop(&self, hooks: &impl DeleteHooks) -> bool {
+        // A slice that deleted nothing would be repeated forever.
+        self.is_late() && self.report.deleted > 0 || !hooks.may_continue(&self.report)
+    }
+
+    fn write(&self, key: &Key) -> Write {
+        self.client
+            .delete(key.to_bytes())
+            .consistency(self.consistency)
+    }
+
+    /// Continues a delete that its batch has not completed.
+    fn spawn(&mut self, key: &Key, batched: Batched<Written, Write>) {
+        let (key, deleting) = (key.clone(), delete(self.write(key), batched, self.deadline));
+        self.in_flight.spawn(boxed(async { (key, deleting.await) }));
     }
 
     /// Waits until at most `count` deletes are in flight.
@@ -305,16 +353,22 @@ impl Deletion {
 
 /// Sends a delete. A full disk refuses deletes until its compactions have caught up, so they are
 /// retried. A slice leaves all other retries to its caller.
-async fn delete(write: Write, deadline: Option<Instant>) -> Result<(), Error> {
+async fn delete(
+    write: Write,
+    batched: Batched<Written, Write>,
+    deadline: Option<Instant>,
+) -> Result<(), Error> {
     let left = || deadline.map(|it| it.saturating_duration_since(Instant::now()));
     let mut retries = Retries::default();
-    let mut doubt = None;
+    let (mut doubt, mut batched) = (None, Some(batched));
     loop {
-        let attempt = match left() {
-            Some(left) => write.clone().timeout(left),
-            None => write.clone(),
+        let in_time = |write: Write| left().into_iter().fold(write, Write::timeout);
+        let ended = match batched.take() {
+            Some(Batched::Done(ended)) => ended,
+            Some(Batched::Single(write)) => in_time(*write).await,
+            None => in_time(write.clone()).await,
         };
-        let Err(error) = attempt.await else {
+        let Err(error) = ended else {
             return Ok(());
         };
         if error.is_indefinite() {

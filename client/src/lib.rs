@@ -252,6 +252,8 @@ pub use net::{
     door::{Door, Doors, Knock},
 };
 #[doc(hidden)]
+pub use request::Batched;
+#[doc(hidden)]
 pub use retries::{Retries, retry};
 #[doc(hidden)]
 pub use session::Session;

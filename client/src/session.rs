@@ -122,6 +122,7 @@ impl Session {
         }
         let is_confirmed = match &reply.body {
             ReplyBody::Outcome(it) => it.status == Status::NotFound || !it.version.is_zero(),
+            ReplyBody::Batch(_) => true,
             // An idle client learns from this that its machine was suspended.
             ReplyBody::Status { health, .. } => matches!(health, Health::Ready | Health::Lagging),
             _ => false,
@@ -139,6 +140,7 @@ impl Session {
             ReplyBody::Outcome(outcome) if outcome.status != Status::NotReady => {
                 self.saw(node, received, outcome.seen.max(outcome.version));
             }
+            ReplyBody::Batch(batch) => self.saw(node, received, batch.seen),
             ReplyBody::Page(page) => self.saw(node, received, page.seen),
             ReplyBody::Counted(counted) => self.saw(node, received, counted.seen),
             _ => {}
@@ -260,6 +262,11 @@ impl Session {
             .max(self.last_drawn + 1);
         self.last_drawn = hlc;
         Some(OpId::from_hlc(hlc, self.origin))
+    }
+
+    /// Reserves the ids that follow the last one, for the other writes of its batch.
+    pub(crate) fn reserve_ids(&mut self, count: usize) {
+        self.last_drawn = self.last_drawn.saturating_add(count as u64);
     }
 
     /// Remembers a stamp, unless it lies too far in the future to come from a node. Carrying such a

@@ -36,3 +36,24 @@ impl<T> Drop for Task<T> {
 pub fn boxed<'a, T>(future: impl Future<Output = T> + Send + 'a) -> crate::Boxed<'a, T> {
     Box::pin(future)
 }
+
+/// Runs a few futures concurrently, and returns their results in order.
+pub(crate) async fn join_all<T>(mut futures: Vec<crate::Boxed<'_, T>>) -> Vec<T> {
+    let mut results = Vec::from_iter(futures.iter().map(|_| None));
+    std::future::poll_fn(|context| {
+        for (future, result) in futures.iter_mut().zip(&mut results) {
+            if result.is_none()
+                && let Poll::Ready(ended) = future.as_mut().poll(context)
+            {
+                *result = Some(ended);
+            }
+        }
+        if results.iter().all(Option::is_some) {
+            Poll::Ready(())
+        } else {
+            Poll::Pending
+        }
+    })
+    .await;
+    results.into_iter().flatten().collect()
+}

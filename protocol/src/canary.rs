@@ -37,6 +37,8 @@ pub enum Canary {
     ReaderTakesOverLate,
     /// A read joins a round of its key that has sent its requests.
     ReadJoinsLate,
+    /// A batch answers a read although the replicas differ.
+    BatchIgnoresStamps,
     /// One keyspace or key may take all the room of a node.
     RoomIsNotShared,
     /// The old replicas of a partition without a majority shrink to the survivors.
@@ -79,6 +81,7 @@ impl Canary {
         Self::FeedSkipsTombstones,
         Self::ReaderTakesOverLate,
         Self::HalfIsEnough,
+        Self::BatchIgnoresStamps,
         Self::RenameHasNoFence,
         Self::ReaderTrustsHistory,
         Self::LossIsUnderstated,

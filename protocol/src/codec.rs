@@ -175,6 +175,7 @@ impl PeerRequest {
             Self::Scan(_) => Opcode::PeerScan,
             Self::Topology { .. } => Opcode::PeerTopology,
             Self::Ping => Opcode::PeerPing,
+            Self::Batch(_) => Opcode::PeerBatch,
             Self::Operate(_) => Opcode::PeerOperate,
             Self::Change(_) => Opcode::PeerChange,
             Self::FindEmpty(_) => Opcode::PeerFindEmpty,
@@ -199,6 +200,7 @@ impl PeerRequest {
                 mark,
             } => encode_body(out, &(epoch, topology, mark)),
             Self::Ping => (),
+            Self::Batch(call) => encode_body(out, call),
             Self::Operate(operation) => encode_body(out, operation),
             Self::Change(change) => encode_body(out, change),
             Self::FindEmpty(partitions) => encode_body(out, partitions),
@@ -223,6 +225,7 @@ impl PeerRequest {
                     mark,
                 })
             }
+            Opcode::PeerBatch => decode_body(opcode, &frame.body).map(Self::Batch),
             Opcode::PeerPing => empty(frame).map(|()| Self::Ping),
             Opcode::PeerOperate => decode_body(opcode, &frame.body).map(Self::Operate),
             Opcode::PeerChange => decode_body(opcode, &frame.body).map(Self::Change),
@@ -266,6 +269,7 @@ impl ClientRequest {
             Self::Activity => Opcode::ClientActivity,
             Self::DiskSpace => Opcode::ClientDiskSpace,
             Self::Hot(_) => Opcode::ClientHot,
+            Self::Batch(_) => Opcode::ClientBatch,
             Self::ReplicaScan(_) => Opcode::ClientReplicaScan,
             Self::OperateAt(..) => Opcode::ClientOperateAt,
             Self::ScanAt(..) => Opcode::ClientScanAt,
@@ -290,6 +294,7 @@ impl ClientRequest {
             | Self::Activity
             | Self::DiskSpace
             | Self::AcceptClock => (),
+            Self::Batch(batch) => encode_body(out, batch),
             Self::Hot(asked) => encode_body(out, asked),
             Self::Change { change, epoch } => encode_body(out, &(change, epoch)),
             Self::Join(joining) => encode_body(out, joining),
@@ -339,6 +344,7 @@ impl ClientRequest {
                 max: MAX_HOT_LEN,
             }),
             Opcode::ClientHot => decode_body(opcode, &frame.body).map(Self::Hot),
+            Opcode::ClientBatch => decode_body(opcode, &frame.body).map(Self::Batch),
             Opcode::ClientRepair => empty(frame).map(|()| Self::RepairStatus),
             Opcode::ClientActivity => empty(frame).map(|()| Self::Activity),
             Opcode::ClientDiskSpace => empty(frame).map(|()| Self::DiskSpace),

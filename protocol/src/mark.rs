@@ -45,6 +45,14 @@ marks! {
     ReadFetches,
     /// A scan met a key about which the replicas disagreed.
     ScanReadsKey,
+    /// A batch left a key untouched, for a single operation.
+    BatchSkipsKey,
+    /// A client continued a write of a batch under the same id.
+    BatchWriteResumed,
+    /// A batch asked the spare replicas.
+    BatchHedged,
+    /// A replica deferred some keys of a batch.
+    BatchWaitsForDisk,
     /// A proposer asked the replicas to accept a record.
     Proposes,
     /// A proposer settled a record that another one had left undecided.

@@ -169,7 +169,7 @@ impl Expiry {
     }
 }
 
-fn after(op_id: OpId, ttl_millis: u64) -> Millis {
+pub(crate) fn after(op_id: OpId, ttl_millis: u64) -> Millis {
     match ttl_millis {
         0 => Millis::NONE,
         ttl => Millis(op_id.wall().0.saturating_add(ttl)),

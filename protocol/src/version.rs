@@ -40,6 +40,8 @@ impl Version {
     /// The version that brought the [fast round](crate::register::RegisterRequest::Fast), and
     /// [batches of Commits](crate::message::PeerRequest::Commits).
     pub const FAST_ROUND: Self = Self(3);
+    /// The version that brought [batches](crate::message::Batch).
+    pub const BATCHES: Self = Self(3);
     /// The version that brought sorted scans and counts.
     pub const GATHER: Self = Self(2);
     /// The version that brought quorums that [rely on

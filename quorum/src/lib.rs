@@ -21,6 +21,7 @@ mod read;
 mod repair;
 mod scan;
 mod settled;
+mod tally;
 mod target;
 mod write;
 
@@ -30,5 +31,6 @@ pub use gathering::{GatherEffect, GatherEnding, Gathering, Goal, PartitionGroup}
 pub use latency::Latency;
 pub use read::{Read, ReadEffect, ReadEnding};
 pub use scan::{PageRequest, Scan, ScanEffect, ScanEnding, ScanItem, ScanPlan};
+pub use tally::{KeyTally, Verdict};
 pub use target::{Scope, Target};
 pub use write::{Write, WriteEffect, WriteEnding};

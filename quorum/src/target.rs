@@ -117,6 +117,11 @@ impl Target {
         }
     }
 
+    /// Whether enough replicas are alive to meet the level.
+    pub fn is_available(&self) -> bool {
+        self.is_met(self.alive.and(self.quorums.all()))
+    }
+
     /// Returns the failure of an operation that cannot begin, if too few replicas are alive.
     pub(crate) fn unavailable(&self) -> Option<Failure> {
         (!self.is_met(self.alive)).then(|| {

@@ -299,6 +299,6 @@ impl Write {
 
 /// Whether a replica that refuses a write with this status may have stored it. A write of an older
 /// epoch is stored without being counted, and so is one to a suspect partition.
-fn may_be_stored(status: Status) -> bool {
+pub(crate) fn may_be_stored(status: Status) -> bool {
     matches!(status, Status::StaleEpoch | Status::Suspect) || status.leaves_doubt()
 }

@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dunlin_client::boxed;
-use dunlin_client::{Client, Key, Level, Write};
+use dunlin_client::{Batched, Client, Key, Level, Write};
+use dunlin_protocol::message::Batch;
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt, stream};
 use tokio::io::{AsyncRead, ReadBuf};
@@ -32,9 +33,12 @@ const MOST_WRITES: usize = 1024;
 const MOST_BYTES: u64 = 32 << 20;
 /// What a large value holds in memory, however long it is.
 const LARGE_BYTES: u64 = 8 << 20;
-/// A batch of records ends at this length, and so many batches are read ahead.
-const BATCH_BYTES: u64 = 256 << 10;
-const BATCHES: usize = 16;
+/// A page of records ends at this length, and so many pages are read ahead.
+const PAGE_BYTES: u64 = 256 << 10;
+const PAGES: usize = 16;
+
+/// A partial batch is sent once it is this old, as it gets under a low rate limit.
+const LINGER: Duration = Duration::from_millis(50);
 
 /// Writes the keys of one keyspace, partition by partition of the backup.
 #[derive(Clone)]
@@ -48,14 +52,15 @@ pub(super) struct Load {
 }
 
 /// Values of one partition.
-type Batch = (u16, Vec<(Key, Value)>);
+type Page = (u16, Vec<(Key, Value)>);
 
 /// The writes under way.
 #[derive(Default)]
 struct InFlight {
     tasks: JoinSet<Result<Slot, Error>>,
+    keys: usize,
     bytes: u64,
-    /// Their number in each partition.
+    /// The number of tasks that begin in each partition.
     partitions: BTreeMap<u16, usize>,
 }
 
@@ -70,38 +75,35 @@ impl Load {
         entry: &mut Entry,
         checkpoint_period: Duration,
     ) -> Result<(), Error> {
-        let (sender, mut receiver) = mpsc::channel::<Batch>(BATCHES);
+        let (sender, mut receiver) = mpsc::channel::<Page>(PAGES);
         let reading = self.read(planned, entry.next, entry.prefix.to_vec(), sender);
         let writing = async {
             let (load, mut in_flight) = (Arc::new(self.clone()), InFlight::default());
-            let mut checkpointed = Instant::now();
+            let (mut checkpointed, mut gathered) = (Instant::now(), None::<Gathered>);
             while let Some((partition, values)) = receiver.recv().await {
                 for (key, value) in values {
-                    let held = held_by(&key, &value);
-                    while in_flight.tasks.len() >= MOST_WRITES
-                        || in_flight.bytes + held > MOST_BYTES && in_flight.bytes > 0
-                    {
-                        in_flight.join().await?;
-                    }
-                    in_flight.bytes += held;
-                    *in_flight.partitions.entry(partition).or_default() += 1;
                     if let Body::Whole(bytes) = &value.body {
                         let len = key.as_bytes().len() + bytes.len();
                         self.throttle.pay(len as u64).await;
                     }
-                    let load = load.clone();
-                    in_flight.tasks.spawn(boxed(async move {
-                        load.write(key, value)
-                            .await
-                            .map(|()| Slot { partition, held })
-                    }));
+                    let batch = gathered.get_or_insert_with(|| Gathered::new(partition));
+                    batch.slot.keys += 1;
+                    batch.slot.held += held_by(&key, &value);
+                    batch.values.push((key, value));
+                    if let Some(batch) = gathered.take_if(|it| it.is_due()) {
+                        in_flight.start(&load, batch).await?;
+                    }
                 }
-                let next = u32::from(in_flight.lowest()?.unwrap_or(partition));
+                let unsent = gathered.as_ref().map_or(partition, |it| it.slot.partition);
+                let next = u32::from(in_flight.lowest()?.unwrap_or(unsent));
                 if next > entry.next && checkpointed.elapsed() >= checkpoint_period {
                     entry.next = next;
                     journal::write(&self.client, &planned.name, entry).await?;
                     checkpointed = Instant::now();
                 }
+            }
+            if let Some(batch) = gathered {
+                in_flight.start(&load, batch).await?;
             }
             while !in_flight.tasks.is_empty() {
                 in_flight.join().await?;
@@ -117,25 +119,25 @@ impl Load {
         planned: &Planned,
         first: u32,
         prefix: Vec<u8>,
-        sender: mpsc::Sender<Batch>,
+        sender: mpsc::Sender<Page>,
     ) -> Result<(), Error> {
         let mut merged = Merged::open(&self.store, &planned.layers).await?;
         let (partitions, mut steps) = (merged.partitions(), 0);
         for (at, &partition) in partitions.iter().enumerate() {
             if u32::from(partition) >= first {
                 merged.enter(partition).await?;
-                let (mut batch, mut bytes) = (Vec::new(), 0);
+                let (mut page, mut bytes) = (Vec::new(), 0);
                 while let Some(Record { key, value }) = merged.next().await? {
                     if let Some(value) = value.filter(|_| key.as_bytes().starts_with(&prefix)) {
                         bytes += held_by(&key, &value) + size_of::<Record>() as u64;
-                        batch.push((key, value));
+                        page.push((key, value));
                     }
-                    if bytes >= BATCH_BYTES {
-                        send(&sender, (partition, std::mem::take(&mut batch)), bytes).await;
+                    if bytes >= PAGE_BYTES {
+                        send(&sender, (partition, std::mem::take(&mut page)), bytes).await;
                         bytes = 0;
                     }
                 }
-                send(&sender, (partition, batch), bytes).await;
+                send(&sender, (partition, page), bytes).await;
             }
             let reached = Self::STEPS * at as u64 / partitions.len() as u64;
             self.progress
@@ -145,7 +147,58 @@ impl Load {
         Ok(())
     }
 
-    async fn write(&self, key: Key, value: Value) -> Result<(), Error> {
+    /// Writes the small values as a batch, and then singly what is left.
+    async fn write_all(&self, values: Vec<(Key, Value)>) -> Result<(), Error> {
+        let now = self.client.cluster_time().unwrap_or_default();
+        let (mut plain, mut singles) = (Vec::with_capacity(values.len()), Vec::new());
+        for pair @ (_, value) in &values {
+            match &value.body {
+                Body::Whole(bytes) if !value.attributes.is_lock() && !value.has_expired(now) => {
+                    plain.push((pair, bytes))
+                }
+                _ => singles.push(pair),
+            }
+        }
+        if self.keeps_present {
+            let keys = Vec::from_iter(plain.iter().map(|((key, _), _)| key.to_bytes()));
+            let mut found = self
+                .client
+                .read_batch(&keys, Level::Quorum.into(), None)
+                .await
+                .into_iter();
+            plain.retain(|(pair, _)| match found.next() {
+                Some(Batched::Done(Ok(found))) => found.is_none(),
+                _ => {
+                    singles.push(pair);
+                    false
+                }
+            });
+        }
+        let writes = plain
+            .iter()
+            .map(|((key, value), bytes)| {
+                complete(self.client.put(key.to_bytes(), Bytes::clone(bytes)), value)
+            })
+            .collect();
+        let (mut keys, mut len) = (0, 0);
+        for (result, (pair, bytes)) in Client::write_batch(writes).await.into_iter().zip(plain) {
+            match result {
+                Batched::Done(Ok(_)) => {
+                    (keys, len) = (keys + 1, len + pair.0.as_bytes().len() + bytes.len())
+                }
+                _ => singles.push(pair),
+            }
+        }
+        self.progress.count(keys, len as u64);
+        let singles = Vec::from_iter(
+            singles
+                .into_iter()
+                .map(|(key, value)| boxed(self.write(key, value))),
+        );
+        futures_util::future::try_join_all(singles).await.map(drop)
+    }
+
+    async fn write(&self, key: &Key, value: &Value) -> Result<(), Error> {
         // Its holder has released it since, or holds it in another keyspace.
         if value.attributes.is_lock() {
             self.progress
@@ -169,16 +222,11 @@ impl Load {
         {
             return Ok(());
         }
-        let mut write = match &value.body {
-            Body::Whole(bytes) => client
-                .put(key.clone(), bytes.clone())
-                .consistency(Level::Quorum),
+        let write = match &value.body {
+            Body::Whole(bytes) => client.put(key.clone(), bytes.clone()),
             Body::Chunks(chunks) => Box::pin(self.upload(&key, chunks, value.len())).await?,
         };
-        for (name, text) in &value.attributes.0 {
-            write = write.attribute(name, text);
-        }
-        let write = write.expires_at(value.expires_at);
+        let write = complete(write, value);
         let attempt = || async {
             if is_kept().await? {
                 Ok(None)
@@ -238,13 +286,23 @@ impl Load {
     }
 }
 
-/// Sends a batch of so many bytes. One that is too long waits for the room of several.
-async fn send(sender: &mpsc::Sender<Batch>, batch: Batch, bytes: u64) {
-    let room = (bytes / BATCH_BYTES).clamp(1, BATCHES as u64);
+/// Adds the level, the attributes and the expiry to the write of a value.
+fn complete(mut write: Write, value: &Value) -> Write {
+    for (name, text) in &value.attributes.0 {
+        write = write.attribute(name, text);
+    }
+    write
+        .consistency(Level::Quorum)
+        .expires_at(value.expires_at)
+}
+
+/// Sends a page of so many bytes. One that is too long waits for the room of several.
+async fn send(sender: &mpsc::Sender<Page>, page: Page, bytes: u64) {
+    let room = (bytes / PAGE_BYTES).clamp(1, PAGES as u64);
     // The receiver lives as long as the sender.
     let permits = sender.reserve_many(room as usize).await;
     if let Some(permit) = permits.ok().and_then(|mut it| it.next()) {
-        permit.send(batch);
+        permit.send(page);
     }
 }
 
@@ -258,15 +316,62 @@ fn held_by(key: &Key, value: &Value) -> u64 {
     (key.as_bytes().len() + attributes) as u64 + body
 }
 
-/// What a write occupies while it is in flight.
+/// The values of the next batch.
+struct Gathered {
+    values: Vec<(Key, Value)>,
+    slot: Slot,
+    since: Instant,
+}
+
+impl Gathered {
+    fn new(partition: u16) -> Self {
+        Self {
+            values: Vec::with_capacity(Batch::MAX_KEYS),
+            slot: Slot {
+                partition,
+                keys: 0,
+                held: 0,
+            },
+            since: Instant::now(),
+        }
+    }
+
+    fn is_due(&self) -> bool {
+        self.slot.keys == Batch::MAX_KEYS
+            || self.slot.held >= PAGE_BYTES
+            || self.since.elapsed() >= LINGER
+    }
+}
+
+/// What a batch occupies while it is in flight.
 struct Slot {
+    /// The lowest partition of its keys.
     partition: u16,
+    keys: usize,
     /// Bytes in memory.
     held: u64,
 }
 
 impl InFlight {
-    /// Waits for one write.
+    /// Starts a batch as soon as there is capacity.
+    async fn start(&mut self, load: &Arc<Load>, batch: Gathered) -> Result<(), Error> {
+        let Gathered { values, slot, .. } = batch;
+        while self.keys + slot.keys > MOST_WRITES
+            || self.bytes + slot.held > MOST_BYTES && self.bytes > 0
+        {
+            self.join().await?;
+        }
+        self.keys += slot.keys;
+        self.bytes += slot.held;
+        *self.partitions.entry(slot.partition).or_default() += 1;
+        let load = load.clone();
+        self.tasks.spawn(boxed(
+            async move { load.write_all(values).await.map(|()| slot) },
+        ));
+        Ok(())
+    }
+
+    /// Waits for one batch.
     async fn join(&mut self) -> Result<(), Error> {
         let task = self.tasks.join_next().await;
         task.map_or(Ok(()), |task| joined(task).map(|it| self.end(it)))
@@ -280,7 +385,15 @@ impl InFlight {
         Ok(self.partitions.keys().next().copied())
     }
 
-    fn end(&mut self, Slot { partition, held }: Slot) {
+    fn end(
+        &mut self,
+        Slot {
+            partition,
+            keys,
+            held,
+        }: Slot,
+    ) {
+        self.keys -= keys;
         self.bytes -= held;
         match self.partitions.get_mut(&partition) {
             Some(count) if *count > 1 => *count -= 1,

@@ -1,12 +1,23 @@
 //! What each answer means for the operation, and when to pause or to give up.
 
+use std::time::Duration;
+
 use dunlin_protocol::message::{ClientReply, ReplyBody};
-use dunlin_protocol::{Counts, Outcome, Status, Tick, Times};
+use dunlin_protocol::{Counts, Millis, OpId, Outcome, Status, Tick, Times};
 
 use super::{Attempts, IdSource, Kind, Refresh};
 
 /// After this many refused operation ids, the coordinator draws the id.
 const MAX_REDRAWS: u32 = 2;
+
+/// Why a write with a [stale](is_stale) stamp is in doubt.
+pub(crate) const STALE_STAMP: &str =
+    "a clock stood still or jumped, so the write may have lost to an earlier one: write again";
+
+/// Whether an id that was generated `elapsed` ago is far behind a node's time.
+pub(crate) fn is_stale(id: OpId, elapsed: Duration, now: Millis) -> bool {
+    now > id.wall() + elapsed + Times::default().max_clock_skew
+}
 
 impl Attempts {
     /// Counts an attempt that may have been carried out.
@@ -48,7 +59,7 @@ impl Attempts {
         let elapsed = self.timeout.saturating_sub(self.deadline.since(now));
         self.kind == Kind::Write(IdSource::Client)
             && matches!(&reply.body, ReplyBody::Outcome(it) if it.status == Status::Ok && it.version == id)
-            && reply.now > id.wall() + elapsed + Times::default().max_clock_skew
+            && is_stale(id, elapsed, reply.now)
     }
 
     pub(super) fn judge(&mut self, now: Tick, outcome: Outcome) {

@@ -6,7 +6,8 @@ mod sending;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use sending::expire_at;
+pub(crate) use judging::{STALE_STAMP, is_stale};
+pub(crate) use sending::{expire_at, ttl_until};
 
 use std::time::Duration;
 
@@ -114,6 +115,8 @@ pub struct Attempts {
     expires_at: Option<Millis>,
     /// The round trip to the replicas in other regions that the operation needs, or zero.
     crossing: Duration,
+    /// Size of the batch that the operation leads, or 0.
+    batch_bytes: usize,
     /// Index in `nodes` of the next node to ask.
     next: usize,
     /// The attempt whose answer decides.
@@ -223,6 +226,7 @@ impl Attempts {
             may_hand_over: false,
             expires_at: None,
             crossing: Duration::ZERO,
+            batch_bytes: 0,
             next: 0,
             current: None,
             unanswered: Vec::new(),
@@ -266,6 +270,24 @@ impl Attempts {
     #[must_use]
     pub(crate) fn with_crossing(self, crossing: Duration) -> Self {
         Self { crossing, ..self }
+    }
+
+    /// Gives an attempt the time for a whole batch of this size.
+    #[must_use]
+    pub(crate) fn with_batch(self, batch_bytes: usize) -> Self {
+        Self {
+            batch_bytes,
+            ..self
+        }
+    }
+
+    /// Continues a write that a batch has tried under this id.
+    pub(crate) fn resume(&mut self, op_id: OpId) {
+        Mark::BatchWriteResumed.meet();
+        (self.operation.op_id, self.counted) = (op_id, 1);
+        if let Some(time) = self.expires_at {
+            expire_at(&mut self.operation.action, time, op_id);
+        }
     }
 
     /// Returns the operation to send, as prepared by the latest [`Step::Send`].
@@ -385,8 +407,7 @@ impl Attempts {
         if let Event::Reply(reply) = &event
             && self.has_stale_stamp(now, reply)
         {
-            let why = "a clock stood still or jumped, so the write may have lost to an earlier one: write again";
-            self.done = Some(Outcome::because(Status::OutcomeUnknown, why));
+            self.done = Some(Outcome::because(Status::OutcomeUnknown, STALE_STAMP));
             return;
         }
         match (event, current) {

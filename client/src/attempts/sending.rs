@@ -18,8 +18,13 @@ const FIRST_WINDOW: usize = 12_000;
 /// Lets a write with this id store a value that expires at a time, or at once if that is past.
 pub(crate) fn expire_at(action: &mut Action, time: Millis, op_id: OpId) {
     if let Action::Write { mutation, .. } = action {
-        mutation.expire_new(time.0.saturating_sub(op_id.wall().0).max(1));
+        mutation.expire_new(ttl_until(time, op_id));
     }
+}
+
+/// Returns the time to live in milliseconds for [`expire_at`].
+pub(crate) fn ttl_until(time: Millis, op_id: OpId) -> u64 {
+    time.0.saturating_sub(op_id.wall().0).max(1)
 }
 
 impl Attempts {
@@ -47,11 +52,10 @@ impl Attempts {
     ) -> Option<Tick> {
         let round_trip = session.clock().round_trip(node);
         let doubled = 1 << (self.counted + self.too_short).min(10);
-        let transfer = Duration::from_secs(1)
-            .mul_f64(self.operation.byte_len() as f64 / f64::from(SLOWEST_LINK));
+        let bytes = self.operation.byte_len().max(self.batch_bytes);
+        let transfer = Duration::from_secs(1).mul_f64(bytes as f64 / f64::from(SLOWEST_LINK));
         let quorum = session.clock().quorum_round_trip(node).max(self.crossing);
-        let slow_start =
-            (round_trip + quorum) * (self.operation.byte_len() / FIRST_WINDOW + 1).ilog2();
+        let slow_start = (round_trip + quorum) * (bytes / FIRST_WINDOW + 1).ilog2();
         let usual = session.clock().usual_duration(node);
         let mut usual = usual.max(2 * round_trip + 4 * self.crossing) + slow_start;
         if self.may_hand_over {

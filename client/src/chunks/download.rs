@@ -364,7 +364,7 @@ impl Origin {
         let options = RequestOptions::at(Level::Quorum);
         let outcome = self
             .core
-            .operate(operation, options, self.timeout, None)
+            .operate(operation, options, self.timeout, None, None)
             .await
             .outcome;
         match outcome.status {

@@ -54,6 +54,10 @@ impl Shape {
         may_wait: true,
     };
 
+    pub(super) fn with_bytes(self, bytes: usize) -> Self {
+        Self { bytes, ..self }
+    }
+
     /// Returns `None` if the time of the operation says nothing about its coordinator.
     pub(super) fn of(operation: &Operation, topology: &Topology) -> Option<Self> {
         let level = operation.level_in(topology.keyspace(operation.keyspace)?);
@@ -263,6 +267,7 @@ fn byte_len(body: &ReplyBody) -> usize {
     let of_entry = |entry: &EntryView| entry.key.as_bytes().len() + of(&entry.content);
     match body {
         ReplyBody::Outcome(outcome) => of(&outcome.content),
+        ReplyBody::Batch(batch) => batch.byte_len(),
         ReplyBody::Page(page) => page.entries.iter().map(of_entry).sum(),
         _ => 0,
     }

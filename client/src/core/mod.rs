@@ -2,6 +2,7 @@
 
 mod asking;
 mod avoiding;
+mod batching;
 mod distance;
 mod failover;
 mod fetching;
@@ -14,6 +15,7 @@ mod rejection;
 mod rollback;
 mod transfer;
 
+pub(crate) use batching::{BatchItem, BatchTerms, FirstAttempt, ItemAttempt};
 pub(crate) use failover::IfUnavailable;
 pub(crate) use names::{Names, decode_topology};
 pub(crate) use polling::{Cause, FeedRequest, Miss};
@@ -284,19 +286,22 @@ impl Core {
         options: RequestOptions,
         timeout: Duration,
         expires_at: Option<Millis>,
+        mut first: Option<Box<FirstAttempt>>,
     ) -> Ended {
         operation.level = options.wire_level(&operation.action);
         let Some(observer) = &self.options.observer else {
             return self
-                .carry_out(operation, options, timeout, expires_at)
+                .carry_out(operation, options, timeout, expires_at, first)
                 .await;
         };
-        let number = match options.consistency.regional() {
-            Some(consistency) => observer.began_at(&operation, consistency),
-            None => observer.began(&operation),
+        let observed = first.as_mut().and_then(|it| it.observed.take());
+        let number = match (observed, options.consistency.regional()) {
+            (Some((_, number)), _) => number,
+            (None, Some(consistency)) => observer.began_at(&operation, consistency),
+            (None, None) => observer.began(&operation),
         };
         let ended = self
-            .carry_out(operation, options, timeout, expires_at)
+            .carry_out(operation, options, timeout, expires_at, first)
             .await;
         observer.ended(number, ended.op_id, &ended.outcome);
         ended
@@ -308,7 +313,11 @@ impl Core {
         options: RequestOptions,
         timeout: Duration,
         expires_at: Option<Millis>,
+        first: Option<Box<FirstAttempt>>,
     ) -> Ended {
+        let (tried, resolved_in) = first
+            .and_then(|it| Some((it.tried?, it.topology.clone())))
+            .unzip();
         let start = self.ticks.now();
         let deadline = start + timeout;
         let size = u32::try_from(OPERATION_BYTES + operation.byte_len()).unwrap_or(u32::MAX);
@@ -321,7 +330,7 @@ impl Core {
         let Ok(Ok(_room)) = room else {
             // A write whose id the caller chose may have been sent before, until whatever time.
             let is_tried = operation.action.is_write() && !operation.op_id.is_zero();
-            let status = if is_tried {
+            let status = if is_tried || tried.is_some() {
                 Status::Timeout
             } else {
                 Status::Overloaded
@@ -330,14 +339,17 @@ impl Core {
             return Ended {
                 is_displaced: false,
                 outcome,
-                op_id: operation.op_id,
+                op_id: tried.unwrap_or(operation.op_id),
                 receipt: None,
                 refused_with: is_tried.then_some(Status::Overloaded),
             };
         };
 
         let turn = self.next_turn();
-        let (keyspace, topology) = (operation.keyspace, self.topology());
+        let (keyspace, topology) = (
+            operation.keyspace,
+            resolved_in.unwrap_or_else(|| self.topology()),
+        );
         let (nodes, near) = self.route(&operation, options.consistency, &topology, turn);
         // Otherwise it is the epoch in which the name of the keyspace was resolved.
         if operation.epoch == Epoch(0) {
@@ -350,6 +362,9 @@ impl Core {
         let mut attempts = attempts
             .with_near(near, options.consistency)
             .with_crossing(crossing);
+        if let Some(op_id) = tried {
+            attempts.resume(op_id);
+        }
         let (mut flights, mut has_tried) = (Flights::default(), false);
         loop {
             let now = self.ticks.now();

@@ -38,6 +38,8 @@ pub struct Load<S> {
     plan: Arc<Plan>,
     pattern: Pattern,
     payload: Bytes,
+    /// Number of requests that a client of a closed loop sends together.
+    batch: usize,
     /// Whether an open loop uses the most precise timer. Otherwise it uses tokio's, whose time can
     /// be paused.
     fine: bool,
@@ -78,6 +80,7 @@ impl<S: Store> Load<S> {
             payload: payload(&plan),
             plan: Arc::new(plan),
             pattern: Pattern::default(),
+            batch: 1,
             fine: true,
             versions,
         })
@@ -87,6 +90,13 @@ impl<S: Store> Load<S> {
     #[must_use]
     pub fn with_pattern(self, pattern: Pattern) -> Self {
         Self { pattern, ..self }
+    }
+
+    /// Lets each client of a closed loop [send](Store::send_many) so many requests together. Each
+    /// counts as an operation, with the latency of its batch.
+    #[must_use]
+    pub fn with_batch(self, batch: usize) -> Self {
+        Self { batch, ..self }
     }
 
     #[cfg(test)]
@@ -202,6 +212,14 @@ impl<S: Store> Load<S> {
                 versions,
             );
             match &open {
+                None if self.batch > 1 => {
+                    tasks.spawn(boxed(batch_loop(
+                        shared.clone(),
+                        traffic,
+                        client,
+                        self.batch,
+                    )));
+                }
                 None => {
                     drop(tasks.spawn(boxed(closed_loop(shared.clone(), traffic, client, start))))
                 }
@@ -357,6 +375,28 @@ async fn closed_loop<S: Store>(
         let has_lost = matches!(&answer, Err(failed) if failed.current.is_some());
         if !has_lost {
             begun = now;
+        }
+    }
+}
+
+async fn batch_loop<S: Store>(
+    shared: Arc<Shared<S>>,
+    mut traffic: Traffic,
+    client: usize,
+    len: usize,
+) {
+    while Instant::now() < shared.end {
+        let (requests, issued): (Vec<_>, Vec<_>) = (0..len).map(|_| traffic.next()).unzip();
+        let begun = Instant::now();
+        shared.meter().begin(client, begun);
+        let answers = shared.store.send_many(requests).await;
+        let (now, mut pause) = (Instant::now(), Duration::ZERO);
+        for (issued, answer) in issued.into_iter().zip(&answers) {
+            pause = pause.max(shared.count(client, issued.class, begun, now, answer));
+            traffic.learn(issued, answer);
+        }
+        if !pause.is_zero() {
+            sleep(pause).await;
         }
     }
 }

@@ -58,6 +58,21 @@ pub trait Store: Clone + Send + Sync + 'static {
     /// Sends a request, and returns the version that was read or written. Reading a key without a
     /// value is a failure.
     fn send(&self, request: Request) -> impl Future<Output = Result<Stamp, Failed>> + Send;
+
+    /// Sends requests together, and returns their answers in order. By default they are sent one
+    /// after another.
+    fn send_many(
+        &self,
+        requests: Vec<Request>,
+    ) -> impl Future<Output = Vec<Result<Stamp, Failed>>> + Send {
+        async move {
+            let mut answers = Vec::with_capacity(requests.len());
+            for request in requests {
+                answers.push(self.send(request).await);
+            }
+            answers
+        }
+    }
 }
 
 impl Store for Client {

@@ -36,7 +36,7 @@ impl Client {
     /// replace a lock then, and an application's own key must stay writable.
     #[doc(hidden)]
     pub async fn is_lock(&self, key: &[u8], level: Option<Consistency>) -> Result<bool, Error> {
-        if !key.starts_with(PREFIX) {
+        if !Self::may_be_lock(key) {
             return Ok(false);
         }
         let topology = self.topology();
@@ -57,6 +57,12 @@ impl Client {
             Ok(found) => Ok(found.is_some_and(|it| it.attributes.is_lock())),
             Err(_) => Err(error),
         }
+    }
+
+    /// Whether [`is_lock`](Self::is_lock) has to read this key.
+    #[doc(hidden)]
+    pub fn may_be_lock(key: &[u8]) -> bool {
+        key.starts_with(PREFIX)
     }
 }
 

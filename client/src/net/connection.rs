@@ -14,7 +14,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use dunlin_protocol::Terms;
 use dunlin_protocol::frame::{Frame, FrameError, read_frame};
-use dunlin_protocol::message::{ClientReply, ClientRequest, Hello, Opcode, Welcome};
+use dunlin_protocol::message::{Batch, ClientReply, ClientRequest, Hello, Opcode, Welcome};
 use dunlin_protocol::{NodeId, Operation, Outgoing, Status, Version};
 use quinn::{RecvStream, SendStream, VarInt};
 use rustls::pki_types::CertificateDer;
@@ -189,6 +189,17 @@ impl Connection {
                 }),
             }
         })
+    }
+
+    /// Like [`operate`](Self::operate), for a batch. Single requests never wait behind batches.
+    pub(crate) fn batch(&self, batch: Batch, room: usize) -> Result<PendingReply, Closed> {
+        let (id, lane) = (self.draw_id(), 1);
+        match &self.carrier {
+            Carrier::Quic(_, lanes) => self.queue(&lanes[lane], id, room, |out| {
+                ClientRequest::Batch(batch).write(out, id)
+            }),
+            Carrier::Direct(link) => link.batch(id, lane, batch, room),
+        }
     }
 
     /// Queues a request that is not an operation.

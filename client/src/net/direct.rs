@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use dunlin_protocol::message::{ClientReply, ClientRequest};
+use dunlin_protocol::message::{Batch, ClientReply, ClientRequest};
 use dunlin_protocol::{Action, Mutation, Operation, Outgoing, Terms, TraceParent};
 use tokio::sync::{Notify, oneshot};
 
@@ -132,6 +132,18 @@ impl DirectLink {
             None => ClientRequest::Operate(detached(operation)),
         };
         self.queue(Call::new(id, len, request), lane, room)
+    }
+
+    /// Like [`operate`](Self::operate), for a batch.
+    pub(super) fn batch(
+        &self,
+        id: u64,
+        lane: usize,
+        batch: Batch,
+        room: usize,
+    ) -> Result<PendingReply, Closed> {
+        let len = REQUEST_BYTES + size_of_val(&*batch.items) + batch.byte_len();
+        self.queue(Call::new(id, len, ClientRequest::Batch(batch)), lane, room)
     }
 
     /// Queues a request that is not an operation.

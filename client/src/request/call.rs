@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use super::Draft;
 use crate::attempts::{Attempts, expire_at};
-use crate::core::Ended;
+use crate::core::{Ended, FirstAttempt};
 use crate::error::Error;
 
 /// A request that is being sent.
@@ -26,7 +26,14 @@ impl Call<'_> {
     /// Returns how the request ended, and in which keyspace.
     pub(super) async fn run(self) -> Result<(KeyspaceId, Ended), Error> {
         let (client, mut timeout) = (&self.draft.client, self.draft.timeout);
-        let mut is_in_doubt = false;
+        let (mut first, mut is_in_doubt) = (self.draft.take_first(), false);
+        if let Some(first) = first.take_if(|it| it.tried.is_some()) {
+            let keyspace = first.keyspace;
+            if let Some(ended) = Box::pin(self.resume(first)).await {
+                return Ok((keyspace, ended));
+            }
+            timeout = self.left();
+        }
         loop {
             let binding = client.bind(timeout).await;
             let names = match &binding {
@@ -51,7 +58,10 @@ impl Call<'_> {
             }
             let (binding, action) = (binding?, instead.as_ref().unwrap_or(self.action));
             let (keyspace, call) = (binding.keyspace, Call { action, ..self });
-            let mut ended = call.send(keyspace, &names.topology, timeout).await;
+            let first = first
+                .take()
+                .filter(|it| it.keyspace == keyspace && it.topology.epoch == names.topology.epoch);
+            let mut ended = call.send(keyspace, &names.topology, timeout, first).await;
             if is_in_doubt {
                 ended = ended.after_doubt();
             }
@@ -72,11 +82,27 @@ impl Call<'_> {
         }
     }
 
+    /// Continues a write that a batch has tried, in the keyspace and with the settings of that
+    /// attempt. Returns `None` if it never takes effect there, and can start again.
+    async fn resume(self, first: Box<FirstAttempt>) -> Option<Ended> {
+        let (keyspace, topology) = (first.keyspace, first.topology.clone());
+        let ended = self
+            .send(keyspace, &topology, self.left(), Some(first))
+            .await;
+        if !ended.is_displaced || !self.learns_newer(&topology).await {
+            return Some(ended);
+        }
+        if ended.outcome.status == Status::UnknownKeyspace {
+            return None;
+        }
+        self.settle_displaced(keyspace, ended).await
+    }
+
     /// Sends the request to a keyspace, whatever name that has.
     pub(super) async fn send_by_id(self, keyspace: KeyspaceId) -> Ended {
         loop {
             let topology = self.draft.client.topology();
-            let ended = Box::pin(self.send(keyspace, &topology, self.left())).await;
+            let ended = Box::pin(self.send(keyspace, &topology, self.left(), None)).await;
             if !ended.is_displaced || !Box::pin(self.learns_newer(&topology)).await {
                 // A write comes here only if it was applied.
                 return ended.after_doubt();
@@ -95,7 +121,13 @@ impl Call<'_> {
         self.deadline.saturating_duration_since(Instant::now())
     }
 
-    async fn send(self, keyspace: KeyspaceId, topology: &Topology, timeout: Duration) -> Ended {
+    async fn send(
+        self,
+        keyspace: KeyspaceId,
+        topology: &Topology,
+        timeout: Duration,
+        first: Option<Box<FirstAttempt>>,
+    ) -> Ended {
         let (draft, core) = (self.draft, &self.draft.client.core);
         let mut action = self.action.clone();
         if let Action::Write { mutation, .. } = &mut action
@@ -123,7 +155,7 @@ impl Call<'_> {
         }
         let floor = operation.seen;
         let mut ended = core
-            .operate(operation, options, timeout, draft.expires_at)
+            .operate(operation, options, timeout, draft.expires_at, first)
             .await;
         let may_have_lost = !self.op_id.is_zero() && self.op_id.hlc() <= floor.hlc();
         if may_have_lost && ended.outcome.status == Status::Ok {

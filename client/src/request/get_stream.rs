@@ -32,7 +32,7 @@ use crate::value::IntoBytes;
 #[derive(Clone, Debug)]
 #[must_use = "a request is sent when it is awaited"]
 pub struct GetStream {
-    draft: Draft,
+    pub(super) draft: Draft,
 }
 
 impl GetStream {

@@ -18,6 +18,7 @@ mod write;
 
 use std::future::Future;
 use std::pin::Pin;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -26,7 +27,7 @@ use dunlin_protocol::{Consistency, Millis, RequestOptions};
 
 use crate::chunks::{Download, Origin};
 use crate::client::Client;
-use crate::core::Ended;
+use crate::core::{Ended, FirstAttempt};
 use crate::error::{Error, InDoubt};
 use crate::found::Found;
 use crate::ticks::end_of;
@@ -39,7 +40,7 @@ pub(crate) use succession::{HOLDER, TOKEN};
 
 pub use get::Get;
 pub use get_stream::GetStream;
-pub use many::{GetMany, WriteMany};
+pub use many::{Batched, GetMany, WriteMany};
 pub use outcome::OutcomeQuery;
 pub use put_stream::{PutStream, UploadError, Uploaded};
 pub use refusal::Refusal;
@@ -69,6 +70,8 @@ struct Draft {
     refusal: Option<Refusal>,
     /// Whether a failed condition returns the current value.
     wants_current: bool,
+    /// What a batch has done for the request. Only one clone continues that.
+    first: Option<Arc<Mutex<Option<Box<FirstAttempt>>>>>,
 }
 
 /// How an operation ended, and all that an error has to say about it.
@@ -92,6 +95,7 @@ impl Draft {
             receipt: None,
             refusal: None,
             wants_current: false,
+            first: None,
         };
         draft.key = draft.take(key);
         draft
@@ -108,6 +112,14 @@ impl Draft {
     /// Lets the request ask for a receipt. Returns the place where it will be.
     fn ask_for_receipt(&mut self, detail: Detail) -> Slot {
         self.receipt.insert(Slot::new(detail)).clone()
+    }
+
+    fn take_first(&self) -> Option<Box<FirstAttempt>> {
+        self.first
+            .as_ref()?
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .take()
     }
 
     /// Notes a mistake, unless there was one before.

@@ -55,7 +55,7 @@ impl Draft {
                 Attempts::operation_on(keyspace, key.clone(), Action::Read { value: false });
             read.epoch = core.topology().epoch;
             let found = core
-                .operate(read, options, self.timeout, None)
+                .operate(read, options, self.timeout, None, None)
                 .await
                 .outcome;
             if matches!(found.status, Status::Ok | Status::NotFound)

@@ -1,6 +1,6 @@
 //! [`import`]: stores the rows of a file.
 //!
-//! This file decides which rows are under way, and [`store`] sends one. Writes of one key never
+//! This file decides which rows are under way, and [`store`] sends them. Writes of one key never
 //! overlap, so its last row wins.
 
 mod dry_run;
@@ -14,6 +14,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use dunlin_client::boxed;
 use dunlin_client::{Client, Consistency, Error};
+use dunlin_protocol::message::Batch;
 use dunlin_protocol::{Key, Status};
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
@@ -26,7 +27,7 @@ use crate::row::Row;
 
 pub use dry_run::dry_run;
 
-/// Maximum number of writes under way.
+/// Maximum number of rows in flight.
 const UNDER_WAY: usize = 1024;
 /// Maximum number of items that wait for their turn.
 const QUEUED: usize = 2_048;
@@ -100,9 +101,14 @@ struct Pending {
     _room: OwnedSemaphorePermit,
 }
 
+/// Rows whose writes have ended. `None` means that a batch has not stored the row.
+type Ended = Vec<(Pending, Option<Result<Stored, Error>>)>;
+
 struct Import<F> {
     store: Store,
-    writes: JoinSet<(Pending, Result<Stored, Error>)>,
+    writes: JoinSet<Ended>,
+    /// The rows of the next batch.
+    gathered: Vec<Pending>,
     /// The keys that are being written, each with the rows that wait for that, in order.
     busy: BTreeMap<Key, Vec<Pending>>,
     imported: Imported,
@@ -126,6 +132,7 @@ pub async fn import(
     let mut import = Import {
         store: Store::new(client, options.level),
         writes: JoinSet::new(),
+        gathered: Vec::new(),
         busy: BTreeMap::new(),
         imported: Imported::default(),
         losses: Losses::default(),
@@ -133,7 +140,11 @@ pub async fn import(
         tell,
     };
     while import.failure.is_none() {
-        let has_room = import.writes.len() < UNDER_WAY;
+        let has_room = import.busy.len() < UNDER_WAY;
+        // As in Nagle's algorithm, a partial batch waits only while other writes are in flight.
+        if import.writes.is_empty() && items.is_empty() {
+            import.send_gathered();
+        }
         tokio::select! {
             biased;
             () = import.reap(), if !import.writes.is_empty() => {}
@@ -226,20 +237,53 @@ impl<F: FnMut(Event)> Import<F> {
 
     fn start(&mut self, pending: Pending) {
         self.busy.insert(pending.row.key.clone(), Vec::new());
+        if !Store::is_plain(&pending.row) || self.store.has_expired(&pending.row) {
+            return self.send_single(pending);
+        }
+        self.gathered.push(pending);
+        if self.gathered.len() == Batch::MAX_KEYS {
+            self.send_gathered();
+        }
+    }
+
+    fn send_single(&mut self, pending: Pending) {
         let store = self.store.clone();
         self.writes.spawn(boxed(async move {
             let stored = store.whole(&pending.row).await;
-            (pending, stored)
+            vec![(pending, Some(stored))]
         }));
     }
 
-    /// Waits for a write, and starts that of the latest row that waits for its key.
+    fn send_gathered(&mut self) {
+        if self.gathered.is_empty() {
+            return;
+        }
+        let (store, rows) = (self.store.clone(), Vec::from_iter(self.gathered.drain(..)));
+        self.writes.spawn(boxed(async move {
+            let plain = rows.iter().map(|it| &it.row).collect();
+            let stored = store.batch(plain).await;
+            let results = stored.into_iter().map(|it| it.then_some(Ok(Stored::Yes)));
+            rows.into_iter().zip(results).collect()
+        }));
+    }
+
+    /// Waits for a batch or a single write.
     async fn reap(&mut self) {
-        let (mut pending, stored) = match self.writes.join_next().await {
+        let ended = match self.writes.join_next().await {
             Some(Ok(ended)) => ended,
             Some(Err(join)) => resume_unwind(join.into_panic()),
             None => return,
         };
+        for (pending, stored) in ended {
+            match stored {
+                Some(stored) => self.end(pending, stored),
+                None => self.send_single(pending),
+            }
+        }
+    }
+
+    /// Counts a write, and starts the write of the latest row that waits for its key.
+    fn end(&mut self, mut pending: Pending, stored: Result<Stored, Error>) {
         let mut waiting = self.busy.remove(&pending.row.key).unwrap_or_default();
         if !matches!(stored, Ok(Stored::Yes)) {
             pending.superseded.append(&mut waiting);
@@ -255,7 +299,8 @@ impl<F: FnMut(Event)> Import<F> {
     }
 
     async fn drain(&mut self) {
-        while !self.writes.is_empty() {
+        while !self.busy.is_empty() {
+            self.send_gathered();
             self.reap().await;
         }
     }

@@ -1,4 +1,4 @@
-//! [`Store`]: sends one row to the cluster.
+//! [`Store`]: sends rows to the cluster.
 
 use std::io;
 use std::pin::Pin;
@@ -8,7 +8,8 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
-use dunlin_client::{Client, Consistency, Error, Retries, Write};
+use dunlin_client::{Batched, Client, Consistency, Error, Retries, Write};
+use dunlin_protocol::message::Batch;
 use dunlin_protocol::{Status, WHOLE_LEN};
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio::sync::mpsc;
@@ -43,6 +44,24 @@ impl Store {
             level,
             successes: Arc::default(),
         }
+    }
+
+    /// Whether a row can be part of a batch.
+    pub(super) fn is_plain(row: &Row) -> bool {
+        row.value.len() <= Batch::MAX_ITEM_BYTES && !Client::may_be_lock(row.key.as_bytes())
+    }
+
+    /// Sends plain rows as a batch. Returns whether each is stored. The other rows need
+    /// [`whole`](Self::whole), which retries and explains.
+    pub(super) async fn batch(&self, rows: Vec<&Row>) -> Vec<bool> {
+        let put =
+            |row: &Row| self.complete(self.client.put(row.key.to_bytes(), row.value.clone()), row);
+        let writes = rows.into_iter().map(put).collect();
+        let results = Client::write_batch(writes).await;
+        let stored = Vec::from_iter(results.iter().map(|it| matches!(it, Batched::Done(Ok(_)))));
+        let count = stored.iter().filter(|it| **it).count();
+        self.successes.fetch_add(count as u64, Ordering::Relaxed);
+        stored
     }
 
     /// Stores a row that has all of its value.

@@ -4,10 +4,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dunlin_client::{Client, Consistency, Error, Refusal, Stamp, Status, Write};
+use dunlin_client::{
+    Attributes, Client, Consistency, Counts, Error, GetStream, Millis, Refusal, Stamp, Status,
+    Write, Written,
+};
 use dunlin_protocol::forms::field;
 use dunlin_protocol::{number_in, parse_duration, parse_ttl};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 use utoipa::ToSchema;
 
 use crate::json::{self, Attribute};
@@ -106,13 +109,13 @@ impl Op {
 }
 
 /// The result of an item: a value, a version or an error.
-#[derive(Serialize, ToSchema)]
-pub(super) struct ItemResult {
+#[derive(Default, Serialize, ToSchema)]
+pub(super) struct ItemResult<'a> {
     /// The HTTP status that the request would have alone.
     status: u16,
     /// The value that was read, if it is UTF-8.
     #[serde(skip_serializing_if = "Option::is_none")]
-    value: Option<String>,
+    value: Option<&'a str>,
     /// The value that was read in base64, if it is not UTF-8.
     #[serde(skip_serializing_if = "Option::is_none")]
     value_base64: Option<String>,
@@ -120,8 +123,9 @@ pub(super) struct ItemResult {
     #[serde(skip_serializing_if = "Option::is_none")]
     number: Option<i64>,
     /// The version that was read or written.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    version: Option<String>,
+    #[serde(serialize_with = "as_text")]
+    #[schema(value_type = Option<String>)]
+    version: Stamp,
     /// When the value that was read expires, in milliseconds since 1970. Missing if it never does.
     #[serde(skip_serializing_if = "Option::is_none")]
     expires_at_millis: Option<u64>,
@@ -134,9 +138,58 @@ pub(super) struct ItemResult {
 }
 
 /// A checked item.
+#[expect(
+    clippy::large_enum_variant,
+    reason = "a box would cost each write an allocation"
+)]
 pub(super) enum Task {
     Get(Bytes),
+    Write(Write),
+}
+
+/// An item as a single request.
+pub(super) enum Single {
+    Get(Box<GetStream>),
     Write(Box<Write>),
+}
+
+impl<'a> ItemResult<'a> {
+    pub(super) fn of_write(written: Written) -> Self {
+        Self {
+            status: 204,
+            number: written.number,
+            version: written.version,
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn of_read(
+        value: &'a [u8],
+        attributes: &Attributes,
+        version: Stamp,
+        expires_at: Millis,
+    ) -> Self {
+        let text = str::from_utf8(value).ok();
+        let mut result = Self {
+            status: 200,
+            value: text,
+            version,
+            expires_at_millis: json::expiry(expires_at),
+            ..Self::default()
+        };
+        if text.is_none() {
+            (_, result.value_base64) = json::write(value);
+        }
+        if !attributes.is_empty() {
+            result.attributes = json::attributes(attributes);
+            result.exact_attributes = json::exact_attributes(attributes);
+        }
+        result
+    }
+}
+
+fn as_text<S: Serializer>(version: &Stamp, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_str(version)
 }
 
 impl Item {
@@ -166,9 +219,9 @@ impl Item {
             None => Err(Problem::invalid("an item needs an `op`")),
             Some(Op::Get) => {
                 self.check_fields(Op::Get)?;
-                self.key().map(Task::Get)
+                json::read("key", self.key, self.key_base64).map(Task::Get)
             }
-            Some(op) => Ok(Task::Write(Box::new(self.write(op, client)?))),
+            Some(op) => self.write(op, client).map(Task::Write),
         }
     }
 
@@ -182,7 +235,7 @@ impl Item {
             let message = "`ttl` also applies to a new value: omit either it or `ttl_if_new`";
             return Err(Problem::invalid(message));
         }
-        let key = self.key()?;
+        let key = json::read("key", self.key, self.key_base64)?;
         let value = match op {
             Op::Put | Op::Append => json::read("value", self.value, self.value_base64)?,
             Op::Get | Op::Delete | Op::Incr | Op::Expire => Bytes::new(),
@@ -290,28 +343,28 @@ pub(super) struct Bounds {
 }
 
 impl Task {
+    pub(super) fn into_single(self, client: &Client) -> Single {
+        match self {
+            Self::Get(key) => Single::Get(client.get_stream(key).into()),
+            Self::Write(write) => Single::Write(write.into()),
+        }
+    }
+}
+
+impl Single {
     /// Returns the status, and the result as JSON.
-    pub(super) async fn carry_out(self, client: &Client, bounds: Bounds) -> (Status, Vec<u8>) {
+    pub(super) async fn carry_out(self, bounds: Bounds) -> (Status, Vec<u8>) {
         let refusal = Refusal::default();
         let result = match self {
-            Self::Get(key) => read(client, key, bounds).await,
+            Self::Get(get) => read(*get, bounds).await,
             Self::Write(write) => {
                 let write = write.consistency(bounds.level).report_refusal(&refusal);
                 let write = bounds.timeout.into_iter().fold(write, Write::timeout);
-                write.await.map(|written| ItemResult {
-                    status: 204,
-                    value: None,
-                    value_base64: None,
-                    number: written.number,
-                    version: Some(written.version.to_string()),
-                    expires_at_millis: None,
-                    attributes: BTreeMap::new(),
-                    exact_attributes: None,
-                })
+                write.await.map(|it| json_line(&ItemResult::of_write(it)))
             }
         };
         match result {
-            Ok(result) => (Status::Ok, json_line(&result)),
+            Ok(line) => (Status::Ok, line),
             Err(error) => (
                 error.status(),
                 json_line(&Problem::of_write(error, &refusal)),
@@ -320,16 +373,20 @@ impl Task {
     }
 }
 
-async fn read(client: &Client, key: Bytes, bounds: Bounds) -> Result<ItemResult, Error> {
-    let refused = |status, message| Error::Refused {
+/// Returns the error of a read that the cluster has answered.
+pub(super) fn refused(status: Status, message: String) -> Error {
+    Error::Refused {
         status,
         message,
-        counts: dunlin_client::Counts::default(),
-    };
-    let mut read = client.get_stream(key).consistency(bounds.level);
-    if let Some(timeout) = bounds.timeout {
-        read = read.timeout(timeout);
+        counts: Counts::default(),
     }
+}
+
+async fn read(get: GetStream, bounds: Bounds) -> Result<Vec<u8>, Error> {
+    let read = bounds
+        .timeout
+        .into_iter()
+        .fold(get.consistency(bounds.level), GetStream::timeout);
     let found = read.await?;
     let found = found.ok_or_else(|| refused(Status::NotFound, String::new()))?;
     if found.len > bounds.max_len as u64 {
@@ -341,17 +398,12 @@ async fn read(client: &Client, key: Bytes, bounds: Bounds) -> Result<ItemResult,
         return Err(refused(Status::InvalidArgument, message));
     }
     let (version, expires_at) = (found.version, found.expires_at);
-    let attributes = json::attributes(&found.attributes);
-    let exact_attributes = json::exact_attributes(&found.attributes);
-    let (value, value_base64) = json::write(&found.into_bytes().await?);
-    Ok(ItemResult {
-        status: 200,
-        value,
-        value_base64,
-        number: None,
-        version: Some(version.to_string()),
-        expires_at_millis: json::expiry(expires_at),
-        attributes,
-        exact_attributes,
-    })
+    let attributes = found.attributes.clone();
+    let value = found.into_bytes().await?;
+    Ok(json_line(&ItemResult::of_read(
+        &value,
+        &attributes,
+        version,
+        expires_at,
+    )))
 }

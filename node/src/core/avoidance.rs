@@ -13,6 +13,9 @@ use dunlin_protocol::{Millis, NodeId, Now, Outliers, RESERVE_STEP, Status, Tick,
 const PING_ALLOWANCE: Duration = Duration::from_millis(40);
 /// How long a replica may take to check the chunks of a manifest.
 const MANIFEST_ALLOWANCE: Duration = Duration::from_secs(1);
+/// How long a replica may take for each key of a batch.
+const KEY_ALLOWANCE: Duration = Duration::from_micros(100);
+
 /// The disk hangs if the clock's reserve has been short for this long.
 const RESERVE_TIMEOUT: Duration = Duration::from_millis(500);
 /// By this time, an ejected proposer has ended the operations that it had.
@@ -138,6 +141,7 @@ impl Avoidance {
                 view.byte_len()
             }
             PeerReplyBody::Page(page) => page.byte_len(),
+            PeerReplyBody::Batch(replies) => replies.byte_len(),
             _ => 0,
         };
         let excused = Outliers::transfer_time(bytes);
@@ -167,6 +171,15 @@ impl Avoidance {
 pub(crate) fn shape_of(request: &PeerRequest) -> Option<(Traffic, Duration)> {
     let call = match request {
         PeerRequest::Register(call) if !call.keyspace.is_chunks() => call,
+        PeerRequest::Batch(call) => {
+            let traffic = if call.is_write() {
+                Traffic::Write
+            } else {
+                Traffic::Read
+            };
+            let work = KEY_ALLOWANCE * call.keys.len() as u32;
+            return Some((traffic, work + Outliers::transfer_time(call.byte_len())));
+        }
         PeerRequest::Scan(_) => return Some((Traffic::Scan, Duration::ZERO)),
         _ => return None,
     };

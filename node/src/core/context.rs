@@ -100,6 +100,9 @@ impl Context<'_> {
         let (keyspace, partition) = match request {
             PeerRequest::Register(call) => (call.keyspace, call.partition),
             PeerRequest::Scan(scan) => (scan.keyspace, scan.first),
+            PeerRequest::Batch(call) if !call.keys.is_empty() => {
+                (call.keyspace, call.keys[0].partition)
+            }
             _ => return,
         };
         for (node, traffic) in self.peers.avoidance.replicas.ejections() {

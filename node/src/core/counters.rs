@@ -23,6 +23,17 @@ impl RequestKind {
     pub(crate) fn of(request: &ClientRequest, topology: &Topology) -> Option<Self> {
         match request {
             ClientRequest::Operate(operation) => Some(Self::of_operation(operation, topology)),
+            ClientRequest::Batch(batch) => {
+                let empty = Self {
+                    operation: "get",
+                    level: Level::Quorum,
+                    regional: None,
+                };
+                let first = batch
+                    .operation(0)
+                    .map(|it| Self::of_operation(&it, topology));
+                Some(first.unwrap_or(empty).at(batch.consistency))
+            }
             ClientRequest::Scan(scan) => Some(Self::of_scan(scan, topology)),
             ClientRequest::OperateAt(operation, terms) => {
                 Some(Self::of_operation(operation, topology).at(terms.consistency))
@@ -141,12 +152,28 @@ pub struct Counters {
 impl Counters {
     /// Counts an answer to a client.
     pub(crate) fn answered(&mut self, kind: RequestKind, status: Status, after: Duration) {
+        self.add(kind, status, after, 1);
+    }
+
+    /// Counts keys of a batch, each as an operation of one round trip.
+    pub(crate) fn batched(
+        &mut self,
+        kind: RequestKind,
+        status: Status,
+        after: Duration,
+        keys: u32,
+    ) {
+        self.add(kind, status, after, keys);
+        self.travelled(kind, keys);
+    }
+
+    fn add(&mut self, kind: RequestKind, status: Status, after: Duration, times: u32) {
         let counts = self.of(kind);
         match counts.statuses.iter_mut().find(|(seen, _)| *seen == status) {
-            Some((_, count)) => *count += 1,
-            None => counts.statuses.push((status, 1)),
+            Some((_, count)) => *count += u64::from(times),
+            None => counts.statuses.push((status, times.into())),
         }
-        counts.durations.add(after);
+        counts.durations.add(after, times);
     }
 
     /// Counts the round trips of an operation.
@@ -201,9 +228,9 @@ impl Durations {
         Duration::from_secs(10),
     ];
 
-    fn add(&mut self, duration: Duration) {
-        self.buckets[Self::BOUNDS.partition_point(|bound| *bound < duration)] += 1;
-        self.sum += duration;
+    fn add(&mut self, duration: Duration, times: u32) {
+        self.buckets[Self::BOUNDS.partition_point(|bound| *bound < duration)] += u64::from(times);
+        self.sum += duration * times;
     }
 }
 

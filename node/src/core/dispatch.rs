@@ -6,7 +6,9 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use dunlin_protocol::RegionalReceipt;
-use dunlin_protocol::message::{Gathered, PeerReplyBody, RegisterCall, RepairReply, ReplicaPage};
+use dunlin_protocol::message::{
+    Gathered, KeyReplies, PeerReplyBody, RegisterCall, RepairReply, ReplicaPage,
+};
 use dunlin_protocol::{Answer, NodeId, Outcome, PartitionId, Stamp, Status, Tick};
 
 use crate::core::replica::JobRead;
@@ -28,6 +30,8 @@ pub(crate) enum Owner {
     Proposer,
     /// A scan of the coordinator.
     Scan,
+    /// A batch of the coordinator.
+    Batch,
     Job(JobKind),
 }
 
@@ -58,6 +62,7 @@ impl Owner {
         Self::Job(JobKind::Settling),
         Self::Job(JobKind::Tombstones),
         Self::Job(JobKind::Relay),
+        Self::Batch,
     ];
 
     /// The owner of a number. A peer may name one that nobody has.
@@ -106,6 +111,7 @@ impl RequestId {
 pub(crate) enum Reply {
     Answer(Answer),
     Page(ReplicaPage),
+    Batch(KeyReplies),
     Gathered(Box<Gathered>),
     Outcome(Box<Outcome>),
     /// An outcome, and the regions that answered for it.
@@ -121,6 +127,7 @@ impl From<PeerReplyBody> for Reply {
         match body {
             PeerReplyBody::Register(reply) => Self::Answer(Answer::Reply(reply)),
             PeerReplyBody::Page(page) => Self::Page(page),
+            PeerReplyBody::Batch(replies) => Self::Batch(replies),
             PeerReplyBody::Gathered(gathered) => Self::Gathered(gathered),
             PeerReplyBody::Outcome(outcome) => Self::Outcome(Box::new(outcome)),
             PeerReplyBody::Receipted(outcome, receipt) => {

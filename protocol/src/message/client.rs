@@ -8,6 +8,7 @@ use crate::id::{BootNumber, ClusterId, Epoch, KeyspaceId, NodeId, PartitionId};
 use crate::key::Key;
 use crate::level::Level;
 use crate::message::activity::{Activity, DiskSpace};
+use crate::message::batch::{Batch, BatchReply};
 use crate::message::feed::{AskFeed, FeedReply, Witness};
 use crate::message::gather::{Counted, Direction};
 use crate::message::hot::{AskHot, HotReport};
@@ -157,6 +158,8 @@ pub enum ClientRequest {
     DiskSpace,
     /// Create or alter a keyspace with any settings, atomically and in this epoch only.
     ConfigureKeyspace(Change, ExtendedSettings, Epoch),
+    /// Make the first attempt of many plain operations.
+    Batch(Batch),
 }
 
 impl ClientRequest {
@@ -180,6 +183,8 @@ impl ClientRequest {
                 };
                 Some((operation.keyspace.owner(), right))
             }
+            Self::Batch(batch) if batch.is_write() => Some((batch.keyspace.owner(), Right::Write)),
+            Self::Batch(batch) => Some((batch.keyspace.owner(), Right::Read)),
             Self::Scan(scan)
             | Self::ScanAt(scan, _)
             | Self::ScanSorted(scan, ..)
@@ -315,6 +320,8 @@ pub enum ReplyBody {
     Counted(Counted),
     /// The reply to [`ClientRequest::DiskSpace`]. `None` if the disk cannot be measured.
     DiskSpace(Option<DiskSpace>),
+    /// The reply to [`ClientRequest::Batch`].
+    Batch(BatchReply),
 }
 
 /// A node's reply to a client.

@@ -10,6 +10,7 @@
 //! version lacks, and goes on with the next one.
 
 mod activity;
+mod batch;
 mod client;
 mod commits;
 mod feed;
@@ -23,6 +24,10 @@ mod repair;
 mod upgrade;
 
 pub use activity::{Activity, DiskSpace, RequestActivity, Timings};
+pub use batch::{
+    Batch, BatchAction, BatchCall, BatchReply, BatchResult, BatchValue, KeyCall, KeyHead,
+    KeyReplies, KeyReply, KeyRequest,
+};
 pub use client::{
     ClientReply, ClientRequest, EntryView, Health, NodeSummary, ReplyBody, ScanCursor, ScanPage,
     ScanRequest,
@@ -67,6 +72,7 @@ pub enum Opcode {
     PeerOperateAt = 0x19,
     PeerRelay = 0x1a,
     PeerGather = 0x1b,
+    PeerBatch = 0x1c,
     PeerReply = 0x1f,
     PeerCommits = 0x24,
     ClientOperate = 0x40,
@@ -88,6 +94,7 @@ pub enum Opcode {
     ClientScanSorted = 0x50,
     ClientCount = 0x51,
     ClientHot = 0x52,
+    ClientBatch = 0x53,
     ClientAcceptClock = 0x56,
     ClientLearnTopology = 0x57,
     ClientFollow = 0x58,
@@ -97,7 +104,7 @@ pub enum Opcode {
 }
 
 impl Opcode {
-    const ALL: [Self; 41] = [
+    const ALL: [Self; 44] = [
         Self::Hello,
         Self::Welcome,
         Self::Trace,
@@ -140,6 +147,8 @@ impl Opcode {
         Self::ClientScanSorted,
         Self::ClientCount,
         Self::ClientHot,
+        Self::ClientBatch,
+        Self::PeerBatch,
     ];
 
     /// The first version that has this kind of message.
@@ -184,6 +193,7 @@ impl Opcode {
             Self::ClientAcceptClock => Version::ACCEPT_CLOCK,
             Self::ClientLearnTopology => Version::LEARN_TOPOLOGY,
             Self::PeerCommits => Version::FAST_ROUND,
+            Self::ClientBatch | Self::PeerBatch => Version::BATCHES,
             Self::ClientDiskSpace => Version::DISK_SPACE,
             Self::ClientConfigureKeyspace => Version::DEFAULT_LEVELS,
             Self::ClientFollow => Version::WITNESSES,

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::{DataId, Epoch, KeyspaceId, NodeId, PartitionId};
 use crate::key::Key;
+use crate::message::batch::{BatchCall, KeyReplies};
 use crate::message::commits::Commits;
 use crate::message::gather::{Gather, Gathered};
 use crate::message::repair::{RepairReply, RepairRequest};
@@ -165,6 +166,8 @@ pub enum PeerRequest {
     Register(RegisterCall),
     /// Commit proposals that the receiver has accepted. It gets no reply.
     Commits(Commits),
+    /// Read or write many keys.
+    Batch(BatchCall),
     /// Show a page of keys.
     Scan(ReplicaScan),
     /// Compare topologies. The reply carries the receiver's if it is newer.
@@ -253,4 +256,6 @@ pub enum PeerReplyBody {
     Receipted(Outcome, Box<RegionalReceipt>),
     /// The reply to [`PeerRequest::Gather`].
     Gathered(Box<Gathered>),
+    /// The reply to [`PeerRequest::Batch`].
+    Batch(KeyReplies),
 }

@@ -11,4 +11,5 @@ mod regions;
 mod run;
 mod scan;
 mod stubs;
+mod tally;
 mod write;

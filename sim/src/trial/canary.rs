@@ -51,6 +51,7 @@ pub(super) fn needs(canary: Canary) -> &'static [Part] {
             &[Part::Plain, Part::Ttls, Part::Absence]
         }
         Canary::LocalQuorumIsOne => &[Part::Plain, Part::Partitions, Part::Homes],
+        Canary::BatchIgnoresStamps => &[Part::Plain, Part::Partitions, Part::Batches],
         _ => &[],
     }
 }

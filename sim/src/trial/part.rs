@@ -36,6 +36,8 @@ parts! {
     Ttls = "ttls",
     /// Scans.
     Scans = "scans",
+/// Reads and writes in batches.
+Batches = "batches",
     /// Sessions, which users pass to each other.
     Sessions = "sessions",
     /// Watches, some of which are often resumed.

@@ -7,6 +7,7 @@
 //!
 //! No lock that a read or an update takes is held across I/O.
 
+mod batch;
 mod blobs;
 mod cache;
 pub(crate) mod counters;

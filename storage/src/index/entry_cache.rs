@@ -175,6 +175,22 @@ impl EntryCache {
         &self.chunks[cached.chunk][cached.at..cached.at + cached.len]
     }
 
+    /// See [`Shard::touch`](crate::index::shard::Shard::touch).
+    #[inline]
+    pub(super) fn touch(&self, hash: u64, depth: usize) -> u32 {
+        match (self.buckets.get(self.bucket(hash as u32)), depth) {
+            (Some(Bucket(slots)), 0) => slots[0].tag ^ slots[WAYS - 1].tag,
+            (Some(Bucket(slots)), 1) => {
+                let slot = slots
+                    .iter()
+                    .find(|it| it.tag == hash as u32 && !it.is_empty());
+                let place = slot.map(|it| self.place(it.start()));
+                place.map_or(0, |(chunk, at)| touch_lines(&self.chunks[chunk][at..]))
+            }
+            _ => 0,
+        }
+    }
+
     /// Whether there is room that no entry has to leave for.
     pub(crate) fn has_room(&self) -> bool {
         self.held < self.max_chunks() || !self.sparse.is_empty()
@@ -420,6 +436,17 @@ impl EntryCache {
             }
         }
     }
+}
+
+/// Reads the cache lines that a typical entry at the start of these bytes takes.
+#[inline]
+pub(super) fn touch_lines(bytes: &[u8]) -> u32 {
+    bytes
+        .iter()
+        .step_by(64)
+        .take(4)
+        .map(|it| u32::from(*it))
+        .sum()
 }
 
 /// The lengths of an entry's key and body.

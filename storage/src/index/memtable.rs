@@ -226,7 +226,11 @@ impl Memtable {
 
     /// Locks the shard of a partition.
     pub(crate) fn lock(&self, partition: PartitionId) -> MutexGuard<'_, Shard> {
-        self.lock_shard(usize::from(partition.0) % self.shards.len())
+        self.lock_shard(self.shard_of(partition))
+    }
+
+    pub(crate) fn shard_of(&self, partition: PartitionId) -> usize {
+        usize::from(partition.0) % self.shards.len()
     }
 
     pub(crate) fn lock_shard(&self, number: usize) -> MutexGuard<'_, Shard> {

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use hashbrown::HashTable;
 
 use crate::index::digests::{DigestChange, Digests};
-use crate::index::entry_cache::EntryCache;
+use crate::index::entry_cache::{EntryCache, touch_lines};
 use crate::index::indexed::Indexed;
 use crate::index::pin::{Pin, Saved};
 use crate::key::Prefix;
@@ -100,6 +100,23 @@ impl Shard {
         }
         self.cache.misses += 1;
         None
+    }
+
+    /// Number of dependent cache misses in a lookup.
+    pub(crate) const LOOKUP_DEPTH: usize = 3;
+
+    /// Prefetches one step of a lookup by reading its memory. Returns bits of what it has read.
+    #[inline]
+    pub(crate) fn touch(&self, hash: u64, depth: usize) -> u32 {
+        let Some(&number) = self.table.find(hash, |_| true) else {
+            return self.cache.touch(hash, depth);
+        };
+        let slot = &self.slots[number as usize];
+        match depth {
+            0 => number,
+            1 => slot.key_at ^ slot.hash as u32,
+            _ => touch_lines(&self.arena[slot.key_at as usize..]),
+        }
     }
 
     /// Returns the slot of a key in the memtable.

@@ -13,7 +13,7 @@ use std::time::Duration;
 use crate::error::WriteError;
 use crate::log::backpressure::{Backpressure, Load};
 use crate::log::buffer::{Buffer, SpareChunks};
-use crate::log::frame::{BATCH_LEN, Batch, set_place};
+use crate::log::frame::{BATCH_LEN, Batch, Encoded, set_place};
 use crate::log::run::Run;
 use crate::log::segment::Segment;
 use crate::place::{Place, Position, SegmentId};
@@ -105,7 +105,7 @@ impl State {
 
 type Waker = Box<dyn Fn() + Send + Sync>;
 
-/// The end of the log in memory. Its lock is held for copying one frame at most, never across I/O.
+/// The end of the log in memory. Its lock is held only for copying frames, never across I/O.
 pub(crate) struct LogTail {
     state: Mutex<State>,
     pending: Condvar,
@@ -165,8 +165,49 @@ impl LogTail {
         unflushed: u64,
         wake: &mut bool,
     ) -> Result<(Place, Position), WriteError> {
-        let mut guard = self.lock();
-        let state = &mut *guard;
+        Self::append_to(
+            &mut self.lock(),
+            frame,
+            demand,
+            backpressure,
+            unflushed,
+            wake,
+        )
+    }
+
+    /// Like [`append`](Self::append) for many frames, which are then written and synced together.
+    pub(crate) fn append_all(
+        &self,
+        frames: &mut [(Encoded, Demand)],
+        backpressure: &Backpressure,
+        unflushed: u64,
+        wake: &mut bool,
+    ) -> Vec<Result<(Place, Position), WriteError>> {
+        let mut state = self.lock();
+        let append = |(frame, demand): &mut (Encoded, Demand)| {
+            let mut wakes = false;
+            let appended = Self::append_to(
+                &mut state,
+                &mut frame.bytes,
+                *demand,
+                backpressure,
+                unflushed,
+                &mut wakes,
+            );
+            *wake |= wakes;
+            appended
+        };
+        frames.iter_mut().map(append).collect()
+    }
+
+    fn append_to(
+        state: &mut State,
+        frame: &mut [u8],
+        demand: Demand,
+        backpressure: &Backpressure,
+        unflushed: u64,
+        wake: &mut bool,
+    ) -> Result<(Place, Position), WriteError> {
         let was_pending = state.is_pending();
         let len = frame.len() as u64;
         let continues_run = state

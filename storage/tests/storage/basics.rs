@@ -483,3 +483,56 @@ fn a_stale_or_foreign_place_is_an_error() {
         Err(ReadError::Superseded)
     ));
 }
+
+#[test]
+fn many_keys_are_stored_like_single_ones() {
+    let (disk, (singly, _)) = (MemoryDisk::new(), open(&MemoryDisk::new()));
+    let (engine, _) = open(&disk);
+    let keys = [
+        key(1, b"a"),
+        key(2, b"b"),
+        key(1, b"c"),
+        key(1, b"a"),
+        key(3, b"unwanted"),
+    ];
+    let records = [
+        record(5, "small"),
+        record(6, [7; 600]),
+        tombstone(7),
+        record(8, "repeated"),
+        record(9, ""),
+    ];
+    store(&engine, keys[0], &record(1, "old")).expect("stores");
+    let results = engine.store_many(&keys, &records.each_ref(), Millis(1), &mut |at, _| at < 4);
+    assert!(matches!(
+        results[..],
+        [
+            Some(Ok(_)),
+            Some(Ok(_)),
+            Some(Ok(_)),
+            None,
+            Some(Ok(Position::ZERO))
+        ]
+    ));
+    for (key, record) in keys.iter().zip(&records).take(3) {
+        store(&singly, *key, record).expect("stores");
+    }
+    let mut visited = 0;
+    engine.visit_many(&keys, &mut |at, it| {
+        assert_eq!(
+            it.entry.register.head(),
+            look(&singly, keys[at]).register.head()
+        );
+        visited += 1;
+        false
+    });
+    assert_eq!(visited, keys.len());
+    assert_eq!(engine.sizes_of(|_, _| true), singly.sizes_of(|_, _| true));
+    flush(&engine);
+    drop(engine);
+    let (engine, _) = open(&disk);
+    assert_eq!(
+        keys.map(|key| value(&engine, key)),
+        keys.map(|key| value(&singly, key))
+    );
+}

@@ -59,6 +59,7 @@ use target::Target;
 Examples:
   dunlin bench put
   dunlin bench get --level one --clients 256
+  dunlin bench get --batch 100 --clients 8
   dunlin bench serial --rate 20000 --seconds 30
   dunlin bench cas --hot --clients 16
   dunlin bench load --keys 20000000
@@ -73,6 +74,9 @@ pub(crate) struct RawBench {
     /// load]
     #[arg(long, value_name = "N")]
     clients: Option<usize>,
+    /// With put, get or serial: send this many keys together, and count each as an operation
+    #[arg(long, value_name = "N", conflicts_with = "rate")]
+    batch: Option<usize>,
     /// Target throughput of all clients together, in requests per second
     #[arg(long, value_name = "N")]
     rate: Option<u32>,
@@ -121,11 +125,16 @@ pub(crate) struct Bench {
     /// The level, also if it is one that the plan cannot name.
     level: Option<Consistency>,
     is_stored: bool,
+    /// Number of keys that a client sends together.
+    batch: usize,
 }
 
 /// Default number of clients with `--rate`. There must be enough to send requests that are due
 /// while the cluster is slow.
 const OPEN_CLIENTS: usize = 1_024;
+
+/// Maximum of `--batch`.
+const MAX_BATCH: usize = 10_000;
 
 impl TryFrom<RawBench> for Bench {
     type Error = Failure;
@@ -160,6 +169,16 @@ impl TryFrom<RawBench> for Bench {
         let is_plain = matches!(workload, Workload::Put | Workload::Get | Workload::Mixed);
         if !is_plain && level.is_some_and(|it| it.level().is_none()) {
             return Err(wrong(InvalidPlan::Level(workload)));
+        }
+        let batch = raw.batch.unwrap_or(1);
+        if !(1..=MAX_BATCH).contains(&batch) {
+            return Err(Failure::usage(format!(
+                "--batch must be between 1 and {MAX_BATCH}"
+            )));
+        }
+        let is_uniform = matches!(workload, Workload::Put | Workload::Get | Workload::Serial);
+        if raw.batch.is_some() && (kind.only_loads || !is_uniform) {
+            return Err(Failure::usage("--batch is for put, get and serial"));
         }
         let defaults = Plan::new(workload);
         let plan = Plan {
@@ -214,6 +233,7 @@ impl TryFrom<RawBench> for Bench {
             draws_seed: raw.seed.is_none(),
             level,
             is_stored: raw.stored,
+            batch,
         })
     }
 }
@@ -243,7 +263,8 @@ async fn measure(
     let shows_progress = shows_progress(output);
     let mut load = Load::new(Target::new(client, bench.level), bench.plan.clone())
         .map_err(|e| Failure::usage(e.to_string()))?
-        .with_pattern(bench.pattern);
+        .with_pattern(bench.pattern)
+        .with_batch(bench.batch);
     // The pid files of the nodes are below the folder of the context file.
     let folder = find(common.context.as_deref())?
         .parent()

@@ -88,6 +88,7 @@ pub(super) fn object(bench: &Bench, report: &Report, cpu: &CpuUsed) -> Map<Strin
     let facts = [
         ("workload", Value::from(bench.kind.name)),
         ("clients", plan.clients.into()),
+        ("batch", bench.batch.into()),
         ("rate_wanted", plan.rate.map(|rate| rate.get()).into()),
         ("keys", plan.keys.into()),
         ("distribution", bench.pattern.distribution.name().into()),
@@ -124,6 +125,11 @@ fn plan_line(bench: &Bench) -> String {
         _ => "",
     };
     let pace = match plan.rate {
+        None if bench.batch > 1 => format!(
+            "{} clients with batches of {}",
+            count(plan.clients as u64),
+            count(bench.batch as u64)
+        ),
         None => format!("{} clients", count(plan.clients as u64)),
         Some(rate) => format!(
             "{}/s from up to {} clients",

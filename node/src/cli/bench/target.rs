@@ -1,7 +1,7 @@
 //! [`Target`]: sends a load at any level, also at those that know of regions.
 
 use dunlin_client::load::{Failed, Request, Store};
-use dunlin_client::{Client, Consistency, Stamp, Status};
+use dunlin_client::{Client, Consistency, Found, Stamp, Status};
 
 /// A client, and the level of the reads and writes that name none.
 #[derive(Clone)]
@@ -22,10 +22,7 @@ impl Store for Target {
         match request {
             Request::Get { key, level: None } => {
                 let found = self.client.get(key).consistency(self.level).await?;
-                found.map(|found| found.version).ok_or(Failed {
-                    status: Status::NotFound,
-                    current: None,
-                })
+                version_of(found)
             }
             Request::Put {
                 key,
@@ -38,4 +35,38 @@ impl Store for Target {
             request => self.client.send(request).await,
         }
     }
+
+    async fn send_many(&self, requests: Vec<Request>) -> Vec<Result<Stamp, Failed>> {
+        let mut answers = Vec::with_capacity(requests.len());
+        if let Some(&Request::Get { level, .. }) = requests.first() {
+            let keys = requests.into_iter().map(|request| match request {
+                Request::Get { key, .. } => key,
+                _ => unreachable!("a batch has only gets, or only puts"),
+            });
+            let level = level.map(Consistency::from).or(self.level);
+            let mut gets = self.client.get_many(keys).consistency(level);
+            while let Some(found) = gets.next().await {
+                answers.push(found.map_err(Failed::from).and_then(version_of));
+            }
+        } else {
+            let puts = requests.into_iter().map(|request| match request {
+                Request::Put { key, value, .. } => {
+                    self.client.put(key, value).consistency(self.level)
+                }
+                _ => unreachable!("a batch has only gets, or only puts"),
+            });
+            let mut puts = self.client.write_many(puts);
+            while let Some(written) = puts.next().await {
+                answers.push(written.map(|it| it.version).map_err(Failed::from));
+            }
+        }
+        answers
+    }
+}
+
+fn version_of(found: Option<Found>) -> Result<Stamp, Failed> {
+    found.map(|found| found.version).ok_or(Failed {
+        status: Status::NotFound,
+        current: None,
+    })
 }

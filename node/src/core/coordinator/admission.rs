@@ -28,9 +28,26 @@ impl Coordinator {
         request: &mut Request,
         cx: &mut Context<'_>,
     ) -> Result<Duration, Outcome> {
-        let operation = &mut request.operation;
+        let operation = &request.operation;
         self.check_capacity(operation)
             .inspect_err(|it| self.note_refusal(requester, operation, it, cx))?;
+        let timeout = self.check_request(request, cx)?;
+        let operation = &request.operation;
+        // What the nodes need themselves has no quota.
+        if matches!(requester, Requester::Client(_)) {
+            self.check_quotas(operation, cx)
+                .inspect_err(|it| self.note_refusal(requester, operation, it, cx))?;
+        }
+        Ok(timeout)
+    }
+
+    /// Like [`admit`](Self::admit), without capacity and quotas.
+    pub(super) fn check_request(
+        &self,
+        request: &mut Request,
+        cx: &mut Context<'_>,
+    ) -> Result<Duration, Outcome> {
+        let operation = &mut request.operation;
         let is_retry = operation.tried;
         // The application may have used its id before (docs/protocol.md 2.1).
         operation.tried |= operation.is_foreign;
@@ -86,11 +103,6 @@ impl Coordinator {
         if is_serial_off && operation.is_foreign {
             make_plain(operation);
         }
-        // What the nodes need themselves has no quota.
-        if matches!(requester, Requester::Client(_)) {
-            self.check_quotas(operation, cx)
-                .inspect_err(|it| self.note_refusal(requester, operation, it, cx))?;
-        }
         Ok(timeout_of(operation))
     }
 
@@ -109,9 +121,16 @@ impl Coordinator {
     }
 
     fn check_capacity(&self, operation: &Operation) -> Result<(), Outcome> {
-        let has_capacity = self.has_capacity_for(operation.byte_len());
-        if self.in_flight() < self.config.max_in_flight && has_capacity {
-            return self.check_share(Claim::of_key(operation.keyspace, &operation.key));
+        self.check_room(
+            Claim::of_key(operation.keyspace, &operation.key),
+            operation.byte_len(),
+        )
+    }
+
+    /// Checks that one more request of this size fits into the node, and into the claim's share.
+    pub(super) fn check_room(&self, claim: Claim<'_>, bytes: usize) -> Result<(), Outcome> {
+        if self.in_flight() < self.config.max_in_flight && self.has_capacity_for(bytes) {
+            return self.check_share(claim);
         }
         Mark::TooManyOperations.meet();
         let message = format!(

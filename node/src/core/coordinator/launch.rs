@@ -3,10 +3,11 @@
 
 use std::time::Duration;
 
+use dunlin_protocol::register::Register;
 use dunlin_protocol::{
-    KeyspaceId, Mark, Outcome, PartitionId, PreferenceList, ReplicaSet, Stamp, Status, Tick,
+    KeyspaceId, Mark, Millis, Outcome, PartitionId, PreferenceList, ReplicaSet, Stamp, Status, Tick,
 };
-use dunlin_storage::{Found, KeyRef, ReadError};
+use dunlin_storage::{Found, KeyRef, Place, ReadError};
 
 use crate::core::replica::Work;
 
@@ -19,7 +20,7 @@ use super::selection::Selection;
 use super::{Context, Coordinator, Owner, Request, Route};
 
 /// How long a plain write waits for this node's disk before it is sent anyway.
-const CHECK_TIMEOUT: Duration = Duration::from_millis(20);
+pub(super) const CHECK_TIMEOUT: Duration = Duration::from_millis(20);
 
 /// A version that was stored within this time may be concurrent with a write that arrives now.
 const CONCURRENT: Duration = Duration::from_millis(10);
@@ -233,13 +234,15 @@ impl Coordinator {
             // The write itself will report what cannot be read.
             Err(_) => return Ok(None),
         };
-        let newest = register.head().stamp;
-        let predates_write = register.stored_at + CONCURRENT < cx.now.wall;
-        Ok(
-            (newest > operation.op_id && register.ballot.is_zero() && predates_write)
-                .then_some(newest),
-        )
+        Ok(superseding(&register, operation.op_id, cx.now.wall))
     }
+}
+
+/// Returns the stamp of a plain record that beats a write, and is too old to be concurrent.
+pub(super) fn superseding(register: &Register<Place>, op_id: Stamp, wall: Millis) -> Option<Stamp> {
+    let newest = register.head().stamp;
+    let predates_write = register.stored_at + CONCURRENT < wall;
+    (newest > op_id && register.ballot.is_zero() && predates_write).then_some(newest)
 }
 
 /// Returns the replicas that an operation goes to. A chunk is fetched from one of them.

@@ -31,6 +31,10 @@ impl Coordinator {
         let (used, wants) = (self.used(), Amount { count: 0, bytes });
         let claim = || match self.scans.get(&number) {
             Some(scan) => Some(Claim::of_keyspace(scan.request.keyspace)),
+            None if Owner::of(number) == Owner::Batch => self
+                .batches
+                .get(&number)
+                .map(|it| Claim::of_keyspace(it.batch.keyspace)),
             None => (self.requests(number)).map(|it| Claim::of_key(it.keyspace, &it.key)),
         };
         let is_within = |claim| self.shares.check(used, claim, wants).is_ok();
@@ -53,6 +57,10 @@ impl Coordinator {
                     &mut scan.charge,
                 );
             }
+        } else if let Some(flight) = self.batches.get_mut(&number) {
+            let claim = Claim::of_keyspace(flight.batch.keyspace);
+            self.shares
+                .recharge(used, claim, Amount::one(flight.bytes), &mut flight.charge);
         } else if let Some(flight) = self.flights.get_mut(&number) {
             let amount = Amount {
                 count: usize::from(!flight.answered),

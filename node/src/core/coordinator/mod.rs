@@ -4,9 +4,11 @@
 //! ([`launch`]), which it drives with the replies of the replicas ([`drive`]). Serial operations
 //! go to the proposer of their key ([`serial`]). One of the replicas may be this node's own, which
 //! the coordinator calls directly. It stores nothing. Background jobs have their operations carried
-//! out here, too ([`own`]). Concurrent reads of one key share [`rounds`].
+//! out here, too ([`own`]). Concurrent reads of one key share [`rounds`]. A [`batch`] takes many
+//! plain operations in one flight.
 
 mod admission;
+mod batch;
 mod decoding;
 mod drive;
 mod flight;
@@ -41,6 +43,7 @@ use crate::core::context::Context;
 use crate::core::dispatch::{Owner, Reply, RequestId};
 use crate::core::hot::HotKeys;
 use crate::core::shares::Shares;
+use batch::BatchFlight;
 use flight::Flight;
 use quotas::Quotas;
 use requests::{Requests, replica_of};
@@ -119,6 +122,7 @@ pub(crate) struct Coordinator {
     /// Boxed, because the map moves its entries when others come and go.
     flights: BTreeMap<u64, Box<Flight>>,
     scans: BTreeMap<u64, ScanFlight>,
+    batches: BTreeMap<u64, Box<BatchFlight>>,
     /// How many of the flights are answered and only wait for late replies.
     finished: usize,
     /// Size of the keys and values in all flights and scans.
@@ -144,6 +148,7 @@ impl Coordinator {
             seeds: SplitMix::new(seed),
             flights: BTreeMap::new(),
             scans: BTreeMap::new(),
+            batches: BTreeMap::new(),
             finished: 0,
             in_flight_bytes: 0,
             serial: SerialKeys::default(),
@@ -160,7 +165,7 @@ impl Coordinator {
 
     /// Number of operations and scans that are not answered yet.
     pub(crate) fn in_flight(&self) -> usize {
-        self.flights.len() - self.finished + self.scans.len()
+        self.flights.len() - self.finished + self.scans.len() + self.batches.len()
     }
 
     /// Number of operations and scans for clients and other nodes that are not answered yet.
@@ -170,7 +175,7 @@ impl Coordinator {
                 && matches!(flight.requester, Requester::Client(_) | Requester::Peer(_))
         };
         let flights = self.flights.values().filter(|flight| is_others(flight));
-        flights.count() + self.scans.len()
+        flights.count() + self.scans.len() + self.batches.len()
     }
 
     /// Size of the keys and values in all operations and scans.
@@ -214,6 +219,7 @@ impl Coordinator {
         let bytes = flights().map(|flight| flight.byte_len());
         let bytes = bytes
             .chain(self.serial.iter().map(|(_, key)| key.requests.byte_len()))
+            .chain(self.batches.values().map(|batch| batch.bytes))
             .chain(self.scans.values().map(ScanFlight::byte_len));
         let bytes: usize = bytes.sum();
         debug_assert_eq!(self.in_flight_bytes, bytes, "all that is held is counted");
@@ -222,6 +228,7 @@ impl Coordinator {
         debug_assert!(self.counts_rounds(), "the rounds of reads are counted");
         let charges = flights().map(|flight| flight.charge);
         let charges = charges.chain(self.scans.values().map(|scan| scan.charge));
+        let charges = charges.chain(self.batches.values().map(|batch| batch.charge));
         let is_balanced = self.shares.consists_of(charges.flatten());
         debug_assert!(is_balanced, "all that has ended has released its share");
     }

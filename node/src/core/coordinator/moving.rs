@@ -33,6 +33,7 @@ impl Coordinator {
         for (number, tried) in flights {
             self.move_flight(number, tried, cx);
         }
+        self.move_batches(cx);
         let scans: Vec<u64> = self.scans.keys().copied().collect();
         for number in scans {
             self.restart_scan(number, cx);

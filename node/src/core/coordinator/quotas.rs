@@ -71,6 +71,16 @@ impl Coordinator {
         Err(undecided(Status::TooManyRequests, message, in_doubt))
     }
 
+    /// Gives back requests that were counted and had no result.
+    pub(super) fn refund_requests(&mut self, keyspace: KeyspaceId, count: u32, cx: &Context<'_>) {
+        if let Some(full_at) = self.quotas.full_at.get_mut(&keyspace)
+            && let Some(keyspace) = cx.placement.topology().keyspace(keyspace)
+        {
+            let each = refill_time(keyspace.max_requests, cx.peers.count_alive());
+            *full_at = cx.now.tick + full_at.since(cx.now.tick).saturating_sub(each * count);
+        }
+    }
+
     /// How much the keyspaces with a quota for that hold, in the partitions that this node counts.
     pub(crate) fn limited_sizes(&mut self, cx: &Context<'_>) -> Vec<(KeyspaceId, Size)> {
         let keyspaces = cx.placement.topology().keyspaces.iter();
@@ -98,7 +108,7 @@ impl Coordinator {
 
     /// Returns why a keyspace has no room for another key with this many bytes, or `None` if it
     /// has. The key may be there already, but only its replicas know that.
-    fn exceeded_quota(
+    pub(super) fn exceeded_quota(
         &mut self,
         keyspace: &Keyspace,
         bytes: u64,
@@ -190,6 +200,11 @@ pub(crate) fn own_sizes(
     sizes
 }
 
+/// The time in which one request refills, if `nodes` nodes share `most` requests a second.
+fn refill_time(most: u64, nodes: usize) -> Duration {
+    Duration::from_nanos(1_000_000_000 * nodes as u64 / most.max(1))
+}
+
 impl Quotas {
     /// Takes a request out of the part that this node has of a quota: of `most` requests a second,
     /// which `nodes` nodes share. Returns `false`, and takes nothing, if none is left.
@@ -200,8 +215,7 @@ impl Quotas {
         nodes: usize,
         now: Tick,
     ) -> bool {
-        // One request refills in this time.
-        let each = Duration::from_nanos(1_000_000_000 * nodes as u64 / most.max(1));
+        let each = refill_time(most, nodes);
         let latest = now + BURST.max(each);
         self.full_at.retain(|_, full_at| *full_at > now);
         let full_at = self.full_at.entry(keyspace).or_insert(now);

@@ -59,7 +59,10 @@ pub(super) fn send_body(caller: Caller, body: ReplyBody, cx: &mut Context<'_>) {
         ReplyBody::Outcome(outcome) | ReplyBody::Receipted(outcome, _) => outcome.status,
         _ => Status::Ok,
     };
-    cx.counters.answered(caller.kind, status, held);
+    // A batch counts its keys.
+    if !matches!(body, ReplyBody::Batch(_)) {
+        cx.counters.answered(caller.kind, status, held);
+    }
     cx.tracer.answered(caller.to, status, cx.now.tick);
     let reply = ClientReply {
         now: cx.now.wall,

@@ -100,6 +100,7 @@ impl Machines {
             Owner::Nobody | Owner::Gossip => None,
             Owner::Operation | Owner::Proposer => self.coordinator.asked_for_key(id),
             Owner::Scan => self.coordinator.asked_for_scan(id),
+            Owner::Batch => self.coordinator.asked_for_batch(id),
             Owner::Job(kind) => self.jobs.get(kind).asked(id),
         };
         if asked == Some(from) {
@@ -112,7 +113,8 @@ impl Machines {
         let of_jobs = self.jobs.all().flat_map(|job| job.outstanding_at(node));
         let of_keys = self.coordinator.outstanding_for_keys(node);
         let of_scans = self.coordinator.outstanding_for_scans(node);
-        for id in of_keys.chain(of_jobs).chain(of_scans) {
+        let of_batches = self.coordinator.outstanding_for_batches(node);
+        for id in of_keys.chain(of_jobs).chain(of_scans).chain(of_batches) {
             cx.dispatch.push_reply(id, Reply::Answer(Answer::Lost));
         }
     }
@@ -125,6 +127,7 @@ impl Machines {
                 Owner::Operation => self.coordinator.flight_timeout(number, cx),
                 Owner::Proposer => self.coordinator.serial_timeout(number, cx),
                 Owner::Scan => self.coordinator.scan_timeout(number, cx),
+                Owner::Batch => self.coordinator.batch_timeout(number, cx),
                 Owner::Job(kind) => {
                     self.with_jobs(cx, |jobs, cx| jobs.get(kind).handle_timeout(number, cx));
                 }
@@ -141,6 +144,7 @@ impl Machines {
                 Owner::Nobody | Owner::Gossip => {}
                 Owner::Operation | Owner::Proposer => self.coordinator.replica_reply(id, reply, cx),
                 Owner::Scan => self.coordinator.scan_reply(id, reply, cx),
+                Owner::Batch => self.coordinator.batch_reply(id, reply, cx),
                 Owner::Job(kind) => {
                     self.with_jobs(cx, |jobs, cx| jobs.get(kind).handle_reply(id, reply, cx));
                 }

@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use dunlin_protocol::message::{
-    ClientReply, ClientRequest, PeerReply, PeerReplyBody, PeerRequest, RepairRequest, ReplyBody,
+    Batch, ClientReply, ClientRequest, PeerReply, PeerReplyBody, PeerRequest, RepairRequest,
+    ReplyBody,
 };
 use dunlin_protocol::register::RegisterRequest;
-use dunlin_protocol::{Action, Right, Terms};
+use dunlin_protocol::{Action, Consistency, Right, Terms};
 use dunlin_protocol::{
     Change, Epoch, KeyspaceId, NodeId, Now, Operation, Outcome, Rights, Status, Version,
 };
@@ -43,6 +44,7 @@ impl Node {
             PeerRequest::Register(call) => (call.number, call.keyspace),
             PeerRequest::Scan(scan) => (scan.number, scan.keyspace),
             PeerRequest::Gather(gather) => (gather.number, gather.keyspace),
+            PeerRequest::Batch(call) => (call.number(), call.keyspace),
             PeerRequest::FindEmpty(asked) => {
                 let numbers = asked.partitions.iter().map(|(_, number)| *number);
                 (numbers.max().unwrap_or_default(), asked.keyspace)
@@ -78,6 +80,7 @@ impl Node {
             PeerRequest::Register(_)
             | PeerRequest::Scan(_)
             | PeerRequest::Gather(_)
+            | PeerRequest::Batch(_)
             | PeerRequest::FindEmpty(_)
             | PeerRequest::Repair(_) => {
                 if !self.gossip.is_founded() {
@@ -170,6 +173,7 @@ impl Node {
         let is_work = match &request {
             ClientRequest::Operate(_)
             | ClientRequest::OperateAt(..)
+            | ClientRequest::Batch(_)
             | ClientRequest::Scan(_)
             | ClientRequest::ScanAt(..)
             | ClientRequest::ScanSorted(..)
@@ -231,6 +235,7 @@ impl Node {
             ClientRequest::OperateAt(operation, terms) => {
                 self.operate(now, caller(), operation, Some(terms), out)
             }
+            ClientRequest::Batch(batch) => self.batch(now, caller(), batch, out),
             ClientRequest::Scan(scan) => {
                 self.with_coordinator(now, out, |c, cx| c.scan(caller(), scan, None, cx))
             }
@@ -341,12 +346,27 @@ impl Node {
         self.with_coordinator(now, out, |c, cx| c.operate(requester, request, cx));
     }
 
+    /// Hands a client's batch to the coordinator.
+    fn batch(&mut self, now: Now, caller: Caller, batch: Batch, out: &mut dyn Outbox) {
+        let mut fresh = Vec::new();
+        if matches!(
+            batch.consistency,
+            Some(Consistency::Session | Consistency::Bounded(_))
+        ) && !batch.is_write()
+        {
+            let operations = (0..batch.items.len()).filter_map(|at| batch.operation(at));
+            fresh.extend(operations.map(|it| self.fresh_for(&it)));
+        }
+        self.with_coordinator(now, out, |c, cx| c.batch(caller, batch, &fresh, cx));
+    }
+
     /// Returns the refusal of an operation whose client has yet to hear that its keyspace was
     /// renamed. It comes before the rights, which go by the new name.
     fn old_name(&self, request: &ClientRequest) -> Option<(Status, String)> {
-        let (ClientRequest::Operate(operation) | ClientRequest::OperateAt(operation, _)) = request
-        else {
-            return None;
+        let operation = match request {
+            ClientRequest::Operate(operation) | ClientRequest::OperateAt(operation, _) => operation,
+            ClientRequest::Batch(batch) => &batch.operation(0)?,
+            _ => return None,
         };
         let refusal = check_name(operation, self.gossip.placement()).err()?;
         Some((refusal.status, refusal.message))
@@ -461,6 +481,9 @@ impl Node {
                 self.with_coordinator(now, out, |coordinator, cx| {
                     coordinator.handle_found(flight, found, cx)
                 });
+            }
+            Done::BatchChecked { flight, found, .. } => {
+                self.with_coordinator(now, out, |c, cx| c.batch_found(flight, &found, cx));
             }
             done @ (Done::Swept(_) | Done::Removed | Done::Expired(_)) => {
                 let (store, reads) = (&self.replica.store, &mut self.replica.reads);

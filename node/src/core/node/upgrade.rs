@@ -78,6 +78,7 @@ impl Node {
             | ClientRequest::ScanAt(scan, _)
             | ClientRequest::ScanSorted(scan, ..)
             | ClientRequest::Count(scan, _) => scan.keyspace,
+            ClientRequest::Batch(batch) => batch.keyspace,
             _ => return None,
         };
         let placement = self.gossip.placement();

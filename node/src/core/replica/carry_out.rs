@@ -298,7 +298,7 @@ impl Replica {
     }
 
     /// Reads on the node's thread, which never waits for the disk.
-    fn reading(&self) -> Reading<'_> {
+    pub(super) fn reading(&self) -> Reading<'_> {
         Reading {
             store: &self.store,
             wait: Wait::Never,
@@ -315,7 +315,7 @@ fn unit_of(call: &RegisterCall) -> Unit {
 
 /// Returns whether to defer a read that failed on the node's thread. `was_found` says that the key
 /// was already looked up by a deferred read. Damage is then not read again.
-fn is_cold(error: &ReadError, was_found: bool) -> bool {
+pub(super) fn is_cold(error: &ReadError, was_found: bool) -> bool {
     match error {
         ReadError::WouldBlock => true,
         ReadError::Damaged(_) => !was_found,

@@ -6,6 +6,7 @@ use dunlin_protocol::{Canary, Key, KeyspaceId, Millis, PartitionId, Record, Tick
 use dunlin_storage::{Entry, Found, KeyRef, Position, Prepared, Wait};
 
 use super::Asker;
+use super::batch::ColdBatch;
 use super::damage::{Inspected, Inspection};
 use super::feed::{FeedRead, FeedWork};
 use super::gather::{Checked, GatherRead};
@@ -66,6 +67,14 @@ pub(crate) enum Work {
         keyspace: KeyspaceId,
         key: Key,
     },
+    /// The same for keys of a batch, each with its index.
+    CheckBatch {
+        flight: u64,
+        keyspace: KeyspaceId,
+        keys: Vec<(usize, PartitionId, Key)>,
+    },
+    /// Reads or looks up the cold keys of a batch.
+    Batch(ColdBatch),
     /// Looks for uploads that no key names.
     Sweep {
         place: SweepPlace,
@@ -135,6 +144,12 @@ pub(crate) enum Done {
         keyspace: KeyspaceId,
         found: Option<Found>,
     },
+    BatchChecked {
+        flight: u64,
+        keyspace: KeyspaceId,
+        found: Vec<(usize, Found)>,
+    },
+    Batch(ColdBatch),
     Listed {
         asker: Asker,
         request: RepairRequest,
@@ -246,6 +261,32 @@ impl ColdRead {
                     found: found.ok(),
                 }
             }
+            Work::CheckBatch {
+                flight,
+                keyspace,
+                keys,
+            } => {
+                let find = |(at, partition, key): (usize, PartitionId, Key)| {
+                    let key = key.as_bytes();
+                    Some((
+                        at,
+                        reading
+                            .find(KeyRef {
+                                partition,
+                                keyspace,
+                                key,
+                            })
+                            .ok()?,
+                    ))
+                };
+                let found = keys.into_iter().filter_map(find).collect();
+                Done::BatchChecked {
+                    flight,
+                    keyspace,
+                    found,
+                }
+            }
+            Work::Batch(batch) => Done::Batch(batch.read(&reading)),
             Work::Sweep { place, last, wall } => Done::Swept(reading.sweep(place, last, wall)),
             Work::Remove { uploads, wall } => {
                 reading.remove(&uploads, wall);
@@ -337,7 +378,10 @@ impl ColdRead {
             | Work::Show { call, .. } => Some(Claim::of_key(call.keyspace, &call.key)),
             Work::Page { scan, .. } => Some(Claim::of_keyspace(scan.keyspace)),
             Work::Gather { gather, .. } => Some(Claim::of_keyspace(gather.keyspace)),
-            Work::Check { keyspace, .. } => Some(Claim::of_keyspace(*keyspace)),
+            Work::Batch(batch) => Some(Claim::of_keyspace(batch.call.keyspace)),
+            Work::Check { keyspace, .. } | Work::CheckBatch { keyspace, .. } => {
+                Some(Claim::of_keyspace(*keyspace))
+            }
             _ => None,
         }
     }
@@ -346,6 +390,7 @@ impl ColdRead {
     pub(crate) fn bytes(&self) -> usize {
         match &*self.work {
             Work::Prepare(Preparation { call, .. }) => value_bytes(call),
+            Work::Batch(batch) => batch.bytes,
             _ => 0,
         }
     }
@@ -360,7 +405,10 @@ impl ReadDone {
             }
             Done::Page { scan, .. } => Some(Claim::of_keyspace(scan.keyspace)),
             Done::Gathered { gather, .. } => Some(Claim::of_keyspace(gather.keyspace)),
-            Done::Checked { keyspace, .. } => Some(Claim::of_keyspace(*keyspace)),
+            Done::Batch(batch) => Some(Claim::of_keyspace(batch.call.keyspace)),
+            Done::Checked { keyspace, .. } | Done::BatchChecked { keyspace, .. } => {
+                Some(Claim::of_keyspace(*keyspace))
+            }
             _ => None,
         }
     }
@@ -375,6 +423,7 @@ impl ReadDone {
             Done::Prepared { asker, .. }
             | Done::Shown { asker, .. }
             | Done::Page { asker, .. }
+            | Done::Batch(ColdBatch { asker, .. })
             | Done::Gathered { asker, .. } => Some((*asker, self.1)),
             _ => None,
         }
@@ -384,6 +433,7 @@ impl ReadDone {
     pub(crate) fn bytes(&self) -> usize {
         match &*self.0 {
             Done::Prepared { call, .. } => value_bytes(call),
+            Done::Batch(batch) => batch.bytes,
             _ => 0,
         }
     }

@@ -5,6 +5,7 @@
 //! The replica never waits for the disk. It defers such work as a [`ColdRead`], which other threads
 //! carry out.
 
+mod batch;
 mod carry_out;
 mod cold_read;
 mod collector;
@@ -28,6 +29,7 @@ mod store;
 mod uploads;
 mod watchers;
 
+pub(crate) use batch::takes_batches;
 pub use cold_read::{ColdRead, ReadDone};
 pub(crate) use cold_read::{Done, Work};
 pub use collector::CollectorConfig;
@@ -222,6 +224,7 @@ impl Replica {
         match request {
             PeerRequest::Register(call) => self.call(wall, placement, clock, asker, call, None),
             PeerRequest::Scan(scan) => self.scan(wall, placement, asker, scan),
+            PeerRequest::Batch(call) => self.call_batch(wall, placement, clock, asker, call),
             PeerRequest::Gather(gather) => self.gather(wall, placement, asker, gather),
             PeerRequest::FindEmpty(asked) => self.find_empty(placement, asker, asked),
             PeerRequest::Repair(request) => self.repair(wall, placement, asker, request),
@@ -328,7 +331,9 @@ impl Replica {
                 let checked = self.check_repair(placement, &request);
                 (asker, checked.and(reply).map_err(Stop::Refused))
             }
+            Done::Batch(batch) => return self.resume_batch(wall, placement, clock, batch),
             Done::Checked { .. }
+            | Done::BatchChecked { .. }
             | Done::ForJob { .. }
             | Done::Feed { .. }
             | Done::Swept(_)

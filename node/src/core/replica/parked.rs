@@ -38,6 +38,7 @@ impl ParkedCalls {
     ) -> Option<PeerReplyBody> {
         let bytes = match &request {
             PeerRequest::Register(call) => value_bytes(call),
+            PeerRequest::Batch(call) => call.byte_len(),
             _ => 0,
         };
         let has_room = super::fits(self.bytes, bytes, MAX_PARKED_BYTES);

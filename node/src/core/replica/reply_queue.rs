@@ -48,6 +48,16 @@ impl ReplyQueue {
         self.len() >= self.capacity.count || claim.is_some_and(|claim| check(claim).is_err())
     }
 
+    /// Returns whether a reply of this size fits into the queue and into the claim's share.
+    pub(super) fn has_capacity(&self, claim: Claim<'_>, bytes: usize) -> bool {
+        self.len() < self.capacity.count
+            && fits(self.used.bytes, bytes, self.capacity.bytes)
+            && self
+                .shares
+                .check(self.used, claim, Amount::one(bytes))
+                .is_ok()
+    }
+
     /// Queues a reply until the log is durable up to `position`, or returns a refusal.
     pub(super) fn push(
         &mut self,
@@ -62,14 +72,24 @@ impl ReplyQueue {
         if shows_only(&body) && (self.is_full(call, bytes) || !has_room) {
             return Some((asker, too_many_answers()));
         }
-        let mut charge = None;
-        if let Some(call) = call {
-            self.shares.recharge(
-                self.used,
-                Claim::of_key(call.keyspace, &call.key),
-                Amount::one(bytes),
-                &mut charge,
-            );
+        let claim = call.map(|call| Claim::of_key(call.keyspace, &call.key));
+        self.enqueue(position, asker, claim, body, now);
+        None
+    }
+
+    /// Queues a reply regardless of the limits.
+    pub(super) fn enqueue(
+        &mut self,
+        position: Position,
+        asker: Asker,
+        claim: Option<Claim<'_>>,
+        body: PeerReplyBody,
+        now: Tick,
+    ) {
+        let (bytes, mut charge) = (value_bytes(&body), None);
+        if let Some(claim) = claim {
+            self.shares
+                .recharge(self.used, claim, Amount::one(bytes), &mut charge);
         }
         self.used.count += 1;
         self.used.bytes += bytes;
@@ -83,7 +103,6 @@ impl ReplyQueue {
             queue.get(at + 1).is_none_or(|(next, _)| position < *next),
             "no reply leaves before what it shows is durable"
         );
-        None
     }
 
     /// Takes the next reply whose data is durable, and the time when it was queued.
@@ -127,6 +146,7 @@ fn value_bytes(body: &PeerReplyBody) -> usize {
             view.byte_len()
         }
         PeerReplyBody::Page(page) => page.byte_len(),
+        PeerReplyBody::Batch(replies) => replies.byte_len(),
         PeerReplyBody::Gathered(gathered) => gathered.byte_len(),
         PeerReplyBody::Repair(RepairReply::Changes(page)) => page.byte_len(),
         _ => 0,

@@ -30,7 +30,7 @@ impl fmt::Debug for Store {
 
 impl Store {
     /// The key as the engine knows it.
-    pub(super) fn stored<'a>(&self, key: KeyRef<'a>) -> KeyRef<'a> {
+    pub(crate) fn stored<'a>(&self, key: KeyRef<'a>) -> KeyRef<'a> {
         KeyRef {
             keyspace: self.holdings.stored(key.keyspace, key.partition),
             ..key

@@ -100,6 +100,7 @@ impl SlowLog {
                 Reply::Answer(Answer::Refused { .. }) => "refusal",
                 Reply::Answer(Answer::NotSent | Answer::Lost) => "lost",
                 Reply::Outcome(_) | Reply::Receipted(..) => "hand-over",
+                Reply::Batch(_) => "batch",
                 _ => "scan",
             };
             self.remember(owner, node, step, time);

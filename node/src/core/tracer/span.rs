@@ -177,6 +177,7 @@ pub(super) fn step_of(request: &PeerRequest) -> Option<&'static str> {
             RegisterRequest::Drop { .. } => "drop",
         }),
         PeerRequest::Scan(_) | PeerRequest::Gather(_) => Some("scan"),
+        PeerRequest::Batch(call) => Some(if call.is_write() { "write" } else { "read" }),
         _ => None,
     }
 }

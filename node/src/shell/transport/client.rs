@@ -17,6 +17,7 @@ use super::carrier::{HANDSHAKE_TIME, Shared};
 use super::connection_limits::Client;
 use super::ending::CertificateEnd;
 use super::frames::{FrameReader, ReadError, SendError, SendQueue, close};
+use super::requests::give_way;
 use super::table::{ClientStream, Stream};
 use super::tls;
 use super::unanswered::{Unanswered, is_dispensable, overloaded};
@@ -279,6 +280,6 @@ async fn read_requests(
             version,
             request,
         });
-        tokio::task::coop::consume_budget().await;
+        give_way(frame.opcode).await;
     }
 }

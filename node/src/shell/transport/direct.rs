@@ -17,6 +17,7 @@ use tokio::time::sleep;
 use super::audit::Audit;
 use super::budget::{Budget, Gathered};
 use super::carrier::{Shared, Transport};
+use super::requests::give_way;
 use super::table::{ClientStream, Stream};
 use super::tls;
 use super::unanswered::{Unanswered, is_dispensable, overloaded};
@@ -131,13 +132,14 @@ impl Link {
                     (lane.unanswered).add(call.id, &call.request, call.len, held, noted);
                 let reply_to = ReplyTo { stream, request_id };
                 self.shared.announce_trace(reply_to, call.parent);
+                let opcode = call.request.opcode();
                 self.shared.deliver(Input::ClientRequest {
                     reply_to,
                     rights: self.rights.clone(),
                     version: self.version,
                     request: call.request,
                 });
-                tokio::task::coop::consume_budget().await;
+                give_way(opcode).await;
             }
         }
     }
@@ -204,6 +206,9 @@ impl ClientStream for Lane {
 fn size_of_reply(reply: &ClientReply) -> usize {
     if let ReplyBody::Outcome(outcome) | ReplyBody::Receipted(outcome, _) = &reply.body {
         return REPLY_BYTES + outcome.content.as_ref().map_or(0, Content::byte_len);
+    }
+    if let ReplyBody::Batch(batch) = &reply.body {
+        return REPLY_BYTES + size_of_val(&*batch.results) + batch.byte_len();
     }
     let mut frame = Outgoing::default();
     match reply.write(&mut frame, 0) {

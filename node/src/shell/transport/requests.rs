@@ -1,6 +1,6 @@
 //! Sends requests to peers, with the traces that they belong to.
 
-use dunlin_protocol::message::PeerRequest;
+use dunlin_protocol::message::{Opcode, PeerRequest};
 use dunlin_protocol::{NodeId, TraceParent};
 
 use super::carrier::{Shared, Transport};
@@ -34,5 +34,15 @@ impl Shared {
         if let Some(parent) = parent {
             self.deliver(Input::Traced { reply_to, parent });
         }
+    }
+}
+
+/// Lets other streams run after a request. A batch is as much work as a whole turn of single
+/// requests, so the node polls its sockets before it takes the next one.
+pub(super) async fn give_way(after: Opcode) {
+    if matches!(after, Opcode::ClientBatch | Opcode::PeerBatch) {
+        tokio::task::yield_now().await;
+    } else {
+        tokio::task::coop::consume_budget().await;
     }
 }

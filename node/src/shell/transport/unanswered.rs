@@ -122,6 +122,7 @@ impl Unanswered {
 pub(super) fn is_dispensable(reply: &ClientReply) -> bool {
     match &reply.body {
         ReplyBody::Outcome(outcome) | ReplyBody::Receipted(outcome, _) => outcome.content.is_some(),
+        ReplyBody::Batch(batch) => batch.byte_len() > 0,
         ReplyBody::Page(_)
         | ReplyBody::Activity(_)
         | ReplyBody::ReplicaPage(_)

@@ -2,6 +2,7 @@
 //! differ.
 
 mod avoiding;
+mod batches;
 mod catch_up;
 mod chunks;
 mod clock_steps;

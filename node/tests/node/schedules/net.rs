@@ -551,6 +551,6 @@ fn open(disk: &Arc<MemoryDisk>, options: Options) -> Arc<Engine> {
     Arc::new(engine)
 }
 
-fn key_of(key: &str) -> Key {
+pub(crate) fn key_of(key: &str) -> Key {
     Key::new(key.to_owned()).expect("a key")
 }

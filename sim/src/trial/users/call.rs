@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use dunlin_client::{Client, Error, Write};
+use dunlin_client::{Client, Consistency, Error, Found, Write, Written};
 use dunlin_protocol::{Action, Content, Edit, Expiry, Key, Mutation, OpId, Outcome, Status};
 
 use crate::trial::journal::op_record::Intent;
@@ -23,51 +23,68 @@ pub(in crate::trial) async fn call(
     timeout: Duration,
 ) -> Ended {
     let key = Bytes::copy_from_slice(key.as_bytes());
-    let ok = |outcome, op_id| Ended { outcome, op_id };
+    match write_for(client, key.clone(), intent, op_id) {
+        Some(write) => write_ended(write.timeout(timeout).await),
+        None => read_ended(
+            client
+                .get(key)
+                .consistency(level_of(client, intent))
+                .timeout(timeout)
+                .await,
+        ),
+    }
+}
+
+/// Returns the level to name, unless it is the keyspace's default.
+pub(super) fn level_of(client: &Client, intent: &Intent) -> Option<Consistency> {
     let defaults = client.keyspace_id().map(|id| client.default_levels(id));
     let default = defaults.and_then(|it| intent.action.regional_default(it));
-    let level = Some(intent.level).filter(|it| Some(*it) != default);
-    match &intent.action {
-        Action::Write {
-            conditions,
-            mutation,
-        } => {
-            let mut write = write_of(client, key, mutation).op_id(op_id);
-            for condition in conditions {
-                write = write.condition(condition.clone());
-            }
-            match write.consistency(level).timeout(timeout).await {
-                Ok(written) => {
-                    let (version, number) = (written.version, written.number);
-                    ok(
-                        Outcome {
-                            version,
-                            number,
-                            ..Outcome::of(Status::Ok)
-                        },
-                        written.op_id,
-                    )
-                }
-                Err(error) => failed(error),
-            }
-        }
-        Action::Read { .. } | Action::Outcome => {
-            match client.get(key).consistency(level).timeout(timeout).await {
-                Ok(Some(found)) => {
-                    let content = Some(Content::Value(found.value, found.attributes));
-                    ok(
-                        Outcome {
-                            version: found.version,
-                            content,
-                            ..Outcome::of(Status::Ok)
-                        },
-                        OpId::ZERO,
-                    )
-                }
-                Ok(None) => ok(Outcome::of(Status::NotFound), OpId::ZERO),
-                Err(error) => failed(error),
-            }
-        }
+    Some(intent.level).filter(|it| Some(*it) != default)
+}
+
+/// Returns the write of an intent, or `None` if it reads.
+pub(super) fn write_for(
+    client: &Client,
+    key: Bytes,
+    intent: &Intent,
+    op_id: OpId,
+) -> Option<Write> {
+    let Action::Write {
+        conditions,
+        mutation,
+    } = &intent.action
+    else {
+        return None;
+    };
+    let write = write_of(client, key, mutation).op_id(op_id);
+    let write = conditions.iter().cloned().fold(write, Write::condition);
+    Some(write.consistency(level_of(client, intent)))
+}
+
+pub(super) fn write_ended(written: Result<Written, Error>) -> Ended {
+    written.map_or_else(failed, |it| Ended {
+        outcome: Outcome {
+            version: it.version,
+            number: it.number,
+            ..Outcome::of(Status::Ok)
+        },
+        op_id: it.op_id,
+    })
+}
+
+pub(super) fn read_ended(found: Result<Option<Found>, Error>) -> Ended {
+    let outcome = match found {
+        Ok(Some(found)) => Outcome {
+            version: found.version,
+            content: Some(Content::Value(found.value, found.attributes)),
+            ..Outcome::of(Status::Ok)
+        },
+        Ok(None) => Outcome::of(Status::NotFound),
+        Err(error) => return failed(error),
+    };
+    Ended {
+        outcome,
+        op_id: OpId::ZERO,
     }
 }
 

@@ -2,6 +2,7 @@
 
 #[cfg(feature = "backups")]
 pub(super) mod backups;
+mod batch;
 pub(super) mod call;
 pub(super) mod locks;
 mod scan;

@@ -1,68 +1,89 @@
 //! `Tap`: listens to the answers that a client gets.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use dunlin_client::{Error, Observer, ScanRequest};
-use dunlin_protocol::{Consistency, OpId, Operation, Outcome, Stamp, Status};
+use dunlin_protocol::{Consistency, Key, OpId, Operation, Outcome, Stamp, Status};
 
-/// Keeps the version of a client's last operation. The client returns none for a deleted key.
+/// Keeps what the client library does not return of its latest operations.
 #[derive(Debug)]
 pub(super) struct Tap {
     witness: Arc<dyn Observer>,
-    last: Mutex<Stamp>,
-    /// The last id that was ruled out. After a rename, the library itself asks for outcomes.
-    ruled_out: Mutex<OpId>,
+    state: Mutex<State>,
 }
 
-/// Marks the number of an operation on a chunk.
-const OF_CHUNK: u64 = 1 << 63;
+#[derive(Debug, Default)]
+struct State {
+    begun: u64,
+    /// The key of each operation in flight, and the number that the witness has given it.
+    in_flight: BTreeMap<u64, (Key, u64)>,
+    heard: BTreeMap<Key, Heard>,
+}
+
+/// What the answers about one key have said.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Heard {
+    /// The version of the last operation. The client returns none for a deleted key.
+    pub(super) version: Stamp,
+    /// The last id that was ruled out. After a rename, the library itself asks for outcomes.
+    pub(super) ruled_out: OpId,
+}
 
 impl Tap {
     pub(super) fn new(witness: Arc<dyn Observer>) -> Self {
         Self {
             witness,
-            last: Mutex::default(),
-            ruled_out: Mutex::default(),
+            state: Mutex::default(),
         }
     }
 
-    pub(super) fn ruled_out(&self) -> MutexGuard<'_, OpId> {
-        self.ruled_out
+    /// Forgets the answers so far.
+    pub(super) fn clear(&self) {
+        self.state().heard.clear();
+    }
+
+    pub(super) fn heard(&self, key: &Key) -> Heard {
+        self.state().heard.get(key).copied().unwrap_or_default()
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state
             .lock()
             .expect("nobody panics while it holds this")
     }
 
-    pub(super) fn last(&self) -> MutexGuard<'_, Stamp> {
-        self.last.lock().expect("nobody panics while it holds this")
+    fn begin(&self, operation: &Operation, number: u64) -> u64 {
+        let state = &mut *self.state();
+        state.begun += 1;
+        state
+            .in_flight
+            .insert(state.begun, (operation.key.clone(), number));
+        state.begun
     }
-}
-
-fn marked(number: u64, operation: &Operation) -> u64 {
-    number
-        | if operation.keyspace.is_chunks() {
-            OF_CHUNK
-        } else {
-            0
-        }
 }
 
 impl Observer for Tap {
     fn began(&self, operation: &Operation) -> u64 {
-        marked(self.witness.began(operation), operation)
+        self.begin(operation, self.witness.began(operation))
     }
 
     fn began_at(&self, operation: &Operation, consistency: Consistency) -> u64 {
-        marked(self.witness.began_at(operation, consistency), operation)
+        self.begin(operation, self.witness.began_at(operation, consistency))
     }
 
     fn ended(&self, number: u64, op_id: OpId, outcome: &Outcome) {
-        if number & OF_CHUNK == 0 {
-            *self.last() = outcome.version;
-        }
+        let mut state = self.state();
+        let (key, number) = state
+            .in_flight
+            .remove(&number)
+            .expect("an operation ends once");
+        let heard = state.heard.entry(key).or_default();
+        heard.version = outcome.version;
         if outcome.status == Status::NotApplied {
-            *self.ruled_out() = op_id;
+            heard.ruled_out = op_id;
         }
-        self.witness.ended(number & !OF_CHUNK, op_id, outcome);
+        self.witness.ended(number, op_id, outcome);
     }
 
     fn page_began(&self, scan: &ScanRequest) -> u64 {

@@ -8,6 +8,7 @@ use std::time::Duration;
 use dunlin_client::Client;
 use dunlin_protocol::{Consistency, Level, OpId, Outcome, Status, Tick, Topology};
 
+use super::batch::call_many;
 use super::call::{Ended, call, failed};
 use super::tap::Tap;
 use super::workload::{Phase, UserStep, Workload};
@@ -107,7 +108,8 @@ impl User {
 
     async fn fulfil(&mut self, user_step: UserStep) {
         match user_step {
-            UserStep::Operate(intent) => Box::pin(self.operate(intent)).await,
+            UserStep::Operate(intent) => Box::pin(self.operate(vec![intent])).await,
+            UserStep::Batch(intents) => Box::pin(self.operate(intents)).await,
             UserStep::Scan {
                 level,
                 space,
@@ -238,39 +240,79 @@ impl User {
         }
     }
 
-    async fn operate(&mut self, intent: Intent) {
-        let (journal, client) = (self.journal.clone(), self.client_of(intent.key));
-        let (subject, timeout) = (&journal.plan.keys[intent.key], self.timeout());
+    /// Makes one operation, or a batch of operations on different keys.
+    async fn operate(&mut self, intents: Vec<Intent>) {
+        let (journal, client, timeout) = (
+            self.journal.clone(),
+            self.client_of(intents[0].key),
+            self.timeout(),
+        );
+        let name = |intent: &Intent| &journal.plan.keys[intent.key].name;
         // A write under an id of the user is always serial, so others leave it to the library.
-        let has_own_id = intent.action.is_conditional() && self.random.chance(0.2);
+        let has_own_id =
+            matches!(&intents[..], [it] if it.action.is_conditional()) && self.random.chance(0.2);
         let own_id = if has_own_id {
             client.draw_op_id()
         } else {
             OpId::ZERO
         };
-        let (was_allowed, was_outdated) = (
-            self.is_allowed(&intent),
-            self.is_outdated(intent.key, intent.level),
+        let before = Vec::from_iter(
+            intents
+                .iter()
+                .map(|it| (self.is_allowed(it), self.is_outdated(it.key, it.level))),
         );
-        *self.tap.ruled_out() = OpId::ZERO;
+        self.tap.clear();
         let (sent, invoked) = (client.attempts_sent(), journal.stamp());
-        let Ended { mut outcome, op_id } =
-            call(&client, &subject.name, &intent, own_id, timeout).await;
-        let status = outcome.status;
-        if status == Status::NotFound {
-            outcome.version = *self.tap.last();
-        }
-        self.workload.learn(&intent, &outcome);
-        let is_refused =
-            status == Status::InvalidLevel && !(was_allowed && self.is_allowed(&intent));
-        let mut op = OpRecord {
-            session: Some(self.session),
-            op_id: op_id.max(own_id),
-            has_own_id,
-            attempts: client.attempts_sent() - sent,
-            must_succeed: self.must_succeed(invoked, status) && !is_refused,
-            ..self.op(intent, (invoked, journal.stamp()), outcome, was_outdated)
+        let ended = match &intents[..] {
+            [intent] => vec![call(&client, name(intent), intent, own_id, timeout).await],
+            _ => call_many(&client, &journal, &intents, timeout).await,
         };
+        if ended
+            .iter()
+            .filter(|it| is_acknowledged(it.outcome.status))
+            .count()
+            > 1
+        {
+            journal.act(Part::Batches);
+        }
+        let attempts = (client.attempts_sent() - sent) / intents.len() as u64;
+        let mut doubted = Vec::new();
+        for ((intent, ended), (was_allowed, was_outdated)) in
+            intents.into_iter().zip(ended).zip(before)
+        {
+            let Ended { mut outcome, op_id } = ended;
+            let (status, heard) = (outcome.status, self.tap.heard(name(&intent)));
+            if status == Status::NotFound {
+                outcome.version = heard.version;
+            }
+            self.workload.learn(&intent, &outcome);
+            let is_refused =
+                status == Status::InvalidLevel && !(was_allowed && self.is_allowed(&intent));
+            let op = OpRecord {
+                session: Some(self.session),
+                op_id: op_id.max(own_id),
+                has_own_id,
+                attempts,
+                must_succeed: self.must_succeed(invoked, status) && !is_refused,
+                ..self.op(intent, (invoked, journal.stamp()), outcome, was_outdated)
+            };
+            self.conclude(op, invoked, heard.ruled_out, &mut doubted);
+        }
+        for op in doubted {
+            self.resolve(op).await;
+        }
+    }
+
+    /// Notes an operation that has returned, unless the user asks for its outcome first.
+    fn conclude(
+        &mut self,
+        mut op: OpRecord,
+        invoked: Tick,
+        ruled_out: OpId,
+        doubted: &mut Vec<OpRecord>,
+    ) {
+        let (journal, status) = (self.journal.clone(), op.outcome.status);
+        let subject = &journal.plan.keys[op.intent.key];
         if op.is_serial() && op.written().is_some() && journal.now() < journal.blackout.take() {
             for node in journal.net.world().members() {
                 journal
@@ -278,7 +320,6 @@ impl User {
                     .inject(Fault::crash(node).lasting(Duration::from_millis(300)));
             }
         }
-        let ruled_out = *self.tap.ruled_out();
         if !ruled_out.is_zero() && op.op_id.is_zero() && !op.is_serial() && !op.may_have_written() {
             let (since, returned, outcome) =
                 (invoked, op.returned, Outcome::of(Status::NotApplied));
@@ -306,12 +347,12 @@ impl User {
         if can_ask && status.is_indefinite() && !self.is_demanding {
             // A key that dozens use forgets soon what became of an operation.
             if journal.plan.is_crowded() || self.random.chance(0.5) {
-                self.resolve(op).await
+                doubted.push(op)
             } else {
                 self.unresolved.push(op)
             }
         } else if can_ask && is_decided(status) && doubts && subject.usage != Usage::Plain {
-            self.resolve(op).await;
+            doubted.push(op);
         } else {
             self.note(op);
         }

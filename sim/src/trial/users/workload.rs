@@ -21,6 +21,9 @@ use crate::trial::part::Part;
 use crate::trial::plan::keys::{PREFIX, Usage};
 use crate::trial::plan::round::Burst;
 
+/// Number of operations among which a batch looks for its members.
+const BATCH_DRAWS: usize = 24;
+
 /// The parts of a run in which every operation must succeed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::trial) enum Phase {
@@ -38,6 +41,8 @@ pub(in crate::trial) enum Phase {
 #[derive(Clone, PartialEq, Debug)]
 pub(super) enum UserStep {
     Operate(Intent),
+    /// Reads or writes of different keys, in one keyspace and at one level.
+    Batch(Vec<Intent>),
     Scan {
         level: Consistency,
         space: usize,
@@ -174,6 +179,14 @@ impl Workload {
                 prefix: subject.prefix.clone(),
             };
         }
+        let first = self.draw(key, burst);
+        if self.has(Part::Batches) && !first.action.is_conditional() && self.random.chance(0.35) {
+            return UserStep::Batch(self.batch(first, burst));
+        }
+        UserStep::Operate(first)
+    }
+
+    fn draw(&mut self, key: usize, burst: &Burst) -> Intent {
         let choice = if burst.is_ending {
             self.ending(key)
         } else if self.random.chance(self.journal.plan.read_share) {
@@ -182,7 +195,34 @@ impl Workload {
             self.choose(key, burst)
         };
         let intent = self.intent(key, choice);
-        UserStep::Operate(self.vary(intent))
+        self.vary(intent)
+    }
+
+    /// Adds operations that can share a batch with the first one, by rejection sampling. So each
+    /// key keeps its usage.
+    fn batch(&mut self, first: Intent, burst: &Burst) -> Vec<Intent> {
+        let (journal, follow) = (self.journal.clone(), self.follow);
+        let kind = |it: &Intent| {
+            (
+                journal.plan.keys[it.key].space,
+                it.level,
+                it.action.is_write(),
+            )
+        };
+        let mut keys = Vec::from_iter(burst.keys.clone());
+        keys.extend(journal.round().hot.clone().filter(|_| !burst.is_ending));
+        let (most, mut all) = (2 + self.random.index(3), vec![first]);
+        for _ in 0..BATCH_DRAWS {
+            let key = keys[self.random.index(keys.len())];
+            if all.len() < most && all.iter().all(|it| it.key != key) {
+                let other = self.draw(key, burst);
+                if kind(&other) == kind(&all[0]) {
+                    all.push(other);
+                }
+            }
+        }
+        self.follow = follow;
+        all
     }
 
     fn read_level(&mut self, key: usize) -> Level {

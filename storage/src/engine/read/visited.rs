@@ -23,7 +23,7 @@ pub struct Visited<'a> {
 }
 
 impl<'a> Visited<'a> {
-    pub(super) fn new(key: KeyRef<'a>, entry: &'a Entry, body: Option<Body<'a>>) -> Self {
+    pub(crate) fn new(key: KeyRef<'a>, entry: &'a Entry, body: Option<Body<'a>>) -> Self {
         Self {
             keyspace: key.keyspace,
             partition: key.partition,

@@ -59,7 +59,7 @@ impl<'a> Incoming<'a> {
 /// [`Backpressure`](crate::log::backpressure::Backpressure)).
 ///
 /// A new tombstone is not, if it `spares_reserve`.
-pub(super) fn demand(
+pub(crate) fn demand(
     key: KeyRef<'_>,
     change: &Change,
     record: Option<RecordHead>,

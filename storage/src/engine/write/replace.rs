@@ -9,8 +9,9 @@ use crate::engine::read::found::Found;
 use crate::error::WriteError;
 use crate::index::digests::DigestChange;
 use crate::index::indexed::Indexed;
+use crate::index::shard::Shard;
 use crate::index::view::Probe;
-use crate::key::{FullKey, KeyRef};
+use crate::key::{FullKey, KeyRef, split_key};
 use crate::log::segment::subtract;
 use crate::place::{Place, Position};
 
@@ -82,29 +83,49 @@ impl Engine {
             else {
                 return Ok(reply);
             };
-            debug_assert!(
-                slot.is_none_or(|slot| shard.position(slot) <= position),
-                "the changes of a key are in the order of the log"
+            self.install(
+                shard,
+                slot,
+                (full.hash, full.bytes()),
+                (&old, &new),
+                &body,
+                position,
             );
-            self.segments.account(&old, &new, || self.may_miscount());
-            match (old.is_absent(), new.is_absent()) {
-                (true, false) => count(&self.keys, 1),
-                (false, true) => {
-                    subtract(&self.keys, 1);
-                    count(&self.backlog.forgotten, 1);
-                }
-                _ => {}
-            }
-            if let Some(mut change) = DigestChange::of(full.bytes(), &old, &new) {
-                // Replicas never compare their chunks.
-                if !key.keyspace.is_chunks() {
-                    change = change.undoable(&new);
-                }
-                self.memtable.change_digest(shard, change);
-            }
-            self.memtable
-                .put(shard, slot, full.hash, full.bytes(), &body, position);
             return Ok(reply);
         }
+    }
+
+    /// Puts a new entry into its locked shard, and accounts for the change.
+    #[inline]
+    pub(crate) fn install(
+        &self,
+        shard: &mut Shard,
+        slot: Option<u32>,
+        (hash, full): (u64, &[u8]),
+        (old, new): (&Register<Place>, &Register<Place>),
+        body: &[u8],
+        position: Position,
+    ) {
+        debug_assert!(
+            slot.is_none_or(|slot| shard.position(slot) <= position),
+            "the changes of a key are in the order of the log"
+        );
+        self.segments.account(old, new, || self.may_miscount());
+        match (old.is_absent(), new.is_absent()) {
+            (true, false) => count(&self.keys, 1),
+            (false, true) => {
+                subtract(&self.keys, 1);
+                count(&self.backlog.forgotten, 1);
+            }
+            _ => {}
+        }
+        if let Some(mut change) = DigestChange::of(full, old, new) {
+            // Replicas never compare their chunks.
+            if split_key(full).is_some_and(|key| !key.keyspace.is_chunks()) {
+                change = change.undoable(new);
+            }
+            self.memtable.change_digest(shard, change);
+        }
+        self.memtable.put(shard, slot, hash, full, body, position);
     }
 }

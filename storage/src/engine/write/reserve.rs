@@ -68,7 +68,7 @@ impl Engine {
     }
 
     /// Whether a tombstone in the place of this register has to leave the reserve to maintenance.
-    pub(super) fn spares_reserve(&self, old: &Register<Place>) -> bool {
+    pub(crate) fn spares_reserve(&self, old: &Register<Place>) -> bool {
         if !self.backlog.is_reserve_short.load(Ordering::Relaxed) {
             return false;
         }

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dunlin_protocol::frame::FrameError;
-use dunlin_protocol::message::{Life, Opcode, PeerReply, PeerReplyBody, PeerRequest};
+use dunlin_protocol::message::{KeyReply, Life, Opcode, PeerReply, PeerReplyBody, PeerRequest};
 use dunlin_protocol::register::RegisterReply;
 use dunlin_protocol::{NodeId, Outgoing, Stamp, Status, TraceParent, Version};
 use quinn::Connection;
@@ -29,6 +29,7 @@ use super::carrier::Shared;
 use super::ending::{CertificateEnd, refusal};
 use super::endpoint::{peer_window, set_windows};
 use super::frames::{FrameReader, ReadError, SendError, SendQueue, close};
+use super::requests::give_way;
 use crate::core::{Input, ReplyTo};
 use crate::shell::thread::spawn_local;
 use handshake::Lane;
@@ -184,6 +185,12 @@ impl PeerLink {
 /// Returns whether a reply only carries data. The peer may then get a refusal, which says that
 /// nothing was done.
 fn is_dispensable(body: &PeerReplyBody) -> bool {
+    if let PeerReplyBody::Batch(replies) = body {
+        return replies
+            .keys
+            .iter()
+            .any(|it| matches!(it, KeyReply::Held(..)));
+    }
     matches!(
         body,
         PeerReplyBody::Register(RegisterReply::View(_) | RegisterReply::Promise(_))
@@ -300,7 +307,7 @@ async fn read_frames(
             return Ok(());
         }
         shared.deliver(input);
-        tokio::task::coop::consume_budget().await;
+        give_way(frame.opcode).await;
     }
     Ok(())
 }

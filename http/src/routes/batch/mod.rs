@@ -1,6 +1,8 @@
 //! `POST /v1/kv/{keyspace}:batch`: many reads and writes with one request.
 
-use std::collections::{BTreeMap, VecDeque};
+mod run;
+
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 
 use axum::Extension;
@@ -13,21 +15,19 @@ use dunlin_client::boxed;
 use dunlin_client::{Client, Consistency, OpId, Status};
 use http_body_util::channel::Channel;
 use serde::Deserialize;
-use tokio::task::JoinHandle;
-use tokio::time::Instant;
 use utoipa::ToSchema;
 
-use super::TIMEOUT;
+use self::run::Run;
 use super::access::Pass;
 use super::item::{Bounds, Item, ItemResult, Op, Task, VALUE_BYTES};
 use super::session::TokenInBody;
 use crate::budget::Reserved;
 use crate::deadline::Deadline;
-use crate::problem::{Problem, json_line};
+use crate::problem::Problem;
 
 /// Maximum number of items.
 const MAX_ITEMS: usize = 1_000;
-/// Number of items under way at the same time. Their values are in memory until they are sent.
+/// Number of single requests in flight. Their values are in memory until they are sent.
 const MAX_IN_FLIGHT: usize = 16;
 /// Maximum size of a value that a [`BatchItem`] reads.
 const OWN_VALUE_BYTES: usize = 16 << 20;
@@ -68,14 +68,11 @@ pub(super) struct Terms {
     pub(super) deadline: Option<Deadline>,
 }
 
-/// The result of an item, and whether it has failed for lack of time.
-type Ended = (Vec<u8>, bool);
-
 /// The results, in the order of the items.
 #[derive(ToSchema)]
 #[expect(dead_code, reason = "the results are written one by one")]
 pub(super) struct Results {
-    results: Vec<ItemResult>,
+    results: Vec<ItemResult<'static>>,
     /// The token for `X-Dunlin-Session`, if the request has a session. It is in the body because
     /// the headers are sent before the items complete.
     session: Option<String>,
@@ -113,7 +110,7 @@ impl BatchItem {
             timeout: None,
             max_len: OWN_VALUE_BYTES,
         };
-        self.0.carry_out(client, bounds).await
+        self.0.into_single(client).carry_out(bounds).await
     }
 }
 
@@ -144,56 +141,21 @@ pub(super) fn answer(
         let task = check(item, &client, terms.op_id, &mut next_ids);
         task.map_err(|problem| problem.at(&format!("items[{at}]")))
     });
-    let mut tasks: VecDeque<_> = tasks.collect::<Result<_, _>>()?;
-    let (mut out, body) = Channel::<Bytes, Infallible>::new(1);
-    let trace = dunlin_client::current_trace();
-    tokio::spawn(boxed(async move {
+    let mut checked = Vec::with_capacity(tasks.len());
+    for task in tasks {
+        checked.push(task?);
+    }
+    let (out, body) = Channel::<Bytes, Infallible>::new(1);
+    let run = Run::new(client, pass, terms, out);
+    let running = async move {
         let _reserved = reserved;
-        let mut in_flight: VecDeque<(bool, JoinHandle<Ended>)> = VecDeque::new();
-        let mut is_late = false;
-        let mut lead = &b"{\"results\":["[..];
-        loop {
-            while in_flight.len() < MAX_IN_FLIGHT
-                && let Some((task, op_id)) = tasks.pop_front()
-            {
-                let is_read = matches!(task, Task::Get(_));
-                let ending = carry_out(client.clone(), pass.clone(), task, op_id, terms, is_late);
-                in_flight.push_back((
-                    is_read,
-                    tokio::spawn(boxed(dunlin_client::in_trace(trace, ending))),
-                ));
-            }
-            let Some((is_read, first)) = in_flight.pop_front() else {
-                break;
-            };
-            let (mut result, has_timed_out) = match first.await {
-                Ok(ended) => ended,
-                Err(join) => std::panic::resume_unwind(join.into_panic()),
-            };
-            is_late |= has_timed_out;
-            // A write that was sent has to report its outcome.
-            if is_read && let Err(problem) = pass.check() {
-                result = json_line(&problem);
-            }
-            if out
-                .send_data([lead, &result].concat().into())
-                .await
-                .is_err()
-            {
-                // The client has gone. What is under way goes on, the rest does not begin.
-                return;
-            }
-            lead = b",";
-        }
-        let start = if lead == b"," { "" } else { "{\"results\":[" };
-        let end = if terms.has_session {
-            format!("{start}],\"session\":\"{}\"}}\n", client.session_token())
-        } else {
-            format!("{start}]}}\n")
-        };
-        // The client may have gone.
-        let _ = out.send_data(end.into()).await;
-    }));
+        // If the client has gone, requests in flight continue, and the others do not begin.
+        let _ = run.carry_out(checked).await;
+    };
+    tokio::spawn(boxed(dunlin_client::in_trace(
+        dunlin_client::current_trace(),
+        running,
+    )));
     let kind = HeaderValue::from_static("application/json");
     Ok((
         [(CONTENT_TYPE, kind)],
@@ -211,47 +173,14 @@ fn check(
     first_id: Option<OpId>,
     next_ids: &mut BTreeMap<Bytes, OpId>,
 ) -> Result<(Task, Option<OpId>), Problem> {
-    let key = item.key();
-    match (item.check(client)?, first_id) {
-        (Task::Write(write), Some(first_id)) => {
+    let named = first_id.map(|id| (id, item.key()));
+    match (item.check(client)?, named) {
+        (Task::Write(write), Some((first_id, key))) => {
             let next = next_ids.entry(key?).or_insert(first_id);
             let op_id = *next;
             *next = OpId::from_bits(op_id.to_bits().wrapping_add(ID_STEP));
-            Ok((Task::Write(Box::new(write.op_id(op_id))), Some(op_id)))
+            Ok((Task::Write(write.op_id(op_id)), Some(op_id)))
         }
         (task, _) => Ok((task, None)),
     }
-}
-
-/// Carries out an item, unless the time is over. `is_late` says that an item before it has run out
-/// of time.
-async fn carry_out(
-    client: Client,
-    pass: Pass,
-    task: Task,
-    op_id: Option<OpId>,
-    terms: Terms,
-    is_late: bool,
-) -> Ended {
-    if let Err(problem) = pass.check() {
-        return (json_line(&problem), false);
-    }
-    let timeout = terms.deadline.map_or(TIMEOUT, Deadline::left);
-    if is_late || timeout.is_zero() {
-        let message = "the batch timed out before this item began";
-        let problem = Problem::not_sent(Status::ReadTimeout, op_id, message);
-        return (json_line(&problem), true);
-    }
-    let bounds = Bounds {
-        level: terms.level,
-        timeout: Some(timeout),
-        max_len: VALUE_BYTES,
-    };
-    let began = Instant::now();
-    let (status, result) = task.carry_out(&client, bounds).await;
-    // The last refusal is the error, whatever its status, and comes a little before the end.
-    (
-        result,
-        status.http() >= 500 && began.elapsed() >= timeout * 9 / 10,
-    )
 }

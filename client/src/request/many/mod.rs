@@ -1,32 +1,34 @@
 //! `GetMany` and `WriteMany`: many requests at once, with their results in order.
 
-use std::collections::VecDeque;
+mod batch;
+mod window;
+
+pub use batch::Batched;
+
 use std::future::{Future, IntoFuture, poll_fn};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use bytes::Bytes;
 use dunlin_protocol::Consistency;
 use dunlin_protocol::Level;
+use dunlin_protocol::message::Batch;
 use futures_core::Stream;
 
+use self::window::{Ended, SINGLE_WEIGHT, Window};
 use super::{GetStream, ResponseFuture, Write, Written};
 use crate::client::Client;
 use crate::error::Error;
 use crate::found::Found;
-use crate::task::Task;
-use crate::trace::inherit;
-use crate::value::IntoBytes;
-
-/// Maximum number of requests under way at the same time, and of results that wait for the ones
-/// before them.
-const UNDER_WAY: usize = 64;
+use crate::task::boxed;
+use crate::value::{IntoBytes, ValueError};
 
 /// Reads many keys. Await it to get all values, or take them one by one.
 ///
-/// The values come in the order of the keys, `None` for a key without a value. Up to 64 reads are
-/// under way at the same time. Keys are taken from the iterator as they are needed, so
+/// The values come in the order of the keys, `None` for a key without a value. The keys travel in
+/// batches, up to 512 at a time. They are taken from the iterator as they are needed, so
 /// [`next`](Self::next) can read any number of keys in little memory. A value above 256 KiB is
 /// fetched when its turn comes.
 ///
@@ -49,7 +51,9 @@ const UNDER_WAY: usize = 64;
 /// Each read fails as a [`Get`](crate::Get) does. Awaiting all of them fails with the first error.
 #[must_use = "requests are sent when they are awaited"]
 pub struct GetMany<'a> {
-    gets: InOrder<'a, GetStream>,
+    client: Client,
+    keys: Box<dyn Iterator<Item = Result<Bytes, ValueError>> + Send + 'a>,
+    window: Window<Option<Found>, GetStream>,
     /// The next value, which is being put together.
     next: Option<ResponseFuture<Option<Found>>>,
     level: Option<Consistency>,
@@ -59,8 +63,8 @@ pub struct GetMany<'a> {
 /// Makes many writes. Await it to get all results, or take them one by one.
 ///
 /// The results come in the order of the writes. **Each write succeeds or fails by itself**: this is
-/// no transaction. Up to 64 writes are under way at the same time, so writes of the same key may
-/// take effect in any order.
+/// no transaction. Plain puts and deletes travel in batches, up to 512 at a time, and other writes
+/// singly, up to 64 at a time. So writes of the same key may take effect in any order.
 ///
 /// ```no_run
 /// # async fn example(client: dunlin_client::Client) -> Result<(), dunlin_client::Error> {
@@ -77,7 +81,8 @@ pub struct GetMany<'a> {
 /// ```
 #[must_use = "requests are sent when they are awaited"]
 pub struct WriteMany<'a> {
-    writes: InOrder<'a, Write>,
+    writes: Box<dyn Iterator<Item = Write> + Send + 'a>,
+    window: Window<Written, Write>,
 }
 
 impl<'a> GetMany<'a> {
@@ -86,9 +91,11 @@ impl<'a> GetMany<'a> {
         keys: impl IntoIterator<Item = K, IntoIter: Send + 'a>,
     ) -> Self {
         let (timeout, client) = (client.core.timeout(), client.clone());
-        let gets = keys.into_iter().map(move |key| client.get_stream(key));
+        let keys = keys.into_iter().map(|key| key.into_bytes());
         Self {
-            gets: InOrder::new(gets),
+            client,
+            keys: Box::new(keys.fuse()),
+            window: Window::new(),
             next: None,
             level: None,
             timeout,
@@ -140,7 +147,8 @@ impl<'a> WriteMany<'a> {
             write
         });
         Self {
-            writes: InOrder::new(writes),
+            writes: Box::new(writes.fuse()),
+            window: Window::new(),
         }
     }
 
@@ -161,14 +169,31 @@ impl Stream for GetMany<'_> {
                 self.next = None;
                 return Poll::Ready(Some(found));
             }
-            let configure = |get: GetStream| get.consistency(level).timeout(timeout);
-            match ready!(self.gets.poll_next(context, configure)) {
-                Some(Ok(Some(download))) => {
+            let Self {
+                client,
+                keys,
+                window,
+                ..
+            } = &mut *self;
+            let next_slice = &mut || {
+                let weight = if client.has_batches() {
+                    1
+                } else {
+                    SINGLE_WEIGHT
+                };
+                let keys = Vec::from_iter(keys.take(Batch::MAX_KEYS / weight));
+                (
+                    vec![weight; keys.len()],
+                    boxed(read_slice(client.clone(), keys, level, timeout)),
+                )
+            };
+            match ready!(window.poll_next(context, next_slice)) {
+                Some(Ended::Singly(Ok(Some(download)))) => {
                     let found = async { download.into_found().await.map(Some) };
                     self.next = Some(Box::pin(found));
                 }
-                Some(Ok(None)) => return Poll::Ready(Some(Ok(None))),
-                Some(Err(error)) => return Poll::Ready(Some(Err(error))),
+                Some(Ended::Singly(ended)) => return Poll::Ready(Some(ended.map(|_| None))),
+                Some(Ended::InBatch(found)) => return Poll::Ready(Some(found)),
                 None => return Poll::Ready(None),
             }
         }
@@ -179,7 +204,28 @@ impl Stream for WriteMany<'_> {
     type Item = Result<Written, Error>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.writes.poll_next(context, |write| write)
+        let Self { writes, window } = &mut *self;
+        let next_slice = &mut || {
+            let mut slice = Vec::with_capacity(writes.size_hint().0.min(Batch::MAX_KEYS));
+            let (mut weights, mut sum) = (Vec::with_capacity(slice.capacity()), 0);
+            let mut has_batches = None;
+            while sum < Batch::MAX_KEYS
+                && let Some(write) = writes.next()
+            {
+                let has_batches = *has_batches.get_or_insert_with(|| write.client().has_batches());
+                let weight = if has_batches && write.is_plain() {
+                    1
+                } else {
+                    SINGLE_WEIGHT
+                };
+                sum += weight;
+                weights.push(weight);
+                slice.push(write);
+            }
+            (weights, boxed(Client::write_batch(slice)))
+        };
+        let ended = ready!(window.poll_next(context, next_slice));
+        Poll::Ready(ended.map(|(Ended::InBatch(it) | Ended::Singly(it))| it))
     }
 }
 
@@ -213,40 +259,23 @@ impl<'a> IntoFuture for WriteMany<'a> {
     }
 }
 
-/// Requests that run at the same time, and whose results come in order.
-struct InOrder<'a, R: IntoFuture> {
-    requests: Box<dyn Iterator<Item = R> + Send + 'a>,
-    under_way: VecDeque<Task<R::Output>>,
-}
-
-impl<'a, T, R> InOrder<'a, R>
-where
-    T: Send + 'static,
-    R: IntoFuture<Output = Result<T, Error>, IntoFuture = ResponseFuture<T>>,
-{
-    fn new(requests: impl Iterator<Item = R> + Send + 'a) -> Self {
-        Self {
-            requests: Box::new(requests.fuse()),
-            under_way: VecDeque::new(),
-        }
+/// Reads keys of which some could not be converted to bytes.
+async fn read_slice(
+    client: Client,
+    keys: Vec<Result<Bytes, ValueError>>,
+    level: Option<Consistency>,
+    timeout: Duration,
+) -> Vec<Batched<Option<Found>, GetStream>> {
+    let mut errors = Vec::new();
+    // An empty key is never sent.
+    let or_empty = |(at, key): (usize, Result<Bytes, _>)| {
+        key.map_err(|error| errors.push((at, error)))
+            .unwrap_or_default()
+    };
+    let keys = Vec::from_iter(keys.into_iter().enumerate().map(or_empty));
+    let mut results = client.read_batch(&keys, level, Some(timeout)).await;
+    for (at, error) in errors {
+        results[at] = Batched::Done(Err(Error::from(error)));
     }
-
-    fn poll_next(
-        &mut self,
-        context: &mut Context<'_>,
-        configure: impl Fn(R) -> R,
-    ) -> Poll<Option<R::Output>> {
-        while self.under_way.len() < UNDER_WAY
-            && let Some(request) = self.requests.next()
-        {
-            let request = configure(request).into_future();
-            self.under_way.push_back(Task::spawn(inherit(request)));
-        }
-        let Some(first) = self.under_way.front_mut() else {
-            return Poll::Ready(None);
-        };
-        let ended = ready!(Pin::new(first).poll(context));
-        self.under_way.pop_front();
-        Poll::Ready(Some(ended))
-    }
+    results
 }

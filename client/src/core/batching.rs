@@ -1,0 +1,321 @@
+//! Sends the first attempt of many operations as batches, one for each coordinator.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use dunlin_protocol::message::{Batch, BatchAction, BatchResult, ReplyBody};
+use dunlin_protocol::{
+    Key, KeyspaceId, Millis, NodeId, OpId, Operation, Outcome, RequestOptions, Stamp, Status, Tick,
+    Topology, Version,
+};
+
+use super::{Core, OPERATION_BYTES, Shape};
+use crate::attempts::{Attempts, Step, is_stale, ttl_until};
+use crate::net::connection::Connection;
+use crate::observer::Observer;
+use crate::task::{boxed, join_all};
+
+/// A batch takes no further key once it has this many bytes.
+const FULL_BYTES: usize = 128 << 10;
+
+/// What each key adds to the timeout of a batch, in bytes to transfer.
+const KEY_BYTES: usize = 1 << 10;
+
+/// What the operations of a batch share.
+pub(crate) struct BatchTerms {
+    pub(crate) keyspace: KeyspaceId,
+    /// The topology in which the keyspace's name was resolved.
+    pub(crate) topology: Arc<Topology>,
+    pub(crate) options: RequestOptions,
+    /// The stamp that all writes must exceed.
+    pub(crate) floor: Stamp,
+    pub(crate) timeout: Duration,
+}
+
+/// One operation of a batch.
+pub(crate) struct BatchItem {
+    pub(crate) key: Key,
+    pub(crate) action: BatchAction,
+    /// When the value of a put is to expire, whichever id it gets.
+    pub(crate) expires_at: Option<Millis>,
+}
+
+/// What a single operation must know of the batch that made its first attempt.
+#[derive(Debug)]
+pub(crate) struct FirstAttempt {
+    pub(crate) keyspace: KeyspaceId,
+    pub(crate) topology: Arc<Topology>,
+    /// The id under which the write may take effect.
+    pub(crate) tried: Option<OpId>,
+    /// The observer that has seen the operation begin, and its number there.
+    pub(crate) observed: Option<(Arc<dyn Observer>, u64)>,
+}
+
+/// How the first attempt of an item has ended.
+#[derive(Clone)]
+pub(crate) struct ItemAttempt {
+    pub(crate) result: BatchResult,
+    /// Zero for a read, and if nothing was sent.
+    pub(crate) op_id: OpId,
+    /// The operation's number at the observer, if that has seen it begin.
+    pub(crate) number: Option<u64>,
+}
+
+/// The operations that go to one node in one batch.
+struct Group {
+    node: NodeId,
+    /// Indexes of the items.
+    items: Vec<usize>,
+    bytes: usize,
+}
+
+impl Core {
+    /// Makes one attempt for each item. Returns their results in order.
+    pub(crate) async fn attempt_batches(
+        self: &Arc<Self>,
+        terms: &BatchTerms,
+        items: &[BatchItem],
+    ) -> Vec<ItemAttempt> {
+        let groups = self.group(terms, items);
+        let attempts = groups
+            .iter()
+            .map(|group| boxed(self.attempt(terms, items, group)))
+            .collect();
+        let unsent = ItemAttempt {
+            result: BatchResult::Skipped,
+            op_id: OpId::ZERO,
+            number: None,
+        };
+        let mut results = vec![unsent; items.len()];
+        for (group, ended) in groups.iter().zip(join_all(attempts).await) {
+            for (at, attempt) in group.items.iter().zip(ended.unwrap_or_default()) {
+                results[*at] = attempt;
+            }
+        }
+        results
+    }
+
+    /// Groups the items greedily: a key joins a group whose node is one of its replicas, or else
+    /// goes where its single operation would.
+    fn group(&self, terms: &BatchTerms, items: &[BatchItem]) -> Vec<Group> {
+        let (topology, mut groups) = (&terms.topology, Vec::<Group>::new());
+        let has_room = |it: &Group| it.items.len() < Batch::MAX_KEYS && it.bytes < FULL_BYTES;
+        for (at, item) in items.iter().enumerate() {
+            let partition = topology.partition_of(terms.keyspace, item.key.as_bytes());
+            let replicas = topology.replicas(terms.keyspace, partition);
+            let is_replica = |node| replicas.is_some_and(|it| it.since(node).is_some());
+            let joined = groups
+                .iter()
+                .position(|it| has_room(it) && is_replica(it.node));
+            let index = joined.or_else(|| {
+                let (nodes, _) = self.route(
+                    &terms.operation(item),
+                    terms.options.consistency,
+                    topology,
+                    self.next_turn(),
+                );
+                let (session, now) = (self.session(), self.ticks.now());
+                let is_failing =
+                    |node: &NodeId| session.is_silent(*node, now) || session.is_tried(*node, now);
+                let node = nodes.into_iter().min_by_key(is_failing)?;
+                groups
+                    .iter()
+                    .position(|it| has_room(it) && it.node == node)
+                    .or_else(|| {
+                        groups.push(Group {
+                            node,
+                            items: Vec::with_capacity(Batch::MAX_KEYS),
+                            bytes: 0,
+                        });
+                        Some(groups.len() - 1)
+                    })
+            });
+            if let Some(index) = index {
+                groups[index].items.push(at);
+                groups[index].bytes += item.key.as_bytes().len() + item.action.byte_len();
+            }
+        }
+        groups
+    }
+
+    /// Sends one batch. Returns `None` if that is not possible at once. Single operations then
+    /// dial, wait for capacity, or report an error.
+    async fn attempt(
+        self: &Arc<Self>,
+        terms: &BatchTerms,
+        items: &[BatchItem],
+        group: &Group,
+    ) -> Option<Vec<ItemAttempt>> {
+        let (node, count) = (group.node, group.items.len());
+        let connection = self
+            .pool
+            .live(node)
+            .filter(|it| it.version >= Version::BATCHES && self.trusts(it, terms.keyspace))?;
+        if !super::rollback::agree_on(terms.keyspace, &terms.topology, &self.topology()) {
+            return None;
+        }
+        let permits = u32::try_from(group.bytes + count * OPERATION_BYTES).ok()?;
+        let _room = self.bytes.try_acquire_many(permits).ok()?;
+        let sent = self.ticks.now();
+        let (first, until) = self.prepare(terms, &items[group.items[0]], group, sent)?;
+        let item = |(index, at): (usize, &usize)| {
+            let BatchItem {
+                key,
+                action,
+                expires_at,
+            } = &items[*at];
+            let mut action = action.clone();
+            if let (BatchAction::Write { ttl_millis, .. }, Some(time)) = (&mut action, expires_at) {
+                *ttl_millis = ttl_until(*time, Batch::op_id_of(first.op_id, index));
+            }
+            (key.clone(), action)
+        };
+        let regional = terms.options.consistency.regional();
+        let batch = Batch::new(
+            &first,
+            regional,
+            group.items.iter().enumerate().map(item).collect(),
+        );
+        let numbers = self.observe(&batch);
+        let shape =
+            Shape::of(&first, &terms.topology).filter(|_| regional.is_none_or(|it| it.is_local()));
+        let shape = shape.map(|it| it.with_bytes(group.weight()));
+        let results = self.exchange(&connection, batch, shape, sent..until).await;
+        let results = results.unwrap_or_else(|| vec![BatchResult::Skipped; count]);
+        let attempt = |(index, result)| ItemAttempt {
+            result,
+            op_id: if first.op_id.is_zero() {
+                OpId::ZERO
+            } else {
+                Batch::op_id_of(first.op_id, index)
+            },
+            number: numbers.get(index).copied(),
+        };
+        Some(results.into_iter().enumerate().map(attempt).collect())
+    }
+
+    /// Tells the observer, if there is one, that the operations begin. Returns their numbers.
+    fn observe(&self, batch: &Batch) -> Vec<u64> {
+        let Some(observer) = &self.options.observer else {
+            return Vec::new();
+        };
+        let began = |index| {
+            // An observer takes an id for one that the application has chosen.
+            let operation = Operation {
+                op_id: OpId::ZERO,
+                ..batch.operation(index)?
+            };
+            Some(match batch.consistency {
+                Some(consistency) => observer.began_at(&operation, consistency),
+                None => observer.began(&operation),
+            })
+        };
+        (0..).map_while(began).collect()
+    }
+
+    /// Sends a batch, and waits for its results. Returns `None` if it certainly has no effect.
+    async fn exchange(
+        self: &Arc<Self>,
+        connection: &Connection,
+        batch: Batch,
+        shape: Option<Shape>,
+        Range {
+            start: sent,
+            end: until,
+        }: Range<Tick>,
+    ) -> Option<Vec<BatchResult>> {
+        let (node, count, op_id, is_write) = (
+            connection.node,
+            batch.items.len(),
+            batch.op_id,
+            batch.is_write(),
+        );
+        let pending = connection
+            .batch(batch, self.options.max_bytes_in_flight as usize)
+            .ok()?;
+        self.sent.fetch_add(count as u64, Ordering::Relaxed);
+        let timing = shape.and_then(|it| self.avoidance.time(node, it));
+        let reply = tokio::time::timeout_at(self.ticks.instant(until), pending).await;
+        let (reply, now) = (reply.ok().and_then(Result::ok), self.ticks.now());
+        if let Some(timing) = timing {
+            timing.end(reply.as_ref());
+        }
+        let in_doubt = || is_write.then(|| vec![BatchResult::Tried; count]);
+        let Some(reply) = reply else {
+            self.session().unanswered(node, now);
+            return in_doubt();
+        };
+        self.saw_epoch(reply.epoch);
+        self.session().replied(node, sent, now, &reply);
+        match reply.body {
+            ReplyBody::Batch(mut body) if body.results.len() == count => {
+                if is_write && is_stale(op_id, now.since(sent), reply.now) {
+                    let written = body
+                        .results
+                        .iter_mut()
+                        .filter(|it| **it == BatchResult::Written);
+                    written.for_each(|it| *it = BatchResult::Unknown);
+                }
+                Some(body.results)
+            }
+            ReplyBody::Outcome(refusal) if !refusal.status.is_indefinite() => None,
+            _ => in_doubt(),
+        }
+    }
+
+    /// Prepares a group's first operation like any first attempt, and reserves the ids after its
+    /// own. Also returns when to give up waiting for the reply.
+    fn prepare(
+        &self,
+        terms: &BatchTerms,
+        first: &BatchItem,
+        group: &Group,
+        now: Tick,
+    ) -> Option<(Operation, Tick)> {
+        let operation = terms.operation(first);
+        let crossing = self.crossing(&operation, terms.options.consistency, &terms.topology);
+        let attempts = Attempts::new(operation, terms.timeout, vec![group.node], now, 0);
+        let mut attempts = attempts.with_crossing(crossing).with_batch(group.weight());
+        let mut session = self.session();
+        let steps = [(); 2].map(|()| attempts.poll(now, &mut session));
+        let [Step::Send { .. }, Step::Wait(until)] = steps else {
+            return None;
+        };
+        if first.action.is_write() {
+            session.reserve_ids(group.items.len() - 1);
+        }
+        Some((attempts.operation().clone(), until))
+    }
+}
+
+impl BatchTerms {
+    /// Returns the single operation of an item, without an id.
+    fn operation(&self, item: &BatchItem) -> Operation {
+        let action = item.action.to_action();
+        Operation {
+            level: self.options.wire_level(&action),
+            epoch: self.topology.epoch,
+            seen: self.floor,
+            ..Attempts::operation_on(self.keyspace, item.key.clone(), action)
+        }
+    }
+}
+
+impl Group {
+    /// The size of a single operation that takes as long.
+    fn weight(&self) -> usize {
+        self.bytes + self.items.len() * KEY_BYTES
+    }
+}
+
+impl Drop for FirstAttempt {
+    /// Tells the observer that an operation without any effect is not continued.
+    fn drop(&mut self) {
+        if let (Some((observer, number)), None) = (&self.observed, self.tried) {
+            let outcome = Outcome::because(Status::NotReady, "its batch has left it out");
+            observer.ended(*number, OpId::ZERO, &outcome);
+        }
+    }
+}

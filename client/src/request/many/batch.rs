@@ -1,0 +1,398 @@
+//! Sends plain requests as batches, and hands back the requests that have to be sent singly.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::Bytes;
+use dunlin_protocol::message::{Batch, BatchAction, BatchResult};
+use dunlin_protocol::{
+    Consistency, Content, Key, KeyspaceId, Level, Mutation, OpId, Outcome, Stamp, Status, Version,
+};
+use tokio::time::Instant;
+
+use crate::attempts::STALE_STAMP;
+use crate::chunks::Upload;
+use crate::client::Client;
+use crate::core::{BatchItem, BatchTerms, FirstAttempt, ItemAttempt, Names};
+use crate::error::Error;
+use crate::found::Found;
+use crate::request::{Answer, Draft, GetStream, Write, Written};
+use crate::task::{Task, boxed, join_all};
+use crate::trace::inherit;
+
+/// What a batch has made of a request.
+#[derive(Debug)]
+pub enum Batched<T, R> {
+    /// The request has ended.
+    Done(Result<T, Error>),
+    /// The request has had no effect. Await it to send it singly, within the time that is left.
+    Single(Box<R>),
+}
+
+/// What a batch has made of an operation.
+enum Attempted {
+    Read(Option<Found>),
+    Written(OpId),
+    Failed(Box<Error>),
+    /// It continues as a single operation, which has so much time left.
+    Open(Option<Box<FirstAttempt>>, Duration),
+}
+
+/// The building blocks of bulk work. The caller bounds how many requests are in flight.
+#[doc(hidden)]
+impl Client {
+    /// Whether the cluster's version has batches.
+    pub(super) fn has_batches(&self) -> bool {
+        self.core.names().version() >= Version::BATCHES
+    }
+
+    /// Reads keys in batches. Returns the results in order.
+    pub async fn read_batch(
+        &self,
+        keys: &[Bytes],
+        consistency: Option<Consistency>,
+        timeout: Option<Duration>,
+    ) -> Vec<Batched<Option<Found>, GetStream>> {
+        let shared = self.get_stream(Bytes::new()).consistency(consistency);
+        let shared = timeout.into_iter().fold(shared, GetStream::timeout).draft;
+        let is_valid = |key: &Bytes| (1..=Key::MAX_LEN).contains(&key.len());
+        let item = |key: &Bytes| {
+            Some(BatchItem {
+                key: Key::new(key.clone()).ok()?,
+                action: BatchAction::GET,
+                expires_at: None,
+            })
+        };
+        let items = |_| keys.iter().filter_map(item).collect();
+        let count = keys.iter().filter(|key| is_valid(key)).count();
+        let mut attempted = shared.attempt(count, &items).await.into_iter();
+        let result = |key: &Bytes| match is_valid(key).then(|| attempted.next()).flatten() {
+            Some(Attempted::Read(found)) => Batched::Done(Ok(found)),
+            Some(Attempted::Failed(error)) => Batched::Done(Err(*error)),
+            open => {
+                let mut draft = Draft {
+                    key: key.clone(),
+                    ..shared.clone()
+                };
+                draft.continue_after(open);
+                Batched::Single(Box::new(GetStream { draft }))
+            }
+        };
+        keys.iter().map(result).collect()
+    }
+
+    /// Sends the plain ones of these writes in batches. Returns the results in order.
+    pub async fn write_batch(writes: Vec<Write>) -> Vec<Batched<Written, Write>> {
+        let mut groups = Vec::<Vec<usize>>::new();
+        for (at, write) in writes.iter().enumerate().filter(|(_, it)| it.is_plain()) {
+            match groups
+                .iter_mut()
+                .find(|it| writes[it[0]].draft.is_alike(&write.draft))
+            {
+                Some(group) => group.push(at),
+                None => groups.push(vec![at]),
+            }
+        }
+        let all = &writes;
+        let attempts = groups.iter().map(|group| {
+            boxed(async move {
+                let items = |ttl| group.iter().map(|at| all[*at].item(ttl)).collect();
+                all[group[0]].draft.attempt(group.len(), &items).await
+            })
+        });
+        let attempts = join_all(attempts.collect()).await;
+        let mut attempted = Vec::from_iter(writes.iter().map(|_| None));
+        for (at, attempt) in groups.iter().flatten().zip(attempts.into_iter().flatten()) {
+            attempted[*at] = Some(attempt);
+        }
+
+        let (mut results, mut resumed) = (Vec::with_capacity(writes.len()), Vec::new());
+        for (mut write, attempt) in writes.into_iter().zip(attempted) {
+            results.push(match attempt {
+                Some(Attempted::Written(op_id)) => Some(Batched::Done(Ok(Written {
+                    version: op_id,
+                    op_id,
+                    number: None,
+                }))),
+                Some(Attempted::Failed(error)) => Some(Batched::Done(Err(*error))),
+                // A write in doubt cannot wait for its caller: its id ages, and it needs an answer.
+                Some(Attempted::Open(Some(ref first), _)) if first.tried.is_some() => {
+                    write.draft.continue_after(attempt);
+                    resumed.push((results.len(), Task::spawn(inherit(write.into_future()))));
+                    None
+                }
+                open => {
+                    write.draft.continue_after(open);
+                    Some(Batched::Single(Box::new(write)))
+                }
+            });
+        }
+        for (at, task) in resumed {
+            results[at] = Some(Batched::Done(task.await));
+        }
+        results
+            .into_iter()
+            .map(|it| it.expect("each write has ended"))
+            .collect()
+    }
+}
+
+impl Write {
+    /// Whether a batch can carry the write, as far as the write itself tells.
+    pub(super) fn is_plain(&self) -> bool {
+        let draft = &self.draft;
+        let fits = match &self.mutation {
+            Mutation::Put {
+                value, attributes, ..
+            } => {
+                draft.key.len() + self.mutation.byte_len() + size_of_val(&*attributes.0)
+                    <= Batch::MAX_ITEM_BYTES
+                    && Upload::is_whole(value.len(), draft.client.core.options().chunk_len)
+            }
+            Mutation::Delete => true,
+            Mutation::PutChunked { .. } | Mutation::Edit { .. } => false,
+        };
+        fits && self.conditions.is_empty()
+            && self.op_id.is_zero()
+            && draft.mistake.is_none()
+            && (1..=Key::MAX_LEN).contains(&draft.key.len())
+    }
+
+    /// Returns a plain write as an item, in a keyspace with this default time to live.
+    fn item(&self, default_ttl: u64) -> BatchItem {
+        let action = match self.mutation.clone() {
+            Mutation::Put {
+                value,
+                attributes,
+                ttl_millis,
+            } => BatchAction::Write {
+                value: Some((value, attributes)),
+                ttl_millis: if self.draft.has_default_ttl {
+                    default_ttl
+                } else {
+                    ttl_millis
+                },
+            },
+            _ => BatchAction::Write {
+                value: None,
+                ttl_millis: 0,
+            },
+        };
+        let key = Key::new(self.draft.key.clone()).expect("a plain write has a valid key");
+        BatchItem {
+            key,
+            action,
+            expires_at: self.draft.expires_at,
+        }
+    }
+}
+
+impl Draft {
+    /// Whether two requests can share a batch.
+    fn is_alike(&self, other: &Self) -> bool {
+        let (a, b) = (&self.client, &other.client);
+        (self.consistency, self.timeout) == (other.consistency, other.timeout)
+            && Arc::ptr_eq(&a.core, &b.core)
+            && Arc::ptr_eq(&a.history, &b.history)
+            && a.pin.as_ref().map(Arc::as_ptr) == b.pin.as_ref().map(Arc::as_ptr)
+            && a.keyspace() == b.keyspace()
+    }
+
+    fn continue_after(&mut self, attempt: Option<Attempted>) {
+        if let Some(Attempted::Open(first, left)) = attempt {
+            self.first = first.map(|it| Arc::new(Mutex::new(Some(it))));
+            self.timeout = left;
+        }
+    }
+
+    /// Makes the first attempt of `count` operations that are like this request. `items` gets the
+    /// default time to live of their keyspace.
+    async fn attempt(
+        &self,
+        count: usize,
+        items: &(dyn Fn(u64) -> Vec<BatchItem> + Sync),
+    ) -> Vec<Attempted> {
+        let (client, began) = (&self.client, Instant::now());
+        let left = || self.timeout.saturating_sub(began.elapsed());
+        let unsent = |left| (0..count).map(|_| Attempted::Open(None, left)).collect();
+        let is_servable = self
+            .consistency
+            .is_none_or(|it| client.core.check_region(it).is_ok());
+        if count < 2 || !is_servable || !client.has_batches() {
+            return unsent(self.timeout);
+        }
+        let binding = match client.bind(self.timeout).await {
+            Ok(binding) => binding,
+            Err(error) => {
+                return (0..count)
+                    .map(|_| Attempted::Failed(error.clone().into()))
+                    .collect();
+            }
+        };
+        let (keyspace, names) = (binding.keyspace, binding.names.clone());
+        let mut items = items(
+            names
+                .topology
+                .keyspace(keyspace)
+                .map_or(0, |it| it.ttl_millis),
+        );
+        let Some(terms) = self.terms(keyspace, &names, &mut items, left()) else {
+            return unsent(self.timeout);
+        };
+        let results = client.core.attempt_batches(&terms, &items).await;
+        if results.iter().any(|it| it.result != BatchResult::Skipped) {
+            binding.fix();
+        }
+        self.remember_all(&terms, &items, &results);
+        let left = left();
+        let conclude = |(item, result)| self.conclude(&terms, item, result, left);
+        items.into_iter().zip(results).map(conclude).collect()
+    }
+
+    /// Returns what the items share, and adds what the session knows of each. Returns `None` if
+    /// they need single operations.
+    fn terms(
+        &self,
+        keyspace: KeyspaceId,
+        names: &Names,
+        items: &mut [BatchItem],
+        timeout: Duration,
+    ) -> Option<BatchTerms> {
+        let action = items.first()?.action.to_action();
+        let options = self
+            .client
+            .request_options(self.consistency, keyspace, &action);
+        if keyspace == KeyspaceId::SYSTEM
+            || action.is_write() && options.consistency == Level::Serial.into()
+        {
+            return None;
+        }
+        let (history, mut floor) = (self.client.history(), Stamp::ZERO);
+        for item in items {
+            if action.is_write() {
+                floor = floor.max(history.floor((keyspace, &item.key)));
+            } else if options.consistency == Consistency::Session {
+                let mut own = options;
+                history.complete((keyspace, &item.key), &mut own);
+                item.action = BatchAction::Get {
+                    version: own.session_version,
+                    acknowledged_by: own.acknowledged_by,
+                };
+            }
+        }
+        Some(BatchTerms {
+            keyspace,
+            topology: names.topology.clone(),
+            options,
+            floor,
+            timeout,
+        })
+    }
+
+    /// Like [`remember`](Self::remember) for each item, also in the former holders of the name.
+    fn remember_all(&self, terms: &BatchTerms, items: &[BatchItem], results: &[ItemAttempt]) {
+        let (names, now) = (self.client.core.names(), self.client.cluster_time());
+        let former = names
+            .former_holders(self.client.keyspace())
+            .map(|it| it.keyspace);
+        let is_session = terms.options.consistency == Consistency::Session;
+        let mut history = self.client.history();
+        for keyspace in former.chain([terms.keyspace]) {
+            for (item, ItemAttempt { result, op_id, .. }) in items.iter().zip(results) {
+                let key = (keyspace, &item.key);
+                match (result, now) {
+                    (BatchResult::Written, Some(now)) => {
+                        history.note(key, *op_id, now.max(op_id.wall()))
+                    }
+                    (BatchResult::Written, None) => history.note_read(key, *op_id),
+                    (BatchResult::Read { version, .. }, _) if is_session && !version.is_zero() => {
+                        history.note_read(key, *version)
+                    }
+                    _ => {}
+                }
+            }
+        }
+    }
+
+    /// Ends an operation with its result, or prepares its single operation.
+    fn conclude(
+        &self,
+        terms: &BatchTerms,
+        item: BatchItem,
+        attempt: ItemAttempt,
+        left: Duration,
+    ) -> Attempted {
+        let ItemAttempt {
+            result,
+            op_id,
+            number,
+        } = attempt;
+        let observer = self.client.core.options().observer.as_ref().zip(number);
+        let ended = |outcome: &dyn Fn() -> Outcome| {
+            if let Some((observer, number)) = observer {
+                observer.ended(number, op_id, &outcome());
+            }
+        };
+        let (keyspace, is_write) = (terms.keyspace, item.action.is_write());
+        let outcome = match result {
+            BatchResult::Read {
+                version,
+                expires_at,
+                value,
+            } if !is_write => {
+                ended(&|| match value.clone() {
+                    Some((value, attributes)) => Outcome {
+                        version,
+                        expires_at,
+                        content: Some(Content::Value(value, attributes)),
+                        ..Outcome::of(Status::Ok)
+                    },
+                    None => Outcome {
+                        version,
+                        ..Outcome::of(Status::NotFound)
+                    },
+                });
+                return Attempted::Read(value.map(|(value, attributes)| Found {
+                    value,
+                    attributes,
+                    version,
+                    expires_at,
+                }));
+            }
+            BatchResult::Written if is_write => {
+                ended(&|| Outcome {
+                    version: op_id,
+                    ..Outcome::of(Status::Ok)
+                });
+                return Attempted::Written(op_id);
+            }
+            BatchResult::Unknown if is_write => {
+                Outcome::because(Status::OutcomeUnknown, STALE_STAMP)
+            }
+            _ if !is_write && left.is_zero() => {
+                let why = format!("no answer within {} ms", self.timeout.as_millis());
+                Outcome::because(Status::ReadTimeout, why)
+            }
+            result => {
+                let tried = Some(op_id).filter(|_| is_write && result != BatchResult::Skipped);
+                let first = (tried.is_some() || observer.is_some()).then(|| FirstAttempt {
+                    keyspace,
+                    topology: terms.topology.clone(),
+                    tried,
+                    observed: observer.map(|(it, number)| (it.clone(), number)),
+                });
+                return Attempted::Open(first.map(Box::new), left);
+            }
+        };
+        ended(&|| outcome.clone());
+        Attempted::Failed(Box::new(
+            Answer {
+                outcome,
+                op_id,
+                keyspace,
+                key: item.key,
+            }
+            .into(),
+        ))
+    }
+}

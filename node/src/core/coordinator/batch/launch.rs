@@ -1,0 +1,292 @@
+//! The first steps of a batch: admit it, select the replicas, and look for later versions before
+//! writes are sent.
+
+use dunlin_protocol::message::{Batch, BatchAction, BatchResult};
+use dunlin_protocol::register::Register;
+use dunlin_protocol::{
+    Action, Attributes, Key, Keyspace, Level, Mutation, Outcome, PreferenceList, Stamp, Status,
+    Terms, Tick, Version,
+};
+use dunlin_quorum::KeyTally;
+use dunlin_storage::{Found, KeyRef, Place, ReadError};
+
+use super::{BatchFlight, KeyFlight, Plan, Stage};
+use crate::core::coordinator::admission::no_keyspace;
+use crate::core::coordinator::launch::{CHECK_TIMEOUT, superseding};
+use crate::core::coordinator::selection::{Near, Selection, plan_read};
+use crate::core::coordinator::{Caller, Context, Coordinator, Owner, Request, reply};
+use crate::core::replica::{Work, takes_batches};
+use crate::core::shares::Claim;
+
+impl Coordinator {
+    /// Admits a batch and starts it. `fresh` has the watermark of this node's replica for each key,
+    /// if the consistency may rely on it.
+    pub(crate) fn batch(
+        &mut self,
+        caller: Caller,
+        batch: Batch,
+        fresh: &[Option<Tick>],
+        cx: &mut Context<'_>,
+    ) {
+        let mut flight = match self.admit_batch(caller, batch, fresh, cx) {
+            Ok(flight) => flight,
+            Err(refused) => return reply::send(caller, refused, cx),
+        };
+        let number = cx.dispatch.draw(Owner::Batch);
+        self.in_flight_bytes += flight.bytes;
+        if !(flight.is_write && flight.check_own(number, &[], cx)) {
+            flight.ask_first(number, cx);
+        }
+        self.batches.insert(number, flight);
+        self.advance_batch(number, cx);
+    }
+
+    /// Continues writes after their keys were looked up on the disk.
+    pub(crate) fn batch_found(
+        &mut self,
+        number: u64,
+        found: &[(usize, Found)],
+        cx: &mut Context<'_>,
+    ) {
+        if let Some(flight) = self.batches.get_mut(&number)
+            && matches!(flight.stage, Stage::Checking { .. })
+            && (found.is_empty() || !flight.check_own(number, found, cx))
+        {
+            flight.ask_first(number, cx);
+        }
+        self.advance_batch(number, cx);
+    }
+
+    /// Checks what the keys share, and plans each key. If this fails, the batch had no effect.
+    fn admit_batch(
+        &mut self,
+        mut caller: Caller,
+        batch: Batch,
+        fresh: &[Option<Tick>],
+        cx: &mut Context<'_>,
+    ) -> Result<Box<BatchFlight>, Outcome> {
+        let (count, is_write, placement) = (batch.items.len(), batch.is_write(), cx.placement);
+        let bytes = batch.byte_len() + size_of_val(&*batch.items) + count * size_of::<KeyFlight>();
+        self.check_room(Claim::of_keyspace(batch.keyspace), bytes)?;
+        let mut request = decode(&batch, cx)?;
+        let deadline = cx.now.tick + self.check_request(&mut request, cx)?;
+        let keyspace = placement.topology().keyspace(batch.keyspace);
+        let keyspace = keyspace.ok_or_else(|| no_keyspace(batch.keyspace, placement.topology()))?;
+        let Request {
+            operation,
+            mut options,
+            ..
+        } = request;
+        caller.kind = caller.kind.at(Some(options.consistency));
+
+        let (mut plans, mut planned) = (Vec::<Plan>::new(), Vec::new());
+        let mut keys = Vec::with_capacity(count);
+        for (at, (key, action)) in batch.items.iter().enumerate() {
+            let (partition, mut least) = (placement.partition_of(batch.keyspace, key), Stamp::ZERO);
+            if let BatchAction::Get {
+                version,
+                acknowledged_by,
+            } = *action
+            {
+                (options.session_version, options.acknowledged_by) = (version, acknowledged_by);
+            }
+            let plan = placement
+                .preference_list(batch.keyspace, partition)
+                .and_then(|list| {
+                    let fresh = fresh.get(at).copied().flatten();
+                    let selection =
+                        Selection::of_operation(&operation, &options, fresh, list, cx).ok()?;
+                    if let Some(Near::Version(version)) = selection.near {
+                        least = version;
+                    }
+                    // Partitions with the same replicas share one list.
+                    let name = (std::ptr::from_ref(list), selection.level, selection.scope);
+                    Some(
+                        planned
+                            .iter()
+                            .position(|it| *it == name)
+                            .unwrap_or_else(|| {
+                                planned.push(name);
+                                plans.push(Plan::new(&batch, &selection, list, deadline, cx));
+                                plans.len() - 1
+                            }),
+                    )
+                });
+            let plan = plan.filter(|it| {
+                !plans[*it].first.is_empty() && self.admit_key(keyspace, key, action, cx)
+            });
+            let result = plan.is_none().then_some(BatchResult::Skipped);
+            keys.push(KeyFlight {
+                partition,
+                plan,
+                least,
+                tally: KeyTally::default(),
+                result,
+            });
+        }
+        Ok(Box::new(BatchFlight {
+            caller,
+            batch,
+            is_write,
+            op_id: operation.op_id,
+            plans,
+            open: keys.iter().filter(|it| it.result.is_none()).count(),
+            keys,
+            calls: Vec::new(),
+            stage: Stage::Checking {
+                until: cx.now.tick + CHECK_TIMEOUT,
+            },
+            deadline,
+            timer: None,
+            bytes,
+            charge: None,
+        }))
+    }
+
+    /// Checks the sizes and quotas of a key, and counts it as a request.
+    fn admit_key(
+        &mut self,
+        keyspace: &Keyspace,
+        key: &Key,
+        action: &BatchAction,
+        cx: &Context<'_>,
+    ) -> bool {
+        if let BatchAction::Write {
+            value: Some((value, attributes)),
+            ..
+        } = action
+        {
+            let key_len = key.as_bytes().len();
+            let is_too_large = key_len + action.byte_len() > Batch::MAX_ITEM_BYTES
+                || value.len() > self.config.max_value_bytes
+                || (1..value.len() as u64).contains(&keyspace.max_value_len)
+                || attributes.byte_len() > Attributes::MAX_LEN;
+            if is_too_large
+                || self
+                    .exceeded_quota(keyspace, (key_len + value.len()) as u64, cx)
+                    .is_some()
+            {
+                return false;
+            }
+        }
+        keyspace.max_requests == 0 || self.take_request(keyspace.id, false, cx).is_ok()
+    }
+}
+
+/// Returns the request that stands for the batch at admission. It has the highest id, and no value.
+fn decode(batch: &Batch, cx: &Context<'_>) -> Result<Request, Outcome> {
+    if let Some(extension) = cx.placement.extension() {
+        let known = extension.require(Version::BATCHES, "a batch");
+        known.map_err(|error| Outcome::because(Status::VersionMismatch, error.to_string()))?;
+    }
+    let has_id = !batch.op_id.is_zero();
+    let is_valid = takes_batches(batch.keyspace)
+        && batch.items.len() <= Batch::MAX_KEYS
+        && batch
+            .items
+            .iter()
+            .all(|(_, action)| action.is_write() == has_id);
+    let last = batch.operation(batch.items.len().saturating_sub(1));
+    let Some(mut operation) = last.filter(|_| is_valid) else {
+        let why = format!(
+            "a batch has 1 to {} keys of an application: reads, or writes with an id",
+            Batch::MAX_KEYS
+        );
+        return Err(Outcome::because(Status::InvalidArgument, why));
+    };
+    if let Action::Write { mutation, .. } = &mut operation.action {
+        *mutation = Mutation::Delete;
+    }
+    let terms = batch.consistency.map(|it| Terms::of(Some(it)));
+    Ok(Request::decode(operation, terms, cx.placement))
+}
+
+impl Plan {
+    /// The plan asks nobody if its keys need single operations.
+    fn new(
+        batch: &Batch,
+        selection: &Selection,
+        list: &PreferenceList,
+        deadline: Tick,
+        cx: &Context<'_>,
+    ) -> Self {
+        let target = selection.target(batch.keyspace, list, deadline, cx);
+        let is_write = !batch.op_id.is_zero();
+        let (mut first, timeout) = if is_write {
+            let timeout = cx
+                .peers
+                .write_patience(list)
+                .min(deadline.since(cx.now.tick) / 4);
+            (list.quorums.all().iter().collect(), timeout)
+        } else {
+            let (order, timeout) = plan_read(&target, list, cx);
+            (target.first_asked(&order), timeout)
+        };
+        if !target.is_available() || is_write && selection.level == Level::Serial {
+            first.clear();
+        }
+        Self {
+            list: list.clone(),
+            target,
+            first,
+            timeout,
+        }
+    }
+}
+
+impl BatchFlight {
+    /// Skips the writes whose keys this node's replica holds as serial, or with a
+    /// [later version](superseding). Returns whether the batch has to wait for the disk first.
+    fn check_own(&mut self, number: u64, found: &[(usize, Found)], cx: &mut Context<'_>) -> bool {
+        let (store, keyspace) = (&cx.replica.store, self.batch.keyspace);
+        let is_own = |at: &usize| {
+            let plan = self.keys[*at]
+                .plan
+                .filter(|_| self.keys[*at].result.is_none());
+            plan.is_some_and(|it| self.plans[it].list.nodes.contains(&cx.me))
+        };
+        let own = Vec::from_iter((0..self.keys.len()).filter(is_own));
+        let key_at = |at: usize| KeyRef {
+            partition: self.keys[at].partition,
+            keyspace,
+            key: self.batch.items[at].0.as_bytes(),
+        };
+        let (mut skipped, mut cold, mut is_checked) =
+            (Vec::new(), Vec::new(), vec![false; self.keys.len()]);
+        let mut check = |at, register: &Register<Place>| {
+            let op_id = Batch::op_id_of(self.batch.op_id, at);
+            if register.is_serial() || superseding(register, op_id, cx.now.wall).is_some() {
+                skipped.push(at);
+            }
+        };
+        let stored = Vec::from_iter(own.iter().map(|at| store.stored(key_at(*at))));
+        store.engine.visit_many(&stored, &mut |index, visited| {
+            check(own[index], &visited.entry.register);
+            is_checked[own[index]] = true;
+            false
+        });
+        for at in own.into_iter().filter(|at| !is_checked[*at]) {
+            let found = found.iter().find(|it| it.0 == at).map(|it| &it.1);
+            match store.try_entry(key_at(at), found) {
+                Ok(entry) => check(at, &entry.register),
+                Err(ReadError::WouldBlock) => {
+                    cold.push((at, self.keys[at].partition, self.batch.items[at].0.clone()))
+                }
+                // The write itself will report what cannot be read.
+                Err(_) => {}
+            }
+        }
+        skipped.into_iter().for_each(|at| self.give_up(at));
+        // If this node's disk is slow or hangs, the other replicas may still take the writes.
+        !cold.is_empty()
+            && !cx.peers.avoidance.reads_slowly()
+            && cx
+                .replica
+                .defer(Work::CheckBatch {
+                    flight: number,
+                    keyspace,
+                    keys: cold,
+                })
+                .is_ok()
+    }
+}
