@@ -1,5 +1,7 @@
 //! Encodes messages as frames, and decodes them. Bodies are MessagePack arrays, without field
-//! names.
+//! names. From version 3 on, the most frequent ones have a compact encoding.
+
+mod compact;
 
 use std::io;
 
@@ -7,6 +9,7 @@ use bytes::Bytes;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
 
+use self::compact::Compact;
 use crate::frame::{Frame, FrameError, write_frame};
 use crate::message::{
     ClientReply, ClientRequest, Commits, Hello, Opcode, PeerReply, PeerRequest, Welcome,
@@ -15,6 +18,7 @@ use crate::outgoing::Outgoing;
 use crate::shared;
 use crate::trace_parent::TraceParent;
 use crate::version::Version;
+use crate::{Operation, Terms};
 
 /// Maximum nesting of a message.
 const MAX_DEPTH: usize = 32;
@@ -71,11 +75,18 @@ struct Writer<'a>(&'a mut Outgoing);
 
 impl io::Write for Writer<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        match shared::share(bytes) {
-            Some(value) => self.0.share(value),
-            None => self.0.put(bytes),
+        self.write_all(bytes).map(|()| bytes.len())
+    }
+
+    fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
+        if let [byte] = bytes {
+            self.0.put_array([*byte]);
+        } else if let Some(value) = shared::share(bytes) {
+            self.0.share(value);
+        } else {
+            self.0.put(bytes);
         }
-        Ok(bytes.len())
+        Ok(())
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -132,7 +143,64 @@ macro_rules! plain_message {
     )*};
 }
 
-plain_message! { Hello Welcome PeerReply ClientReply }
+plain_message! { Hello Welcome }
+
+impl PeerReply {
+    /// Appends the message as a frame.
+    pub fn write(&self, out: &mut Outgoing, request_id: u64) -> Result<(), FrameError> {
+        use crate::message::PeerReplyBody as Body;
+        write_frame(out, Opcode::PeerReply, request_id, |out| match self.body {
+            Body::Register(_) | Body::Outcome(_) | Body::Receipted(..) => {
+                compact::encode(out, self)
+            }
+            _ => encode_body(out, self),
+        })
+    }
+
+    /// Decodes the message in a frame.
+    #[inline]
+    pub fn read(frame: &Frame) -> Result<Self, DecodeError> {
+        match frame.opcode {
+            Opcode::PeerReply => compact::decode(frame, |reply| reply),
+            other => Err(DecodeError::Unexpected(other)),
+        }
+    }
+}
+
+impl ClientReply {
+    /// Appends the message as a frame.
+    pub fn write(&self, out: &mut Outgoing, request_id: u64) -> Result<(), FrameError> {
+        use crate::message::ReplyBody as Body;
+        write_frame(out, Opcode::ClientReply, request_id, |out| {
+            match self.body {
+                Body::Outcome(_) | Body::Receipted(..) => compact::encode(out, self),
+                _ => encode_body(out, self),
+            }
+        })
+    }
+
+    /// Decodes the message in a frame.
+    #[inline]
+    pub fn read(frame: &Frame) -> Result<Self, DecodeError> {
+        match frame.opcode {
+            Opcode::ClientReply => compact::decode(frame, |reply| reply),
+            other => Err(DecodeError::Unexpected(other)),
+        }
+    }
+}
+
+/// Appends an operation, and its terms if it has any, to the body of a frame.
+pub fn encode_operation(out: &mut Outgoing, operation: &Operation, terms: Option<&Terms>) {
+    match terms {
+        None => compact::encode(out, operation),
+        Some(terms) if out.is_compact() => {
+            let mut writer = compact::Writer::begin(out);
+            operation.put(&mut writer);
+            terms.put(&mut writer);
+        }
+        Some(terms) => encode_body(out, &(operation, terms)),
+    }
+}
 
 impl TraceParent {
     /// Appends the context as a frame.
@@ -191,8 +259,8 @@ impl PeerRequest {
     /// Appends the message as a frame.
     pub fn write(&self, out: &mut Outgoing, request_id: u64) -> Result<(), FrameError> {
         write_frame(out, self.opcode(), request_id, |out| match self {
-            Self::Register(call) => encode_body(out, call),
             Self::Commits(commits) => encode_body(out, commits),
+            Self::Register(call) => compact::encode(out, call),
             Self::Scan(scan) => encode_body(out, scan),
             Self::Topology {
                 epoch,
@@ -201,14 +269,14 @@ impl PeerRequest {
             } => encode_body(out, &(epoch, topology, mark)),
             Self::Ping => (),
             Self::Batch(call) => encode_body(out, call),
-            Self::Operate(operation) => encode_body(out, operation),
+            Self::Operate(operation) => encode_operation(out, operation, None),
             Self::Change(change) => encode_body(out, change),
             Self::FindEmpty(partitions) => encode_body(out, partitions),
             Self::Found { data, pledge } => encode_body(out, &(data, pledge)),
             Self::Repair(request) => encode_body(out, request),
             Self::Relay(relay) => encode_body(out, relay),
             Self::Gather(gather) => encode_body(out, gather),
-            Self::OperateAt(operation, terms) => encode_body(out, &(operation, terms)),
+            Self::OperateAt(operation, terms) => encode_operation(out, operation, Some(terms)),
         })
     }
 
@@ -216,7 +284,7 @@ impl PeerRequest {
     pub fn read(frame: &Frame) -> Result<Self, DecodeError> {
         let opcode = frame.opcode;
         match opcode {
-            Opcode::PeerRegister => decode_body(opcode, &frame.body).map(Self::Register),
+            Opcode::PeerRegister => compact::decode(frame, Self::Register),
             Opcode::PeerScan => decode_body(opcode, &frame.body).map(Self::Scan),
             Opcode::PeerTopology => {
                 decode_body(opcode, &frame.body).map(|(epoch, topology, mark)| Self::Topology {
@@ -227,7 +295,7 @@ impl PeerRequest {
             }
             Opcode::PeerBatch => decode_body(opcode, &frame.body).map(Self::Batch),
             Opcode::PeerPing => empty(frame).map(|()| Self::Ping),
-            Opcode::PeerOperate => decode_body(opcode, &frame.body).map(Self::Operate),
+            Opcode::PeerOperate => compact::decode(frame, Self::Operate),
             Opcode::PeerChange => decode_body(opcode, &frame.body).map(Self::Change),
             Opcode::PeerCommits if frame.body.len() > Commits::MAX_LEN => {
                 Err(DecodeError::TooLong {
@@ -241,8 +309,9 @@ impl PeerRequest {
             Opcode::PeerRepair => decode_body(opcode, &frame.body).map(Self::Repair),
             Opcode::PeerRelay => decode_body(opcode, &frame.body).map(Self::Relay),
             Opcode::PeerGather => decode_body(opcode, &frame.body).map(Self::Gather),
-            Opcode::PeerOperateAt => decode_body(opcode, &frame.body)
-                .map(|(operation, terms)| Self::OperateAt(operation, terms)),
+            Opcode::PeerOperateAt => compact::decode(frame, |(operation, terms)| {
+                Self::OperateAt(operation, terms)
+            }),
             Opcode::PeerFound => {
                 decode_body(opcode, &frame.body).map(|(data, pledge)| Self::Found { data, pledge })
             }
@@ -286,7 +355,7 @@ impl ClientRequest {
     /// Appends the message as a frame.
     pub fn write(&self, out: &mut Outgoing, request_id: u64) -> Result<(), FrameError> {
         write_frame(out, self.opcode(), request_id, |out| match self {
-            Self::Operate(operation) => encode_body(out, operation),
+            Self::Operate(operation) => encode_operation(out, operation, None),
             Self::Scan(scan) => encode_body(out, scan),
             Self::Topology { epoch } => encode_body(out, epoch),
             Self::Status
@@ -302,7 +371,7 @@ impl ClientRequest {
             Self::Drain(is_drained) => encode_body(out, is_drained),
             Self::Upgrade(step) => encode_body(out, step),
             Self::ReplicaScan(scan) => encode_body(out, scan),
-            Self::OperateAt(operation, terms) => encode_body(out, &(operation, terms)),
+            Self::OperateAt(operation, terms) => encode_operation(out, operation, Some(terms)),
             Self::ScanAt(scan, consistency) => encode_body(out, &(scan, consistency)),
             Self::ScanSorted(scan, at, direction) => encode_body(out, &(scan, at, direction)),
             Self::Count(scan, at) => encode_body(out, &(scan, at)),
@@ -324,7 +393,7 @@ impl ClientRequest {
     pub fn read(frame: &Frame) -> Result<Self, DecodeError> {
         let opcode = frame.opcode;
         match opcode {
-            Opcode::ClientOperate => decode_body(opcode, &frame.body).map(Self::Operate),
+            Opcode::ClientOperate => compact::decode(frame, Self::Operate),
             Opcode::ClientScan => decode_body(opcode, &frame.body).map(Self::Scan),
             Opcode::ClientTopology => {
                 decode_body(opcode, &frame.body).map(|epoch| Self::Topology { epoch })
@@ -349,8 +418,9 @@ impl ClientRequest {
             Opcode::ClientActivity => empty(frame).map(|()| Self::Activity),
             Opcode::ClientDiskSpace => empty(frame).map(|()| Self::DiskSpace),
             Opcode::ClientReplicaScan => decode_body(opcode, &frame.body).map(Self::ReplicaScan),
-            Opcode::ClientOperateAt => decode_body(opcode, &frame.body)
-                .map(|(operation, terms)| Self::OperateAt(operation, terms)),
+            Opcode::ClientOperateAt => compact::decode(frame, |(operation, terms)| {
+                Self::OperateAt(operation, terms)
+            }),
             Opcode::ClientScanAt => decode_body(opcode, &frame.body)
                 .map(|(scan, consistency)| Self::ScanAt(scan, consistency)),
             Opcode::ClientScanSorted => decode_body(opcode, &frame.body)

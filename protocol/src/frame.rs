@@ -84,7 +84,7 @@ pub fn write_frame(
 ) -> Result<(), FrameError> {
     out.frame(
         |out| {
-            out.put(&[0; HEADER_LEN]);
+            out.put_array([0; HEADER_LEN]);
             body(out);
         },
         |frame, len| {
@@ -103,6 +103,7 @@ pub fn write_frame(
 
 /// Returns the length of the first frame in `input`, with its header, or `None` if the header is
 /// not complete yet.
+#[inline]
 pub fn frame_len(input: &[u8]) -> Result<Option<usize>, FrameError> {
     if input.len() < HEADER_LEN {
         return Ok(None);
@@ -162,6 +163,7 @@ pub fn read_frame_of(
 }
 
 impl FrameHeader {
+    #[inline]
     fn parse(mut bytes: &[u8]) -> Self {
         Self {
             body_len: bytes.get_u32_le(),

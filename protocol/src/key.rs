@@ -125,11 +125,19 @@ impl Partitioning {
         if keyspace.is_chunks() {
             return ChunkKey::from_bytes(partition_key).map_or(PartitionId(0), |key| key.partition);
         }
-        let mut hasher = blake3::Hasher::new();
-        hasher
-            .update(&keyspace.0.to_le_bytes())
-            .update(partition_key);
-        let hash = hasher.finalize();
+        let (id, mut short) = (keyspace.0.to_le_bytes(), [0; 128]);
+        // One call is cheaper than a hasher.
+        let hash = match short.get_mut(..id.len() + partition_key.len()) {
+            Some(both) => {
+                both[..id.len()].copy_from_slice(&id);
+                both[id.len()..].copy_from_slice(partition_key);
+                blake3::hash(both)
+            }
+            None => blake3::Hasher::new()
+                .update(&id)
+                .update(partition_key)
+                .finalize(),
+        };
         let top = u16::from_be_bytes([hash.as_bytes()[0], hash.as_bytes()[1]]);
         PartitionId(top >> (16 - self.0))
     }

@@ -4,6 +4,8 @@ use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
 
+use crate::version::Version;
+
 /// Memory in bytes for the first small messages.
 const ROOM: usize = 32 << 10;
 /// More memory in bytes than this leaves with the message that needed it. Otherwise an idle stream
@@ -24,18 +26,31 @@ pub struct Outgoing {
     large: Vec<(usize, Bytes)>,
     /// Whether a message is being encoded within [`frame`](Self::frame).
     is_framing: bool,
-    len: usize,
+    is_compact: bool,
+    /// The number of bytes outside `rest`.
+    shared_len: usize,
 }
 
 impl Outgoing {
+    /// Lets further messages use the cheapest encoding that this version has. By default they use
+    /// MessagePack, which all versions read.
+    pub fn set_version(&mut self, version: Version) {
+        self.is_compact = version >= Version::COMPACT;
+    }
+
+    pub(crate) fn is_compact(&self) -> bool {
+        self.is_compact
+    }
+
     /// Returns the number of bytes.
+    #[inline]
     pub fn len(&self) -> usize {
-        self.len
+        self.shared_len + self.rest.len()
     }
 
     /// Returns whether there is nothing to send.
     pub fn is_empty(&self) -> bool {
-        self.len == 0
+        self.len() == 0
     }
 
     /// Appends a copy of some bytes.
@@ -44,8 +59,13 @@ impl Outgoing {
             // Otherwise, the next field would move the whole value to a larger place.
             self.rest.reserve(bytes.len() + LITTLE_ROOM);
         }
-        self.len += bytes.len();
         self.rest.extend_from_slice(bytes);
+    }
+
+    /// Appends a few bytes, without a call to `memcpy`.
+    #[inline]
+    pub(crate) fn put_array<const N: usize>(&mut self, bytes: [u8; N]) {
+        self.rest.extend_from_slice(&bytes);
     }
 
     /// Appends a large value. Copies it only outside of a [`frame`](Self::frame).
@@ -53,7 +73,7 @@ impl Outgoing {
         if !self.is_framing {
             return self.put(&value);
         }
-        self.len += value.len();
+        self.shared_len += value.len();
         self.large.push((self.rest.len(), value));
     }
 
@@ -67,16 +87,26 @@ impl Outgoing {
         if self.rest.is_empty() && self.rest.capacity() < LITTLE_ROOM {
             self.rest.reserve(ROOM);
         }
-        let (start, len) = (self.rest.len(), self.len);
+        let (start, len) = (self.rest.len(), self.len());
         self.is_framing = true;
         write(self);
         self.is_framing = false;
-        let completed = complete(&mut self.rest[start..], self.len - len);
+        let written = self.len() - len;
+        let completed = complete(&mut self.rest[start..], written);
         if completed.is_err() {
             self.rest.truncate(start);
             self.large.clear();
-            self.len = len;
+            self.shared_len = len - start;
         }
+        if !self.large.is_empty() || self.rest.capacity() > MOST_ROOM {
+            self.cut_pieces();
+        }
+        completed
+    }
+
+    /// Moves large values, and what precedes them, to the pieces.
+    fn cut_pieces(&mut self) {
+        let len = self.len();
         let is_too_roomy = self.rest.capacity() > MOST_ROOM;
         let mut cut = 0;
         for (at, value) in self.large.drain(..) {
@@ -90,7 +120,7 @@ impl Outgoing {
             self.pieces
                 .extend(Some(rest).filter(|rest| !rest.is_empty()));
         }
-        completed
+        self.shared_len = len - self.rest.len();
     }
 
     /// Takes the first bytes, at most `max`. Returns none only if there are none.
@@ -98,19 +128,16 @@ impl Outgoing {
         let first = match self.pieces.front_mut() {
             Some(piece) if piece.len() > max => piece.split_to(max),
             Some(_) => self.pieces.pop_front().unwrap_or_default(),
-            None => self.rest.split_to(self.rest.len().min(max)).freeze(),
+            None if self.rest.is_empty() => Bytes::new(),
+            None => return self.rest.split_to(self.rest.len().min(max)).freeze(),
         };
-        self.len -= first.len();
+        self.shared_len -= first.len();
         first
     }
 
     /// Takes the last `len` bytes.
     pub fn split_last(&mut self, len: usize) -> Self {
-        let mut last = Self {
-            len,
-            ..Self::default()
-        };
-        self.len -= len;
+        let mut last = Self::default();
         let mut missing = len;
         if missing <= self.rest.len() {
             last.rest = self.rest.split_off(self.rest.len() - missing);
@@ -118,6 +145,8 @@ impl Outgoing {
         }
         last.rest = self.rest.split();
         missing -= last.rest.len();
+        self.shared_len -= missing;
+        last.shared_len = missing;
         while missing > 0 {
             let Some(mut piece) = self.pieces.pop_back() else {
                 unreachable!("there are as many bytes as `len` says");
@@ -135,10 +164,11 @@ impl Outgoing {
     /// Appends other messages.
     pub fn append(&mut self, mut other: Self) {
         if self.is_empty() {
+            other.is_compact = self.is_compact;
             *self = other;
             return;
         }
-        self.len += other.len;
+        let len = self.len() + other.len();
         if !other.pieces.is_empty() {
             if !self.rest.is_empty() {
                 self.pieces.push_back(self.rest.split().freeze());
@@ -146,6 +176,7 @@ impl Outgoing {
             self.pieces.append(&mut other.pieces);
         }
         self.rest.unsplit(other.rest);
+        self.shared_len = len - self.rest.len();
     }
 
     /// Copies everything into one place.

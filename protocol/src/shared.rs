@@ -12,7 +12,7 @@ use serde::{Deserializer, Serializer};
 
 /// Values above this size in bytes are shared. Only [chunks](crate::ChunkKey) are so large. Nobody
 /// keeps them for long, so they do not keep the memory around them, either.
-const SMALL: usize = 256 << 10;
+pub(crate) const SMALL: usize = 256 << 10;
 
 thread_local! {
     /// The value that is being encoded on this thread, or the body that is being decoded.

@@ -29,6 +29,8 @@ impl Version {
     /// The version that brought [witnesses](crate::message::Witness), and the record of lost
     /// replicas in the topology.
     pub const WITNESSES: Self = Self(3);
+    /// The first version with a compact encoding of operations and their replies.
+    pub const COMPACT: Self = Self(3);
     /// The version that brought the [`Origin`](crate::message::Origin) and the callee of a hello.
     pub const ORIGINS: Self = Self(3);
     /// The version that brought [`AcceptClock`](crate::message::ClientRequest::AcceptClock).

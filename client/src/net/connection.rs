@@ -13,8 +13,9 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use dunlin_protocol::Terms;
-use dunlin_protocol::frame::{Frame, FrameError, read_frame};
 use dunlin_protocol::message::{Batch, ClientReply, ClientRequest, Hello, Opcode, Welcome};
+use dunlin_protocol::codec::encode_operation;
+use dunlin_protocol::frame::{Frame, FrameError, read_frame, write_frame};
 use dunlin_protocol::{NodeId, Operation, Outgoing, Status, Version};
 use quinn::{RecvStream, SendStream, VarInt};
 use rustls::pki_types::CertificateDer;
@@ -178,16 +179,11 @@ impl Connection {
             Carrier::Quic(_, lanes) => &lanes[lane],
             Carrier::Direct(link) => return link.operate(id, lane, operation, terms, room),
         };
+        let opcode = terms.map_or(Opcode::ClientOperate, |_| Opcode::ClientOperateAt);
         self.queue(lane, id, room, |out| {
-            use dunlin_protocol::{codec::encode_body, frame::write_frame};
-            match terms {
-                Some(terms) => write_frame(out, Opcode::ClientOperateAt, id, |out| {
-                    encode_body(out, &(operation, terms))
-                }),
-                None => write_frame(out, Opcode::ClientOperate, id, |out| {
-                    encode_body(out, operation)
-                }),
-            }
+            write_frame(out, opcode, id, |out| {
+                encode_operation(out, operation, terms.as_ref())
+            })
         })
     }
 
@@ -235,7 +231,10 @@ impl Connection {
         room: usize,
         write: impl FnOnce(&mut Outgoing) -> Result<(), FrameError>,
     ) -> Result<PendingReply, Closed> {
-        lane.queue(id, room, |out| write_traced(out, self.version, write))
+        lane.queue(id, room, |out| {
+            out.set_version(self.version);
+            write_traced(out, self.version, write)
+        })
     }
 }
 

@@ -202,6 +202,14 @@ impl Opcode {
 
     /// Returns the opcode with this number, if this version knows it.
     pub fn from_number(number: u8) -> Option<Self> {
-        Self::ALL.into_iter().find(|op| *op as u8 == number)
+        const BY_NUMBER: &[Option<Opcode>; 256] = &{
+            let (mut table, mut at) = ([None; 256], 0);
+            while at < Opcode::ALL.len() {
+                table[Opcode::ALL[at] as usize] = Some(Opcode::ALL[at]);
+                at += 1;
+            }
+            table
+        };
+        BY_NUMBER[usize::from(number)]
     }
 }

@@ -22,7 +22,7 @@ const REVIEW_GAP: Duration = Duration::from_millis(5);
 /// Answers of this age say little about the present.
 const OLD: Duration = Duration::from_secs(5);
 /// The slowest link that is no fault, in bytes per second.
-const SLOWEST_LINK: f64 = (1 << 20) as f64;
+const SLOWEST_LINK: u64 = 1 << 20;
 
 /// The kind of a request. Only requests of one kind are compared.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -64,7 +64,7 @@ impl Outliers {
 
     /// Returns how long this many bytes may take to travel.
     pub fn transfer_time(bytes: usize) -> Duration {
-        Duration::from_secs_f64(bytes as f64 / SLOWEST_LINK)
+        Duration::from_nanos((bytes as u64).saturating_mul(1_000_000_000) / SLOWEST_LINK)
     }
 
     /// Notes a round trip to a node. No request is expected to be faster than the shortest one.

@@ -25,6 +25,7 @@ impl Tick {
     pub const NEVER: Self = Self(u64::MAX);
 
     /// The time since `earlier`, or zero if `earlier` is later.
+    #[inline]
     pub fn since(self, earlier: Self) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
@@ -32,10 +33,13 @@ impl Tick {
 
 impl Add<Duration> for Tick {
     type Output = Self;
+    #[inline]
     fn add(self, by: Duration) -> Self {
+        let nanos = by.as_secs().saturating_mul(1_000_000_000);
         Self(
             self.0
-                .saturating_add(u64::try_from(by.as_nanos()).unwrap_or(u64::MAX)),
+                .saturating_add(nanos)
+                .saturating_add(by.subsec_nanos().into()),
         )
     }
 }
@@ -60,11 +64,13 @@ impl Millis {
     }
 
     /// The time that is earlier by this much, or 0.
+    #[inline]
     pub fn minus(self, by: Duration) -> Self {
         Self(self.0.saturating_sub(millis(by)))
     }
 
     /// The time since `earlier`, or zero if `earlier` is later.
+    #[inline]
     pub fn since(self, earlier: Self) -> Duration {
         Duration::from_millis(self.0.saturating_sub(earlier.0))
     }
@@ -72,6 +78,7 @@ impl Millis {
 
 impl Add<Duration> for Millis {
     type Output = Self;
+    #[inline]
     fn add(self, by: Duration) -> Self {
         Self(self.0.saturating_add(millis(by)))
     }
@@ -83,6 +90,7 @@ impl fmt::Display for Millis {
     }
 }
 
+#[inline]
 fn millis(d: Duration) -> u64 {
     u64::try_from(d.as_millis()).unwrap_or(u64::MAX)
 }

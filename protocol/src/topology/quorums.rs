@@ -202,7 +202,17 @@ impl Quorums {
     }
 
     /// Whether `set` contains a quorum.
+    #[inline]
     pub fn is_quorum(&self, set: ReplicaSet) -> bool {
+        let is_usual = self.followers == [ReplicaSet::EMPTY; 2] && self.each.is_empty();
+        if is_usual && self.old == self.new && self.old_len == self.new.len() {
+            set.and(self.new).len() > self.old_len / 2
+        } else {
+            self.meets_all_sides(set)
+        }
+    }
+
+    fn meets_all_sides(&self, set: ReplicaSet) -> bool {
         let is_met = |(side, need): Side| set.and(side).len() >= need;
         self.majorities().into_iter().all(is_met)
             && (self.each.is_empty() || self.parts().all(is_met))

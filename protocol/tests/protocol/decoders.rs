@@ -1,12 +1,12 @@
 //! Every message can be encoded and decoded, and no bytes make a decoder panic.
 
 use bytes::{Bytes, BytesMut};
-use dunlin_protocol::Outgoing;
 use dunlin_protocol::codec::DecodeError;
 use dunlin_protocol::frame::{Frame, FrameError, read_frame};
 use dunlin_protocol::message::{
     ClientReply, ClientRequest, Hello, Opcode, PeerReply, PeerRequest, Welcome,
 };
+use dunlin_protocol::{Outgoing, Version};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::Index;
@@ -18,8 +18,16 @@ fn opcodes() -> Vec<Opcode> {
     (0..=u8::MAX).filter_map(Opcode::from_number).collect()
 }
 
-fn framed(write: impl FnOnce(&mut Outgoing, u64) -> Result<(), FrameError>) -> Frame {
+fn version() -> impl Strategy<Value = Version> {
+    (Version::OLDEST.0..=Version::NEWEST.0).prop_map(Version)
+}
+
+fn framed(
+    version: Version,
+    write: impl FnOnce(&mut Outgoing, u64) -> Result<(), FrameError>,
+) -> Frame {
     let mut out = Outgoing::default();
+    out.set_version(version);
     write(&mut out, 77).expect("small");
     let mut out = BytesMut::from(&out.to_vec()[..]);
     let frame = read_frame(&mut out).expect("as written").expect("whole");
@@ -97,12 +105,12 @@ fn damage() -> impl Strategy<Value = Damage> {
 /// a test.
 fn any_frame() -> impl Strategy<Value = Frame> {
     prop_oneof![
-        3 => generate::peer_request().prop_map(|m| framed(|out, id| m.write(out, id))).boxed(),
-        3 => generate::peer_reply().prop_map(|m| framed(|out, id| m.write(out, id))).boxed(),
-        3 => generate::client_request().prop_map(|m| framed(|out, id| m.write(out, id))).boxed(),
-        3 => generate::client_reply().prop_map(|m| framed(|out, id| m.write(out, id))).boxed(),
-        1 => generate::hello().prop_map(|m| framed(|out, id| m.write(out, id))).boxed(),
-        1 => generate::welcome().prop_map(|m| framed(|out, id| m.write(out, id))).boxed(),
+        3 => (version(), generate::peer_request()).prop_map(|(v, m)| framed(v, |out, id| m.write(out, id))).boxed(),
+        3 => (version(), generate::peer_reply()).prop_map(|(v, m)| framed(v, |out, id| m.write(out, id))).boxed(),
+        3 => (version(), generate::client_request()).prop_map(|(v, m)| framed(v, |out, id| m.write(out, id))).boxed(),
+        3 => (version(), generate::client_reply()).prop_map(|(v, m)| framed(v, |out, id| m.write(out, id))).boxed(),
+        1 => (version(), generate::hello()).prop_map(|(v, m)| framed(v, |out, id| m.write(out, id))).boxed(),
+        1 => (version(), generate::welcome()).prop_map(|(v, m)| framed(v, |out, id| m.write(out, id))).boxed(),
     ]
 }
 
@@ -110,8 +118,8 @@ macro_rules! round_trips {
     ($($test:ident $message:ident $strategy:ident)*) => {
         proptest! {
             $(#[test]
-            fn $test(message in generate::$strategy()) {
-                let frame = framed(|out, id| message.write(out, id));
+            fn $test(message in generate::$strategy(), version in version()) {
+                let frame = framed(version, |out, id| message.write(out, id));
                 prop_assert_eq!($message::read(&frame).expect("as written"), message);
                 prop_assert_eq!(decode(&frame), 1);
             })*

@@ -1,0 +1,186 @@
+//! The fields and tags of each type, in their order on the wire. A release freezes them.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::{Compact, Reader, Writer};
+use crate::message::{ClientReply, PeerReply, PeerReplyBody, RegisterCall, ReplyBody};
+use crate::register::{PendingView, RecordView, RegisterReply, RegisterRequest, View, Want};
+use crate::{
+    Action, Ancestor, Attributes, Condition, Consistency, Content, Counts, Edit, Epoch, Expiry,
+    Key, KeyspaceId, Level, Millis, Mutation, Operation, Outcome, PartitionId, Receipt, Record,
+    RecordHead, RegionAnswers, RegionalReceipt, Stamp, Status, Terms,
+};
+
+macro_rules! structs {
+    ($($name:ident { $($field:tt),* })*) => {$(
+        impl Compact for $name {
+            #[inline]
+            fn put(&self, to: &mut Writer<'_>) {
+                $(self.$field.put(to);)*
+            }
+
+            #[inline]
+            fn take(from: &mut Reader<'_>) -> Self {
+                Self { $($field: Compact::take(from)),* }
+            }
+        }
+    )*};
+}
+
+/// Variants that are not listed are escaped to MessagePack.
+macro_rules! enums {
+    ($($name:ident {
+        $($tag:literal => $variant:ident $({ $($field:ident),* })? $(($($item:ident),*))?,)*
+    })*) => {$(
+        impl Compact for $name {
+            #[inline]
+            fn put(&self, to: &mut Writer<'_>) {
+                match self {
+                    $(Self::$variant $({ $($field),* })? $(($($item),*))? => {
+                        u8::put(&$tag, to);
+                        $($($field.put(to);)*)?
+                        $($($item.put(to);)*)?
+                    })*
+                    #[allow(unreachable_patterns)]
+                    other => to.escape(other),
+                }
+            }
+
+            #[inline]
+            fn take(from: &mut Reader<'_>) -> Self {
+                match u8::take(from) {
+                    $($tag => {
+                        $($(let $item = Compact::take(from);)*)?
+                        Self::$variant $({ $($field: Compact::take(from)),* })? $(($($item),*))?
+                    })*
+                    other => from.unescape(other),
+                }
+            }
+        }
+    )*};
+}
+
+structs! {
+    KeyspaceId { 0 }
+    PartitionId { 0 }
+    Epoch { 0 }
+    Millis { 0 }
+    Attributes { 0 }
+    Record { stamp, version, op_id, reach, expires_at, lineage, content }
+    RecordHead { stamp, version, op_id, reach, expires_at, tombstone, value_len, chunked_len }
+    Want { lineage, value_upto }
+    RecordView { head, lineage, content }
+    PendingView { ballot, record }
+    View { record, ballot, promised, pending }
+    RegisterCall { keyspace, partition, key, number, deadline, request }
+    PeerReply { now, epoch, body }
+    Operation {
+        keyspace, key, level, op_id, tried, timeout_millis, seen, epoch, action, is_foreign,
+        wants_current, wants_receipt
+    }
+    Terms { consistency, version, acknowledged_by }
+    Counts { need, got, alive }
+    Receipt { level, confirmed, replicas, round_trips, repaired, version }
+    RegionAnswers { region, replicas, round_trip }
+    RegionalReceipt { receipt, consistency, regions, age }
+    Outcome { status, message, version, expires_at, content, number, counts, seen, receipt }
+    ClientReply { now, held_micros, quorum_micros, epoch, body }
+}
+
+enums! {
+    Level { 0 => Quorum, 1 => Count(count), 2 => All, 3 => Serial, }
+    Consistency {
+        0 => Level(level),
+        1 => LocalOne,
+        2 => LocalQuorum,
+        3 => EachQuorum,
+        4 => Session,
+        5 => Bounded(age),
+    }
+    Content { 0 => Tombstone, 1 => Value(bytes, attributes), }
+    Condition { 0 => Absent, 1 => Present, 2 => Version(version), 3 => Value(bytes), }
+    Edit { 0 => Keep, 1 => Increment { by, min, max }, 2 => Append { bytes, max_len }, }
+    Expiry { 0 => Keep, 1 => IfNew(millis), 2 => After(millis), }
+    Mutation {
+        0 => Delete,
+        1 => Put { value, attributes, ttl_millis },
+        2 => Edit { edit, expiry },
+    }
+    Action { 0 => Read { value }, 1 => Write { conditions, mutation }, 2 => Outcome, }
+    RegisterRequest {
+        0 => Read { want },
+        1 => Write { record },
+        2 => Prepare { ballot, want },
+        3 => Accept { ballot, record, next },
+        4 => Commit { ballot, stamp, record },
+        5 => Install { ballot, record },
+        6 => Drop { ballot, stamp, started_at },
+    }
+    RegisterReply {
+        0 => Committed,
+        1 => View(view),
+        2 => Promise(view),
+        3 => Reject { max },
+        4 => Accepted { ballot },
+        5 => Written { stamp },
+        6 => Refused { seen },
+        7 => Installed,
+        8 => Dropped,
+    }
+    PeerReplyBody { 0 => Register(reply), 1 => Outcome(outcome), 2 => Receipted(outcome, receipt), }
+    ReplyBody { 0 => Outcome(outcome), 1 => Receipted(outcome, receipt), }
+}
+
+/// Both stamps in full, because a lineage repeats none.
+impl Compact for Ancestor {
+    #[inline]
+    fn put(&self, to: &mut Writer<'_>) {
+        (self.op_id.to_bits(), self.stamp.to_bits()).put(to);
+    }
+
+    #[inline]
+    fn take(from: &mut Reader<'_>) -> Self {
+        Self {
+            op_id: Stamp::from_bits(u128::take(from)),
+            stamp: Stamp::from_bits(u128::take(from)),
+        }
+    }
+}
+
+impl Compact for Key {
+    fn put(&self, to: &mut Writer<'_>) {
+        to.slice(self.as_bytes());
+    }
+
+    fn take(from: &mut Reader<'_>) -> Self {
+        Self::new(<Bytes as Compact>::take(from)).unwrap_or_else(|_| {
+            from.fail("key");
+            Self::new("?").expect("one byte is a key")
+        })
+    }
+}
+
+impl Compact for Status {
+    fn put(&self, to: &mut Writer<'_>) {
+        u16::from(*self).put(to);
+    }
+
+    fn take(from: &mut Reader<'_>) -> Self {
+        let status = Self::try_from(u16::take(from)).ok();
+        from.or_fail(status, "status", Self::BadFrame)
+    }
+}
+
+impl Compact for Duration {
+    fn put(&self, to: &mut Writer<'_>) {
+        (self.as_secs(), self.subsec_nanos()).put(to);
+    }
+
+    fn take(from: &mut Reader<'_>) -> Self {
+        let (seconds, nanos) = Compact::take(from);
+        let time = (nanos < 1_000_000_000).then(|| Self::new(seconds, nanos));
+        from.or_fail(time, "duration", Self::ZERO)
+    }
+}
