@@ -13,9 +13,9 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use dunlin_protocol::Terms;
-use dunlin_protocol::message::{Batch, ClientReply, ClientRequest, Hello, Opcode, Welcome};
 use dunlin_protocol::codec::encode_operation;
 use dunlin_protocol::frame::{Frame, FrameError, read_frame, write_frame};
+use dunlin_protocol::message::{Batch, ClientReply, ClientRequest, Hello, Opcode, Welcome};
 use dunlin_protocol::{NodeId, Operation, Outgoing, Status, Version};
 use quinn::{RecvStream, SendStream, VarInt};
 use rustls::pki_types::CertificateDer;

@@ -48,7 +48,11 @@ pub(super) fn run(config: Config, orders: Orders) -> Result<(), DaemonError> {
         .enable_all()
         .build()
         .map_err(|e| DaemonError::Local(format!("cannot start: {e}")))?;
-    let served = tokio::task::LocalSet::new().block_on(&runtime, serve(config, orders));
+    let tasks = tokio::task::LocalSet::new();
+    // The future that a `LocalSet` blocks on is polled whenever any of its tasks is woken.
+    let served = tasks.block_on(&runtime, tasks.spawn_local(serve(config, orders)));
+    let served = served.unwrap_or_else(|join| std::panic::resume_unwind(join.into_panic()));
+    drop(tasks);
     runtime.shutdown_background();
     served
 }

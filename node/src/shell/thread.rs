@@ -16,3 +16,12 @@ pub(crate) fn spawn_local<T: 'static>(
 ) -> tokio::task::JoinHandle<T> {
     tokio::task::spawn_local(Box::pin(future) as std::pin::Pin<Box<dyn Future<Output = T>>>)
 }
+
+/// A task that ends when this is dropped.
+pub(crate) struct AbortOnDrop(pub(crate) tokio::task::JoinHandle<()>);
+
+impl Drop for AbortOnDrop {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}

@@ -136,14 +136,20 @@ impl LogWriter {
         since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
-    /// Waits for progress, and takes it.
-    pub(crate) async fn progress(&self) -> Progress {
-        self.shared.progressed.notified().await;
+    /// Returns what is notified when there is progress.
+    pub(crate) fn progressed(&self) -> Arc<tokio::sync::Notify> {
+        self.shared.progressed.clone()
+    }
+
+    pub(crate) fn take_progress(&self) -> Progress {
         std::mem::take(&mut self.shared.lock().progress)
     }
 
     /// Does the work if it has no thread. Never ends.
     pub(crate) async fn run_task(&self) {
+        if self.latency.is_none() {
+            return std::future::pending().await;
+        }
         loop {
             let wake_at = self.task.borrow().as_ref().and_then(Work::wake_at);
             let ordered = self.shared.ordered_task.notified();
@@ -250,6 +256,13 @@ mod tests {
         });
     }
 
+    impl LogWriter {
+        async fn progress(&self) -> Progress {
+            self.progressed().notified().await;
+            self.take_progress()
+        }
+    }
+
     #[test]
     fn a_node_whose_clock_file_fails_takes_no_writes() {
         with_writer(async |disk, engine, writer| {
@@ -283,7 +296,12 @@ mod tests {
                 disk.crash(seed);
                 for name in disk.names() {
                     let bytes = disk.contents(&name).expect("listed");
-                    if let Some(at) = bytes.windows(VALUE.len()).position(|part| part == VALUE) {
+                    // The rest of a segment is preallocated.
+                    if let Some(at) = bytes
+                        .windows(VALUE.len())
+                        .take(1 << 16)
+                        .position(|part| part == VALUE)
+                    {
                         disk.flip_bit(&name, at as u64 * 8);
                     }
                 }

@@ -1,6 +1,6 @@
 //! [`Shared`]: what the node's thread and the writer's threads tell each other.
 
-use std::sync::{Condvar, Mutex, MutexGuard};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 
 use bytes::Bytes;
 use dunlin_protocol::message::DiskSpace;
@@ -52,7 +52,7 @@ pub(super) struct Shared {
     /// Wakes the task that writes in simulations.
     pub(super) ordered_task: Notify,
     /// Wakes the node's thread when there is progress.
-    pub(super) progressed: Notify,
+    pub(super) progressed: Arc<Notify>,
 }
 
 #[derive(Default)]

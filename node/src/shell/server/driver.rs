@@ -20,6 +20,7 @@ use super::meter::{Meter, Questions};
 use crate::core::{ColdRead, Input, Node, Outbox, ReplyTo, Span};
 use crate::shell::log_writer::{LogWriter, Progress};
 use crate::shell::readers::Readers;
+use crate::shell::thread::{AbortOnDrop, spawn_local};
 use crate::shell::transport::{Membership, Receiver, Transport};
 
 /// How long a stopping node waits until its clients have their last replies.
@@ -68,8 +69,10 @@ pub(super) struct Driver {
     pub(super) alarm: Cell<Tick>,
     /// Notified if the node needs its timeout earlier than that.
     pub(super) earlier: Notify,
-    /// Notified after each input, to end the engine's turn.
-    pub(super) turn: Notify,
+    /// Notified at the first input of a turn.
+    pub(super) turn: Arc<Notify>,
+    /// The latest reading of the clocks in the present turn. `None` between turns.
+    pub(super) turn_time: Cell<Option<Now>>,
     pub(super) meter: Meter,
     pub(super) questions: RefCell<Questions>,
     /// Takes the machines that want to join, if the program lets any.
@@ -113,20 +116,63 @@ impl Driver {
         }
     }
 
-    /// Ends the engine's turn once all inputs that have arrived are handled. Only then does the log
-    /// writer start, so it writes them in one batch.
-    async fn end_turns(&self) {
-        loop {
-            self.turn.notified().await;
-            self.engine.end_turn();
+    /// Starts the tasks that every write wakes. Within [`run_parts`](Self::run_parts), they would
+    /// have all other parts polled, too. They do not keep the driver alive.
+    pub(super) fn spawn_busy_parts(self: &Rc<Self>) -> [AbortOnDrop; 2] {
+        let parts: [(_, fn(&Self)); 2] = [
+            (self.turn.clone(), Self::end_turn),
+            (self.writer.progressed(), |it| {
+                it.take_in(it.writer.take_progress())
+            }),
+        ];
+        parts.map(|(due, step)| {
+            let driver = Rc::downgrade(self);
+            AbortOnDrop(spawn_local(async move {
+                loop {
+                    due.notified().await;
+                    if let Some(driver) = driver.upgrade() {
+                        step(&driver);
+                    }
+                }
+            }))
+        })
+    }
+
+    /// Ends the turn once all inputs that have arrived are handled. Only then does the log writer
+    /// start, so it writes them in one batch.
+    fn end_turn(&self) {
+        self.turn_time.set(None);
+        self.engine.end_turn();
+        let wanted = self.node.borrow().next_timeout();
+        if wanted < self.alarm.get() {
+            self.alarm.set(wanted);
+            self.earlier.notify_one();
         }
     }
 
-    /// Tells the node what the log writer got done.
-    async fn report_progress(&self) {
-        loop {
-            let progress = self.writer.progress().await;
-            self.take_in(progress);
+    /// Reads the clocks for an input, and begins a turn if none is open.
+    fn begin_input(&self) -> Now {
+        let now = self.now();
+        let mut node = self.node.borrow_mut();
+        if node.sees_clock_step(now) {
+            let total = (self.suspended)();
+            node.note_suspend(total.saturating_sub(self.was_suspended.replace(total)));
+        }
+        if self.turn_time.replace(Some(now)).is_none() {
+            self.turn.notify_one();
+        }
+        now
+    }
+
+    #[inline]
+    fn handle(&self, now: Now, input: Input) {
+        let watch = |is_busy| self.watch.as_ref().map_or((), |watch| watch(is_busy));
+        let mut node = self.node.borrow_mut();
+        watch(true);
+        node.handle(now, input, &mut &*self);
+        watch(false);
+        if let Some(hooks) = self.hooks.get() {
+            (hooks.observe)(&mut node);
         }
     }
 
@@ -139,14 +185,12 @@ impl Driver {
         }
     }
 
-    /// Runs everything except the transport. Never ends.
+    /// Runs everything except the transport and the busy parts. Never ends.
     pub(super) async fn run_parts(&self) {
         tokio::select! {
             biased;
             () = self.fire_timeouts() => {}
-            () = self.report_progress() => {}
             () = self.report_reads() => {}
-            () = self.end_turns() => {}
             () = self.release_pledge() => {}
             () = self.answer_meters() => {}
             () = self.readers.run_task() => {}
@@ -222,25 +266,12 @@ impl Driver {
 
 impl Receiver for Driver {
     fn receive(&self, input: Input) {
-        let now = self.now();
-        let watch = |is_busy| self.watch.as_ref().map_or((), |watch| watch(is_busy));
-        let mut node = self.node.borrow_mut();
-        if node.sees_clock_step(now) {
-            let total = (self.suspended)();
-            node.note_suspend(total.saturating_sub(self.was_suspended.replace(total)));
-        }
-        watch(true);
-        node.handle(now, input, &mut &*self);
-        watch(false);
-        if let Some(hooks) = self.hooks.get() {
-            (hooks.observe)(&mut node);
-        }
-        self.turn.notify_one();
-        let wanted = node.next_timeout();
-        if wanted < self.alarm.get() {
-            self.alarm.set(wanted);
-            self.earlier.notify_one();
-        }
+        self.handle(self.begin_input(), input);
+    }
+
+    fn receive_more(&self, input: Input) {
+        let now = self.turn_time.get().unwrap_or_else(|| self.begin_input());
+        self.handle(now, input);
     }
 
     fn epoch(&self) -> Epoch {

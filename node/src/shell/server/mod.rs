@@ -152,7 +152,8 @@ impl Server {
             spans: OnceCell::new(),
             alarm: Cell::new(Tick(0)),
             earlier: Notify::new(),
-            turn: Notify::new(),
+            turn: Arc::default(),
+            turn_time: Cell::new(None),
             meter,
             questions: questions.into(),
             join_requests: RefCell::default(),
@@ -250,6 +251,7 @@ impl Server {
         } = self;
         let receiver: Rc<dyn Receiver> = driver.clone();
         driver.transport.start(&receiver);
+        let _parts = driver.spawn_busy_parts();
         // The first input makes the node connect to its peers and set its timeout.
         driver.receive(Input::Timeout);
         tokio::select! {

@@ -10,6 +10,9 @@ use quinn_proto::RttEstimator;
 
 use super::endpoint::BYTES_PER_MICRO;
 
+/// The other side acknowledges this many packets at once, or after 25 ms. At a light load, each
+/// acknowledgement costs a packet and a wake-up of its own.
+pub(super) const PACKETS_PER_ACK: u16 = 8;
 /// A link is far if its shortest round trip is at least this long.
 pub(super) const FAR: Duration = Duration::from_millis(60);
 /// The share of lost bytes, in percent, above which a far link counts as congested.
@@ -31,6 +34,7 @@ impl ControllerFactory for CongestionFactory {
         Box::new(Congestion {
             cubic: Arc::new(CubicConfig::default()).build(now, mtu),
             signs: Signs::default(),
+            mtu,
         })
     }
 }
@@ -39,6 +43,7 @@ impl ControllerFactory for CongestionFactory {
 struct Congestion {
     cubic: Box<dyn Controller>,
     signs: Signs,
+    mtu: u16,
 }
 
 /// What tells congestion from the losses of a long line.
@@ -137,11 +142,17 @@ impl Controller for Congestion {
     }
 
     fn on_mtu_update(&mut self, mtu: u16) {
+        self.mtu = mtu;
         self.cubic.on_mtu_update(mtu);
     }
 
     fn window(&self) -> u64 {
-        self.cubic.window().min(self.signs.most_in_flight())
+        // A smaller window would wait for a delayed acknowledgement.
+        let least = u64::from(PACKETS_PER_ACK + 1) * u64::from(self.mtu);
+        self.cubic
+            .window()
+            .max(least)
+            .min(self.signs.most_in_flight())
     }
 
     fn metrics(&self) -> ControllerMetrics {
@@ -149,8 +160,8 @@ impl Controller for Congestion {
     }
 
     fn clone_box(&self) -> Box<dyn Controller> {
-        let (cubic, signs) = (self.cubic.clone_box(), self.signs);
-        Box::new(Self { cubic, signs })
+        let cubic = self.cubic.clone_box();
+        Box::new(Self { cubic, ..*self })
     }
 
     fn initial_window(&self) -> u64 {

@@ -11,14 +11,15 @@ use std::time::{Duration, Instant};
 use dunlin_protocol::message::Life;
 use quinn::crypto::{CryptoError, HmacKey};
 use quinn::{
-    AsyncTimer, AsyncUdpSocket, ConnectionId, ConnectionIdGenerator, Endpoint, EndpointConfig,
-    MtuDiscoveryConfig, Runtime, TokioRuntime, TransportConfig, VarInt,
+    AckFrequencyConfig, AsyncTimer, AsyncUdpSocket, ConnectionId, ConnectionIdGenerator, Endpoint,
+    EndpointConfig, MtuDiscoveryConfig, Runtime, TokioRuntime, TransportConfig, VarInt,
 };
 
-use super::congestion::CongestionFactory;
+use super::congestion::{CongestionFactory, PACKETS_PER_ACK};
 use super::emulation::Emulation;
 use super::socket::{Socket, bind};
 use super::tls::NodeTls;
+use super::udp::Udp;
 use crate::config::{LARGEST_MTU, TransportSettings};
 
 /// Receive window in bytes of one stream. The windows of the connection bound the memory.
@@ -176,8 +177,12 @@ pub(super) fn set_windows(connection: &quinn::Connection, window: u32) {
 fn transport(settings: &TransportSettings) -> io::Result<TransportConfig> {
     let mut mtu = MtuDiscoveryConfig::default();
     mtu.upper_bound(settings.max_mtu.clamp(1_200, LARGEST_MTU));
+    let mut acks = AckFrequencyConfig::default();
+    acks.ack_eliciting_threshold((PACKETS_PER_ACK - 1).into())
+        .reordering_threshold(VarInt::from_u32(1));
     let mut config = TransportConfig::default();
     config
+        .ack_frequency_config(Some(acks))
         .max_idle_timeout(Some(
             settings.idle_timeout.try_into().map_err(io::Error::other)?,
         ))
@@ -210,7 +215,7 @@ impl Runtime for LocalRuntime {
     }
 
     fn wrap_udp_socket(&self, socket: UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
-        TokioRuntime.wrap_udp_socket(socket)
+        Ok(Arc::new(Udp::new(socket)?))
     }
 
     fn now(&self) -> Instant {

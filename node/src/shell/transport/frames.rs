@@ -10,10 +10,11 @@ use dunlin_protocol::frame::{Frame, FrameError, Unknown, frame_len, read_frame_o
 use dunlin_protocol::{Outgoing, Status, Version};
 use quinn::{RecvStream, SendStream, VarInt, WriteError};
 use tokio::sync::Notify;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::budget::{Budget, Gathered};
 use super::endpoint::MAX_STREAMS;
+use super::receiver::Arrival;
 use crate::config::ETHERNET_MTU;
 
 /// Maximum size of one write in bytes.
@@ -68,6 +69,8 @@ pub(super) struct FrameReader {
     stream: RecvStream,
     buffer: BytesMut,
     chunks: [Bytes; READ_AHEAD],
+    /// Whether bytes have arrived since the last call of `take_arrival`.
+    has_read: bool,
     /// How long a frame may take after its first byte.
     stall_timeout: Duration,
 }
@@ -78,6 +81,7 @@ impl FrameReader {
             stream,
             buffer: BytesMut::new(),
             chunks: Default::default(),
+            has_read: false,
             stall_timeout,
         }
     }
@@ -113,6 +117,15 @@ impl FrameReader {
         }
     }
 
+    /// Returns when the latest frame arrived, relative to the last call.
+    pub(super) fn take_arrival(&mut self) -> Arrival {
+        if std::mem::take(&mut self.has_read) {
+            Arrival::New
+        } else {
+            Arrival::WithPrevious
+        }
+    }
+
     /// Reads the first frame. Its sender is not known yet, so it gets no more memory than a hello
     /// needs.
     pub(super) async fn next_hello(&mut self) -> Result<Option<Frame>, ReadError> {
@@ -143,6 +156,7 @@ impl FrameReader {
                 Err(ReadError::Truncated)
             };
         };
+        self.has_read = true;
         for chunk in &mut self.chunks[..count] {
             self.buffer.extend_from_slice(&std::mem::take(chunk));
         }
@@ -183,6 +197,11 @@ impl SendQueue {
         }
     }
 
+    /// Sets the version that both sides have agreed on.
+    pub(super) fn set_version(&self, version: Version) {
+        self.waiting.borrow_mut().set_version(version);
+    }
+
     /// Number of bytes that wait.
     pub(super) fn len(&self) -> usize {
         self.waiting.borrow().len()
@@ -197,7 +216,10 @@ impl SendQueue {
         let before = waiting.len();
         write(&mut waiting)?;
         self.gathered.set(waiting.len());
-        self.changed.notify_one();
+        // The writer waits only once the queue is empty.
+        if before == 0 {
+            self.changed.notify_one();
+        }
         Ok(waiting.len() - before)
     }
 
@@ -243,9 +265,12 @@ impl SendQueue {
         loop {
             let chunk = self.waiting.borrow_mut().take_first(WRITE_BYTES);
             if !chunk.is_empty() {
-                timeout(stall_timeout, stream.write_chunk(chunk))
-                    .await
-                    .map_err(|_| SendError::Stalled)??;
+                tokio::select! {
+                    biased;
+                    written = stream.write_chunk(chunk) => written?,
+                    // The timer is created only if the write has to wait.
+                    () = async { sleep(stall_timeout).await } => return Err(SendError::Stalled),
+                }
                 self.gathered.set(self.len());
                 self.drained.notify_one();
             } else if self.finishing.get() {

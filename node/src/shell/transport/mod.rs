@@ -32,6 +32,7 @@ mod requests;
 mod socket;
 mod table;
 pub mod tls;
+mod udp;
 mod unanswered;
 mod versions;
 

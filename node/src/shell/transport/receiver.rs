@@ -12,6 +12,10 @@ use crate::core::Input;
 pub trait Receiver {
     /// Handles what arrived.
     fn receive(&self, input: Input);
+    /// Handles what arrived together with an earlier input, whose clock reading is still valid.
+    fn receive_more(&self, input: Input) {
+        self.receive(input);
+    }
     /// The node's present epoch, for `Welcome`.
     fn epoch(&self) -> Epoch;
     /// The cluster's time as the node knows it, for `Welcome`.
@@ -50,4 +54,12 @@ pub enum Membership {
     Left,
     /// This node has not heard of it, or not yet.
     Unknown,
+}
+
+/// When a message arrived.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Arrival {
+    New,
+    /// Before the previous message of its stream was handled.
+    WithPrevious,
 }

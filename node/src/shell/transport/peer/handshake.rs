@@ -44,6 +44,7 @@ impl Connected {
             counted_bytes: Cell::new(0),
             closed: Cell::new(false),
         };
+        link.small.set_version(self.version);
         (link, [self.small, self.bulk])
     }
 }

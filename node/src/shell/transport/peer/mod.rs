@@ -18,7 +18,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dunlin_protocol::frame::FrameError;
+use dunlin_protocol::codec::DecodeError;
+use dunlin_protocol::frame::{Frame, FrameError};
 use dunlin_protocol::message::{KeyReply, Life, Opcode, PeerReply, PeerReplyBody, PeerRequest};
 use dunlin_protocol::register::RegisterReply;
 use dunlin_protocol::{NodeId, Outgoing, Stamp, Status, TraceParent, Version};
@@ -29,6 +30,7 @@ use super::carrier::Shared;
 use super::ending::{CertificateEnd, refusal};
 use super::endpoint::{peer_window, set_windows};
 use super::frames::{FrameReader, ReadError, SendError, SendQueue, close};
+use super::receiver::Arrival;
 use super::requests::give_way;
 use crate::core::{Input, ReplyTo};
 use crate::shell::thread::spawn_local;
@@ -281,33 +283,52 @@ async fn read_frames(
                 continue;
             }
         };
-        let (from, request_id) = (link.node, frame.request_id);
-        if frame.body.len() > SMALL_FRAME {
-            link.widen();
-        }
-        let input = if frame.opcode == Opcode::PeerReply {
-            Input::PeerReply {
-                from,
-                request_id,
-                reply: PeerReply::read(&frame)?,
-            }
-        } else {
-            let reply_to = ReplyTo {
-                stream: link.number,
-                request_id,
-            };
-            shared.announce_trace(reply_to, parent);
-            Input::PeerRequest {
-                from,
-                reply_to,
-                request: PeerRequest::read(&frame)?,
-            }
-        };
         if link.is_closed() {
             return Ok(());
         }
-        shared.deliver(input);
+        deliver(shared, link, &frame, parent, frames.take_arrival())?;
         give_way(frame.opcode).await;
     }
     Ok(())
+}
+
+/// Decodes a frame and gives it to the node.
+fn deliver(
+    shared: &Shared,
+    link: &PeerLink,
+    frame: &Frame,
+    parent: Option<TraceParent>,
+    arrival: Arrival,
+) -> Result<(), DecodeError> {
+    let (from, request_id) = (link.node, frame.request_id);
+    if frame.body.len() > SMALL_FRAME {
+        link.widen();
+    }
+    if frame.opcode == Opcode::PeerReply {
+        return PeerReply::read(frame).map(|reply| {
+            shared.deliver_at(
+                arrival,
+                Input::PeerReply {
+                    from,
+                    request_id,
+                    reply,
+                },
+            )
+        });
+    }
+    let reply_to = ReplyTo {
+        stream: link.number,
+        request_id,
+    };
+    shared.announce_trace(reply_to, parent);
+    PeerRequest::read(frame).map(|request| {
+        shared.deliver_at(
+            arrival,
+            Input::PeerRequest {
+                from,
+                reply_to,
+                request,
+            },
+        )
+    })
 }
