@@ -22,7 +22,11 @@ pub(crate) enum RepairStep {
 
 /// Returns what to do next, given these views.
 pub(crate) fn next_step(views: &[(usize, View)], quorums: &Quorums) -> RepairStep {
-    if views.len() < 2 {
+    let version = |(_, view): &(usize, View)| (view.ballot, view.record.head.stamp);
+    if views
+        .windows(2)
+        .all(|pair| version(&pair[0]) == version(&pair[1]))
+    {
         return RepairStep::Nothing;
     }
     let current = newest_settled(views, quorums);

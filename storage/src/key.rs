@@ -96,6 +96,7 @@ pub(crate) struct FullKey {
 }
 
 impl FullKey {
+    #[inline]
     pub(crate) fn new(key: KeyRef<'_>) -> Self {
         let mut full = Self {
             short: [0; SHORT],
@@ -113,6 +114,7 @@ impl FullKey {
         full
     }
 
+    #[inline]
     pub(crate) fn bytes(&self) -> &[u8] {
         if self.len <= SHORT {
             &self.short[..self.len]

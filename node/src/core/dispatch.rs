@@ -123,6 +123,7 @@ pub(crate) enum Reply {
 }
 
 impl From<PeerReplyBody> for Reply {
+    #[inline]
     fn from(body: PeerReplyBody) -> Self {
         match body {
             PeerReplyBody::Register(reply) => Self::Answer(Answer::Reply(reply)),
@@ -162,11 +163,16 @@ pub(crate) struct Crossing {
 pub(crate) struct Dispatch {
     /// The serial of the newest number. None is ever used again.
     newest: u64,
-    timers: BTreeSet<(Tick, u64)>,
+    /// The time and number of each timer, as one integer because that compares faster.
+    timers: BTreeSet<u128>,
     replies: VecDeque<(RequestId, Reply)>,
     /// The outcomes of operations that jobs have started.
     outcomes: VecDeque<(RequestId, Box<Outcome>)>,
     pub(crate) crossings: Vec<Crossing>,
+}
+
+fn timer(at: Tick, number: u64) -> u128 {
+    u128::from(at.0) << 64 | u128::from(number)
 }
 
 impl Dispatch {
@@ -177,22 +183,22 @@ impl Dispatch {
     }
 
     pub(crate) fn set_timer(&mut self, at: Tick, number: u64) {
-        self.timers.insert((at, number));
+        self.timers.insert(timer(at, number));
     }
 
     pub(crate) fn cancel_timer(&mut self, at: Tick, number: u64) {
-        self.timers.remove(&(at, number));
+        self.timers.remove(&timer(at, number));
     }
 
     /// When the first timer is due.
     pub(crate) fn next_timeout(&self) -> Option<Tick> {
-        self.timers.first().map(|(at, _)| *at)
+        self.timers.first().map(|timer| Tick((timer >> 64) as u64))
     }
 
     /// Takes the number of a timer that is due.
     pub(crate) fn pop_timer(&mut self, now: Tick) -> Option<u64> {
         self.next_timeout().filter(|at| *at <= now)?;
-        self.timers.pop_first().map(|(_, number)| number)
+        self.timers.pop_first().map(|timer| timer as u64)
     }
 
     pub(crate) fn push_reply(&mut self, id: RequestId, reply: Reply) {

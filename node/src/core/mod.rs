@@ -18,6 +18,7 @@ mod input;
 mod job;
 mod lives;
 mod node;
+mod numbered;
 mod outbox;
 mod peers;
 mod repair;

@@ -293,7 +293,7 @@ impl<'a> HeldAndBody<'a> {
     }
 }
 
-#[inline]
+#[inline(always)]
 fn held<'a>(bytes: &mut &'a [u8], is_chunked: bool) -> Result<HeldAndBody<'a>, Malformed> {
     let flags = take(bytes, 1)?[0];
     let has = |flag: u8| flags & flag != 0;

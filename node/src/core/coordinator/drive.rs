@@ -20,6 +20,8 @@ use super::{Context, Coordinator, Reply, RequestId, reply};
 
 /// The shortest time after which a timer fires.
 pub(super) const SOONEST: Duration = Duration::from_micros(1);
+/// The shortest time after which a write is woken before its deadline.
+const EARLY_TIMER: Duration = Duration::from_secs(1);
 
 impl Coordinator {
     /// Carries out what a machine wants done, until it waits again.
@@ -343,7 +345,14 @@ impl Coordinator {
             .poll_timeout()
             .map_or(flight.deadline, |tick| tick.min(flight.deadline));
         // A machine may ask for a time that has passed. It still waits for its turn.
-        let wanted = wanted.max(cx.now.tick + SOONEST);
+        let mut wanted = wanted.max(cx.now.tick + SOONEST);
+        if let Machine::Write(_) = flight.machine {
+            // An early timer does no harm, and need not be moved when the write is answered.
+            let early = flight
+                .timer
+                .unwrap_or(cx.now.tick + self.config.straggle.max(EARLY_TIMER));
+            wanted = wanted.min(early);
+        }
         if flight.timer != Some(wanted) {
             if let Some(old) = flight.timer.replace(wanted) {
                 cx.dispatch.cancel_timer(old, number);

@@ -42,6 +42,7 @@ use dunlin_protocol::{NodeId, SplitMix, Times};
 use crate::core::context::Context;
 use crate::core::dispatch::{Owner, Reply, RequestId};
 use crate::core::hot::HotKeys;
+use crate::core::numbered::Numbered;
 use crate::core::shares::Shares;
 use batch::BatchFlight;
 use flight::Flight;
@@ -120,7 +121,7 @@ pub(crate) struct Coordinator {
     times: Times,
     seeds: SplitMix,
     /// Boxed, because the map moves its entries when others come and go.
-    flights: BTreeMap<u64, Box<Flight>>,
+    flights: Numbered<Box<Flight>>,
     scans: BTreeMap<u64, ScanFlight>,
     batches: BTreeMap<u64, Box<BatchFlight>>,
     /// How many of the flights are answered and only wait for late replies.
@@ -146,7 +147,7 @@ impl Coordinator {
             config,
             times,
             seeds: SplitMix::new(seed),
-            flights: BTreeMap::new(),
+            flights: Numbered::default(),
             scans: BTreeMap::new(),
             batches: BTreeMap::new(),
             finished: 0,

@@ -4,29 +4,26 @@
 //! coalesced into one round: the *leader* runs the machine, and each *follower* judges a copy of
 //! its result. No read joins a round that has sent anything.
 
-use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 use std::time::Duration;
 
-use dunlin_protocol::{
-    Action, Canary, Failure, Key, KeyspaceId, Level, Operation, PartitionId, Status, Tick,
-};
+use dunlin_protocol::{Action, Canary, Failure, Key, Level, Operation, Status, Tick};
 use dunlin_quorum::{ReadEnding, Scope};
 
 use super::flight::{Flight, Requester};
 use super::machine::{Ending, Machine, Sharing};
 use super::{Context, Coordinator, reply};
+use crate::core::numbered::Numbered;
 
 /// How long a read waits at most for a round to end. So slow, far or hanging rounds cost the reads
 /// behind them no more than this.
 const LONGEST_WAIT: Duration = Duration::from_millis(1);
 
-/// A key. The partition comes first, because it is compared fastest.
-type Place = (PartitionId, KeyspaceId, Key);
+/// A keyspace, a partition and 16 bits of a key's hash. Keys that collide share only their queue.
+type Place = u64;
 
 /// The keys of which clients have reads under way.
 #[derive(Default)]
-pub(super) struct Rounds(BTreeMap<Place, ReadQueue>);
+pub(super) struct Rounds(Numbered<ReadQueue>);
 
 /// The reads of one key.
 #[derive(Default)]
@@ -42,6 +39,7 @@ struct ReadQueue {
 /// What reads must have in common to share a round.
 #[derive(PartialEq)]
 struct Kind {
+    key: Key,
     level: Level,
     scope: Scope,
     wants_value: bool,
@@ -66,7 +64,7 @@ impl Coordinator {
         let Some(flight) = self.flights.get_mut(&number) else {
             return;
         };
-        let queue = self.rounds.0.entry(place_of(flight)).or_default();
+        let queue = self.rounds.0.get_or_default(place_of(flight));
         let wait = LONGEST_WAIT.min(flight.deadline.since(cx.now.tick) / 8);
         if queue.running < self.config.max_read_rounds.max(1) || wait.is_zero() {
             queue.running += 1;
@@ -116,17 +114,15 @@ impl Coordinator {
         if !followers.is_empty() {
             self.serve_followers(leader, &followers, ending.filter(|it| is_for_all(it)), cx);
         }
-        let Entry::Occupied(mut entry) = self.rounds.0.entry(place) else {
+        let Some(queue) = self.rounds.0.get_mut(&place) else {
             return;
         };
-        let queue = entry.get_mut();
         queue.running -= 1;
         if queue.waiting.is_empty() {
             if queue.running == 0 {
-                entry.remove();
+                self.rounds.0.remove(&place);
             }
         } else if queue.running < self.config.max_read_rounds.max(1) {
-            let place = entry.key().clone();
             self.begin_rounds(&place, cx);
         }
     }
@@ -228,15 +224,14 @@ impl Coordinator {
             return false;
         };
         let wanted = (place_of(own), kind_of(own));
-        let mut leaders = self
-            .flights
-            .iter_mut()
-            .filter(|it| it.1.followers.is_some());
-        let Some((&leader, flight)) = leaders.find(|it| (place_of(it.1), kind_of(it.1)) == wanted)
+        let leaders = self.flights.iter().filter(|it| it.1.followers.is_some());
+        let Some((&leader, _)) = { leaders }.find(|it| (place_of(it.1), kind_of(it.1)) == wanted)
         else {
             return false;
         };
-        flight.followers.get_or_insert_default().push(number);
+        if let Some(flight) = self.flights.get_mut(&leader) {
+            flight.followers.get_or_insert_default().push(number);
+        }
         if let Some(own) = self.flights.get_mut(&number) {
             own.machine = Machine::Sharing(Sharing::Following { leader });
         }
@@ -246,12 +241,14 @@ impl Coordinator {
 
 fn place_of(flight: &Flight) -> Place {
     let requests = &flight.requests;
-    (requests.partition, requests.keyspace, requests.key.clone())
+    let hash = crc32fast::hash(requests.key.as_bytes()) as u16;
+    u64::from(requests.keyspace.0) << 32 | u64::from(requests.partition.0) << 16 | u64::from(hash)
 }
 
 fn kind_of(flight: &Flight) -> Kind {
     let operation = &flight.operation;
     Kind {
+        key: operation.key.clone(),
         level: flight.selection.level,
         scope: flight.selection.scope,
         wants_value: operation.action == Action::Read { value: true },

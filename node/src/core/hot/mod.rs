@@ -107,9 +107,11 @@ impl HotKeys {
         let (partition, capacity) = (partition(), capacity(keyspaces));
         counted
             .partitions
-            .add((keyspace, partition), usage, capacity);
+            .add((keyspace, partition), partition.0, usage, capacity);
         if !served.keyspace.is_chunks() {
-            counted.keys.add(served.name(partition), usage, capacity);
+            let name = served.name(partition);
+            let tag = name.hash as u16;
+            counted.keys.add(name, tag, usage, capacity);
         }
     }
 

@@ -1,14 +1,19 @@
 //! [`Summary`]: the most frequent items of a stream, in bounded memory.
 
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+
 use dunlin_protocol::message::Usage;
 
 /// The Space-Saving summary (Metwally, Agrawal, El Abbadi 2005), with weights. It has every item
 /// with more than one in `capacity` of the whole weight.
-///
-/// It is small and gets only samples, so it is searched from the beginning.
 #[derive(Debug)]
 pub(super) struct Summary<T> {
     entries: Vec<Entry<T>>,
+    /// Some bits of each entry's hash. Searching these is much faster than comparing items.
+    tags: Vec<u16>,
+    /// The rank and index of each entry. A rank is updated only when it reaches the top.
+    lowest: BinaryHeap<Reverse<(u64, usize)>>,
 }
 
 /// An item, and what was counted for it since it entered.
@@ -25,12 +30,16 @@ impl<T: PartialEq> Summary<T> {
     pub(super) fn new() -> Self {
         Self {
             entries: Vec::new(),
+            tags: Vec::new(),
+            lowest: BinaryHeap::new(),
         }
     }
 
     /// Adds a sample. If the summary is full, a new item replaces the one of the lowest rank.
-    pub(super) fn add(&mut self, item: T, usage: Usage, capacity: usize) {
-        if let Some(entry) = self.entries.iter_mut().find(|it| it.item == item) {
+    pub(super) fn add(&mut self, item: T, tag: u16, usage: Usage, capacity: usize) {
+        if self.tags.contains(&tag)
+            && let Some(entry) = self.entries.iter_mut().find(|it| it.item == item)
+        {
             entry.usage += usage;
             entry.samples = entry.samples.saturating_add(1);
             entry.rank += usage.requests();
@@ -44,18 +53,30 @@ impl<T: PartialEq> Summary<T> {
         };
         if self.entries.len() < capacity {
             self.entries.reserve_exact(capacity - self.entries.len());
-            self.entries.push(entry);
-        } else if let Some(least) = self.entries.iter_mut().min_by_key(|it| it.rank) {
-            entry.rank += least.rank;
-            *least = entry;
+            self.lowest.push(Reverse((entry.rank, self.entries.len())));
+            self.tags.push(tag);
+            return self.entries.push(entry);
+        }
+        while let Some(mut top) = self.lowest.peek_mut() {
+            let Reverse((rank, at)) = &mut *top;
+            let least = &mut self.entries[*at];
+            if least.rank == *rank {
+                entry.rank += least.rank;
+                (*rank, self.tags[*at], *least) = (entry.rank, tag, entry);
+                return;
+            }
+            *rank = least.rank;
         }
     }
 
     /// Keeps only the items of the highest ranks, and frees the memory of the others.
     pub(super) fn shrink(&mut self, capacity: usize) {
         if self.entries.len() > capacity {
-            self.entries.sort_by_key(|it| std::cmp::Reverse(it.rank));
-            self.entries.truncate(capacity);
+            let mut all = Vec::from_iter(self.entries.drain(..).zip(self.tags.drain(..)));
+            all.sort_by_key(|(entry, _)| Reverse(entry.rank));
+            (self.entries, self.tags) = all.into_iter().take(capacity).unzip();
+            let ranks = self.entries.iter().map(|entry| entry.rank);
+            self.lowest = ranks.zip(0..).map(Reverse).collect();
         }
         self.entries.shrink_to(capacity);
     }

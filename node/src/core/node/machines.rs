@@ -103,8 +103,15 @@ impl Machines {
             Owner::Batch => self.coordinator.asked_for_batch(id),
             Owner::Job(kind) => self.jobs.get(kind).asked(id),
         };
-        if asked == Some(from) {
-            cx.dispatch.push_reply(id, body.into());
+        if asked != Some(from) {
+            return;
+        }
+        match id.owner() {
+            // Nothing is queued yet, so these need not be copied through the queue.
+            Owner::Operation | Owner::Proposer => {
+                self.coordinator.replica_reply(id, body.into(), cx)
+            }
+            _ => cx.dispatch.push_reply(id, body.into()),
         }
     }
 

@@ -47,6 +47,7 @@ use feed::Feed;
 use machines::{Jobs, Machines};
 pub use metrics::{NodeMetrics, PeerMetrics};
 use status::Backlog;
+use time::{Moment, is_routine};
 
 /// The state that a node starts with, and its settings.
 #[derive(Clone, Debug)]
@@ -99,6 +100,8 @@ pub struct Node {
     machines: Machines,
     replica: Replica,
     parked: ParkedCalls,
+    /// The time of the last input, if that cannot have changed what the node knows of the time.
+    moment: Option<Moment>,
     /// Whether the node was ready at the last input.
     was_ready: bool,
     counters: Counters,
@@ -158,6 +161,7 @@ impl Node {
             dispatch: Dispatch::default(),
             machines: Machines::new(node, coordinator, times, seed),
             replica,
+            moment: None,
             was_ready: false,
             counters: Counters::default(),
             disk_bytes: 0,
@@ -271,8 +275,14 @@ impl Node {
             let topology = self.gossip.placement().topology();
             self.tracer.see(now.tick, &input, topology);
         }
-        let now = self.gossip.timekeeper.read(now);
-        self.route(now, input, out);
+        let is_routine = is_routine(&input);
+        let moment = match self.moment {
+            Some(moment) if is_routine && moment.machine == now => moment,
+            _ => self.read_time(now),
+        };
+        self.moment = is_routine.then_some(moment);
+        let now = moment.own;
+        self.route(now, moment.cluster, input, out);
         self.gossip.serve_timekeeper(now, out);
         if self.replica.audit.lacks_chunks() || self.machines.jobs.chunks.is_wanted() {
             let wall = self.time(now);
@@ -337,17 +347,7 @@ impl Node {
     }
 
     /// Hands an event to the part that it concerns.
-    fn route(&mut self, now: Now, input: Input, out: &mut dyn Outbox) {
-        self.confirm_clock(now);
-        if self.is_ready() != self.was_ready {
-            self.was_ready = self.is_ready();
-            tracing::info!(ready = self.was_ready, "readiness changed");
-        }
-        let judging = Now {
-            wall: self.time(now),
-            ..now
-        };
-        self.peers.avoidance.review(judging, self.clock.reserve());
+    fn route(&mut self, now: Now, judging: Now, input: Input, out: &mut dyn Outbox) {
         if let Input::PeerRequest { from, .. }
         | Input::PeerReply { from, .. }
         | Input::Datagram { from, .. } = &input
@@ -445,6 +445,7 @@ impl Node {
             self.confirm_clock(now);
         } else {
             if self.gossip.timekeeper.check_reply(from, reply.now) {
+                self.moment = None;
                 self.confirm_clock(now);
             }
             self.with_machines(judging, out, |machines, cx| {

@@ -3,10 +3,38 @@
 use std::time::Duration;
 
 use dunlin_protocol::availability::Report;
+use dunlin_protocol::message::{ClientRequest, PeerRequest};
 use dunlin_protocol::{HybridClock, Millis, Now, Outcome, Status};
 
 use super::Node;
+use crate::core::dispatch::{Owner, RequestId};
+use crate::core::input::Input;
 use crate::core::timekeeper::Deviation;
+
+/// One instant by three clocks.
+#[derive(Clone, Copy)]
+pub(super) struct Moment {
+    pub(super) machine: Now,
+    /// The node's clock, which peers compare with theirs.
+    pub(super) own: Now,
+    pub(super) cluster: Now,
+}
+
+/// Returns whether an input is a step of an operation. Those that arrive together share a moment.
+pub(super) fn is_routine(input: &Input) -> bool {
+    match input {
+        Input::ClientRequest { request, .. } => matches!(
+            request,
+            ClientRequest::Operate(_) | ClientRequest::OperateAt(..)
+        ),
+        Input::PeerRequest { request, .. } => matches!(request, PeerRequest::Register(_)),
+        Input::PeerReply { request_id, .. } => matches!(
+            RequestId(*request_id).owner(),
+            Owner::Operation | Owner::Proposer
+        ),
+        _ => false,
+    }
+}
 
 impl Node {
     /// How the reason in a node's status begins if only its wall clock is wrong. It serves fully.
@@ -35,6 +63,26 @@ impl Node {
         let limit = (self.time(now) + times.max_clock_skew).max(mark.max(self.reserve_asked));
         if Millis(self.clock.hlc() >> 16) > limit {
             self.clock = HybridClock::new(self.id, mark, &times);
+        }
+    }
+
+    /// Takes a reading of the machine's clocks, and updates all that depends on the time.
+    pub(super) fn read_time(&mut self, machine: Now) -> Moment {
+        let now = self.gossip.timekeeper.read(machine);
+        self.confirm_clock(now);
+        if self.is_ready() != self.was_ready {
+            self.was_ready = self.is_ready();
+            tracing::info!(ready = self.was_ready, "readiness changed");
+        }
+        let judging = Now {
+            wall: self.time(now),
+            ..now
+        };
+        self.peers.avoidance.review(judging, self.clock.reserve());
+        Moment {
+            machine,
+            own: now,
+            cluster: judging,
         }
     }
 

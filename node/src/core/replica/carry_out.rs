@@ -7,7 +7,7 @@ use dunlin_protocol::{Epoch, HybridClock, KeyspaceId, Millis, PartitionId, Stamp
 use dunlin_storage::{KeyRef, Place, Position, ReadError, Wait, WriteError};
 
 use super::cold_read::{Preparation, Ready, Work, key_of, record_of};
-use super::reading::{Reading, Unread};
+use super::reading::{Reading, Unread, inline_view};
 use super::reply_queue::too_many_answers;
 use super::uploads::{Upload, is_long_expired};
 use super::{Asker, Replica, refuse};
@@ -55,12 +55,69 @@ impl Replica {
         if let RegisterRequest::Drop { .. } = call.request {
             self.check_collection(placement, unit_of(call))?;
         }
-        let answer = self.run_rule(wall, clock.is_confirmed(), asker, call, ready)?;
-        if may_vote {
-            Ok(answer)
+        if let RegisterRequest::Read { want } = call.request
+            && ready.is_none()
+            && !call.keyspace.is_chunks()
+        {
+            return self.read(asker, call, want);
+        }
+        let answer = self.run_rule(wall, clock.is_confirmed(), asker, call, ready);
+        if may_vote || answer.is_err() {
+            answer
         } else {
             Err(refuse(Status::Suspect, lost(call.partition)).into())
         }
+    }
+
+    /// Shows a key. A small record needs only one lookup.
+    #[inline]
+    fn read(
+        &mut self,
+        asker: Asker,
+        call: &RegisterCall,
+        want: Want,
+    ) -> Result<(PeerReplyBody, Position), Stop> {
+        let key = key_of(call);
+        let (mut position, mut elsewhere) = (Position::ZERO, None);
+        let visited =
+            self.store
+                .engine
+                .try_visit(self.store.stored(key), want != Want::HEAD, |visited| {
+                    position = visited.entry.position;
+                    if call.keyspace != KeyspaceId::TOPOLOGY {
+                        self.pendings.note(
+                            unit_of(call),
+                            &call.key,
+                            &visited.entry.register,
+                            self.tick,
+                        );
+                    }
+                    inline_view(&visited, want).or_else(|| {
+                        elsewhere = Some(*visited.entry);
+                        None
+                    })
+                });
+        let reply = |view| (PeerReplyBody::Register(RegisterReply::View(view)), position);
+        let unread = match (visited, &elsewhere) {
+            (Ok(Some(view)), _) => return Ok(reply(view)),
+            (Ok(None), Some(entry)) => match self.reading().view(key, entry, want) {
+                Ok(view) => return Ok(reply(view)),
+                Err(unread) => unread,
+            },
+            (Err(error), _) if !is_cold(&error, false) => {
+                Unread::Refused(refuse(error.status(), error.to_string()))
+            }
+            _ => Unread::Cold,
+        };
+        Err(match unread {
+            Unread::Cold => Work::Look {
+                asker,
+                call: call.clone(),
+                want,
+            }
+            .into(),
+            unread => unread.into_refusal().into(),
+        })
     }
 
     /// Whether another thread has to stage the record of a call, or to check its chunks.

@@ -2,8 +2,10 @@
 
 use dunlin_protocol::message::{PageEntry, PeerReplyBody, RegisterCall, ReplicaPage, ReplicaScan};
 use dunlin_protocol::register::{Held, PendingView, RecordView, View, Want};
-use dunlin_protocol::{Content, Key, Status};
-use dunlin_storage::{Entry, Found, KeyRef, Place, Position, Prepared, ReadError, ScanRange, Wait};
+use dunlin_protocol::{Content, Key, RecordHead, Status};
+use dunlin_storage::{
+    Entry, Found, KeyRef, Place, Position, Prepared, ReadError, ScanRange, Stored, Visited, Wait,
+};
 
 use super::cold_read::{Ready, key_of, record_of};
 use super::listing::valid_key;
@@ -142,15 +144,8 @@ impl Reading<'_> {
         held: &Held<Place>,
         want: Want,
     ) -> Result<RecordView, Unread> {
-        let head = held.head;
-        let with_content = head.tombstone || head.value_len <= want.value_upto;
-        let tombstone = head.tombstone.then_some(Content::Tombstone);
-        if !want.lineage && (head.tombstone || !with_content || want == Want::HEAD) {
-            return Ok(RecordView {
-                head,
-                lineage: None,
-                content: tombstone,
-            });
+        if let Some(view) = head_view(&held.head, want) {
+            return Ok(view);
         }
         let is_long = key.keyspace.is_chunks() && held.place.frame_len() > MOST_AT_ONCE;
         if is_long && self.wait == Wait::Never {
@@ -160,11 +155,7 @@ impl Reading<'_> {
             .store
             .try_load(key, held, self.wait)
             .map_err(|error| self.unread(&error))?;
-        Ok(RecordView {
-            head,
-            lineage: want.lineage.then_some(stored.lineage),
-            content: with_content.then_some(stored.content),
-        })
+        Ok(stored_view(&held.head, stored, want))
     }
 
     /// Builds the view of a key's present register. Returns it with the position up to which the
@@ -275,4 +266,45 @@ pub(super) fn frame_bytes(entry: &Entry, want: Want) -> usize {
         want.lineage || want != Want::HEAD && held.head.value_len <= want.value_upto
     });
     carried.map(|held| held.place.frame_len() as usize).sum()
+}
+
+/// Builds the view of a register that has no pending, if the index has all that is wanted.
+#[inline]
+pub(super) fn inline_view(visited: &Visited<'_>, want: Want) -> Option<View> {
+    let register = &visited.entry.register;
+    let record = match &register.record {
+        _ if register.pending.is_some() => return None,
+        None => RecordView::absent(),
+        Some(held) => match head_view(&held.head, want) {
+            Some(view) => view,
+            None => stored_view(&held.head, visited.record()?, want),
+        },
+    };
+    Some(View {
+        record,
+        ballot: register.ballot,
+        promised: register.promised,
+        pending: None,
+    })
+}
+
+/// Builds the view of a record if its head has all that is wanted.
+#[inline]
+fn head_view(head: &RecordHead, want: Want) -> Option<RecordView> {
+    let needs_content = !head.tombstone && head.value_len <= want.value_upto && want != Want::HEAD;
+    (!want.lineage && !needs_content).then(|| RecordView {
+        head: *head,
+        lineage: None,
+        content: head.tombstone.then_some(Content::Tombstone),
+    })
+}
+
+#[inline]
+fn stored_view(head: &RecordHead, stored: Stored, want: Want) -> RecordView {
+    let with_content = head.tombstone || head.value_len <= want.value_upto;
+    RecordView {
+        head: *head,
+        lineage: want.lineage.then_some(stored.lineage),
+        content: with_content.then_some(stored.content),
+    }
 }
