@@ -11,9 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use self::compact::Compact;
 use crate::frame::{Frame, FrameError, write_frame};
-use crate::message::{
-    ClientReply, ClientRequest, Commits, Hello, Opcode, PeerReply, PeerRequest, Welcome,
-};
+use crate::message::{ClientReply, ClientRequest, Hello, Opcode, PeerReply, PeerRequest, Welcome};
 use crate::outgoing::Outgoing;
 use crate::shared;
 use crate::trace_parent::TraceParent;
@@ -153,6 +151,7 @@ impl PeerReply {
             Body::Register(_) | Body::Outcome(_) | Body::Receipted(..) => {
                 compact::encode(out, self)
             }
+            Body::Batch(_) => compact::encode_only(out, self),
             _ => encode_body(out, self),
         })
     }
@@ -174,6 +173,7 @@ impl ClientReply {
         write_frame(out, Opcode::ClientReply, request_id, |out| {
             match self.body {
                 Body::Outcome(_) | Body::Receipted(..) => compact::encode(out, self),
+                Body::Batch(_) => compact::encode_only(out, self),
                 _ => encode_body(out, self),
             }
         })
@@ -259,7 +259,7 @@ impl PeerRequest {
     /// Appends the message as a frame.
     pub fn write(&self, out: &mut Outgoing, request_id: u64) -> Result<(), FrameError> {
         write_frame(out, self.opcode(), request_id, |out| match self {
-            Self::Commits(commits) => encode_body(out, commits),
+            Self::Commits(commits) => compact::encode_only(out, commits),
             Self::Register(call) => compact::encode(out, call),
             Self::Scan(scan) => encode_body(out, scan),
             Self::Topology {
@@ -268,7 +268,7 @@ impl PeerRequest {
                 mark,
             } => encode_body(out, &(epoch, topology, mark)),
             Self::Ping => (),
-            Self::Batch(call) => encode_body(out, call),
+            Self::Batch(call) => compact::encode_only(out, call),
             Self::Operate(operation) => encode_operation(out, operation, None),
             Self::Change(change) => encode_body(out, change),
             Self::FindEmpty(partitions) => encode_body(out, partitions),
@@ -293,18 +293,11 @@ impl PeerRequest {
                     mark,
                 })
             }
-            Opcode::PeerBatch => decode_body(opcode, &frame.body).map(Self::Batch),
+            Opcode::PeerBatch => compact::decode_batch(frame, Self::Batch),
             Opcode::PeerPing => empty(frame).map(|()| Self::Ping),
             Opcode::PeerOperate => compact::decode(frame, Self::Operate),
             Opcode::PeerChange => decode_body(opcode, &frame.body).map(Self::Change),
-            Opcode::PeerCommits if frame.body.len() > Commits::MAX_LEN => {
-                Err(DecodeError::TooLong {
-                    opcode,
-                    len: frame.body.len(),
-                    max: Commits::MAX_LEN,
-                })
-            }
-            Opcode::PeerCommits => decode_body(opcode, &frame.body).map(Self::Commits),
+            Opcode::PeerCommits => compact::decode_only(frame, Self::Commits),
             Opcode::PeerFindEmpty => decode_body(opcode, &frame.body).map(Self::FindEmpty),
             Opcode::PeerRepair => decode_body(opcode, &frame.body).map(Self::Repair),
             Opcode::PeerRelay => decode_body(opcode, &frame.body).map(Self::Relay),
@@ -363,7 +356,7 @@ impl ClientRequest {
             | Self::Activity
             | Self::DiskSpace
             | Self::AcceptClock => (),
-            Self::Batch(batch) => encode_body(out, batch),
+            Self::Batch(batch) => compact::encode_only(out, batch),
             Self::Hot(asked) => encode_body(out, asked),
             Self::Change { change, epoch } => encode_body(out, &(change, epoch)),
             Self::Join(joining) => encode_body(out, joining),
@@ -413,7 +406,7 @@ impl ClientRequest {
                 max: MAX_HOT_LEN,
             }),
             Opcode::ClientHot => decode_body(opcode, &frame.body).map(Self::Hot),
-            Opcode::ClientBatch => decode_body(opcode, &frame.body).map(Self::Batch),
+            Opcode::ClientBatch => compact::decode_batch(frame, Self::Batch),
             Opcode::ClientRepair => empty(frame).map(|()| Self::RepairStatus),
             Opcode::ClientActivity => empty(frame).map(|()| Self::Activity),
             Opcode::ClientDiskSpace => empty(frame).map(|()| Self::DiskSpace),

@@ -321,6 +321,7 @@ pub enum ReplyBody {
     /// The reply to [`ClientRequest::DiskSpace`]. `None` if the disk cannot be measured.
     DiskSpace(Option<DiskSpace>),
     /// The reply to [`ClientRequest::Batch`].
+    #[serde(skip)]
     Batch(BatchReply),
 }
 

@@ -1,7 +1,5 @@
 //! Batches of Commits that nobody waits for (docs/protocol.md 1.3).
 
-use serde::{Deserialize, Serialize};
-
 use super::peer::RegisterCall;
 use crate::id::{Epoch, KeyspaceId, PartitionId};
 use crate::key::Key;
@@ -9,19 +7,25 @@ use crate::register::RegisterRequest;
 use crate::time::{Ballot, Millis, Stamp};
 
 /// The fields of a [`RegisterCall`] with a Commit that carries no record.
-type Commit = (KeyspaceId, PartitionId, Key, Epoch, Millis, Ballot, Stamp);
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Commit {
+    pub(crate) keyspace: KeyspaceId,
+    pub(crate) partition: PartitionId,
+    pub(crate) key: Key,
+    pub(crate) number: Epoch,
+    pub(crate) deadline: Millis,
+    pub(crate) ballot: Ballot,
+    pub(crate) stamp: Stamp,
+}
 
 /// Commits for one replica, of proposals that it has accepted.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-#[serde(transparent)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
-pub struct Commits(Vec<Commit>);
+pub struct Commits(pub(crate) Vec<Commit>);
 
 impl Commits {
     /// Maximum number of Commits in a batch.
-    const MAX_COUNT: usize = 64;
-    /// Maximum length in bytes of an encoded batch.
-    pub(crate) const MAX_LEN: usize = Self::MAX_COUNT * (Key::MAX_LEN + 128);
+    pub(crate) const MAX_COUNT: usize = 64;
 
     /// Adds a Commit, without its record. Ignores any other request.
     pub fn push(&mut self, call: RegisterCall) {
@@ -34,8 +38,15 @@ impl Commits {
             request,
         } = call;
         if let RegisterRequest::Commit { ballot, stamp, .. } = request {
-            self.0
-                .push((keyspace, partition, key, number, deadline, ballot, stamp));
+            self.0.push(Commit {
+                keyspace,
+                partition,
+                key,
+                number,
+                deadline,
+                ballot,
+                stamp,
+            });
         }
     }
 
@@ -46,15 +57,15 @@ impl Commits {
 
     /// Returns the Commits in the order in which they were added.
     pub fn into_calls(self) -> impl Iterator<Item = RegisterCall> {
-        let call = |(keyspace, partition, key, number, deadline, ballot, stamp)| RegisterCall {
-            keyspace,
-            partition,
-            key,
-            number,
-            deadline,
+        let call = |it: Commit| RegisterCall {
+            keyspace: it.keyspace,
+            partition: it.partition,
+            key: it.key,
+            number: it.number,
+            deadline: it.deadline,
             request: RegisterRequest::Commit {
-                ballot,
-                stamp,
+                ballot: it.ballot,
+                stamp: it.stamp,
                 record: None,
             },
         };

@@ -32,6 +32,7 @@ pub use client::{
     ClientReply, ClientRequest, EntryView, Health, NodeSummary, ReplyBody, ScanCursor, ScanPage,
     ScanRequest,
 };
+pub(crate) use commits::Commit;
 pub use commits::Commits;
 pub use feed::{AskFeed, FeedPage, FeedReply, Since, Witness};
 pub use gather::{Counted, Direction, Gather, GatherTask, Gathered, Share, Tally};

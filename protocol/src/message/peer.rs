@@ -257,5 +257,6 @@ pub enum PeerReplyBody {
     /// The reply to [`PeerRequest::Gather`].
     Gathered(Box<Gathered>),
     /// The reply to [`PeerRequest::Batch`].
+    #[serde(skip)]
     Batch(KeyReplies),
 }

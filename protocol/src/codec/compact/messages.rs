@@ -4,8 +4,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{Compact, Reader, Writer};
-use crate::message::{ClientReply, PeerReply, PeerReplyBody, RegisterCall, ReplyBody};
+use super::{Compact, ESCAPE, Reader, Writer};
+use crate::message::{
+    Batch, BatchAction, BatchCall, BatchReply, BatchResult, ClientReply, Commit, Commits, KeyCall,
+    KeyHead, KeyReplies, KeyReply, KeyRequest, PeerReply, PeerReplyBody, RegisterCall, ReplyBody,
+};
 use crate::register::{PendingView, RecordView, RegisterReply, RegisterRequest, View, Want};
 use crate::{
     Action, Ancestor, Attributes, Condition, Consistency, Content, Counts, Edit, Epoch, Expiry,
@@ -13,9 +16,12 @@ use crate::{
     RecordHead, RegionAnswers, RegionalReceipt, Stamp, Status, Terms,
 };
 
+/// Brackets after a name give the maximum length of a list of that type.
 macro_rules! structs {
-    ($($name:ident { $($field:tt),* })*) => {$(
+    ($($name:ident $([$max:expr])? { $($field:tt),* })*) => {$(
         impl Compact for $name {
+            $(const MAX_COUNT: usize = $max;)?
+
             #[inline]
             fn put(&self, to: &mut Writer<'_>) {
                 $(self.$field.put(to);)*
@@ -29,12 +35,15 @@ macro_rules! structs {
     )*};
 }
 
-/// Variants that are not listed are escaped to MessagePack.
+/// If an enum ends with `..other`, the variants that it does not list are escaped to MessagePack.
 macro_rules! enums {
-    ($($name:ident {
+    ($($name:ident $([$max:expr])? {
         $($tag:literal => $variant:ident $({ $($field:ident),* })? $(($($item:ident),*))?,)*
+        $(..$other:ident)?
     })*) => {$(
         impl Compact for $name {
+            $(const MAX_COUNT: usize = $max;)?
+
             #[inline]
             fn put(&self, to: &mut Writer<'_>) {
                 match self {
@@ -43,8 +52,7 @@ macro_rules! enums {
                         $($($field.put(to);)*)?
                         $($($item.put(to);)*)?
                     })*
-                    #[allow(unreachable_patterns)]
-                    other => to.escape(other),
+                    $($other => to.escape($other),)?
                 }
             }
 
@@ -55,7 +63,11 @@ macro_rules! enums {
                         $($(let $item = Compact::take(from);)*)?
                         Self::$variant $({ $($field: Compact::take(from)),* })? $(($($item),*))?
                     })*
-                    other => from.unescape(other),
+                    $(ESCAPE => {
+                        let $other = from.unescape();
+                        $other.unwrap_or_else(|| from.refuse())
+                    })?
+                    _ => from.refuse(),
                 }
             }
         }
@@ -87,6 +99,14 @@ structs! {
     RegionalReceipt { receipt, consistency, regions, age }
     Outcome { status, message, version, expires_at, content, number, counts, seen, receipt }
     ClientReply { now, held_micros, quorum_micros, epoch, body }
+    Commit[Commits::MAX_COUNT] { keyspace, partition, key, number, deadline, ballot, stamp }
+    Commits { 0 }
+    Batch { keyspace, level, consistency, op_id, timeout_millis, seen, epoch, items }
+    BatchReply { seen, results }
+    BatchCall { keyspace, deadline, keys }
+    KeyCall[Batch::MAX_KEYS] { partition, number, key, request }
+    KeyHead { stamp, version, ballot, expires_at, tombstone }
+    KeyReplies { keys }
 }
 
 enums! {
@@ -99,14 +119,15 @@ enums! {
         4 => Session,
         5 => Bounded(age),
     }
-    Content { 0 => Tombstone, 1 => Value(bytes, attributes), }
-    Condition { 0 => Absent, 1 => Present, 2 => Version(version), 3 => Value(bytes), }
+    Content { 0 => Tombstone, 1 => Value(bytes, attributes), ..other }
+    Condition { 0 => Absent, 1 => Present, 2 => Version(version), 3 => Value(bytes), ..other }
     Edit { 0 => Keep, 1 => Increment { by, min, max }, 2 => Append { bytes, max_len }, }
     Expiry { 0 => Keep, 1 => IfNew(millis), 2 => After(millis), }
     Mutation {
         0 => Delete,
         1 => Put { value, attributes, ttl_millis },
         2 => Edit { edit, expiry },
+        ..other
     }
     Action { 0 => Read { value }, 1 => Write { conditions, mutation }, 2 => Outcome, }
     RegisterRequest {
@@ -117,6 +138,7 @@ enums! {
         4 => Commit { ballot, stamp, record },
         5 => Install { ballot, record },
         6 => Drop { ballot, stamp, started_at },
+        7 => Fast { ballot, base, record, next, want },
     }
     RegisterReply {
         0 => Committed,
@@ -128,9 +150,37 @@ enums! {
         6 => Refused { seen },
         7 => Installed,
         8 => Dropped,
+        9 => AcceptedFast { ballot, base_ballot },
+        ..other
     }
-    PeerReplyBody { 0 => Register(reply), 1 => Outcome(outcome), 2 => Receipted(outcome, receipt), }
-    ReplyBody { 0 => Outcome(outcome), 1 => Receipted(outcome, receipt), }
+    PeerReplyBody {
+        0 => Register(reply),
+        1 => Outcome(outcome),
+        2 => Receipted(outcome, receipt),
+        3 => Batch(replies),
+        ..other
+    }
+    ReplyBody { 0 => Outcome(outcome), 1 => Receipted(outcome, receipt), 2 => Batch(all), ..other }
+    BatchAction[Batch::MAX_KEYS] {
+        0 => Get { version, acknowledged_by },
+        1 => Write { value, ttl_millis },
+    }
+    BatchResult[Batch::MAX_KEYS] {
+        0 => Read { version, expires_at, value },
+        1 => Written,
+        2 => Skipped,
+        3 => Tried,
+        4 => Unknown,
+    }
+    KeyRequest { 0 => Head, 1 => Value, 2 => Write { op_id, value, ttl_millis }, }
+    KeyReply[Batch::MAX_KEYS] {
+        0 => Held(head, value),
+        1 => Written,
+        2 => Superseded,
+        3 => Declined,
+        4 => Refused,
+        5 => InDoubt,
+    }
 }
 
 /// Both stamps in full, because a lineage repeats none.

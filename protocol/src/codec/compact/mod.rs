@@ -33,7 +33,10 @@ const ESCAPE: u8 = 255;
 const MAX_LIST_BYTES: usize = 2 * MAX_BODY_LEN;
 
 /// A type with a compact encoding.
-pub(crate) trait Compact {
+pub(crate) trait Compact: Sized {
+    /// Maximum length of a list of this type.
+    const MAX_COUNT: usize = MAX_LIST_BYTES / size_of::<Self>();
+
     fn put(&self, to: &mut Writer<'_>);
 
     /// Decodes a value. Invalid bytes [fail](Reader::fail) the reader and yield a placeholder,
@@ -44,7 +47,7 @@ pub(crate) trait Compact {
 /// Appends a body: compact if the connection's version allows it, and otherwise as MessagePack.
 pub(crate) fn encode<T: Compact + Serialize>(out: &mut Outgoing, message: &T) {
     if out.is_compact() {
-        message.put(&mut Writer::begin(out));
+        encode_only(out, message);
     } else {
         encode_body(out, message);
     }
@@ -56,15 +59,53 @@ pub(crate) fn decode<T: Compact + DeserializeOwned, M>(
     frame: &Frame,
     wrap: impl FnOnce(T) -> M,
 ) -> Result<M, DecodeError> {
-    let [MARKER, rest @ ..] = &frame.body[..] else {
-        return decode_body(frame.opcode, &frame.body).map(wrap);
-    };
+    if frame.body.first() == Some(&MARKER) {
+        decode_only(frame, wrap)
+    } else {
+        decode_body(frame.opcode, &frame.body).map(wrap)
+    }
+}
+
+/// Appends a body that has no other encoding.
+pub(crate) fn encode_only(out: &mut Outgoing, message: &impl Compact) {
+    message.put(&mut Writer::begin(out));
+}
+
+/// Decodes a body that has no other encoding.
+#[inline]
+pub(crate) fn decode_only<T: Compact, M>(
+    frame: &Frame,
+    wrap: impl FnOnce(T) -> M,
+) -> Result<M, DecodeError> {
+    read(frame, shared::SMALL, wrap)
+}
+
+/// Decodes a body whose keys and values all share one allocation.
+pub(crate) fn decode_batch<T: Compact, M>(
+    frame: &Frame,
+    wrap: impl FnOnce(T) -> M,
+) -> Result<M, DecodeError> {
+    // Slices of the frame itself would keep the stream's whole buffer.
+    let body = Bytes::copy_from_slice(&frame.body);
+    read(&Frame { body, ..*frame }, 0, wrap)
+}
+
+#[inline]
+fn read<T: Compact, M>(
+    frame: &Frame,
+    max_copied: usize,
+    wrap: impl FnOnce(T) -> M,
+) -> Result<M, DecodeError> {
     let mut reader = Reader {
         frame,
-        rest,
+        rest: &frame.body,
+        max_copied,
         last_stamp: Stamp::ZERO,
         invalid: None,
     };
+    if u8::take(&mut reader) != MARKER {
+        reader.fail("encoding");
+    }
     let message = wrap(T::take(&mut reader));
     if reader.invalid.is_none() && reader.rest.is_empty() {
         Ok(message)
@@ -108,6 +149,8 @@ impl<'a> Writer<'a> {
 pub(crate) struct Reader<'a> {
     frame: &'a Frame,
     rest: &'a [u8],
+    /// Longer byte strings share the frame's memory.
+    max_copied: usize,
     last_stamp: Stamp,
     /// What was first found to be invalid.
     invalid: Option<&'static str>,
@@ -152,18 +195,18 @@ impl<'a> Reader<'a> {
         self.or_fail(bytes, "length", &[])
     }
 
-    /// Decodes an enum whose tag names no variant.
     #[cold]
-    fn unescape<T: Compact + DeserializeOwned>(&mut self, tag: u8) -> T {
+    fn unescape<T: DeserializeOwned>(&mut self) -> Option<T> {
         let encoded = self.frame.body.slice_ref(self.slice());
-        match decode_body(self.frame.opcode, &encoded) {
-            Ok(value) if tag == ESCAPE => value,
-            _ => {
-                self.fail("variant");
-                // Every enum has the tag zero.
-                T::take(self)
-            }
-        }
+        decode_body(self.frame.opcode, &encoded).ok()
+    }
+
+    /// Fails because of an enum's tag, and returns a placeholder.
+    #[cold]
+    fn refuse<T: Compact>(&mut self) -> T {
+        self.fail("variant");
+        // Every enum has the tag zero.
+        T::take(self)
     }
 }
 
@@ -263,7 +306,7 @@ impl Compact for Bytes {
 
     fn take(from: &mut Reader<'_>) -> Self {
         match from.slice() {
-            small if small.len() <= shared::SMALL => Box::<[u8]>::from(small).into(),
+            small if small.len() <= from.max_copied => Box::<[u8]>::from(small).into(),
             large => from.frame.body.slice_ref(large),
         }
     }
@@ -291,7 +334,7 @@ impl<T: Compact> Compact for Vec<T> {
     fn take(from: &mut Reader<'_>) -> Self {
         match u32::take(from) as usize {
             0 => Self::new(),
-            len if len <= from.rest.len().min(MAX_LIST_BYTES / size_of::<T>()) => {
+            len if len <= from.rest.len().min(T::MAX_COUNT) => {
                 (0..len).map(|_| T::take(from)).collect()
             }
             _ => from.or_fail(None, "length", Self::new()),
@@ -325,6 +368,8 @@ impl<T: Compact> Compact for Box<T> {
 }
 
 impl<A: Compact, B: Compact> Compact for (A, B) {
+    const MAX_COUNT: usize = B::MAX_COUNT;
+
     fn put(&self, to: &mut Writer<'_>) {
         self.0.put(to);
         self.1.put(to);

@@ -2,7 +2,9 @@
 
 use dunlin_protocol::message::{Commits, PeerReply, PeerReplyBody, PeerRequest, RegisterCall};
 use dunlin_protocol::register::{RegisterReply, RegisterRequest, Want};
-use dunlin_protocol::{Content, Epoch, Key, KeyspaceId, Millis, PartitionId, Record, Stamp};
+use dunlin_protocol::{
+    Content, Epoch, Key, KeyspaceId, Millis, PartitionId, Record, Stamp, Version,
+};
 
 use super::check;
 
@@ -37,7 +39,10 @@ fn messages_are_what_they_were() {
     check(
         (GOLDEN, "PeerRequest"),
         &[PeerRequest::Register(fast), PeerRequest::Commits(commits)],
-        PeerRequest::write,
+        |message, out, id| {
+            out.set_version(Version::FAST_ROUND);
+            message.write(out, id)
+        },
         PeerRequest::read,
     );
     let body = PeerReplyBody::Register(RegisterReply::AcceptedFast {
@@ -51,7 +56,10 @@ fn messages_are_what_they_were() {
             epoch: Epoch(2),
             body,
         }],
-        PeerReply::write,
+        |message, out, id| {
+            out.set_version(Version::FAST_ROUND);
+            message.write(out, id)
+        },
         PeerReply::read,
     );
 }

@@ -1,11 +1,6 @@
 //! Batches: the first attempt of many plain operations in one message (docs/protocol.md 2.2).
-//!
-//! The lists of keys and results have a binary encoding of their own, in [`packed`].
-
-mod packed;
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 
 use crate::consistency::Consistency;
 use crate::id::{Epoch, KeyspaceId, PartitionId};
@@ -20,7 +15,7 @@ use crate::time::{Ballot, Millis, OpId, Stamp};
 pub type BatchValue = (Bytes, Attributes);
 
 /// Reads or plain writes of one keyspace, as a client sends them to a coordinator.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Batch {
     /// The keyspace.
@@ -39,7 +34,6 @@ pub struct Batch {
     /// As in [`Operation`].
     pub epoch: Epoch,
     /// The keys. Either all are read, or all are written.
-    #[serde(with = "packed")]
     pub items: Vec<(Key, BatchAction)>,
 }
 
@@ -87,18 +81,17 @@ pub enum BatchResult {
 }
 
 /// The reply to a [`Batch`].
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub struct BatchReply {
     /// As in [`Outcome`](crate::Outcome), for all keys.
     pub seen: Stamp,
     /// The results, in the order of the keys.
-    #[serde(with = "packed")]
     pub results: Vec<BatchResult>,
 }
 
 /// A request to a replica about its keys of a batch.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct BatchCall {
     /// The keyspace.
@@ -106,7 +99,6 @@ pub struct BatchCall {
     /// As in [`RegisterCall`](super::RegisterCall).
     pub deadline: Millis,
     /// The keys.
-    #[serde(with = "packed")]
     pub keys: Vec<KeyCall>,
 }
 
@@ -178,11 +170,10 @@ pub enum KeyReply {
 }
 
 /// The reply to a [`BatchCall`].
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct KeyReplies {
     /// The answers, in the order of the keys.
-    #[serde(with = "packed")]
     pub keys: Vec<KeyReply>,
 }
 
