@@ -186,6 +186,7 @@ impl Record {
     }
 
     /// The record without its lineage and content.
+    #[inline]
     pub fn head(&self) -> RecordHead {
         RecordHead {
             stamp: self.stamp,
@@ -193,7 +194,7 @@ impl Record {
             op_id: self.op_id,
             reach: self.reach,
             expires_at: self.expires_at,
-            tombstone: self.content == Content::Tombstone,
+            tombstone: matches!(self.content, Content::Tombstone),
             value_len: self
                 .content
                 .carried()

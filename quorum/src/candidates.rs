@@ -24,12 +24,14 @@ impl Candidates {
         let alive = target.alive.and(all);
         target.alive = alive;
         let mut order = Vec::with_capacity(all.len());
-        for pass in [alive, all.without(alive)] {
-            for replica in nearest.iter().copied().chain(pass.iter()) {
-                if pass.contains(replica) && !order.contains(&replica) {
+        for mut left in [alive, all.without(alive)] {
+            for replica in nearest.iter().copied() {
+                if left.contains(replica) {
+                    left = left.without(ReplicaSet::from_iter([replica]));
                     order.push(replica);
                 }
             }
+            order.extend(left.iter());
         }
         Self {
             target,

@@ -66,6 +66,7 @@ pub struct Write {
 impl Write {
     /// Creates a write of `record`. `resend` says that an earlier attempt may have sent the same
     /// record.
+    #[inline]
     pub fn new(target: Target, record: Record, resend: bool) -> Self {
         let alive = target.alive.and(target.quorums.all());
         Self {
@@ -88,6 +89,7 @@ impl Write {
 
     /// Sets how long the write waits for the remaining replicas when the key turns out to be
     /// serial. If none of them stored the record, the write is not tried.
+    #[inline]
     pub fn with_patience(mut self, patience: Duration) -> Self {
         self.patience = patience;
         self
@@ -157,6 +159,7 @@ impl Write {
     }
 
     /// Returns the next effect, if there is one.
+    #[inline]
     pub fn poll_effect(&mut self) -> Option<WriteEffect> {
         let (alive, all) = (self.unsent.and(self.target.alive), self.unsent);
         if let Some(replica) = alive.iter().chain(all.iter()).next() {

@@ -182,7 +182,9 @@ impl Core {
         let shape =
             Shape::of(&first, &terms.topology).filter(|_| regional.is_none_or(|it| it.is_local()));
         let shape = shape.map(|it| it.with_bytes(group.weight()));
-        let results = self.exchange(&connection, batch, shape, sent..until).await;
+        let results = self
+            .exchange_batch(&connection, batch, shape, sent..until)
+            .await;
         let results = results.unwrap_or_else(|| vec![BatchResult::Skipped; count]);
         let attempt = |(index, result)| ItemAttempt {
             result,
@@ -216,7 +218,7 @@ impl Core {
     }
 
     /// Sends a batch, and waits for its results. Returns `None` if it certainly has no effect.
-    async fn exchange(
+    async fn exchange_batch(
         self: &Arc<Self>,
         connection: &Connection,
         batch: Batch,

@@ -217,15 +217,18 @@ impl Peers {
     /// trip. Avoided ones come last. While the replicas change, those come first that make the
     /// smallest quorum.
     pub(crate) fn order(&self, list: &PreferenceList) -> Vec<usize> {
-        let mut order: Vec<usize> = (0..list.nodes.len()).collect();
-        order.sort_by_key(|r| {
+        let rank = |(replica, node): (usize, &NodeId)| {
+            let is_avoided = self.avoidance.replicas.is_avoided(*node);
             (
-                self.avoidance.replicas.is_avoided(list.nodes[*r]),
-                list.nodes[*r] != self.me,
-                self.round_trip(list.nodes[*r]),
-                *r,
+                is_avoided,
+                *node != self.me,
+                self.round_trip(*node),
+                replica,
             )
-        });
+        };
+        let mut ranks = Vec::from_iter(list.nodes.iter().enumerate().map(rank));
+        ranks.sort_unstable();
+        let mut order = Vec::from_iter(ranks.into_iter().map(|(.., replica)| replica));
         list.quorums.arrange(&mut order);
         order
     }

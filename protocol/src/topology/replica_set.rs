@@ -19,6 +19,7 @@ impl ReplicaSet {
     }
 
     /// Adds a replica. Returns `false` if it was there already.
+    #[inline]
     pub fn insert(&mut self, replica: usize) -> bool {
         assert!(replica < MAX_REPLICAS, "at most {MAX_REPLICAS} replicas");
         let before = self.0;
@@ -27,6 +28,7 @@ impl ReplicaSet {
     }
 
     /// Whether the set contains a replica.
+    #[inline]
     pub fn contains(self, replica: usize) -> bool {
         replica < MAX_REPLICAS && self.0 >> replica & 1 == 1
     }

@@ -221,6 +221,7 @@ impl Read {
     }
 
     /// Returns the next effect, if there is one.
+    #[inline]
     pub fn poll_effect(&mut self) -> Option<ReadEffect> {
         self.effects.pop_front()
     }

@@ -170,9 +170,13 @@ fn write_head(item: &mut [u8], end: &[u8], head: &Head) {
     item[18..20].copy_from_slice(&head.key_len.to_le_bytes());
     item[20..24].copy_from_slice(&head.keyspace.0.to_le_bytes());
     let mut whole = crc32fast::Hasher::new();
-    whole.update(&item[8..]);
-    whole.update(end);
-    let (whole, start) = (whole.finalize(), crc32fast::hash(&item[8..HEAD_LEN]));
+    whole.update(&item[8..HEAD_LEN]);
+    let start = whole.clone().finalize();
+    whole.update(&item[HEAD_LEN..]);
+    if !end.is_empty() {
+        whole.update(end);
+    }
+    let whole = whole.finalize();
     item[..4].copy_from_slice(&whole.to_le_bytes());
     item[4..8].copy_from_slice(&start.to_le_bytes());
 }

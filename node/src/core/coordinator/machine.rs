@@ -58,6 +58,7 @@ pub(super) enum Step {
 }
 
 impl Machine {
+    #[inline]
     pub(super) fn poll(&mut self) -> Option<Step> {
         use dunlin_quorum::{ReadEffect, WriteEffect};
         Some(match self {

@@ -347,6 +347,7 @@ impl Node {
     }
 
     /// Hands an event to the part that it concerns.
+    #[inline(always)]
     fn route(&mut self, now: Now, judging: Now, input: Input, out: &mut dyn Outbox) {
         if let Input::PeerRequest { from, .. }
         | Input::PeerReply { from, .. }

@@ -202,10 +202,10 @@ impl Replica {
                 (decision.reply, decision.change)
             },
         );
-        let updated = match (updated, request) {
+        let updated = match (&updated, request) {
             (Ok(updated), _) => updated,
             // Damage is deferred, too: it has to be recorded durably.
-            (Err(WriteError::Read(error)), request) if is_cold(&error, was_found) => {
+            (Err(WriteError::Read(error)), request) if is_cold(error, was_found) => {
                 return Err(match *request {
                     RegisterRequest::Read { want } => Work::Look {
                         asker,
@@ -218,7 +218,7 @@ impl Replica {
             }
             (Err(error), _) => return Err(refuse(error.status(), error.to_string()).into()),
         };
-        let (entry, reply) = (updated.entry, updated.reply);
+        let (entry, reply) = (&updated.entry, updated.reply);
         if let (Some(drops), Some(head)) = (&mut self.drops, dropped) {
             drops.push((call.keyspace, call.key.clone(), head));
         }
@@ -244,7 +244,7 @@ impl Replica {
             self.pendings
                 .note(unit_of(call), &call.key, &entry.register, self.tick);
         }
-        match reply.show(|want| self.reading().view(key, &entry, want)) {
+        match reply.show(|want| self.reading().view(key, entry, want)) {
             Ok(reply) => Ok((PeerReplyBody::Register(reply), entry.position)),
             Err(Unread::Cold) => {
                 let call = call.clone();
@@ -253,7 +253,7 @@ impl Replica {
                     _ => Work::Show {
                         asker,
                         call,
-                        entry,
+                        entry: *entry,
                         reply,
                     },
                 }

@@ -112,6 +112,7 @@ impl Store {
             .update(self.stored(key), record, stored_at, rule)
     }
 
+    #[inline]
     pub(crate) fn try_update<R>(
         &self,
         key: KeyRef<'_>,

@@ -323,7 +323,7 @@ impl Shared {
         self.deliver_at(Arrival::New, input);
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn deliver_at(&self, arrival: Arrival, input: Input) {
         match (self.receiver(), arrival) {
             (Some(receiver), Arrival::New) => receiver.receive(input),

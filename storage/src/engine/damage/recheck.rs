@@ -10,7 +10,6 @@ use crate::discards::{Discards, Until};
 use crate::disk::Wait;
 use crate::engine::Engine;
 use crate::engine::counters::count;
-use crate::engine::write::replace::Replacement;
 use crate::error::{ReadError, WriteError};
 use crate::index::digests::{DigestChange, Digests, Summary};
 use crate::index::indexed::Indexed;
@@ -159,8 +158,7 @@ impl Engine {
 
     /// Removes a key's record or pending proposal. The other one stays, and so does the promise.
     fn drop_record(&self, key: KeyRef<'_>, place: Place) -> Result<(), WriteError> {
-        self.replace_entry(key, None, Wait::Allowed, |mut indexed, position| {
-            let (old, register) = (indexed.register, &mut indexed.register);
+        self.edit_entry(key, &|register| {
             register.pending.take_if(|(_, held)| held.place == place);
             if register
                 .record
@@ -169,17 +167,6 @@ impl Engine {
             {
                 (register.ballot, register.stored_at) = (Ballot::ZERO, Millis::NONE);
             }
-            let (new, mut body) = (indexed.register, Vec::new());
-            indexed.encode(&mut body);
-            Ok((
-                (),
-                Some(Replacement {
-                    body,
-                    position,
-                    old,
-                    new,
-                }),
-            ))
         })
     }
 

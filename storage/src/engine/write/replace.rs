@@ -6,6 +6,7 @@ use crate::disk::Wait;
 use crate::engine::Engine;
 use crate::engine::counters::count;
 use crate::engine::read::found::Found;
+use crate::entry::Entry;
 use crate::error::WriteError;
 use crate::index::digests::DigestChange;
 use crate::index::indexed::Indexed;
@@ -14,29 +15,24 @@ use crate::index::view::Probe;
 use crate::key::{FullKey, KeyRef, split_key};
 use crate::log::segment::subtract;
 use crate::place::{Place, Position};
-
-/// An entry that takes the place of a key's newest one.
-pub(crate) struct Replacement {
-    /// The encoded entry.
-    pub(crate) body: Vec<u8>,
-    pub(crate) position: Position,
-    pub(crate) old: Register<Place>,
-    pub(crate) new: Register<Place>,
-}
+use crate::table::marker::MARKER;
 
 impl Engine {
-    /// Finds a key's newest entry and calls `decide` with it while the key's shard is locked. If
-    /// `decide` returns a replacement, it is in place before any other thread sees the key.
+    /// Finds a key's newest entry and calls `decide` with it while the key's shard is locked. To
+    /// replace the entry, `decide` changes `entry` and returns its encoding. That is in place
+    /// before any other thread sees the key. Otherwise `entry` is left with what was found.
     ///
     /// Reads tables, if necessary, before the lock is taken. `found` is what another thread has
     /// read from them.
-    pub(crate) fn replace_entry<R>(
+    #[inline]
+    pub(crate) fn replace_entry(
         &self,
         key: KeyRef<'_>,
         mut found: Option<Found>,
         wait: Wait,
-        decide: impl FnOnce(Indexed<'_>, Position) -> Result<(R, Option<Replacement>), WriteError>,
-    ) -> Result<R, WriteError> {
+        entry: &mut Entry,
+        decide: impl FnOnce(&Indexed<'_>, &mut Entry) -> Result<Option<Vec<u8>>, WriteError>,
+    ) -> Result<(), WriteError> {
         let full = FullKey::new(key);
         loop {
             let mut guard = self.memtable.lock(key.partition);
@@ -68,31 +64,41 @@ impl Engine {
                     },
                 }
             };
-            let indexed = body
-                .map(Indexed::decode)
-                .transpose()
-                .map_err(|malformed| self.malformed(key, malformed))?
-                .unwrap_or_default();
-            let (reply, replacement) = decide(indexed, position)?;
-            let Some(Replacement {
-                body,
-                position,
-                old,
-                new,
-            }) = replacement
-            else {
-                return Ok(reply);
-            };
-            self.install(
-                shard,
-                slot,
-                (full.hash, full.bytes()),
-                (&old, &new),
-                &body,
-                position,
-            );
-            return Ok(reply);
+            let decoded = Indexed::decode(body.unwrap_or(&MARKER));
+            let indexed = decoded.as_ref().map_err(|bad| self.malformed(key, *bad))?;
+            entry.register = indexed.register;
+            entry.position = position;
+            if let Some(body) = decide(indexed, entry)? {
+                let old = indexed.register;
+                let (full, change) = ((full.hash, full.bytes()), (&old, &entry.register));
+                self.install(shard, slot, full, change, &body, entry.position);
+            }
+            return Ok(());
         }
+    }
+
+    /// Lets `edit` change where a key's records lie, or remove them, without a frame in the log.
+    pub(crate) fn edit_entry(
+        &self,
+        key: KeyRef<'_>,
+        edit: &dyn Fn(&mut Register<Place>),
+    ) -> Result<(), WriteError> {
+        self.replace_entry(
+            key,
+            None,
+            Wait::Allowed,
+            &mut Entry::default(),
+            |indexed, entry| {
+                edit(&mut entry.register);
+                let (register, mut body) = (entry.register, Vec::new());
+                Indexed {
+                    register,
+                    ..*indexed
+                }
+                .encode(&mut body);
+                Ok((register != indexed.register).then_some(body))
+            },
+        )
     }
 
     /// Puts a new entry into its locked shard, and accounts for the change.

@@ -9,7 +9,6 @@ use crate::engine::counters::count;
 use crate::engine::read::found::Found;
 use crate::engine::write::incoming::{Incoming, demand};
 use crate::engine::write::prepared::Prepared;
-use crate::engine::write::replace::Replacement;
 use crate::engine::write::staged::Staged;
 use crate::entry::{Entry, Updated};
 use crate::error::{ReadError, WriteError};
@@ -68,6 +67,7 @@ impl Engine {
     ///
     /// # Panics
     /// As for `update` and [`update_staged`](Self::update_staged).
+    #[inline]
     pub fn try_update<R>(
         &self,
         key: KeyRef<'_>,
@@ -84,6 +84,7 @@ impl Engine {
         self.update_with(key, found, Wait::Never, record, stored_at, rule)
     }
 
+    #[inline]
     fn update_with<R>(
         &self,
         key: KeyRef<'_>,
@@ -93,17 +94,14 @@ impl Engine {
         stored_at: Millis,
         rule: impl FnOnce(&Register<Place>) -> (R, Option<Change>),
     ) -> Result<Updated<R>, WriteError> {
-        let mut wake = false;
-        let updated = self.replace_entry(key, found, wait, |indexed, position| {
-            let old = indexed.register;
-            let (reply, change) = rule(&old);
+        let (mut wake, mut reply, mut entry) = (false, None, Entry::default());
+        let updated = self.replace_entry(key, found, wait, &mut entry, |indexed, entry| {
+            let old = &indexed.register;
+            let (answer, change) = rule(old);
+            reply = Some(answer);
             let Some(change) = change else {
-                let mut entry = Entry {
-                    register: old,
-                    position,
-                };
-                entry.position = self.shown_position(&entry);
-                return Ok((Updated { reply, entry }, None));
+                entry.position = self.shown_position(entry);
+                return Ok(None);
             };
             let head = record.head().filter(|_| change.takes_record());
             // A change that could not be replayed must not reach the log.
@@ -118,7 +116,7 @@ impl Engine {
             let mut frame = record.encode(key, &change, stored_at)?;
             let (place, position) = self.log.append(
                 &mut frame.bytes,
-                demand(key, &change, head, self.spares_reserve(&old)),
+                demand(key, &change, head, self.spares_reserve(old)),
                 &self.backpressure,
                 self.memtable.unflushed_bytes(),
                 &mut wake,
@@ -132,24 +130,15 @@ impl Engine {
             };
             let held = head.map(|head| Held { head, place });
             let is_inline = held.is_some() && place.is_inline();
-            let mut indexed = indexed;
+            let mut indexed = *indexed;
             indexed.apply(change, held, stored_at, is_inline.then(|| frame.body()));
             let inline_len = if place.is_inline() { place.len } else { 0 };
             let mut body = Vec::with_capacity(96 + inline_len as usize);
             indexed.encode(&mut body);
-            let new = indexed.register;
-            let entry = Entry {
-                register: new,
-                position,
-            };
+            entry.register = indexed.register;
+            entry.position = position;
             count(&self.counters.writes, 1);
-            let replacement = Replacement {
-                body,
-                position,
-                old,
-                new,
-            };
-            Ok((Updated { reply, entry }, Some(replacement)))
+            Ok(Some(body))
         });
         if wake {
             self.log.announce();
@@ -159,6 +148,8 @@ impl Engine {
         {
             count(&self.counters.refused, 1);
         }
-        updated
+        updated?;
+        let reply = reply.expect("the rule was called");
+        Ok(Updated { reply, entry })
     }
 }

@@ -17,7 +17,6 @@ use crate::disk::{Wait, read_past_damage, write_all};
 use crate::engine::Engine;
 use crate::engine::counters::count;
 use crate::engine::maintenance::garbage::collection::{Cold, GarbageCollection, Moved, Victim};
-use crate::engine::write::replace::Replacement;
 use crate::error::{ReadError, WriteError};
 use crate::index::indexed::Indexed;
 use crate::key::{FullKey, KeyRef, encode_key, split_key};
@@ -324,28 +323,13 @@ impl Engine {
         if self.view().discards.has(key) {
             return Ok(());
         }
-        self.replace_entry(key, None, Wait::Allowed, |mut indexed, position| {
-            let old = indexed.register;
-            let record = indexed.register.record.iter_mut();
-            let pending = indexed.register.pending.iter_mut().map(|(_, held)| held);
-            for held in record.chain(pending) {
+        self.edit_entry(key, &|register| {
+            let pending = register.pending.iter_mut().map(|(_, held)| held);
+            for held in register.record.iter_mut().chain(pending) {
                 if held.place == moved.from {
                     held.place = moved.to;
                 }
             }
-            let new = indexed.register;
-            if new == old {
-                return Ok(((), None));
-            }
-            let mut body = Vec::new();
-            indexed.encode(&mut body);
-            let replacement = Replacement {
-                body,
-                position,
-                old,
-                new,
-            };
-            Ok(((), Some(replacement)))
         })
     }
 }
