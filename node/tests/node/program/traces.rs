@@ -184,11 +184,9 @@ fn a_compare_and_set_is_traced_across_three_nodes() {
         assert_eq!(attribute(request, key), Some(value), "{request}");
     }
     let decision = format!("cas@{coordinator}/hand over@{coordinator}/decide cas@{proposer}");
-    let mut expected = BTreeSet::from([format!("{decision}/commit round@{proposer}")]);
-    for (step, node) in ["prepare", "accept"]
-        .map(|it| [1, 2, 3].map(|n| (it, n)))
-        .concat()
-    {
+    // A fast round needs no Prepare, and batched Commits are not traced.
+    let (mut expected, step) = (BTreeSet::new(), "accept");
+    for node in 1..=3 {
         let call = format!("{decision}/{step} round@{proposer}/call {step}@{proposer}");
         expected.insert(if node == proposer {
             format!("{call}/wait for sync@{node}")

@@ -29,7 +29,10 @@ fn id(node: usize) -> NodeId {
 }
 
 fn is_accept(message: &Message) -> bool {
-    matches!(message.register(), Some(RegisterRequest::Accept { .. }))
+    matches!(
+        message.register(),
+        Some(RegisterRequest::Accept { .. } | RegisterRequest::Fast { .. })
+    )
 }
 
 fn is_hand_over(message: &Message) -> bool {
@@ -153,6 +156,8 @@ fn only_an_operator_gives_up_the_one_replica_that_has_a_local_write() {
 #[test]
 fn replicas_that_are_only_slow_are_reported_as_alive() {
     let mut net = cluster("abc", 3);
+    // A pending proposal at the next proposer rules out a fast round.
+    net.hold(super::fast::is_batch);
     assert_eq!(net.operate(1, increment("k")).status, Status::Ok);
     // The put is refused as a plain write, and then has to prepare.
     net.hold(|message| matches!(message.register(), Some(RegisterRequest::Prepare { .. })));
