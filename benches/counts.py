@@ -243,7 +243,9 @@ def main() -> None:
         results = events(programs, options.works, options.loads, options.turns)
     if options.only != "perf":
         for program, rows, profiles in zip(programs, results, [options.profiles, None]):
-            for case, counts in instructions(program, options.works, options.loads, profiles).items():
+            for case, counts in instructions(
+                program, options.works, options.loads, profiles
+            ).items():
                 rows.setdefault(case, {}).update(counts)
     print("\n".join(table(*results)))
 
