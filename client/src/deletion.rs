@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::client::Client;
 use crate::error::Error;
-use crate::request::{Batched, Write, Written};
+use crate::request::{Batched, Started, Write};
 use crate::retries::Retries;
 use crate::scan::{Pages, Scan};
 use crate::value::IntoBytes;
@@ -292,14 +292,14 @@ impl Deletion {
                     .map(|key| left.into_iter().fold(self.write(key), Write::timeout)),
             );
             let mut singles = Vec::new();
-            for (at, batched) in (first..).zip(Client::write_batch(writes).await) {
+            for (at, batched) in (first..).zip(Client::start_batch(writes).await) {
                 match batched {
-                    Batched::Done(Ok(_)) => {
+                    Started::Settled(Batched::Done(Ok(_))) => {
                         hooks.ended(&keys[at], None);
                         self.report.deleted += 1;
                     }
-                    Batched::Done(Err(_)) => self.spawn(&keys[at], batched),
-                    Batched::Single(_) => singles.push((at, batched)),
+                    Started::Settled(Batched::Single(_)) => singles.push((at, batched)),
+                    _ => self.spawn(&keys[at], batched),
                 }
             }
             for (at, batched) in singles {
@@ -325,7 +325,7 @@ impl Deletion {
     }
 
     /// Continues a delete that its batch has not completed.
-    fn spawn(&mut self, key: &Key, batched: Batched<Written, Write>) {
+    fn spawn(&mut self, key: &Key, batched: Started) {
         let (key, deleting) = (key.clone(), delete(self.write(key), batched, self.deadline));
         self.in_flight.spawn(boxed(async { (key, deleting.await) }));
     }
@@ -353,14 +353,10 @@ impl Deletion {
 
 /// Sends a delete. A full disk refuses deletes until its compactions have caught up, so they are
 /// retried. A slice leaves all other retries to its caller.
-async fn delete(
-    write: Write,
-    batched: Batched<Written, Write>,
-    deadline: Option<Instant>,
-) -> Result<(), Error> {
+async fn delete(write: Write, batched: Started, deadline: Option<Instant>) -> Result<(), Error> {
     let left = || deadline.map(|it| it.saturating_duration_since(Instant::now()));
     let mut retries = Retries::default();
-    let (mut doubt, mut batched) = (None, Some(batched));
+    let (mut doubt, mut batched) = (None, Some(batched.settle().await));
     loop {
         let in_time = |write: Write| left().into_iter().fold(write, Write::timeout);
         let ended = match batched.take() {

@@ -252,7 +252,7 @@ pub use net::{
     door::{Door, Doors, Knock},
 };
 #[doc(hidden)]
-pub use request::Batched;
+pub use request::{Batched, Started};
 #[doc(hidden)]
 pub use retries::{Retries, retry};
 #[doc(hidden)]

@@ -272,9 +272,12 @@ impl Attempts {
         Self { crossing, ..self }
     }
 
-    /// Gives an attempt the time for a whole batch of this size.
+    /// Gives an attempt the time for a whole batch of this size, but at most a twentieth of the
+    /// timeout more than a single operation. Its keys need the rest if the node hangs.
     #[must_use]
-    pub(crate) fn with_batch(self, batch_bytes: usize) -> Self {
+    pub(crate) fn with_batch(self, bytes: usize) -> Self {
+        let most = (self.timeout / 20).as_secs_f64() * f64::from(sending::SLOWEST_LINK);
+        let batch_bytes = bytes.min(most as usize);
         Self {
             batch_bytes,
             ..self

@@ -11,7 +11,7 @@ use crate::session::Session;
 const SHORTEST: Duration = Duration::from_millis(250);
 /// The slowest link, in bytes per second, over which the first attempt with a large value arrives
 /// in time.
-const SLOWEST_LINK: u32 = 1 << 20;
+pub(super) const SLOWEST_LINK: u32 = 1 << 20;
 /// The bytes that a new connection carries in its first round trip. Each further one doubles them.
 const FIRST_WINDOW: usize = 12_000;
 

@@ -10,6 +10,7 @@ use dunlin_protocol::{
 };
 use tokio::time::Instant;
 
+use crate::Boxed;
 use crate::attempts::STALE_STAMP;
 use crate::chunks::Upload;
 use crate::client::Client;
@@ -27,6 +28,24 @@ pub enum Batched<T, R> {
     Done(Result<T, Error>),
     /// The request has had no effect. Await it to send it singly, within the time that is left.
     Single(Box<R>),
+}
+
+/// A write after its batch.
+pub enum Started {
+    /// The write is not in flight.
+    Settled(Batched<Written, Write>),
+    /// The write was in doubt, and is being retried. Dropping this abandons it.
+    Resumed(Boxed<'static, Result<Written, Error>>),
+}
+
+impl Started {
+    /// Waits until the write is no longer in flight.
+    pub(crate) async fn settle(self) -> Batched<Written, Write> {
+        match self {
+            Self::Settled(batched) => batched,
+            Self::Resumed(retry) => Batched::Done(retry.await),
+        }
+    }
 }
 
 /// What a batch has made of an operation.
@@ -83,6 +102,16 @@ impl Client {
 
     /// Sends the plain ones of these writes in batches. Returns the results in order.
     pub async fn write_batch(writes: Vec<Write>) -> Vec<Batched<Written, Write>> {
+        let mut results = Vec::with_capacity(writes.len());
+        for started in Self::start_batch(writes).await {
+            results.push(started.settle().await);
+        }
+        results
+    }
+
+    /// Like [`write_batch`](Self::write_batch), without waiting for retries. They would use up a
+    /// deadline that all writes share.
+    pub async fn start_batch(writes: Vec<Write>) -> Vec<Started> {
         let mut groups = Vec::<Vec<usize>>::new();
         for (at, write) in writes.iter().enumerate().filter(|(_, it)| it.is_plain()) {
             match groups
@@ -106,34 +135,26 @@ impl Client {
             attempted[*at] = Some(attempt);
         }
 
-        let (mut results, mut resumed) = (Vec::with_capacity(writes.len()), Vec::new());
-        for (mut write, attempt) in writes.into_iter().zip(attempted) {
-            results.push(match attempt {
-                Some(Attempted::Written(op_id)) => Some(Batched::Done(Ok(Written {
+        let start = |(mut write, attempt): (Write, _)| {
+            Started::Settled(match attempt {
+                Some(Attempted::Written(op_id)) => Batched::Done(Ok(Written {
                     version: op_id,
                     op_id,
                     number: None,
-                }))),
-                Some(Attempted::Failed(error)) => Some(Batched::Done(Err(*error))),
+                })),
+                Some(Attempted::Failed(error)) => Batched::Done(Err(*error)),
                 // A write in doubt cannot wait for its caller: its id ages, and it needs an answer.
                 Some(Attempted::Open(Some(ref first), _)) if first.tried.is_some() => {
                     write.draft.continue_after(attempt);
-                    resumed.push((results.len(), Task::spawn(inherit(write.into_future()))));
-                    None
+                    return Started::Resumed(boxed(Task::spawn(inherit(write.into_future()))));
                 }
                 open => {
                     write.draft.continue_after(open);
-                    Some(Batched::Single(Box::new(write)))
+                    Batched::Single(Box::new(write))
                 }
-            });
-        }
-        for (at, task) in resumed {
-            results[at] = Some(Batched::Done(task.await));
-        }
-        results
-            .into_iter()
-            .map(|it| it.expect("each write has ended"))
-            .collect()
+            })
+        };
+        writes.into_iter().zip(attempted).map(start).collect()
     }
 }
 

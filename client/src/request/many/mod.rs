@@ -3,7 +3,7 @@
 mod batch;
 mod window;
 
-pub use batch::Batched;
+pub use batch::{Batched, Started};
 
 use std::future::{Future, IntoFuture, poll_fn};
 use std::pin::Pin;
@@ -64,7 +64,8 @@ pub struct GetMany<'a> {
 ///
 /// The results come in the order of the writes. **Each write succeeds or fails by itself**: this is
 /// no transaction. Plain puts and deletes travel in batches, up to 512 at a time, and other writes
-/// singly, up to 64 at a time. So writes of the same key may take effect in any order.
+/// singly, up to 64 at a time. If a batch is lost, all its writes are retried at once. So writes of
+/// the same key may take effect in any order.
 ///
 /// ```no_run
 /// # async fn example(client: dunlin_client::Client) -> Result<(), dunlin_client::Error> {

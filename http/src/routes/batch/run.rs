@@ -1,11 +1,12 @@
 //! `Run`: carries out the items of a batch, one slice at a time, and streams their results.
 
 use std::collections::VecDeque;
+use std::pin::Pin;
 use std::time::Duration;
 
 use bytes::Bytes;
 use dunlin_client::{
-    Batched, Client, Error, Found, OpId, Status, Written, boxed, current_trace, in_trace,
+    Batched, Client, Error, Found, OpId, Started, Status, Written, boxed, current_trace, in_trace,
 };
 use dunlin_protocol::message::Batch;
 use http_body_util::channel::{SendError, Sender};
@@ -26,10 +27,14 @@ const FRAME_BYTES: usize = 32 << 10;
 /// The result of a single request, and whether it has failed for lack of time.
 type Ended = (Vec<u8>, bool);
 
+/// The result of a write that is being retried, and whether it has failed for lack of time.
+type Retry = Pin<Box<dyn Future<Output = (Result<Written, Error>, bool)> + Send>>;
+
 /// What a slice has made of an item.
 enum Slot {
     Read(Result<Option<Found>, Error>),
     Written(Result<Written, Error>),
+    Resumed(Retry),
     /// The result is that of the next single request.
     Single {
         is_read: bool,
@@ -125,7 +130,7 @@ impl Run {
         }
         let began = Instant::now();
         let reading = self.client.read_batch(&keys, level, Some(timeout));
-        let (written, read) = tokio::join!(biased; Client::write_batch(writes), reading);
+        let (written, read) = tokio::join!(biased; Client::start_batch(writes), reading);
         let elapsed = began.elapsed();
         self.denial = self.pass.check().err();
         let (mut written, mut read) = (written.into_iter(), read.into_iter());
@@ -137,8 +142,17 @@ impl Run {
                 }
             } else {
                 match written.next().expect("each write has a result") {
-                    Batched::Done(written) => Slot::Written(written),
-                    Batched::Single(write) => self.queue(Single::Write(write), op_id),
+                    Started::Settled(Batched::Done(written)) => Slot::Written(written),
+                    Started::Resumed(retry) => Slot::Resumed(boxed(async move {
+                        let written = retry.await;
+                        let is_late =
+                            |it: &Error| has_timed_out(it.status(), began.elapsed(), timeout);
+                        let is_late = written.as_ref().is_err_and(is_late);
+                        (written, is_late)
+                    })),
+                    Started::Settled(Batched::Single(write)) => {
+                        self.queue(Single::Write(write), op_id)
+                    }
                 }
             };
             if let Slot::Read(Err(error)) | Slot::Written(Err(error)) = &slot {
@@ -165,7 +179,17 @@ impl Run {
     }
 
     /// Appends the result of the next item.
-    async fn write(&mut self, slot: Slot, is_first: bool) -> Result<(), SendError> {
+    async fn write(&mut self, mut slot: Slot, is_first: bool) -> Result<(), SendError> {
+        if let Slot::Resumed(retry) = slot {
+            self.start_singles();
+            if !is_first {
+                self.flush().await?;
+            }
+            let (written, is_late) = retry.await;
+            self.is_late |= is_late;
+            self.denial = self.pass.check().err();
+            slot = Slot::Written(written);
+        }
         let line = match slot {
             Slot::Single { .. } => self.next_single(is_first).await?,
             _ => Vec::new(),
@@ -179,6 +203,7 @@ impl Run {
             (Slot::Read(_) | Slot::Single { is_read: true }, Some(denial)) => {
                 append(buffer, denial)
             }
+            (Slot::Resumed(_), _) => unreachable!("it was awaited"),
             (Slot::Single { .. }, _) => buffer.extend(line),
             (Slot::Read(Ok(Some(it))), _) => append(
                 buffer,
@@ -199,8 +224,8 @@ impl Run {
         Ok(())
     }
 
-    /// Fills the window of single requests, and waits for the oldest.
-    async fn next_single(&mut self, is_first: bool) -> Result<Vec<u8>, SendError> {
+    /// Fills the window of single requests.
+    fn start_singles(&mut self) {
         while self.in_flight.len() < MAX_IN_FLIGHT
             && let Some((single, op_id)) = self.waiting.pop_front()
         {
@@ -208,6 +233,11 @@ impl Run {
             self.in_flight
                 .push_back(tokio::spawn(boxed(in_trace(current_trace(), sending))));
         }
+    }
+
+    /// Waits for the oldest single request.
+    async fn next_single(&mut self, is_first: bool) -> Result<Vec<u8>, SendError> {
+        self.start_singles();
         let oldest = self.in_flight.pop_front().expect("the item was queued");
         if !is_first && !oldest.is_finished() {
             self.flush().await?;

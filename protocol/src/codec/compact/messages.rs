@@ -79,7 +79,6 @@ structs! {
     PartitionId { 0 }
     Epoch { 0 }
     Millis { 0 }
-    Attributes { 0 }
     Record { stamp, version, op_id, reach, expires_at, lineage, content }
     RecordHead { stamp, version, op_id, reach, expires_at, tombstone, value_len, chunked_len }
     Want { lineage, value_upto }
@@ -232,5 +231,23 @@ impl Compact for Duration {
         let (seconds, nanos) = Compact::take(from);
         let time = (nanos < 1_000_000_000).then(|| Self::new(seconds, nanos));
         from.or_fail(time, "duration", Self::ZERO)
+    }
+}
+
+impl Compact for Attributes {
+    #[inline]
+    fn put(&self, to: &mut Writer<'_>) {
+        self.0.put(to);
+    }
+
+    #[inline]
+    fn take(from: &mut Reader<'_>) -> Self {
+        let all: Vec<_> = Compact::take(from);
+        // Empty attributes take far more memory than bytes, and a batch has many lists.
+        from.attributes += all.len();
+        if from.attributes > Batch::MAX_KEYS * Self::MAX_LEN {
+            from.fail("number of attributes");
+        }
+        Self(all)
     }
 }

@@ -101,6 +101,7 @@ fn read<T: Compact, M>(
         rest: &frame.body,
         max_copied,
         last_stamp: Stamp::ZERO,
+        attributes: 0,
         invalid: None,
     };
     if u8::take(&mut reader) != MARKER {
@@ -152,6 +153,8 @@ pub(crate) struct Reader<'a> {
     /// Longer byte strings share the frame's memory.
     max_copied: usize,
     last_stamp: Stamp,
+    /// The number of attributes so far.
+    attributes: usize,
     /// What was first found to be invalid.
     invalid: Option<&'static str>,
 }

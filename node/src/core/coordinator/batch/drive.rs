@@ -51,9 +51,6 @@ impl Coordinator {
         let replies = match reply {
             Reply::Batch(_) if !has_capacity => vec![KeyReply::Declined; call.keys.len()],
             Reply::Batch(replies) if replies.keys.len() == call.keys.len() => {
-                if call.node != self.me {
-                    cx.peers.observe(call.node, now.since(call.sent));
-                }
                 flight.bytes += bytes;
                 self.in_flight_bytes += bytes;
                 replies.keys
@@ -73,7 +70,8 @@ impl Coordinator {
         flight.timer = None;
         match flight.stage {
             _ if flight.deadline <= cx.now.tick => flight.give_up_where(&|_, _| true),
-            Stage::Checking { .. } => flight.ask_first(number, cx),
+            // Unchecked, a write could lose to an earlier one. Singly, each key gets its own wait.
+            Stage::Checking { .. } => flight.give_up_where(&|_, _| true),
             _ if flight.is_write => {
                 // The remaining replicas may hang, and a proposer needs no more than a quorum.
                 flight.give_up_where(&|_, key| key.tally.is_exception());

@@ -1,6 +1,8 @@
 //! The first steps of a batch: admit it, select the replicas, and look for later versions before
 //! writes are sent.
 
+use std::time::Duration;
+
 use dunlin_protocol::message::{Batch, BatchAction, BatchResult};
 use dunlin_protocol::register::Register;
 use dunlin_protocol::{
@@ -18,6 +20,9 @@ use crate::core::coordinator::{Caller, Context, Coordinator, Owner, Request, rep
 use crate::core::replica::{Work, takes_batches};
 use crate::core::shares::Claim;
 
+/// How much longer a batch waits for the disk than a single write, for each key.
+const CHECK_PER_KEY: Duration = Duration::from_millis(1);
+
 impl Coordinator {
     /// Admits a batch and starts it. `fresh` has the watermark of this node's replica for each key,
     /// if the consistency may rely on it.
@@ -33,6 +38,7 @@ impl Coordinator {
             Err(refused) => return reply::send(caller, refused, cx),
         };
         let number = cx.dispatch.draw(Owner::Batch);
+        self.commits.send_all(cx);
         self.in_flight_bytes += flight.bytes;
         if !(flight.is_write && flight.check_own(number, &[], cx)) {
             flight.ask_first(number, cx);
@@ -134,7 +140,9 @@ impl Coordinator {
             keys,
             calls: Vec::new(),
             stage: Stage::Checking {
-                until: cx.now.tick + CHECK_TIMEOUT,
+                until: cx.now.tick
+                    + (CHECK_TIMEOUT + CHECK_PER_KEY * count as u32)
+                        .min(deadline.since(cx.now.tick) / 2),
             },
             deadline,
             timer: None,

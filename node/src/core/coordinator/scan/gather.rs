@@ -115,6 +115,7 @@ impl Coordinator {
         };
         let call = PeerRequest::Gather(gather);
         scan.trace_call(to, id, &call, cx);
+        self.commits.send_to(to, cx);
         cx.ask(to, id, &call);
     }
 

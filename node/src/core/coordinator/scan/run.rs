@@ -131,6 +131,7 @@ impl Coordinator {
         };
         let call = PeerRequest::Scan(call);
         scan.trace_call(to, id, &call, cx);
+        self.commits.send_to(to, cx);
         cx.ask(to, id, &call);
     }
 

@@ -61,7 +61,7 @@ impl CommitBatches {
         }
     }
 
-    pub(super) fn send_all(&mut self, cx: &mut Context<'_>) {
+    pub(in crate::core::coordinator) fn send_all(&mut self, cx: &mut Context<'_>) {
         while let Some((to, _)) = self.batches.first() {
             self.send_to(*to, cx);
         }
