@@ -98,9 +98,12 @@ impl Tally {
         self.yes.or(self.no())
     }
 
-    /// The replicas that were not asked, or refused without storing a record.
+    /// The replicas that were not asked, or refused or rejected without storing a record.
     pub(crate) fn untouched(&self) -> ReplicaSet {
-        self.refused.or(self.not_sent).without(self.doubtful)
+        self.refused
+            .or(self.rejected)
+            .or(self.not_sent)
+            .without(self.doubtful)
     }
 
     pub(crate) fn all_answered(&self, quorums: &Quorums) -> bool {

@@ -203,6 +203,8 @@ impl Proposer {
                 round.declined.push((replica, view));
                 Vote::Yes
             }
+            // The replica has seen this request before, and may have accepted it.
+            Answer::Reply(RegisterReply::Reject { max }) if max == round.next => Vote::Lost,
             answer => Vote::against(&answer, skewed),
         };
         self.tally.count(replica, vote);

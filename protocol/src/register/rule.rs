@@ -294,7 +294,12 @@ impl<P: Copy> Register<P> {
                 self.pending = Some((ballot, held.expect("an accept carries its record")));
             }
             Change::Store { ballot } => {
-                self.record = Some(held.expect("a store carries its record"));
+                let held = held.expect("a store carries its record");
+                if held.head.stamp != self.head().stamp {
+                    // F6 of 1.13: a fast proposal that follows a replaced record was never legal.
+                    self.pending.take_if(|(pending, _)| pending.is_fast());
+                }
+                self.record = Some(held);
                 self.settle(ballot, stored_at);
             }
             Change::Commit { ballot } => {

@@ -353,3 +353,22 @@ fn a_late_commit_leaves_a_later_proposal() {
     assert!(!key.replicas[C].register.ballot.is_zero());
     assert_eq!(key.value(&[B, C]), 8);
 }
+
+#[test]
+fn a_failed_proposal_does_not_replace_the_record_of_the_only_survivor() {
+    let mut key = Key::new(3);
+    let mut first = key.classic(Put(7), &[B, C]);
+    first.time_out();
+    key.trip(&mut first, &[B, C]);
+    let mut failed = key.fast(CREATE, ALL);
+    key.finish(&mut failed, ALL);
+    assert!(!failed.is_applied() && key.replicas[A].register.pending.is_some());
+    let want = dunlin_protocol::register::Want::ALL;
+    let RegisterReply::View(view) = key.call(B, &RegisterRequest::Read { want }) else {
+        panic!("a read has a view")
+    };
+    let (ballot, record) = (view.ballot, view.record.to_record().expect("it is whole"));
+    key.call(A, &RegisterRequest::Install { ballot, record });
+    key.quorums = Quorums::majority(1);
+    assert_eq!(key.value(&[A]), 7);
+}

@@ -74,6 +74,10 @@ impl Acceptors {
         {
             return None;
         }
+        // After a recovery, followers join the quorum and would hide a chosen proposal (F2).
+        if !list.quorums.followers().is_empty() {
+            return None;
+        }
         let deciding = list.quorums.deciding();
         // This node stands in for the region's first replica, so that replica is in trouble.
         if deciding.and(list.quorums.region_of(local)).iter().next() != Some(local) {
