@@ -37,8 +37,8 @@ pub struct Session {
     source: (NodeId, Tick),
     /// Whether that node is leaving the cluster, or has left.
     is_source_gone: bool,
-    /// Since when nodes have refused `seen`, and none has served by such a time.
-    refused_since: Option<Tick>,
+    /// Which node first refused `seen`, and when. None has served by such a time since.
+    first_refusal: Option<(NodeId, Tick)>,
     silent: BTreeMap<NodeId, Silence>,
     times: Times,
 }
@@ -63,7 +63,7 @@ impl Session {
             seen: Stamp::ZERO,
             source: (NodeId(0), Tick(0)),
             is_source_gone: false,
-            refused_since: None,
+            first_refusal: None,
             silent: BTreeMap::new(),
             times: Times::default(),
         }
@@ -133,7 +133,7 @@ impl Session {
         if self.seen.wall().since(reply.now) > 2 * self.times.max_clock_skew {
             self.doubt_seen(node, sent, reply);
         } else if is_confirmed {
-            self.refused_since = None;
+            self.first_refusal = None;
         }
         // A node whose clock is not confirmed may report stamps that no other node has seen.
         match &reply.body {
@@ -157,11 +157,12 @@ impl Session {
         // A time that a majority has confirmed does not go back this far.
         let is_retracted = node == self.source.0 && sent > self.source.1;
         // One refusal proves nothing: that node may have been paused.
-        let stays_refused = sent.since(*self.refused_since.get_or_insert(sent)) >= REFUSED_FOR;
-        if is_retracted || stays_refused || self.is_source_gone {
+        let (first, since) = *self.first_refusal.get_or_insert((node, sent));
+        let is_confirmed = self.is_source_gone && node != first;
+        if is_retracted || is_confirmed || sent.since(since) >= REFUSED_FOR {
             self.is_source_gone = false;
             (self.seen, self.source) = (Stamp::new(reply.now, 0, 0), (node, sent));
-            (self.refused_since, self.confirmed) = (None, None);
+            (self.first_refusal, self.confirmed) = (None, None);
         }
     }
 
@@ -277,7 +278,7 @@ impl Session {
             .now(node, now)
             .is_some_and(|time| stamp.wall() <= time + self.times.max_clock_skew);
         if plausible && stamp > self.seen {
-            (self.seen, self.source, self.refused_since) = (stamp, (node, now), None);
+            (self.seen, self.source, self.first_refusal) = (stamp, (node, now), None);
             self.is_source_gone = false;
         }
     }
@@ -385,13 +386,14 @@ mod tests {
             body: ReplyBody::Outcome(Outcome::of(Status::ClockSkew)),
             ..reply(50_000, Stamp::ZERO)
         };
-        for (node, seconds, stays) in [(1, 1, true), (2, 31, true), (2, 1, false)] {
+        for (node, last, seconds, stays) in [(1, 1, 1, true), (2, 3, 31, true), (2, 3, 3, false)] {
             let mut session = Session::new(1);
             session.replied(NodeId(1), Tick(0), Tick(0), &reply(9_000_000, far));
             session.note_staying(|_| stays);
             for second in 1..=seconds {
                 assert_eq!(session.seen(), far);
                 let now = Tick(0) + Duration::from_secs(second);
+                let node = if second == seconds { last } else { node };
                 session.replied(NodeId(node), now, now, &refusal);
             }
             assert_eq!(session.seen().wall(), Millis(50_000));

@@ -30,10 +30,6 @@ const KEEP_ALIVE: Duration = Duration::from_secs(1);
 const RECEIVE_WINDOW: u32 = 16 << 20;
 const STREAM_WINDOW: u32 = 16 << 20;
 const SEND_WINDOW: u64 = 16 << 20;
-/// A node acknowledges this many packets at once, or after 25 ms.
-const PACKETS_PER_ACK: u16 = 4;
-/// The first congestion window holds more than that many packets of any size.
-const INITIAL_WINDOW: u64 = 32 << 10;
 const SOCKET_BUFFER: usize = 4 << 20;
 /// How many round trips a node has at least to answer the hello. A lost packet takes three.
 const GREETING_TRIPS: u32 = 5;
@@ -60,15 +56,9 @@ impl Dialer {
     ) -> Result<Self, CredentialsError> {
         let mut mtu = MtuDiscoveryConfig::default();
         mtu.upper_bound(max_mtu);
-        let mut acks = quinn::AckFrequencyConfig::default();
-        acks.ack_eliciting_threshold((PACKETS_PER_ACK - 1).into())
-            .reordering_threshold(VarInt::from_u32(1));
-        let mut congestion = quinn::congestion::CubicConfig::default();
-        congestion.initial_window(INITIAL_WINDOW);
+
         let mut transport = TransportConfig::default();
         transport
-            .ack_frequency_config(Some(acks))
-            .congestion_controller_factory(Arc::new(congestion))
             .max_idle_timeout(Some(IDLE_TIMEOUT.try_into().expect("a few seconds")))
             .keep_alive_interval(Some(KEEP_ALIVE))
             .initial_rtt(Duration::from_millis(100))

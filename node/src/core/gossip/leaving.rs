@@ -8,7 +8,7 @@ use dunlin_membership::encode_extended;
 use dunlin_protocol::message::PeerRequest;
 use dunlin_protocol::{Extended, Now, Tick};
 
-use super::{FANOUT, Gossip};
+use super::Gossip;
 use crate::core::outbox::Outbox;
 
 impl Gossip {
@@ -22,7 +22,7 @@ impl Gossip {
         }
     }
 
-    /// Sends this node's removal to some remaining members. It then learns it back from them.
+    /// Sends this node's removal to the remaining members. It then learns it back from them.
     pub(super) fn announce_removal(&mut self, now: Now, out: &mut dyn Outbox) {
         let latest = self.topologies.latest();
         self.removal.take_if(|it| it.topology.epoch <= latest);
@@ -38,9 +38,7 @@ impl Gossip {
             topology: encode_extended(topology, extension),
             mark: self.marks.0,
         };
-        let members = Vec::from_iter(topology.members.iter().map(|it| it.id));
-        for _ in 0..FANOUT.min(members.len()) {
-            let peer = self.polls.next_peer(&members);
+        for peer in topology.members.iter().map(|it| it.id) {
             self.polls.send(peer, &request, now.tick, out);
         }
     }
