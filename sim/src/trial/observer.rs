@@ -68,7 +68,9 @@ fn look_at_clocks(journal: &Journal, since: Tick) {
         };
         let (lead, lag) = (time.since(now), now.since(time));
         let frozen = || {
-            freezes(world)
+            let mut times = Vec::from_iter(freezes(world).into_iter().map(|(_, time)| time));
+            times.dedup();
+            times
                 .iter()
                 .map(|it| it.end.since(it.start))
                 .sum::<Duration>()
@@ -123,14 +125,15 @@ fn is_misled(world: &World, node: usize, since: Tick) -> bool {
     is_half(None) || is_half(Some(world.region_of(node)))
 }
 
-fn freezes(world: &World) -> Vec<Range<Tick>> {
+fn freezes(world: &World) -> Vec<(usize, Range<Tick>)> {
     let frozen = world
         .played()
         .into_iter()
-        .filter(|it| matches!(it.fault.kind, Kind::Frozen { .. }));
-    let mut times = Vec::from_iter(frozen.map(|it| it.began..it.ended.unwrap_or(world.now())));
-    times.dedup();
-    times
+        .filter_map(|it| match it.fault.kind {
+            Kind::Frozen { node } => Some((node, it.began..it.ended.unwrap_or(world.now()))),
+            _ => None,
+        });
+    frozen.collect()
 }
 
 /// Adds what the machines have recorded to the facts of a run that has ended.

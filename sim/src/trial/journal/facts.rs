@@ -18,8 +18,8 @@ pub(in crate::trial) struct Facts {
     pub(in crate::trial) upheavals: Vec<Range<Tick>>,
     /// For each loss of power, the time in which plain writes may not have been synced yet.
     pub(in crate::trial) unsynced: Vec<Range<Tick>>,
-    /// When virtual machines were paused.
-    pub(in crate::trial) freezes: Vec<Range<Tick>>,
+    /// Which virtual machines were paused, and when.
+    pub(in crate::trial) freezes: Vec<(usize, Range<Tick>)>,
     /// How far the cluster's time was ahead of the true one, at most.
     pub(in crate::trial) lead: Duration,
     /// How far it was behind.

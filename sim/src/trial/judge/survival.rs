@@ -123,19 +123,29 @@ impl Case<'_> {
 
     /// Returns by how much the pauses after `since` may still keep the clocks behind at this time.
     pub(super) fn unnoticed_pauses(self, since: Tick, at: Tick) -> Duration {
-        let pauses = self.facts.freezes.iter();
-        pauses
-            .filter(|it| since < it.end && it.start < at)
-            .filter(|it| {
-                at <= self.resync_after(it.end) + UNNOTICED || it.end.since(it.start) <= UNNOTICED
-            })
-            .map(|it| it.end.since(it.start))
-            .sum()
+        let of_node = |node: usize| {
+            self.pauses_of(node)
+                .filter(|it| since < it.end && it.start < at)
+                .filter(|it| {
+                    at <= self.resync_after(node, it.end) + UNNOTICED
+                        || it.end.since(it.start) <= UNNOTICED
+                })
+                .map(|it| it.end.since(it.start))
+                .sum()
+        };
+        let lags = self.facts.freezes.iter().map(|(node, _)| of_node(*node));
+        lags.max().unwrap_or_default()
     }
 
-    /// Returns when the clocks are corrected after a pause. Another pause before then puts it off.
-    fn resync_after(self, end: Tick) -> Tick {
-        self.facts.freezes.iter().fold(end + RESYNC, |due, next| {
+    fn pauses_of(&self, node: usize) -> impl Iterator<Item = &std::ops::Range<Tick>> {
+        let all = self.facts.freezes.iter();
+        all.filter(move |(paused, _)| *paused == node)
+            .map(|(_, time)| time)
+    }
+
+    /// Returns when a clock is corrected after a pause. Another pause before then puts it off.
+    fn resync_after(self, node: usize, end: Tick) -> Tick {
+        self.pauses_of(node).fold(end + RESYNC, |due, next| {
             if next.start < due {
                 due.max(next.end + RESYNC)
             } else {

@@ -409,7 +409,7 @@ fn an_id_is_ahead_only_while_a_pause_keeps_the_time_behind() {
             asked: Some(asked),
             ..put(18, Level::Serial)
         }]);
-        facts.freezes.push(at(5)..at(20));
+        facts.freezes.push((1, at(5)..at(20)));
         facts.lag = Duration::from_secs(lag);
         check(&facts, broken);
     }
@@ -417,7 +417,11 @@ fn an_id_is_ahead_only_while_a_pause_keeps_the_time_behind() {
 
 #[test]
 fn pauses_add_up_only_if_the_clocks_were_not_corrected_between_them() {
-    for (second, broken) in [(22, None), (24, Some(Succeeds))] {
+    for (node, second, broken) in [
+        (1, 22, None),
+        (1, 24, Some(Succeeds)),
+        (2, 22, Some(Succeeds)),
+    ] {
         let asked = Asked {
             since: at(27),
             returned: at(27),
@@ -429,7 +433,7 @@ fn pauses_add_up_only_if_the_clocks_were_not_corrected_between_them() {
             asked: Some(asked),
             ..put(18, Level::Serial)
         }]);
-        facts.freezes = vec![at(5)..at(20), at(second)..at(26)];
+        facts.freezes = vec![(1, at(5)..at(20)), (node, at(second)..at(26))];
         facts.lag = Duration::from_secs(19);
         check(&facts, broken);
     }
