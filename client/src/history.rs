@@ -28,6 +28,8 @@ pub(crate) struct History {
     forgotten: Millis,
     /// The highest of these versions.
     highest_forgotten: Stamp,
+    /// The highest version of any key, and so an upper bound of every [floor](Self::floor).
+    pub(crate) highest: Stamp,
     /// Whether the session came from a token.
     pub(crate) is_resumed: bool,
     /// Whether the caller keeps no session, so that its earlier writes are unknown.
@@ -37,6 +39,7 @@ pub(crate) struct History {
 impl History {
     /// Notes a version of a key, which was acknowledged by this time if it ever is.
     pub(crate) fn note(&mut self, (keyspace, key): (KeyspaceId, &Key), version: Stamp, by: Millis) {
+        self.highest = self.highest.max(version);
         let known = self
             .keys
             .entry(hash(keyspace, key))
@@ -135,6 +138,7 @@ impl History {
             keys,
             forgotten,
             highest_forgotten: highest.unwrap_or_default(),
+            highest: highest.max(latest).unwrap_or_default(),
             is_resumed: true,
             is_untracked: false,
         })

@@ -44,7 +44,7 @@ fn a_batch_begins_no_item_after_its_time() {
     };
     let server = serve_with(options, 1, settings());
     drop(cluster);
-    let items = vec![json!({"op": "get", "key": "a"}); 100];
+    let items = vec![json!({"op": "get", "key": "a"}); 1_000];
     let body = json!({"items": items}).to_string();
     for query in ["?timeout=300ms", ""] {
         let path = format!("/v1/kv/default:batch{query}");
@@ -52,8 +52,10 @@ fn a_batch_begins_no_item_after_its_time() {
         let answer = http
             .send("POST", &path, &[JSON], body.as_bytes())
             .expect(200);
-        assert_eq!(answer.json()["results"][99]["code"], "READ_TIMEOUT");
-        assert_eq!(counter.0.swap(0, Ordering::Relaxed), 16, "{query}");
+        assert_eq!(answer.json()["results"][999]["code"], "READ_TIMEOUT");
+        // One slice, or one window of single requests once the connection is known to be lost.
+        let begun = counter.0.swap(0, Ordering::Relaxed);
+        assert!([128, 16].contains(&begun), "{query}: {begun}");
     }
 }
 

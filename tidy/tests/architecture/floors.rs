@@ -34,7 +34,7 @@ const FLOORS: &[(&str, &[&str])] = &[
     ("membership/src/swim", &["driver", "datagram"]),
     (
         "quorum/src",
-        &["gathering", "read scan write", "candidates repair"],
+        &["gathering tally", "read scan write", "candidates repair"],
     ),
     ("paxos/src", &["proposer", "judge"]),
     (

@@ -288,10 +288,14 @@ impl Draft {
         {
             return None;
         }
+        let seen = self.client.core.seen();
         let (history, mut floor) = (self.client.history(), Stamp::ZERO);
         for item in items {
             if action.is_write() {
-                floor = floor.max(history.floor((keyspace, &item.key)));
+                // Every id exceeds what the client has seen, which usually covers its session.
+                if history.highest > seen {
+                    floor = floor.max(history.floor((keyspace, &item.key)));
+                }
             } else if options.consistency == Consistency::Session {
                 let mut own = options;
                 history.complete((keyspace, &item.key), &mut own);

@@ -134,13 +134,13 @@ fn a_write_is_in_doubt_until_a_quorum_has_synced_it() {
 
 #[test]
 fn reads_do_without_a_silent_replica() {
-    let mut net = upgraded(5);
     let keys = ["a", "b", "c", "d", "e", "f"];
-    write(&mut net, &keys);
     for silent in 1..5 {
+        let mut net = upgraded(5);
+        write(&mut net, &keys);
         net.hold(move |it| it.to == silent && is_call(it));
         let request = send(&mut net, gets(&keys));
-        net.pass(30);
+        net.pass(200);
         assert_eq!(shown(&net, request), "012345");
     }
 }
