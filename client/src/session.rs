@@ -39,6 +39,8 @@ pub struct Session {
     is_source_gone: bool,
     /// Which node first refused `seen`, and when. None has served by such a time since.
     first_refusal: Option<(NodeId, Tick)>,
+    /// The highest stamp that was dropped because the nodes refused it.
+    dropped: Stamp,
     silent: BTreeMap<NodeId, Silence>,
     times: Times,
 }
@@ -64,6 +66,7 @@ impl Session {
             source: (NodeId(0), Tick(0)),
             is_source_gone: false,
             first_refusal: None,
+            dropped: Stamp::ZERO,
             silent: BTreeMap::new(),
             times: Times::default(),
         }
@@ -161,6 +164,7 @@ impl Session {
         let is_confirmed = self.is_source_gone && node != first;
         if is_retracted || is_confirmed || sent.since(since) >= REFUSED_FOR {
             self.is_source_gone = false;
+            self.dropped = self.dropped.max(self.seen);
             (self.seen, self.source) = (Stamp::new(reply.now, 0, 0), (node, sent));
             (self.first_refusal, self.confirmed) = (None, None);
         }
@@ -234,6 +238,15 @@ impl Session {
     /// Returns `None` if no node was heard yet.
     pub fn draw(&mut self, node: NodeId, now: Tick) -> Option<OpId> {
         self.draw_above(Stamp::ZERO, node, now)
+    }
+
+    /// Whether a version that this client has seen comes from a time that the cluster has given
+    /// up: the nodes refused it, and a majority has since confirmed a much earlier time.
+    pub(crate) fn is_abandoned(&self, version: Stamp, now: Tick) -> bool {
+        version <= self.dropped
+            && self.confirmed.is_some_and(|(at, time)| {
+                version.wall().since(time + now.since(at)) > 2 * self.times.max_clock_skew
+            })
     }
 
     /// Returns how long a write through `node` has to wait before its id can exceed `floor`. A
@@ -397,6 +410,19 @@ mod tests {
                 session.replied(NodeId(node), now, now, &refusal);
             }
             assert_eq!(session.seen().wall(), Millis(50_000));
+
+            // Writes wait for such a version until a majority has confirmed the earlier time.
+            let now = Tick(0) + Duration::from_secs(seconds);
+            assert!(!session.is_abandoned(far, now));
+            let served = ClientReply {
+                body: ReplyBody::Outcome(Outcome::of(Status::NotFound)),
+                ..reply(50_000, Stamp::ZERO)
+            };
+            session.replied(NodeId(last), now, now, &served);
+            assert!(session.is_abandoned(far, now));
+            for kept in [50_100, 9_000_001] {
+                assert!(!session.is_abandoned(Stamp::new(Millis(kept), 0, 1), now));
+            }
         }
     }
 

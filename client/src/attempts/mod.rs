@@ -348,6 +348,9 @@ impl Attempts {
             return Step::Wait(self.deadline);
         };
         let node = self.nodes[place];
+        if session.is_abandoned(self.floor, now) {
+            self.floor = Stamp::ZERO;
+        }
         let wait = session.wait_for(self.floor, node, now);
         if wait >= self.deadline.since(now) {
             let message = format!(
