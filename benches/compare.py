@@ -168,8 +168,9 @@ def own(plan: Plan) -> list[str]:
     with plan.cluster() as (cluster, folder):
         (script := folder / "keys.lua").write_text(WRK_SCRIPT)
 
-        def wrk(method: str) -> float:
-            load = ["-t1", "-c64", f"-d{plan.seconds}s", "-s", script, url(cluster)]
+        def wrk(method: str, path: str = "") -> float:
+            target = [url(cluster) + path] if path else ["-s", str(script), url(cluster)]
+            load = ["-t1", "-c64", f"-d{plan.seconds}s", *target]
             told = output("wrk", *load, "--", method, random.getrandbits(30))
             if "Non-2xx" in told:
                 sys.exit(f"requests have failed:\n{told}")
@@ -181,6 +182,9 @@ def own(plan: Plan) -> list[str]:
             lines.append(
                 plan.row(name, partial(wrk, work.upper()), partial(plan.rate, cluster, work))
             )
+        nothing = partial(wrk, "GET", "/healthz")
+        name = "HTTP by 64 clients: get, and `/healthz`, which does nothing"
+        lines.append(plan.row(name, partial(wrk, "GET"), nothing))
         cluster.ask("put", "bench:v:0000000000000000", "v" * 100)
         distinct = partial(plan.rate, cluster, "get", "--clients", 256)
         name = "quorum get by 256 clients: of one hot key, and of distinct keys"
