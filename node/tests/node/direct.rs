@@ -294,8 +294,12 @@ fn an_overloaded_node_takes_no_more_than_its_memory_allows() {
         let transport = &busy.transport;
 
         let client = process.client(1).await;
-        let writes = (0..60).map(|number| client.put(format!("k{number}"), number));
-        for written in client.write_many(writes).await {
+        let mut writes = JoinSet::new();
+        for number in 0..60 {
+            let client = client.clone();
+            writes.spawn_local(async move { client.put(format!("k{number}"), number).await });
+        }
+        for written in writes.join_all().await {
             written.expect("another node stores");
         }
         // Each request counts with 1 MiB for a reply, until the first one is known.

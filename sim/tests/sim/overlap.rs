@@ -136,3 +136,23 @@ fn a_fault_of_a_node_that_does_not_exist_is_refused() {
         assert!(failure.why.contains("there is no node"), "{failure}");
     }
 }
+
+#[test]
+fn an_idle_client_accepts_an_id_from_after_a_clock_step() {
+    Cluster::new(3).seeds(0..1).run(async |net| {
+        let (idle, operator) = (net.client().await?, net.client().await?);
+        for node in 1..=3 {
+            net.inject(Fault::clock(node, 3_600_000).lasting(60 * SECOND));
+        }
+        net.sleep(SECOND).await;
+        for member in &operator.topology().members {
+            operator.accept_clock(member.id, SECOND).await?;
+        }
+        net.sleep(3 * SECOND).await;
+        let now = net.client().await?.cluster_time().ok_or("no time")?;
+        idle.put("key", 1)
+            .op_id(dunlin_client::Stamp::new(now, 0, 7))
+            .await?;
+        Ok(())
+    });
+}

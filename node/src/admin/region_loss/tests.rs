@@ -127,3 +127,12 @@ fn watermarks_age_and_must_cover_every_partition_and_survivor() {
     assert_eq!(vouched(half(), &[1, 2]), None);
     assert_eq!(vouched(damage(&[4], &[4]), &[1, 2, 3]), None);
 }
+
+#[test]
+fn leaving_members_are_not_given_up_while_they_vote() {
+    for (old, expected) in [([1, 2, 6], false), ([1, 2, 3], true)] {
+        let mut topology = Arc::unwrap_or_clone(damage(&old, &[1, 2, 3]).topology);
+        topology.members[5].is_leaving = true;
+        assert_eq!(is_given_up(&topology, &ids(&[6])), expected);
+    }
+}

@@ -163,3 +163,19 @@ fn each_key_counts_for_the_quota_and_an_invalid_batch_is_refused() {
     );
     assert_eq!(write(&mut net, &["c", "d"]), [Written, Skipped]);
 }
+
+#[test]
+fn writes_are_not_sent_unchecked_while_the_disk_is_slow() {
+    let mut net = upgraded(3);
+    write(&mut net, &["a", "b"]);
+    #[expect(deprecated, reason = "it flushes at once")]
+    let flushed = net.engines[0].snapshot("flushed");
+    assert!(flushed.expect("flushes"));
+    net.pass(1);
+    net.disks[0].set_cold(100, 0);
+    net.paused[0] = Some(Vec::new());
+    let batch = puts(&net, &["a", "b"]);
+    let request = send(&mut net, batch);
+    net.pass(50);
+    assert_eq!(results(&net, request), vec![BatchResult::Skipped; 2]);
+}

@@ -2,6 +2,7 @@
 
 use dunlin_node::Input;
 use dunlin_protocol::message::{ClientRequest, Health, PeerRequest};
+use dunlin_protocol::register::RegisterRequest;
 use dunlin_protocol::{Change, KeyspaceId, Level, NodeId, RegionSettings, Serial, Status};
 
 use super::keyspaces::within;
@@ -126,4 +127,34 @@ fn a_node_without_its_directory_names_the_keyspaces_that_only_it_has() {
     let (_, reason) = net.health(0);
     let expected = "there is no other replica of its keys in the keyspace `solo`";
     assert!(reason.contains(expected), "{reason}");
+}
+
+#[test]
+fn a_follower_does_not_hide_an_uncommitted_write_of_the_last_deciding_replica() {
+    let mut net = cluster("abbb", 3);
+    let mut settings = RegionSettings::default().serial(Serial::Home("b".into()));
+    settings.regions = Some([("a".into(), 1), ("b".into(), 3)].into());
+    let keyspace = create(&mut net, settings);
+    let is_commit = |m: &Message| {
+        super::fast::is_batch(m) || matches!(m.register(), Some(RegisterRequest::Commit { .. }))
+    };
+    net.hold(is_commit);
+    // Each node proposes some of these.
+    let keys = Vec::from_iter((0..8).map(|i| format!("k{i}")));
+    for key in &keys {
+        let written = net.operate(3, within(keyspace, put(key, "7", Level::Serial)));
+        assert_eq!(written.status, Status::Ok);
+    }
+    net.hold(|m| m.from.max(m.to) > 1);
+    (2..=3).for_each(|node| net.lose(node));
+    let (gone, epoch) = (
+        [NodeId(3), NodeId(4)].into(),
+        net.nodes[0].placement().epoch(),
+    );
+    net.decide(1, Change::Recover { gone, epoch });
+    net.pass_seconds(2);
+    for key in &keys {
+        let found = net.operate(1, within(keyspace, read(key, Level::Serial)));
+        assert_eq!(value(&found), Some(&b"7"[..]), "{}", found.message);
+    }
 }
