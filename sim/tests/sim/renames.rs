@@ -117,8 +117,9 @@ fn work_of_several_requests_ends_when_its_keyspace_loses_the_name() {
     cluster().run(async |net| {
         let admin = prepare(&net).await?;
         let (client, idle) = (connect(&net).await?, connect(&net).await?);
-        let mut gets = client.get_many(vec!["k"; 70]);
-        let mut puts = client.write_many((0..70).map(|key| client.put(key.to_string(), 1)));
+        // These are more than a client sends ahead.
+        let mut gets = client.get_many(vec!["k"; 1_000]);
+        let mut puts = client.write_many((0..1_000).map(|key| client.put(key.to_string(), 1)));
         gets.next().await.transpose()?;
         puts.next().await.transpose()?;
         let (pinned, mut leaders) = (client.pinned(), client.election("e").observe());
@@ -145,7 +146,7 @@ fn work_of_several_requests_ends_when_its_keyspace_loses_the_name() {
         assert!(is_changed(pinned.drop_keyspace("live").await));
         assert_eq!(client.scan().count_keys().await?, 1);
         // Work that begins afterwards gets the new keyspace, although its client knew the old one.
-        for found in idle.get_many(vec!["k"; 70]).await? {
+        for found in idle.get_many(vec!["k"; 1_000]).await? {
             assert_eq!(found.ok_or("it is gone")?.value, "restored");
         }
         Ok(())

@@ -255,8 +255,12 @@ fn a_collector_that_hangs_costs_only_spans() {
     (home.dunlin("--context d/context.toml put shown 1 --timeout 30s")).expect(0);
     run(async {
         let client = super::library::connect(&home).await;
-        let writes = (0..500).map(|key: u32| client.put(key.to_string(), VALUE));
-        let written = client.write_many(writes).await;
+        let mut writes = tokio::task::JoinSet::new();
+        for key in 0..500 {
+            let client = client.clone();
+            writes.spawn(async move { client.put(key.to_string(), VALUE).await });
+        }
+        let written = writes.join_all().await;
         assert!(written.iter().all(Result::is_ok));
     });
     let shown = scrape(&home, 0);

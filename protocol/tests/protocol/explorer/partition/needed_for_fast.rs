@@ -82,19 +82,26 @@ fn a_copy_stores_a_record_that_only_one_replica_has_committed() {
 
 #[test]
 fn a_copier_settles_its_fast_proposal_before_it_reports() {
-    for broken in [None, Some(Rule::CopierSettlesFast)] {
+    let without_f5 = Some(Rule::CopierSettlesFast);
+    for (broken, first, stays) in [
+        (None, &[A, B, C][..], true),
+        (without_f5, &[A, B, C], false),
+        (None, &[A, B], true),
+        // The copy changes the record of C, so F6 removes the proposal.
+        (without_f5, &[A, B], true),
+    ] {
         let mut w = World::fast(&[A, B, C], broken);
         w.has_fast_rounds = false;
-        w.run(Put, Level::Serial, &[A, B]);
+        w.run(Put, Level::Serial, first);
         w.has_fast_rounds = true;
         w.run(Put, Level::Serial, &[C]);
         w.move_to(&[C]);
         w.copy(C);
         w.flow(|_| true);
         w.end();
-        // The second put does not follow the first, so completing it would break the lineage.
+        // No quorum has accepted the second put, so its proposer may have reported a failure.
         let is_kept = w.nodes[C].registers[KEY].head().op_id == w.history.writes[0].op_id;
-        assert_eq!(is_kept, broken.is_none());
+        assert_eq!(is_kept, stays, "{broken:?} {first:?}");
     }
 }
 
