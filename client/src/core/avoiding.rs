@@ -17,6 +17,8 @@ use crate::ticks::Ticks;
 
 /// How long a node has for a probe.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a healthy coordinator may wait for a slow proposer before it takes over.
+const TAKEOVER: Duration = Duration::from_millis(300);
 /// Maximum number of keys among which a probe looks for one that its node holds.
 const PROBE_KEYS: usize = 256;
 
@@ -44,6 +46,8 @@ pub(super) struct Shape {
     /// Whether a healthy node may hold it for long: in the queue of a busy key, or to pass over
     /// many keys.
     may_wait: bool,
+    /// The node to which a coordinator hands this serial write.
+    proposer: Option<NodeId>,
 }
 
 impl Shape {
@@ -52,6 +56,7 @@ impl Shape {
         bytes: 0,
         needs_peers: true,
         may_wait: true,
+        proposer: None,
     };
 
     pub(super) fn with_bytes(self, bytes: usize) -> Self {
@@ -62,6 +67,11 @@ impl Shape {
     pub(super) fn of(operation: &Operation, topology: &Topology) -> Option<Self> {
         let level = operation.level_in(topology.keyspace(operation.keyspace)?);
         let is_read = matches!(operation.action, Action::Read { .. });
+        let may_wait = level == Level::Serial || operation.is_foreign;
+        let first_replica = || {
+            let partition = topology.partition_of(operation.keyspace, operation.key.as_bytes());
+            Some(topology.holders(operation.keyspace, partition)?.next()?.id)
+        };
         (level != Level::All).then(|| Self {
             traffic: if is_read {
                 Traffic::Read
@@ -70,7 +80,8 @@ impl Shape {
             },
             bytes: operation.byte_len(),
             needs_peers: level != Level::One,
-            may_wait: level == Level::Serial || operation.is_foreign,
+            may_wait,
+            proposer: (may_wait && !is_read).then(first_replica).flatten(),
         })
     }
 }
@@ -126,6 +137,9 @@ impl Avoidance {
         let mut allowance = Outliers::transfer_time(shape.bytes);
         if shape.needs_peers {
             allowance += state.quorum_time(node);
+        }
+        if (shape.proposer).is_some_and(|it| it != node && state.outliers.is_ejected(it)) {
+            allowance += TAKEOVER;
         }
         state.newest_id += 1;
         let (id, now) = (state.newest_id, self.ticks.now());

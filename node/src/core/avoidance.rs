@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use dunlin_protocol::message::{PeerReplyBody, PeerRequest};
 use dunlin_protocol::register::{RegisterReply, RegisterRequest};
-use dunlin_protocol::{Millis, NodeId, Now, Outliers, RESERVE_STEP, Status, Tick, Traffic};
+use dunlin_protocol::{HybridClock, NodeId, Now, Outliers, RESERVE_STEP, Status, Tick, Traffic};
 
 /// How much longer than usual a ping may take. A busy proposer is slow to answer it, and must keep
 /// its keys.
@@ -33,6 +33,8 @@ pub(crate) struct Avoidance {
     /// Since when the clock's reserve has been about to end.
     short_since: Option<Tick>,
     steps_down: bool,
+    /// Whether the clock is unconfirmed, or has had no reserve since it was confirmed.
+    awaits_clock: bool,
     /// How often a node was ejected.
     ejections: u64,
 }
@@ -47,12 +49,15 @@ impl Avoidance {
             proposers: Outliers::default(),
             short_since: None,
             steps_down: false,
+            awaits_clock: true,
             ejections: 0,
         }
     }
 
-    /// Brings the verdicts up to date. `reserve` is the end of the clock's durable reserve.
-    pub(crate) fn review(&mut self, now: Now, reserve: Millis) {
+    /// Brings the verdicts up to date.
+    pub(crate) fn review(&mut self, now: Now, clock: &HybridClock) {
+        let reserve = clock.reserve();
+        self.awaits_clock = !clock.is_confirmed() || self.awaits_clock && reserve <= now.wall;
         let replicas = self.replicas.review(now.tick).into_iter();
         let proposers = self.proposers.review(now.tick).into_iter();
         let changes = replicas.map(|change| ("replica", change));
@@ -80,6 +85,11 @@ impl Avoidance {
     /// clock's reserve in time, without which it can draw no ballot.
     pub(crate) fn steps_down(&self) -> bool {
         self.steps_down
+    }
+
+    /// Whether this node cannot draw its first ballot yet. Its stand-in then keeps the keys.
+    pub(crate) fn awaits_clock(&self) -> bool {
+        self.awaits_clock
     }
 
     /// Whether a node should not be given serial operations.

@@ -78,7 +78,7 @@ impl Node {
             wall: self.time(now),
             ..now
         };
-        self.peers.avoidance.review(judging, self.clock.reserve());
+        self.peers.avoidance.review(judging, &self.clock);
         Moment {
             machine,
             own: now,

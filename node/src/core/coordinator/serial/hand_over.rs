@@ -111,6 +111,10 @@ impl Coordinator {
                 let why = "the disk of the key's first replica does not keep up";
                 return self.deliver(requester, Outcome::because(Status::NotReady, why), cx);
             }
+            Ok(_) if cx.peers.avoidance.awaits_clock() && request.operation.action.is_write() => {
+                let why = "the clock of the key's first replica is not ready";
+                return self.deliver(requester, Outcome::because(Status::NotReady, why), cx);
+            }
             Ok(timeout) => timeout,
             // Another node may have room. `OVERLOADED` would say that the key's queue is full,
             // which a second proposer only makes worse.
