@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures batches, restore and import in turns with single requests. Needs wrk.
 
-compare.py includes these rows. The CPU time is that of all processes, the client included.
+compare.py includes these rows. CPU time covers all processes, including the client.
 """
 
 import argparse

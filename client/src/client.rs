@@ -248,7 +248,7 @@ impl Client {
         Write::expire(self, key, ttl)
     }
 
-    /// Makes many writes, the plain ones in batches. Each succeeds or fails by itself: this is no
+    /// Makes many writes, the plain ones in batches. Each succeeds or fails separately: this is no
     /// transaction. Await the returned [`WriteMany`] to get all results, or take them one by one.
     pub fn write_many<'a>(
         &self,

@@ -1,6 +1,6 @@
 //! [`import`]: stores the rows of a file.
 //!
-//! This file decides which rows are under way, and [`store`] sends them. Writes of one key never
+//! This file decides which rows are in flight, and [`store`] sends them. Writes of one key never
 //! overlap, so its last row wins.
 
 mod dry_run;

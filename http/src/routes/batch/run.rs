@@ -35,7 +35,7 @@ enum Slot {
     Read(Result<Option<Found>, Error>),
     Written(Result<Written, Error>),
     Resumed(Retry),
-    /// The result is that of the next single request.
+    /// The next single request supplies the result.
     Single {
         is_read: bool,
     },

@@ -281,7 +281,7 @@ impl Coordinator {
         }
         if serial.proposer.is_idle() && serial.operations == 0 {
             // Within a region, another fast round takes hardly longer than an Accept at `next`.
-            // Keeping every cold key's proposer would evict those of busy keys.
+            // Keeping every cold key's proposer would evict busy keys' proposers.
             if serial.proposer.has_cold_key() && !serial.requests.list.quorums.spans_regions() {
                 return self.drop_proposer(key, cx);
             }
