@@ -11,7 +11,9 @@ use serde::{Deserialize, Serialize};
 
 use self::compact::Compact;
 use crate::frame::{Frame, FrameError, write_frame};
-use crate::message::{ClientReply, ClientRequest, Hello, Opcode, PeerReply, PeerRequest, Welcome};
+use crate::message::{
+    ClientReply, ClientRequest, Hello, Opcode, PeerReply, PeerRequest, RepairRequest, Welcome,
+};
 use crate::outgoing::Outgoing;
 use crate::shared;
 use crate::trace_parent::TraceParent;
@@ -249,6 +251,7 @@ impl PeerRequest {
             Self::FindEmpty(_) => Opcode::PeerFindEmpty,
             Self::Found { .. } => Opcode::PeerFound,
             Self::Commits(_) => Opcode::PeerCommits,
+            Self::Repair(RepairRequest::Blocks(_) | RepairRequest::Load) => Opcode::PeerBulk,
             Self::Repair(_) => Opcode::PeerRepair,
             Self::OperateAt(..) => Opcode::PeerOperateAt,
             Self::Relay(_) => Opcode::PeerRelay,
@@ -299,7 +302,9 @@ impl PeerRequest {
             Opcode::PeerChange => decode_body(opcode, &frame.body).map(Self::Change),
             Opcode::PeerCommits => compact::decode_only(frame, Self::Commits),
             Opcode::PeerFindEmpty => decode_body(opcode, &frame.body).map(Self::FindEmpty),
-            Opcode::PeerRepair => decode_body(opcode, &frame.body).map(Self::Repair),
+            Opcode::PeerRepair | Opcode::PeerBulk => {
+                decode_body(opcode, &frame.body).map(Self::Repair)
+            }
             Opcode::PeerRelay => decode_body(opcode, &frame.body).map(Self::Relay),
             Opcode::PeerGather => decode_body(opcode, &frame.body).map(Self::Gather),
             Opcode::PeerOperateAt => compact::decode(frame, |(operation, terms)| {

@@ -115,6 +115,10 @@ marks! {
     DigestsDiffer,
     /// A node stored a key for a copy.
     KeyCopied,
+    /// A node stored a block for a copy.
+    BlockCopied,
+    /// A replica took over a promise from a block.
+    BlockBringsPromise,
     /// A node copied a partition that it shall hold.
     PartitionCopied,
     /// A key was settled for a copy.

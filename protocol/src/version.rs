@@ -44,6 +44,8 @@ impl Version {
     pub const FAST_ROUND: Self = Self(3);
     /// The version that brought [batches](crate::message::Batch).
     pub const BATCHES: Self = Self(3);
+    /// The first version that moves records in blocks, and in which nodes report their load.
+    pub const BLOCKS: Self = Self(3);
     /// The version that brought sorted scans and counts.
     pub const GATHER: Self = Self(2);
     /// The version that brought quorums that [rely on

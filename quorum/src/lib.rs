@@ -25,7 +25,7 @@ mod tally;
 mod target;
 mod write;
 
-pub use copy::{CopyEffect, CopyState, PAGES_IN_DIGEST, PartitionCopy};
+pub use copy::{BlocksOutcome, CopyEffect, CopyState, PAGES_IN_DIGEST, PartitionCopy};
 pub use effect::Effect;
 pub use gathering::{GatherEffect, GatherEnding, Gathering, Goal, PartitionGroup};
 pub use latency::Latency;

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::regions::{dependencies, shortfalls};
 use super::{AdminError, Obstacles, Statuses};
-use crate::config::{LISTED_KEY_BYTES, host_of};
+use crate::config::{BLOCK_KEY_BYTES, host_of};
 
 /// The share of a member that names none. It is the default of founders, too.
 const WEIGHT: u16 = 256;
@@ -60,7 +60,7 @@ pub struct Plan {
     pub replicas: u64,
     /// About how many bytes they have.
     pub bytes: u64,
-    /// How long the node that gets most needs at least.
+    /// How long the node that gets most needs at least, under client load.
     pub time: Duration,
     /// The members that have not run yet.
     new: BTreeSet<NodeId>,
@@ -114,14 +114,8 @@ impl Plan {
         }
         let size = |replicas: u64| bytes.saturating_mul(replicas) / held.max(1);
         let most = got.values().copied().max().unwrap_or_default();
-        // A majority of the old replicas lists its keys to the new one.
-        let first = topology
-            .assignments
-            .iter()
-            .filter_map(|of| of.partitions.first());
-        let majority = first.map(deciding).max().unwrap_or_default() as u64 / 2 + 1;
-        let listed = keys.saturating_mul(most) / held.max(1) * majority;
-        let work = size(most).saturating_add(listed.saturating_mul(LISTED_KEY_BYTES));
+        let moved_keys = keys.saturating_mul(most) / held.max(1);
+        let work = size(most).saturating_add(moved_keys.saturating_mul(BLOCK_KEY_BYTES));
         let seconds = work.div_ceil(rate.unwrap_or_default().max(1));
         let known = topology.members.iter();
         let known = known.filter(|m| next.member(m.id).is_none());

@@ -46,7 +46,7 @@ use dunlin_membership::Founders;
 use dunlin_protocol::{NodeId, Times};
 use dunlin_storage::Options;
 
-pub use crate::core::LISTED_KEY_BYTES;
+pub use crate::core::{BLOCK_KEY_BYTES, LISTED_KEY_BYTES};
 use crate::core::{CoordinatorConfig, ReplicaConfig};
 use address::loopback;
 use error::in_range;

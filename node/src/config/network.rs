@@ -121,11 +121,16 @@ pub struct NetworkSection {
     #[serde(deserialize_with = "field::millis")]
     pub shutdown_millis: u64,
     /// Throughput limit for rebalancing, catch-up and tombstone collection, in bytes per second,
-    /// from 65,536. In rebalancing, each key costs an extra 2,000 bytes per source replica that
-    /// lists it. In catch-up, each key costs an extra 100 bytes, or 1,500 under client load. The
-    /// node slows down further while its peers are busy. Default: 32,000,000.
-    #[serde(deserialize_with = "field::rate")]
+    /// from 65,536. Keys cost up to 2,000 extra bytes each for their CPU time, and the node slows
+    /// down further while clients keep its peers busy. Default: 0, which means 32,000,000 under
+    /// client load, and no limit while the cluster is idle.
+    #[serde(deserialize_with = "field::rate", skip_serializing_if = "is_zero")]
     pub copy_rate: u64,
+}
+
+/// Earlier releases refuse a `copy_rate` of 0.
+fn is_zero(rate: &u64) -> bool {
+    *rate == 0
 }
 
 impl Default for NetworkSection {
@@ -205,7 +210,9 @@ impl NetworkSection {
             600_000,
         )?;
         in_range("network.shutdown_millis", self.shutdown_millis, 0, 60_000)?;
-        in_range("network.copy_rate", self.copy_rate, 64 << 10, 1 << 40)?;
+        if self.copy_rate != 0 {
+            in_range("network.copy_rate", self.copy_rate, 64 << 10, 1 << 40)?;
+        }
         Ok(TransportSettings {
             idle_timeout: Duration::from_millis(self.idle_timeout_millis),
             keep_alive: Duration::from_millis(self.keep_alive_millis),

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use dunlin_membership::Placement;
-use dunlin_protocol::message::{PeerRequest, RegisterCall};
+use dunlin_protocol::message::{Blocks, PeerRequest, RegisterCall};
 use dunlin_protocol::register::RegisterRequest;
 use dunlin_protocol::{Answer, HybridClock, NodeId, Now, Outliers, Times, Traffic, Version};
 use dunlin_storage::Found;
@@ -14,7 +14,7 @@ use crate::core::dispatch::{Crossing, Dispatch, Owner, Reply, RequestId};
 use crate::core::distance::{Distance, are_apart};
 use crate::core::outbox::Outbox;
 use crate::core::peers::Peers;
-use crate::core::replica::{Asker, Replica};
+use crate::core::replica::{Asker, IngestCall, Replica};
 use crate::core::tracer::{Ending, Tracer};
 
 /// The time, the node's own replica, and what is known of the other nodes.
@@ -82,6 +82,13 @@ impl Context<'_> {
             .call(wall, placement, self.clock, asker, call, found);
         if let Some((_, body)) = answered {
             self.dispatch.push_reply(id, body.into());
+        }
+    }
+
+    /// Has this node's own replica store a page of blocks.
+    pub(crate) fn ingest(&mut self, id: RequestId, call: IngestCall, page: Blocks) {
+        if let Err(refusal) = self.replica.ingest(Asker::Own(id.0), call, page) {
+            self.dispatch.push_reply(id, refusal.into());
         }
     }
 

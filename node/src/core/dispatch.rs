@@ -40,6 +40,7 @@ pub(crate) enum Owner {
 pub(crate) enum JobKind {
     Topology,
     Transfer,
+    Load,
     Chunks,
     CatchUp,
     Settling,
@@ -63,6 +64,7 @@ impl Owner {
         Self::Job(JobKind::Tombstones),
         Self::Job(JobKind::Relay),
         Self::Batch,
+        Self::Job(JobKind::Load),
     ];
 
     /// The owner of a number. A peer may name one that nobody has.

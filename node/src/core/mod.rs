@@ -42,4 +42,5 @@ pub use repair::LISTED_KEY_BYTES;
 pub(crate) use replica::{CHUNKS, CURSORS, DROPPED};
 pub use replica::{ColdRead, CollectorConfig, ReadDone, ReplicaConfig};
 pub use reply_to::ReplyTo;
+pub use throttle::BLOCK_KEY_BYTES;
 pub use tracer::{Ending, Span, SpanKind, Subject, TracerConfig, TracerCounts};

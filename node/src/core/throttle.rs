@@ -3,7 +3,16 @@
 use std::time::Duration;
 
 use dunlin_protocol::Tick;
+use dunlin_protocol::message::Blocks;
 
+use crate::core::distance::Distance;
+
+/// The rate under client load in bytes per second, unless the operator has set one.
+const LOADED_RATE: u64 = 32_000_000;
+/// What each record in a block counts under client load, beside its bytes. It stands for CPU time.
+pub const BLOCK_KEY_BYTES: u64 = 500;
+/// How far replies may get ahead of the rate.
+const BURST: Duration = Duration::from_millis(100);
 /// Maximum rest after a late reply. One node that hangs should not hold all jobs up.
 const LONGEST_REST: Duration = Duration::from_millis(100);
 /// Requests may leave this much too early, because timers are no more exact.
@@ -11,8 +20,14 @@ const SLACK: Duration = Duration::from_millis(1);
 
 /// Spaces the requests of jobs by the size of their replies, and bounds the values in memory.
 pub(crate) struct Throttle {
-    /// In bytes a second.
-    rate: u64,
+    /// The operator's limit in bytes per second.
+    ceiling: Option<u64>,
+    /// Whether no member has client load. Only the ceiling applies then.
+    pub(crate) is_idle: bool,
+    /// What replies have counted since [`take_spent`](Self::take_spent).
+    spent_bytes: u64,
+    /// When the replies so far are paid for. `pause` alone is inexact if their sizes vary.
+    paid_at: Tick,
     max_bytes: u64,
     /// The length of the values that may be in memory.
     held_bytes: u64,
@@ -25,7 +40,10 @@ pub(crate) struct Throttle {
 impl Throttle {
     pub(crate) fn new(rate: u64, max_bytes: u64) -> Self {
         Self {
-            rate,
+            ceiling: (rate > 0).then_some(rate),
+            is_idle: false,
+            spent_bytes: 0,
+            paid_at: Tick::default(),
             max_bytes,
             held_bytes: 0,
             next_at: Tick::default(),
@@ -33,9 +51,33 @@ impl Throttle {
         }
     }
 
-    /// The most bytes that pass in a second.
+    /// The most bytes that pass in a second under client load.
     pub(crate) fn rate(&self) -> u64 {
-        self.rate
+        self.ceiling.unwrap_or(LOADED_RATE)
+    }
+
+    fn current_rate(&self) -> u64 {
+        if self.is_idle {
+            self.ceiling.unwrap_or(u64::MAX)
+        } else {
+            self.rate()
+        }
+    }
+
+    /// The size in bytes to ask for in a page of blocks: what passes in 2 ms, and more from afar.
+    pub(crate) fn page_bytes(&self, distance: Distance) -> u32 {
+        (self.current_rate() / 500).clamp(4 << 10, 256 << 10) as u32 * distance.factor()
+    }
+
+    /// What a page of blocks counts for the rate.
+    pub(crate) fn cost_of(&self, page: &Blocks) -> usize {
+        let key_bytes = if self.is_idle { 0 } else { BLOCK_KEY_BYTES };
+        page.byte_len() + page.records as usize * key_bytes as usize
+    }
+
+    /// Returns what replies have counted since the last call.
+    pub(crate) fn take_spent(&mut self) -> u64 {
+        std::mem::take(&mut self.spent_bytes)
     }
 
     /// Returns when the next request may leave, or `None` if that is now.
@@ -54,8 +96,14 @@ impl Throttle {
     /// Nodes that are busy with the requests of clients answer late. So jobs then leave them at
     /// least half of the time.
     pub(crate) fn observe(&mut self, now: Tick, bytes: usize, late: Duration) {
-        self.pause = Duration::from_secs_f64(bytes as f64 / self.rate.max(1) as f64);
-        self.next_at = self.next_at.max(now + late.min(LONGEST_REST));
+        self.spent_bytes += bytes as u64;
+        self.pause = Duration::from_secs_f64(bytes as f64 / self.current_rate() as f64);
+        self.paid_at = self.paid_at.max(now) + self.pause;
+        let mut rest = self.paid_at.since(now).saturating_sub(BURST);
+        if !self.is_idle {
+            rest = rest.max(late.min(LONGEST_REST));
+        }
+        self.next_at = self.next_at.max(now + rest);
     }
 
     /// Takes room for a value. Returns `false` if there is none. Anything fits if nothing is held.

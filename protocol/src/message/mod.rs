@@ -11,6 +11,7 @@
 
 mod activity;
 mod batch;
+mod block;
 mod client;
 mod commits;
 mod feed;
@@ -28,6 +29,7 @@ pub use batch::{
     Batch, BatchAction, BatchCall, BatchReply, BatchResult, BatchValue, KeyCall, KeyHead,
     KeyReplies, KeyReply, KeyRequest,
 };
+pub use block::{AskBlocks, Block, BlockEntry, Blocks, Ingested};
 pub use client::{
     ClientReply, ClientRequest, EntryView, Health, NodeSummary, ReplyBody, ScanCursor, ScanPage,
     ScanRequest,
@@ -41,8 +43,8 @@ pub use hot::{AskHot, HotReport, KeyName, Usage};
 pub use joining::{Admission, Joining};
 pub use origin::Origin;
 pub use peer::{
-    PageDigest, PageEntry, Partitions, PeerReply, PeerReplyBody, PeerRequest, RegisterCall, Relay,
-    ReplicaPage, ReplicaScan,
+    PageDigest, PageEntry, PageHasher, Partitions, PeerReply, PeerReplyBody, PeerRequest,
+    RegisterCall, Relay, ReplicaPage, ReplicaScan,
 };
 pub use repair::{
     AskChanges, AskRoots, AskSurvey, Changes, Cut, KeyspaceRepair, RepairReply, RepairRequest,
@@ -76,6 +78,7 @@ pub enum Opcode {
     PeerBatch = 0x1c,
     PeerReply = 0x1f,
     PeerCommits = 0x24,
+    PeerBulk = 0x2c,
     ClientOperate = 0x40,
     ClientScan = 0x41,
     ClientTopology = 0x42,
@@ -105,12 +108,13 @@ pub enum Opcode {
 }
 
 impl Opcode {
-    const ALL: [Self; 44] = [
+    const ALL: [Self; 45] = [
         Self::Hello,
         Self::Welcome,
         Self::Trace,
         Self::PeerRegister,
         Self::PeerCommits,
+        Self::PeerBulk,
         Self::PeerScan,
         Self::PeerTopology,
         Self::PeerPing,
@@ -193,6 +197,7 @@ impl Opcode {
             | Self::ClientReplicaScan => Version(2),
             Self::ClientAcceptClock => Version::ACCEPT_CLOCK,
             Self::ClientLearnTopology => Version::LEARN_TOPOLOGY,
+            Self::PeerBulk => Version::BLOCKS,
             Self::PeerCommits => Version::FAST_ROUND,
             Self::ClientBatch | Self::PeerBatch => Version::BATCHES,
             Self::ClientDiskSpace => Version::DISK_SPACE,

@@ -11,7 +11,7 @@ use crate::message::gather::{Gather, Gathered};
 use crate::message::repair::{RepairReply, RepairRequest};
 use crate::operation::{Operation, Outcome, Terms};
 use crate::receipt::RegionalReceipt;
-use crate::register::{RegisterReply, RegisterRequest, View, Want};
+use crate::register::{Register, RegisterReply, RegisterRequest, View, Want};
 use crate::status::Status;
 use crate::time::{Millis, Stamp};
 use crate::topology::{Change, Size};
@@ -116,28 +116,70 @@ pub struct PageDigest {
     pub is_undecided: bool,
 }
 
+/// Computes a [`PageDigest`] key by key.
+#[derive(Debug, Default)]
+pub struct PageHasher {
+    hasher: blake3::Hasher,
+    buffer: Vec<u8>,
+    keys: u32,
+    is_undecided: bool,
+}
+
+impl PageHasher {
+    /// BLAKE3 uses SIMD only on long, aligned inputs.
+    const STEP_BYTES: usize = 16 << 10;
+
+    /// Adds the next key.
+    pub fn add<P>(&mut self, key: &[u8], register: &Register<P>) {
+        let stamp = register.record.as_ref().map(|held| held.head.stamp);
+        let stamps = [
+            stamp.unwrap_or(Stamp::ZERO),
+            register.ballot,
+            register.promised,
+        ];
+        self.push(key, stamps, register.pending.is_some());
+    }
+
+    fn push(&mut self, key: &[u8], stamps: [Stamp; 3], has_pending: bool) {
+        let [_, ballot, promised] = stamps;
+        self.is_undecided |= has_pending || ballot.is_zero() && !promised.is_zero();
+        self.keys += 1;
+        self.buffer
+            .extend_from_slice(&(key.len() as u32).to_le_bytes());
+        self.buffer.extend_from_slice(key);
+        for stamp in stamps {
+            self.buffer
+                .extend_from_slice(&stamp.to_bits().to_le_bytes());
+        }
+        if self.buffer.len() >= Self::STEP_BYTES {
+            self.hasher
+                .update(self.buffer.drain(..Self::STEP_BYTES).as_slice());
+        }
+    }
+
+    /// Returns the digest.
+    pub fn finish(mut self) -> PageDigest {
+        PageDigest {
+            keys: self.keys,
+            hash: self.hasher.update(&self.buffer).finalize().into(),
+            is_undecided: self.is_undecided,
+        }
+    }
+}
+
 impl ReplicaPage {
     /// Replaces all entries but the last by their digest.
     #[must_use]
     pub fn into_digest(mut self) -> Self {
-        let (mut bytes, mut is_undecided) = (Vec::new(), false);
+        let mut hasher = PageHasher::default();
         for PageEntry { key, view, .. } in &self.entries {
-            bytes.extend((key.as_bytes().len() as u32).to_le_bytes());
-            bytes.extend(key.as_bytes());
-            for stamp in [view.record.head.stamp, view.ballot, view.promised] {
-                bytes.extend(stamp.to_bits().to_le_bytes());
-            }
-            is_undecided |= view.pending.is_some() || view.is_serial() && view.ballot.is_zero();
+            let stamps = [view.record.head.stamp, view.ballot, view.promised];
+            hasher.push(key.as_bytes(), stamps, view.pending.is_some());
         }
-        let digest = PageDigest {
-            keys: self.entries.len() as u32,
-            hash: blake3::hash(&bytes).into(),
-            is_undecided,
-        };
         Self {
             entries: Vec::from_iter(self.entries.pop()),
             done: self.done,
-            digest: Some(digest),
+            digest: Some(hasher.finish()),
         }
     }
 

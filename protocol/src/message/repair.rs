@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::{Epoch, KeyspaceId, NodeId, PartitionId};
 use crate::key::Key;
+use crate::message::block::{AskBlocks, Blocks, Ingested};
 use crate::record::{Content, Record, RecordHead};
 use crate::register::Survey;
 use crate::time::{Ballot, Millis, Stamp};
@@ -36,6 +37,10 @@ pub enum RepairRequest {
     Changes(AskChanges),
     /// Tell which of some keys may be collected.
     Survey(AskSurvey),
+    /// List records in blocks. From version 3.
+    Blocks(AskBlocks),
+    /// Tell how busy clients keep the node. From version 3.
+    Load,
 }
 
 /// The reply to the [`RepairRequest`] of the same name.
@@ -48,6 +53,13 @@ pub enum RepairReply {
     Changes(Changes),
     /// What the replica says of each key, in the order of the request.
     Survey(Vec<Survey>),
+    /// A page of blocks.
+    Blocks(Box<Blocks>),
+    /// The number of client operations that the node has coordinated in the last second.
+    Load(u64),
+    /// What the node's own replica has stored of a page of blocks. It is never sent.
+    #[serde(skip)]
+    Ingested(Box<Ingested>),
 }
 
 /// Asks for the roots of the units that two nodes share. Both number these from 0, in their order.

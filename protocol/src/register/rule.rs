@@ -242,7 +242,8 @@ impl<P: Copy> Register<P> {
         }
     }
 
-    fn decide_install(&self, ballot: Ballot, record: &Record) -> Decision {
+    /// Like [`decide`](Self::decide), for an Install.
+    pub fn decide_install(&self, ballot: Ballot, record: &Record) -> Decision {
         if ballot.is_zero() {
             let decision = self.decide_write(record);
             let reply = match decision.reply {

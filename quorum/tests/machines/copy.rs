@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use dunlin_protocol::message::{PageEntry, ReplicaPage};
 use dunlin_protocol::register::{PendingView, RegisterRequest, View};
 use dunlin_protocol::{Content, Key, Millis, PartitionId, Quorums, Record, Stamp};
-use dunlin_quorum::{CopyEffect, CopyState, PAGES_IN_DIGEST, PartitionCopy};
+use dunlin_quorum::{BlocksOutcome, CopyEffect, CopyState, PAGES_IN_DIGEST, PartitionCopy};
 use proptest::collection::vec;
 use proptest::prelude::*;
 
@@ -61,9 +61,13 @@ fn copy(replicas: &[Held; 2], has_digests: bool) -> Work {
     interrupted_copy(replicas, has_digests, usize::MAX)
 }
 
-/// Like [`copy`], and interrupts it in place of the effect with the number `interrupt`.
+/// Like [`copy`], and interrupts it in place of the effect with the number `interrupt`. If that
+/// is even, the copy also gets blocks, which bring nothing.
 fn interrupted_copy(replicas: &[Held; 2], has_digests: bool, interrupt: usize) -> Work {
     let mut copy = PartitionCopy::new(Quorums::majority(3), Some(0));
+    if interrupt.is_multiple_of(2) {
+        copy = copy.in_bulk();
+    }
     let mut work = Work::default();
     copy.resume(vec![0, 1, 2]);
     let mut numbers = 0..;
@@ -114,6 +118,16 @@ fn interrupted_copy(replicas: &[Held; 2], has_digests: bool, interrupt: usize) -
                 copy.take_settled(&key);
                 work.changed.insert((key, "settled"));
             }
+            CopyEffect::Blocks { after, .. } => {
+                let mut rest = (0..KEYS).map(key).filter(|it| Some(it) > after.as_ref());
+                copy.take_blocks(match interrupt % 3 {
+                    0 => BlocksOutcome::Refused,
+                    kind => BlocksOutcome::Stored {
+                        next: rest.nth(7),
+                        lacked_most: kind == 1,
+                    },
+                });
+            }
             CopyEffect::Fetch { .. } => unreachable!("the pages have whole records"),
         }
     }
@@ -147,11 +161,13 @@ proptest! {
         interrupt in 0..60usize,
         common in vec(prop::sample::select(vec![0, 1, 4]), KEYS),
         others in vec((0..KEYS, 0..8u8, 0..8u8), 0..5),
+        lacking in 0..KEYS,
     ) {
         let (mut own, mut other) = (common.clone(), common);
         for (number, one, two) in others {
             (own[number], other[number]) = (one, two);
         }
+        own[..lacking.saturating_sub(KEYS / 2)].fill(0);
         let replicas = [held(&own), held(&other)];
         let work = interrupted_copy(&replicas, true, interrupt);
         prop_assert_eq!(work.changed, copy(&replicas, false).changed);

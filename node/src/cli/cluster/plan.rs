@@ -49,7 +49,7 @@ pub(crate) fn summary(plan: &Plan) -> String {
         return "no data has to be copied".to_owned();
     }
     format!(
-        "{} will move (up to {}), which takes at least {} s",
+        "{} will move (up to {}), which takes at least {} s under client load",
         counted(plan.replicas, "replica"),
         human_bytes(plan.bytes),
         plan.time.as_secs().max(1),

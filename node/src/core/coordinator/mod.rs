@@ -87,6 +87,7 @@ pub struct CoordinatorConfig {
     /// Maximum size in bytes of a value in chunks.
     pub max_chunked_bytes: u64,
     /// Maximum number of bytes in a second for transfers, catch-up and collection together.
+    /// With 0, the rate follows the client load.
     pub copy_rate: u64,
     /// Maximum size in bytes of the large values that are copied at the same time. A single larger
     /// one is let through.
@@ -108,7 +109,7 @@ impl Default for CoordinatorConfig {
             inline_value_bytes: 4096,
             max_value_bytes: 1 << 20,
             max_chunked_bytes: 2 << 30,
-            copy_rate: 32_000_000,
+            copy_rate: 0,
             max_copy_bytes: 16 << 20,
         }
     }

@@ -9,7 +9,9 @@ use crate::core::context::Context;
 use crate::core::coordinator::{Coordinator, CoordinatorConfig};
 use crate::core::dispatch::{JobKind, Owner, Reply, RequestId};
 use crate::core::job::{Job, JobContext, JobStatus};
-use crate::core::repair::{CatchUp, ChunkFetcher, Relays, Settler, TombstoneCollector, Transfers};
+use crate::core::repair::{
+    CatchUp, ChunkFetcher, LoadPoll, Relays, Settler, TombstoneCollector, Transfers,
+};
 use crate::core::throttle::Throttle;
 use crate::core::topology::Reconfigurer;
 
@@ -25,6 +27,8 @@ pub(super) struct Machines {
 pub(super) struct Jobs {
     pub(super) topology: Reconfigurer,
     pub(super) transfers: Transfers,
+    /// It moves no data, so operators are not shown it.
+    pub(super) load: LoadPoll,
     pub(super) chunks: ChunkFetcher,
     pub(super) catch_up: CatchUp,
     pub(super) settling: Settler,
@@ -50,6 +54,7 @@ impl Jobs {
         match kind {
             JobKind::Topology => &mut self.topology,
             JobKind::Transfer => &mut self.transfers,
+            JobKind::Load => &mut self.load,
             JobKind::Chunks => &mut self.chunks,
             JobKind::CatchUp => &mut self.catch_up,
             JobKind::Settling => &mut self.settling,
@@ -195,6 +200,7 @@ impl Machines {
         cx.peers.forget_resting();
         self.with_jobs(cx, |jobs, cx| {
             jobs.topology.begin_round(cx);
+            jobs.load.handle_round(cx);
             jobs.transfers.plan(cx);
             let copied = jobs.transfers.sync_or_report(cx);
             jobs.report(copied, cx);

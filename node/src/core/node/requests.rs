@@ -45,6 +45,9 @@ impl Node {
             PeerRequest::Scan(scan) => (scan.number, scan.keyspace),
             PeerRequest::Gather(gather) => (gather.number, gather.keyspace),
             PeerRequest::Batch(call) => (call.number(), call.keyspace),
+            PeerRequest::Repair(RepairRequest::Blocks(asked)) => {
+                (asked.changes.number, asked.changes.unit.keyspace)
+            }
             PeerRequest::FindEmpty(asked) => {
                 let numbers = asked.partitions.iter().map(|(_, number)| *number);
                 (numbers.max().unwrap_or_default(), asked.keyspace)
@@ -70,6 +73,9 @@ impl Node {
                 self.with_jobs(judging, out, |jobs, cx| jobs.relays.pass_on(to, &relay, cx));
                 let own = PeerRequest::Register(relay.call);
                 return self.serve_peer(now, judging, from, to, own, out);
+            }
+            PeerRequest::Repair(RepairRequest::Load) => {
+                Some((asker, self.machines.jobs.load.answer()))
             }
             PeerRequest::Operate(operation) => {
                 return self.serve_handed(judging, from, to, operation, None, out);

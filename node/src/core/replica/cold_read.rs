@@ -7,6 +7,7 @@ use dunlin_storage::{Entry, Found, KeyRef, Position, Prepared, Wait};
 
 use super::Asker;
 use super::batch::ColdBatch;
+use super::bulk::Ingest;
 use super::damage::{Inspected, Inspection};
 use super::feed::{FeedRead, FeedWork};
 use super::gather::{Checked, GatherRead};
@@ -73,6 +74,8 @@ pub(crate) enum Work {
         keyspace: KeyspaceId,
         keys: Vec<(usize, PartitionId, Key)>,
     },
+    /// Unpacks the next block of a page.
+    Ingest(Ingest),
     /// Reads or looks up the cold keys of a batch.
     Batch(ColdBatch),
     /// Looks for uploads that no key names.
@@ -150,6 +153,7 @@ pub(crate) enum Done {
         found: Vec<(usize, Found)>,
     },
     Batch(ColdBatch),
+    Ingest(Ingest, Result<(), PeerReplyBody>),
     Listed {
         asker: Asker,
         request: RepairRequest,
@@ -285,6 +289,10 @@ impl ColdRead {
                     keyspace,
                     found,
                 }
+            }
+            Work::Ingest(mut ingest) => {
+                let prepared = ingest.prepare(&reading);
+                Done::Ingest(ingest, prepared)
             }
             Work::Batch(batch) => Done::Batch(batch.read(&reading)),
             Work::Sweep { place, last, wall } => Done::Swept(reading.sweep(place, last, wall)),

@@ -83,6 +83,7 @@ impl Reading<'_> {
         times: &Times,
     ) -> Result<(PeerReplyBody, Position), Unread> {
         let reply = match request {
+            RepairRequest::Blocks(asked) => RepairReply::Blocks(Box::new(self.blocks(asked)?)),
             RepairRequest::Changes(asked) => RepairReply::Changes(self.changes(asked)?),
             RepairRequest::Survey(asked) => RepairReply::Survey(self.survey(asked, wall, times)?),
             _ => return Err(Unread::Refused(refuse(Status::InvalidArgument, ""))),
@@ -91,7 +92,7 @@ impl Reading<'_> {
     }
 
     /// The keys of a unit behind `after`, as the engine names them.
-    fn range<'a>(&self, unit: Unit, after: Option<&'a Key>) -> ScanRange<'a> {
+    pub(super) fn range<'a>(&self, unit: Unit, after: Option<&'a Key>) -> ScanRange<'a> {
         let stored = self.store.holdings.stored(unit.keyspace, unit.partition);
         ScanRange {
             after: after.map(Key::as_bytes),
@@ -290,7 +291,7 @@ impl Reading<'_> {
     }
 }
 
-fn key_in(unit: Unit, key: &Key) -> KeyRef<'_> {
+pub(super) fn key_in(unit: Unit, key: &Key) -> KeyRef<'_> {
     KeyRef {
         partition: unit.partition,
         keyspace: unit.keyspace,

@@ -6,6 +6,7 @@
 //! carry out.
 
 mod batch;
+mod bulk;
 mod carry_out;
 mod cold_read;
 mod collector;
@@ -30,6 +31,7 @@ mod uploads;
 mod watchers;
 
 pub(crate) use batch::takes_batches;
+pub(crate) use bulk::IngestCall;
 pub use cold_read::{ColdRead, ReadDone};
 pub(crate) use cold_read::{Done, Work};
 pub use collector::CollectorConfig;
@@ -330,6 +332,9 @@ impl Replica {
             } => {
                 let checked = self.check_repair(placement, &request);
                 (asker, checked.and(reply).map_err(Stop::Refused))
+            }
+            Done::Ingest(ingest, prepared) => {
+                return self.resume_ingest(wall, placement, clock, ingest, prepared);
             }
             Done::Batch(batch) => return self.resume_batch(wall, placement, clock, batch),
             Done::Checked { .. }

@@ -1,6 +1,8 @@
 //! [`Reading`]: builds what a replica shows: registers with their records, and pages of keys.
 
-use dunlin_protocol::message::{PageEntry, PeerReplyBody, RegisterCall, ReplicaPage, ReplicaScan};
+use dunlin_protocol::message::{
+    PageEntry, PageHasher, PeerReplyBody, RegisterCall, ReplicaPage, ReplicaScan,
+};
 use dunlin_protocol::register::{Held, PendingView, RecordView, View, Want};
 use dunlin_protocol::{Content, Key, RecordHead, Status};
 use dunlin_storage::{
@@ -188,7 +190,8 @@ impl Reading<'_> {
         };
         let limit = scan.limit.clamp(1, PAGE_ENTRIES) as usize;
         let limit_bytes = (scan.limit_bytes as usize).clamp(1, PAGE_BYTES);
-        let mut found = Vec::new();
+        let mut found = Vec::<(_, Vec<u8>, _)>::new();
+        let mut hasher = scan.digest_only.then(PageHasher::default);
         let (mut bytes, mut position) = (0, Position::default());
         let done = self
             .store
@@ -198,6 +201,15 @@ impl Reading<'_> {
                     return false;
                 }
                 position = position.max(entry.position);
+                if let Some(hasher) = &mut hasher {
+                    hasher.add(key, &entry.register);
+                    // A digest comes with its last entry only.
+                    if let Some(last) = found.last_mut() {
+                        key.clone_into(&mut last.1);
+                        (last.0, last.2) = (partition, *entry);
+                        return true;
+                    }
+                }
                 found.push((partition, key.to_vec(), *entry));
                 true
             });
@@ -227,13 +239,9 @@ impl Reading<'_> {
         let page = ReplicaPage {
             entries,
             done,
-            digest: None,
+            digest: hasher.map(PageHasher::finish),
         };
-        Ok(if scan.digest_only {
-            (page.into_digest(), position)
-        } else {
-            (page, position)
-        })
+        Ok((page, position))
     }
 
     /// Translates an error of the engine. Marks the partition of a damaged record as suspect,

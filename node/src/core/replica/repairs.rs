@@ -117,6 +117,7 @@ impl Replica {
         request: &RepairRequest,
     ) -> Result<(), PeerReplyBody> {
         let (unit, number) = match request {
+            RepairRequest::Blocks(asked) => (asked.changes.unit, asked.changes.number),
             RepairRequest::Changes(asked) => (asked.unit, asked.number),
             RepairRequest::Survey(asked) => {
                 self.check_collection(placement, asked.unit)?;
@@ -127,7 +128,7 @@ impl Replica {
         self.check_unit(placement, unit, number)
     }
 
-    fn check_unit(
+    pub(super) fn check_unit(
         &self,
         placement: &Placement,
         unit: Unit,

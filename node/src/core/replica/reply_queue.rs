@@ -148,6 +148,7 @@ fn value_bytes(body: &PeerReplyBody) -> usize {
         PeerReplyBody::Page(page) => page.byte_len(),
         PeerReplyBody::Batch(replies) => replies.byte_len(),
         PeerReplyBody::Gathered(gathered) => gathered.byte_len(),
+        PeerReplyBody::Repair(RepairReply::Blocks(page)) => page.byte_len(),
         PeerReplyBody::Repair(RepairReply::Changes(page)) => page.byte_len(),
         _ => 0,
     }

@@ -3,6 +3,7 @@
 
 mod avoiding;
 mod batches;
+mod blocks;
 mod catch_up;
 mod chunks;
 mod clock_steps;

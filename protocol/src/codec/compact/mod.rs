@@ -12,6 +12,7 @@
 //! | `Option` | 0, or 1 and the value |
 //! | Enum | The variant's tag and fields, or 255 and the enum's MessagePack as bytes |
 
+mod block;
 mod messages;
 
 use std::num::NonZeroU8;

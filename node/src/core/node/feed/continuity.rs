@@ -3,7 +3,7 @@
 use dunlin_protocol::Canary;
 use dunlin_protocol::Version;
 use dunlin_protocol::message::{
-    AskFeed, Cut, FeedPage, FeedReply, PeerRequest, RepairRequest, Since, Witness,
+    AskBlocks, AskFeed, Cut, FeedPage, FeedReply, PeerRequest, RepairRequest, Since, Witness,
 };
 use dunlin_storage::Position;
 
@@ -17,7 +17,10 @@ impl Node {
 
     /// Lets a peer whose cursor belongs to a replaced history get all records.
     pub(crate) fn check_cursor(&self, request: &mut PeerRequest) {
-        if let PeerRequest::Repair(RepairRequest::Changes(asked)) = request {
+        if let PeerRequest::Repair(
+            RepairRequest::Changes(asked) | RepairRequest::Blocks(AskBlocks { changes: asked, .. }),
+        ) = request
+        {
             asked.since.take_if(|cut| self.is_undone(*cut));
         }
     }

@@ -1,11 +1,12 @@
 //! [`Transfers`]: copies the partitions that this node shall hold from their old replicas
 //! (docs/protocol.md 1.9).
 //!
-//! First it asks which ones are empty ([`empty`]). The rest is copied key by key ([`steps`]),
-//! at a bounded rate and in bounded memory ([`queue`]).
+//! First it asks which ones are empty ([`empty`]). The others move in [`blocks`], and what these
+//! leave out moves key by key ([`steps`]), at a bounded rate and in bounded memory ([`queue`]).
 //!
 //! The topology says what is left to copy. So after a restart, a node simply begins again.
 
+mod blocks;
 mod empty;
 mod queue;
 mod steps;
@@ -342,9 +343,12 @@ impl Transfers {
         let has_any = || cx.replica.has_any(keyspace, partition);
         flight.settled.clear();
         let own = flight.list.number_of(cx.me);
-        let own = own.filter(|own| flight.old.all().contains(*own) || has_any());
+        let is_bulk = !keyspace.is_chunks() && cx.has_version(Version::BLOCKS);
+        let own = own.filter(|own| is_bulk || flight.old.all().contains(*own) || has_any());
         let copy = PartitionCopy::new(flight.old, own);
-        flight.copy = if keyspace.is_chunks() {
+        flight.copy = if is_bulk {
+            copy.in_bulk()
+        } else if keyspace.is_chunks() {
             copy.of_chunks()
         } else {
             copy

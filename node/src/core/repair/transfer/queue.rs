@@ -22,7 +22,7 @@ fn value_of(effect: &CopyEffect) -> Option<(&Key, u64)> {
         CopyEffect::Fetch { key, len, .. } | CopyEffect::Settle { key, len } => {
             Some((key, u64::from(*len)))
         }
-        CopyEffect::Page { .. } | CopyEffect::Install { .. } => None,
+        CopyEffect::Page { .. } | CopyEffect::Blocks { .. } | CopyEffect::Install { .. } => None,
     }
 }
 

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use dunlin_protocol::message::{PeerRequest, RegisterCall, ReplicaScan};
+use dunlin_protocol::message::{PeerRequest, RegisterCall, RepairReply, ReplicaScan};
 use dunlin_protocol::register::{RegisterReply, RegisterRequest, Want};
 use dunlin_protocol::{Action, Answer, Key, Mark, NodeId, Outcome, Stamp, Status};
-use dunlin_quorum::{CopyEffect, CopyState, PAGES_IN_DIGEST};
+use dunlin_quorum::{BlocksOutcome, CopyEffect, CopyState};
 
 use super::{InFlight, LISTED_KEY_BYTES, OWNER, REPLY_TIMEOUT, Safety, Transfers, resume};
 use crate::core::context::Context;
@@ -19,9 +19,13 @@ const PAGE_BYTES: u32 = 64 << 10;
 /// that. From another region, pages are larger by the factor of its distance.
 const PAGE_ENTRIES: u32 = 64;
 /// What each key in a digest counts for the rate.
-const HASHED_KEY_BYTES: usize = LISTED_KEY_BYTES as usize / 2;
+const HASHED_KEY_BYTES: usize = 50;
+/// What a digest may read for each of its keys, in bytes. With longer keys, it covers fewer.
+const DIGEST_KEY_BYTES: u32 = 128;
 /// Pause before something that was refused is tried again.
 const PAUSE: Duration = Duration::from_secs(1);
+/// The shortest backoff after a replica was overloaded. It doubles up to [`PAUSE`].
+const FIRST_BACKOFF: Duration = Duration::from_millis(20);
 
 impl Transfers {
     /// Carries out what a copy wants done.
@@ -93,6 +97,9 @@ impl Transfers {
                     let request = RegisterRequest::Read { want: Want::ALL };
                     self.ask_copy_key(number, node, key, request, effect, cx);
                 }
+                CopyEffect::Blocks { replica, after } => {
+                    self.ask_blocks(number, *replica, after.clone(), cx)
+                }
                 CopyEffect::Settle { key, .. } => self.settle_key(number, key.clone(), cx),
                 CopyEffect::Install { .. } => {}
             }
@@ -122,10 +129,12 @@ impl Transfers {
             return;
         };
         // Digests are equal only if all replicas got the same limits, and distances change.
-        let (pages, factor) = if *digest_only {
-            (PAGES_IN_DIGEST, 1)
+        let (limit, limit_bytes) = if *digest_only {
+            let keys = flight.copy.digest_keys();
+            (keys, keys * DIGEST_KEY_BYTES)
         } else {
-            (1, cx.distance(flight.list.nodes.iter().copied()).factor())
+            let factor = cx.distance(flight.list.nodes.iter().copied()).factor();
+            (PAGE_ENTRIES * factor, PAGE_BYTES * factor)
         };
         let scan = ReplicaScan {
             keyspace: flight.keyspace(),
@@ -138,8 +147,8 @@ impl Transfers {
             prefix: Default::default(),
             start: Default::default(),
             end: Default::default(),
-            limit: PAGE_ENTRIES * pages * factor,
-            limit_bytes: PAGE_BYTES * factor,
+            limit,
+            limit_bytes,
             want: *want,
             digest_only: *digest_only,
         };
@@ -260,15 +269,23 @@ impl Transfers {
                 None => page.byte_len() + page.entries.len() * LISTED_KEY_BYTES as usize,
             },
             Reply::Answer(Answer::Reply(RegisterReply::View(view))) => view.byte_len(),
+            Reply::Repair(RepairReply::Blocks(page)) => cx.throttle.cost_of(page),
             _ => 0,
         };
         if let Reply::Answer(Answer::Refused { status, .. }) = &reply
             && matches!(status, Status::Overloaded | Status::StaleEpoch)
-            && *flight.busy_since.get_or_insert(cx.now.tick) + REPLY_TIMEOUT > cx.now.tick
+            && let waited = cx
+                .now
+                .tick
+                .since(*flight.busy_since.get_or_insert(cx.now.tick))
+            && waited < REPLY_TIMEOUT
         {
-            return self.pause_copy(number, effect, cx);
+            return self.retry_after(waited.clamp(FIRST_BACKOFF, PAUSE), number, effect, cx);
         }
         match (effect, reply) {
+            (effect @ CopyEffect::Blocks { .. }, reply) => {
+                self.blocks_reply(number, InFlight { node, at, effect }, reply, cx);
+            }
             (CopyEffect::Page { replica, .. }, Reply::Page(page)) => {
                 self.silent.remove(&node);
                 flight.busy_since = None;
@@ -347,17 +364,27 @@ impl Transfers {
     }
 
     /// Tries something again later.
-    fn pause_copy(&mut self, number: u64, effect: CopyEffect, cx: &mut Context<'_>) {
+    pub(super) fn pause_copy(&mut self, number: u64, effect: CopyEffect, cx: &mut Context<'_>) {
+        self.retry_after(PAUSE, number, effect, cx);
+    }
+
+    fn retry_after(
+        &mut self,
+        backoff: Duration,
+        number: u64,
+        effect: CopyEffect,
+        cx: &mut Context<'_>,
+    ) {
         if let Some(flight) = self.running.get_mut(&number) {
             flight.paused.push(effect);
             if flight.paused.len() == 1 {
-                self.set_copy_timer(number, cx.now.tick + PAUSE, cx);
+                self.set_copy_timer(number, cx.now.tick + backoff, cx);
             }
         }
     }
 
     /// Gives the replicas time for the next answer, unless something waits for the timer.
-    fn await_more(&mut self, number: u64, cx: &mut Context<'_>) {
+    pub(super) fn await_more(&mut self, number: u64, cx: &mut Context<'_>) {
         let flight = self.running.get(&number);
         if flight.is_some_and(|flight| flight.paused.is_empty()) {
             self.set_copy_timer(number, cx.now.tick + REPLY_TIMEOUT, cx);
@@ -378,8 +405,16 @@ impl Transfers {
             resume(flight, &self.silent, cx);
         } else if paused.is_empty() {
             let mut fetched = Vec::new();
-            for InFlight { node, effect, .. } in std::mem::take(&mut flight.asked).into_values() {
+            // The own replica always answers. Asking again would pile pages up behind a slow disk.
+            let is_late = |_: &u16, it: &mut InFlight| {
+                it.node != cx.me || !matches!(it.effect, CopyEffect::Blocks { .. })
+            };
+            for (_, InFlight { node, effect, .. }) in flight.asked.extract_if(.., is_late) {
                 match effect {
+                    CopyEffect::Blocks { .. } => {
+                        self.silent.insert(node);
+                        flight.copy.take_blocks(BlocksOutcome::Failed);
+                    }
                     CopyEffect::Page { replica, .. } => {
                         self.silent.insert(node);
                         flight.copy.take_page(replica, None);

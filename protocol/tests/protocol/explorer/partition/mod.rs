@@ -182,6 +182,25 @@ fn fast_rounds_keep_all_promises() {
     });
 }
 
+#[test]
+fn blocks_from_any_old_replica_keep_all_promises() {
+    let with_blocks = |seed: u64| seed | schedule::BLOCKS | (seed % 2 * FAST);
+    explore(
+        SEEDS / 3,
+        &[Case::Finished],
+        5,
+        |seed, broken, is_traced| schedule::run(with_blocks(seed), broken, is_traced),
+    );
+    explore(
+        SEEDS_IN_REGIONS,
+        &[Case::Finished],
+        2,
+        |seed, broken, is_traced| {
+            schedule::run_in_regions(with_blocks(seed), seed.is_multiple_of(4), broken, is_traced)
+        },
+    );
+}
+
 /// Runs schedules, which together must meet each case more than `times` times.
 fn explore(seeds: u64, cases: &[Case], times: u64, run: impl Fn(u64, Option<Rule>, bool) -> World) {
     let first = variable("DUNLIN_EXPLORE_SEED").unwrap_or(1);

@@ -13,11 +13,14 @@ use super::world::{Message, World};
 use super::{FAST, KEYS, NODES, Rule};
 
 const STEPS: usize = 700;
+/// In seeds with this bit, copies also get blocks.
+pub(super) const BLOCKS: u64 = 1 << 36;
 
 /// How often things happen in a schedule.
 struct Schedule {
     rng: Rng,
     has_fast_rounds: bool,
+    has_blocks: bool,
     /// Percent of the messages.
     lost: u64,
     slow: u64,
@@ -61,6 +64,7 @@ impl Schedule {
         let has_fast_rounds = seed & FAST != 0;
         Self {
             has_fast_rounds,
+            has_blocks: seed & BLOCKS != 0,
             lost: rng.pick(&[2, 10, 20]),
             slow: rng.pick(&[0, 5, 15]),
             serial: rng.pick(&[0, 0, 15, 60]) + 35 * u64::from(has_fast_rounds),
@@ -261,6 +265,7 @@ impl Schedule {
             world.finish();
         } else if placement.is_changing && self.rng.chance(95) {
             if can_work && placement.new.without(world.copied).contains(node) {
+                self.ask_blocks(world, node);
                 let near = self.island.contains(node);
                 let is_reached = |other: &usize| self.island.contains(*other) == near;
                 world.copy_from(node, placement.old.iter().filter(is_reached).collect());
@@ -296,7 +301,18 @@ impl Schedule {
         } else if placement.old.len() == REPLICAS && self.rng.chance(5) {
             world.place(placement.settle_on(placement.old));
         } else if is_new && can_work {
+            self.ask_blocks(world, node);
             world.copy(node);
+        }
+    }
+
+    /// Lets some copies get blocks from one of the old replicas.
+    fn ask_blocks(&mut self, world: &mut World, node: usize) {
+        let old = world.placement.old;
+        if self.has_blocks
+            && let Some(source) = old.iter().nth(self.rng.below(2 * old.len()))
+        {
+            world.ask_blocks(node, source);
         }
     }
 }

@@ -2,7 +2,7 @@
 //! (1.9).
 
 use dunlin_protocol::message::{PageEntry, ReplicaPage};
-use dunlin_protocol::register::{RegisterReply, Survey, may_collect};
+use dunlin_protocol::register::{RegisterReply, RegisterRequest, Survey, Want, may_collect};
 use dunlin_protocol::{Key, Millis, PartitionId, ReplicaSet, Replicas};
 use dunlin_quorum::{CopyEffect, CopyState, PartitionCopy};
 
@@ -188,6 +188,49 @@ impl World {
         self.drive_copy(task, it)
     }
 
+    /// Starts the bulk phase of a copy. Its records and promises may arrive at any time, and no
+    /// copy waits for them.
+    pub(super) fn ask_blocks(&mut self, node: usize, source: usize) {
+        self.nodes[node].learn(self.placement);
+        let task = self.begin(node, format_args!("blocks from {source}"));
+        self.send(task, source, 0, Request::List(None));
+        self.tasks[task].work = Some(Work::Blocks);
+    }
+
+    pub(super) fn ingest(&mut self, task: usize, reply: Reply) -> Option<Work> {
+        let Reply::List(entries) = reply else {
+            unreachable!("it has asked for a list");
+        };
+        for (key, view) in entries
+            .into_iter()
+            .filter(|(_, it)| !it.record.head.stamp.is_zero())
+        {
+            let (ballot, record) = (
+                view.ballot,
+                view.record.to_record().expect("lists are whole"),
+            );
+            let mut requests = vec![RegisterRequest::Install { ballot, record }];
+            if !ballot.is_zero() && view.promised > ballot && !self.tasks[task].placement.is_off {
+                let (ballot, want) = (view.promised, Want::HEAD);
+                requests.push(RegisterRequest::Prepare { ballot, want });
+            }
+            for request in requests {
+                let (node, deadline) = (self.tasks[task].node, Millis::MAX);
+                self.send(
+                    task,
+                    node,
+                    0,
+                    Request::Register {
+                        key,
+                        request,
+                        deadline,
+                    },
+                );
+            }
+        }
+        None
+    }
+
     pub(super) fn take_settled(&mut self, task: usize, key: usize) {
         if let Some(Work::Transfer(mut it)) = self.tasks[task].work.take() {
             it.0.take_settled(&name(key));
@@ -216,6 +259,7 @@ impl World {
                 CopyEffect::Settle { key, .. } => {
                     self.settle(node, index(&key), Some(task));
                 }
+                CopyEffect::Blocks { .. } => unreachable!("they are a task of their own"),
                 CopyEffect::Fetch { .. } => unreachable!("pages are whole"),
             }
         }

@@ -59,6 +59,7 @@ pub(super) enum Work {
     Round(Round),
     Collection(Collection),
     Transfer(Box<Transfer>),
+    Blocks,
 }
 
 /// Something that a node does, all of it under one placement.
@@ -250,6 +251,7 @@ impl World {
             Some(Work::Operation(it)) => self.operate(task, it, &message, reply),
             Some(Work::Round(it)) => self.go_round(task, it, reply),
             Some(Work::Collection(it)) => self.go_collecting(task, it, replica, reply),
+            Some(Work::Blocks) => self.ingest(task, reply),
             Some(Work::Transfer(it)) => self.go_copying(task, it, replica, reply),
             None => None,
         };

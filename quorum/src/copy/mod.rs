@@ -1,6 +1,8 @@
 //! `PartitionCopy`: a new replica of a partition copies it from the old ones (docs/protocol.md 1.9,
 //! rule 6).
 
+mod bulk;
+
 use std::collections::{BTreeMap, VecDeque};
 
 use dunlin_protocol::message::{PageDigest, PageEntry, ReplicaPage};
@@ -8,10 +10,15 @@ use dunlin_protocol::register::{RegisterRequest, View, Want, combine};
 use dunlin_protocol::{Ballot, ChunkKey, Key, Mark, Quorums, RecordHead, ReplicaSet};
 
 use crate::settled::whole_in;
+pub use bulk::BlocksOutcome;
+use bulk::Bulk;
 
 /// How many pages a digest should cover. If digests differ, that many pages are compared key by
 /// key.
 pub const PAGES_IN_DIGEST: u32 = 8;
+/// The number of keys in a digest, and in one that narrows a difference down.
+const WIDE_DIGEST_KEYS: u32 = 4096;
+const NARROW_DIGEST_KEYS: u32 = 512;
 
 /// What a [`PartitionCopy`] wants done. Each request is answered with the function that it names.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -26,6 +33,14 @@ pub enum CopyEffect {
         want: Want,
         /// Whether to ask only for the digest of the page, which may then be a larger one.
         digest_only: bool,
+    },
+    /// Get a page of blocks from a replica, and store it in this node's own replica:
+    /// [`PartitionCopy::take_blocks`].
+    Blocks {
+        /// The number of the replica.
+        replica: usize,
+        /// The key after which the page begins, or `None` for the partition's first key.
+        after: Option<Key>,
     },
     /// Read a whole register from a replica: [`PartitionCopy::take_view`].
     Fetch {
@@ -80,6 +95,8 @@ pub struct PartitionCopy {
     own: Option<usize>,
     /// Whether the keys are those of chunks.
     is_of_chunks: bool,
+    /// Whether pages never bring values. Chunks, and the values that blocks omit, are too large.
+    heads_only: bool,
     /// The old replicas whose pages are merged. They are a quorum.
     chosen: ReplicaSet,
     failed: ReplicaSet,
@@ -94,6 +111,10 @@ pub struct PartitionCopy {
     pages_left: u32,
     /// Whether the feeds hold digests.
     has_digests: bool,
+    /// How many narrow digests to compare before a wide one is tried again.
+    narrow_left: u32,
+    /// `None` if no more blocks are wanted.
+    bulk: Option<Bulk>,
     /// The keys that are being copied.
     open: BTreeMap<Key, OpenKey>,
     state: CopyState,
@@ -143,6 +164,7 @@ impl PartitionCopy {
             order: Vec::new(),
             own,
             is_of_chunks: false,
+            heads_only: false,
             chosen: ReplicaSet::EMPTY,
             failed: ReplicaSet::EMPTY,
             feeds: BTreeMap::new(),
@@ -151,6 +173,8 @@ impl PartitionCopy {
             lacks_most: !is_old,
             pages_left: 0,
             has_digests: is_old,
+            narrow_left: 0,
+            bulk: None,
             open: BTreeMap::new(),
             state: CopyState::Working,
             effects: VecDeque::new(),
@@ -161,12 +185,16 @@ impl PartitionCopy {
     /// key they belong.
     pub fn of_chunks(mut self) -> Self {
         self.is_of_chunks = true;
+        self.heads_only = true;
         self
     }
 
     /// Begins, or goes on after a failure with the replicas in `order`.
     pub fn resume(&mut self, order: Vec<usize>) {
         self.order = order;
+        if let Some(bulk) = &mut self.bulk {
+            bulk.source = None;
+        }
         (self.chosen, self.failed) = (ReplicaSet::EMPTY, ReplicaSet::EMPTY);
         self.feeds.clear();
         self.effects.clear();
@@ -189,6 +217,15 @@ impl PartitionCopy {
     /// How far the copy is.
     pub fn state(&self) -> CopyState {
         self.state
+    }
+
+    /// The number of keys that the digests now asked for should cover.
+    pub fn digest_keys(&self) -> u32 {
+        if self.narrow_left > 0 {
+            NARROW_DIGEST_KEYS
+        } else {
+            WIDE_DIGEST_KEYS
+        }
     }
 
     /// Whether a key is being copied. Its record may be in memory.
@@ -270,7 +307,7 @@ impl PartitionCopy {
                 self.state = CopyState::Failed;
                 return;
             }
-            if !self.ask() {
+            if self.ask_blocks() || !self.ask() {
                 return;
             }
             if self.has_digests {
@@ -289,6 +326,9 @@ impl PartitionCopy {
 
     /// Skips the keys that the digests cover, if this node holds just what the others hold.
     fn compare_digests(&mut self) {
+        let mut digests = self.feeds.values().filter_map(|feed| feed.digest);
+        let is_wide = self.narrow_left == 0 && digests.any(|it| it.keys > NARROW_DIGEST_KEYS);
+        self.narrow_left = self.narrow_left.saturating_sub(1);
         let own = self.own.and_then(|own| self.feeds.get(&own));
         let is_same = |own: &&Feed| {
             let mut feeds = self.feeds.values();
@@ -297,7 +337,11 @@ impl PartitionCopy {
         };
         let Some(own) = own.filter(is_same) else {
             Mark::DigestsDiffer.meet();
-            self.pages_left = PAGES_IN_DIGEST;
+            if is_wide {
+                self.narrow_left = WIDE_DIGEST_KEYS / NARROW_DIGEST_KEYS;
+            } else {
+                self.pages_left = PAGES_IN_DIGEST;
+            }
             return;
         };
         Mark::DigestsAgree.meet();
@@ -326,12 +370,17 @@ impl PartitionCopy {
         self.quorums.is_quorum(self.chosen)
     }
 
+    /// The chosen replica that sends the values.
+    fn nearest(&self) -> Option<usize> {
+        let mut others = self.order.iter().copied();
+        others.find(|r| self.chosen.contains(*r) && self.own != Some(*r))
+    }
+
     /// Asks for the pages that are missing. Returns whether all are there.
     fn ask(&mut self) -> bool {
-        let mut others = self.order.iter().copied();
-        let nearest = others.find(|r| self.chosen.contains(*r) && self.own != Some(*r));
-        // Chunks are too large for a page.
-        let whole = nearest.filter(|_| self.lacks_most && !self.is_of_chunks);
+        let whole = self
+            .nearest()
+            .filter(|_| self.lacks_most && !self.heads_only);
         for (replica, feed) in &mut self.feeds {
             if !feed.is_ready() && !std::mem::replace(&mut feed.is_asked, true) {
                 self.effects.push_back(CopyEffect::Page {

@@ -1,0 +1,188 @@
+//! Partitions move in blocks, and the comparison with a quorum finds what these leave out.
+
+use std::cell::Cell;
+use std::rc::Rc;
+
+use dunlin_protocol::message::{PeerReplyBody, PeerRequest, RepairReply};
+use dunlin_protocol::register::RegisterRequest;
+use dunlin_protocol::{Content, KeyspaceId, Level, Millis, Record, Stamp};
+
+use super::catch_up::{delete, write};
+use super::expiry::{register, upgrade};
+use super::net::{Body, Message, Net, put, read};
+
+fn cluster(copy_rate: u64) -> Net {
+    let mut net = Net::with(3, |config| config.coordinator.copy_rate = copy_rate);
+    upgrade(&mut net);
+    net
+}
+
+/// Returns keys of one partition, in order.
+fn keys(net: &Net, count: usize) -> Vec<String> {
+    let (names, partition) = ((0..).map(|it| format!("k{it:06}")), net.partition("k"));
+    names
+        .filter(|it| net.partition(it) == partition)
+        .take(count)
+        .collect()
+}
+
+/// Stores values directly in some replicas.
+fn fill(net: &mut Net, nodes: &[usize], keys: &[String], len: usize) {
+    let record = Record::plain(
+        Stamp::new(net.wall(), 0, 7),
+        Content::value(vec![1; len]),
+        Millis::NONE,
+    );
+    for key in keys {
+        for node in nodes {
+            let record = record.clone();
+            net.call(*node, key, RegisterRequest::Write { record });
+        }
+    }
+    net.pass(10);
+}
+
+fn is_blocks(message: &Message) -> bool {
+    matches!(&message.body, Body::Reply(_, reply)
+        if matches!(reply.body, PeerReplyBody::Repair(RepairReply::Blocks(_))))
+}
+
+/// Counts the pages that are listed key by key, and holds catch-up back.
+fn count_lists(net: &mut Net) -> Rc<Cell<usize>> {
+    let count = Rc::new(Cell::new(0));
+    let seen = count.clone();
+    net.hold(move |message| {
+        let is_list = matches!(&message.body, Body::Request(_, PeerRequest::Scan(scan))
+            if !scan.digest_only && scan.keyspace == KeyspaceId::DEFAULT);
+        seen.set(seen.get() + usize::from(is_list && message.from == 3));
+        matches!(&message.body, Body::Reply(_, reply)
+            if matches!(reply.body, PeerReplyBody::Repair(RepairReply::Roots(_))))
+            && message.to != 3
+    });
+    count
+}
+
+#[track_caller]
+fn assert_same(net: &Net, nodes: [usize; 2], keys: &[String]) {
+    for key in keys {
+        let held = nodes.map(|node| register(net, node, key));
+        let [one, two] = held.map(|it| (it.head(), it.ballot, it.promised));
+        assert_eq!(one, two, "{key}");
+    }
+}
+
+/// Starts a join, and holds its first page of blocks back.
+fn join_until_blocks(net: &mut Net) -> usize {
+    net.hold(is_blocks);
+    let new = net.join(0, Some(2));
+    net.await_share(new, new);
+    net.pass_seconds(1);
+    assert!(!net.held.is_empty());
+    new
+}
+
+#[test]
+fn records_and_promises_arrive_without_a_list() {
+    let mut net = cluster(0);
+    let keys = keys(&net, 700);
+    fill(&mut net, &[0, 1, 2], &keys, 100);
+    write(&mut net, 0, put(&keys[1], "serial", Level::Serial));
+    write(&mut net, 0, put(&keys[2], &"x".repeat(9_000), Level::All));
+    write(&mut net, 0, delete(&keys[3], Level::All));
+    net.pass_seconds(1);
+    let lists = count_lists(&mut net);
+    let new = net.join(0, Some(2));
+    net.settle(new);
+    assert_same(&net, [0, new], &keys);
+    assert_eq!(lists.get(), 0);
+}
+
+#[test]
+fn what_blocks_lack_is_listed_only_near_the_difference() {
+    let mut net = cluster(0);
+    let keys = keys(&net, 1_100);
+    fill(&mut net, &[0, 1, 2], &keys, 1);
+    let lists = count_lists(&mut net);
+    // Whichever replica is the source, it has missed a write.
+    for (nodes, key) in [[0, 1], [0, 2], [1, 2]].iter().zip(keys.rchunks(1)) {
+        fill(&mut net, nodes, key, 2);
+    }
+    fill(&mut net, &[0, 1, 2], &keys[1_090..1_091], 70_000);
+    let new = net.join(0, Some(2));
+    net.settle(new);
+    let len = |at: usize| register(&net, new, &keys[at]).head().value_len;
+    assert_eq!([1_090, 1_097, 1_098, 1_099].map(len), [70_000, 2, 2, 2]);
+    assert_eq!(lists.get(), 4, "two pages of two replicas");
+}
+
+#[test]
+fn late_block_replaces_nothing_newer() {
+    let mut net = cluster(0);
+    let keys = keys(&net, 4);
+    fill(&mut net, &[0, 1, 2], &keys, 100);
+    let new = join_until_blocks(&mut net);
+    net.pass_seconds(4);
+    write(&mut net, 0, put(&keys[0], "plain", Level::Quorum));
+    write(&mut net, 0, put(&keys[1], "serial", Level::Serial));
+    write(&mut net, 0, delete(&keys[2], Level::Quorum));
+    net.pass(200);
+    // No comparison may repair the result.
+    net.hold(|it| matches!(it.body, Body::Request(_, PeerRequest::Scan(_))));
+    net.deliver_held(is_blocks);
+    assert_same(&net, [0, new], &keys);
+}
+
+#[test]
+fn copy_does_without_a_damaged_or_lost_block() {
+    for is_lost in [false, true] {
+        let mut net = cluster(0);
+        let keys = keys(&net, 4);
+        fill(&mut net, &[0, 1, 2], &keys, 100);
+        let new = join_until_blocks(&mut net);
+        net.held.retain(|_| !is_lost);
+        for message in &mut net.held {
+            if let Body::Reply(_, reply) = &mut message.body
+                && let PeerReplyBody::Repair(RepairReply::Blocks(page)) = &mut reply.body
+            {
+                page.blocks[0].checksum[0] ^= 1;
+            }
+        }
+        net.let_go();
+        net.settle(new);
+        assert_same(&net, [0, new], &keys);
+    }
+}
+
+#[test]
+fn copy_rate_is_a_ceiling_on_an_idle_cluster() {
+    const RATE: u64 = 400_000;
+    let mut net = cluster(RATE);
+    let keys = keys(&net, 60);
+    fill(&mut net, &[0, 1, 2], &keys, 40_000);
+    let new = join_until_blocks(&mut net);
+    net.let_go();
+    (0..200).for_each(|_| net.pass(20));
+    let copied = net.nodes[new].counters().copied_bytes;
+    assert!((3 * RATE..9 * RATE / 2).contains(&copied), "{copied}");
+}
+
+/// The reads never reach the new node.
+#[test]
+fn default_rate_applies_only_while_some_member_has_clients() {
+    let largest_page = |reads: usize| {
+        let mut net = cluster(0);
+        let keys = keys(&net, 60);
+        fill(&mut net, &[0, 1, 2], &keys, 40_000);
+        let new = join_until_blocks(&mut net);
+        let page = |_| {
+            let before = net.nodes[new].counters().copied_bytes;
+            (0..reads).for_each(|_| drop(net.operate(0, read("k", Level::One))));
+            net.deliver_held(is_blocks);
+            net.pass(100);
+            net.nodes[new].counters().copied_bytes - before
+        };
+        (0..30).map(page).max()
+    };
+    assert!(largest_page(20) < Some(100_000));
+    assert!(largest_page(0) > Some(250_000));
+}
