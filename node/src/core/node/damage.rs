@@ -17,7 +17,9 @@ impl Node {
         let stranded = std::mem::take(&mut self.machines.jobs.topology.stranded);
         self.healing
             .fall_back(&stranded, &self.gossip, &self.replica);
-        let damaged = self.healing.step(&mut self.gossip, &mut self.replica);
+        let damaged = self
+            .healing
+            .step(now.tick, &mut self.gossip, &mut self.replica);
         if !damaged.is_empty() {
             self.with_jobs(now, out, |jobs, cx| {
                 jobs.topology.report_damage(damaged, cx)

@@ -2,9 +2,10 @@
 //! ones begin anew (docs/protocol.md 1.9 and 2.5).
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use dunlin_protocol::message::Unit;
-use dunlin_protocol::{Epoch, KeyspaceId, Mark, Moving, NodeId, PartitionId};
+use dunlin_protocol::{Epoch, KeyspaceId, Mark, Moving, NodeId, PartitionId, Tick, Topology};
 
 use super::fallbacks::{Fallbacks, unit_of};
 use super::rechecks::Rechecks;
@@ -13,6 +14,10 @@ use super::source_checks::SourceChecks;
 use crate::core::gossip::Gossip;
 use crate::core::job::JobStatus;
 use crate::core::replica::{Rechecked, Replica, Work};
+
+/// How long discards are batched during a rebalancing. Each one makes the engine rewrite tables and
+/// scan its whole index.
+const DISCARD_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The damaged partitions of this node, and the data that its engine is giving up. It sends no
 /// request itself: the topology's job passes its reports on.
@@ -25,6 +30,8 @@ pub(crate) struct Healing {
     discarding: Option<Discarding>,
     /// What it was told to give up. Its files may still have some of it.
     given_up: BTreeSet<(PartitionId, KeyspaceId)>,
+    /// Since when forgotten data has waited for its discard.
+    stale_since: Option<Tick>,
     rechecks: Rechecks,
     pub(crate) salvage: Salvage,
     pub(crate) fallbacks: Fallbacks,
@@ -43,6 +50,7 @@ impl Healing {
             me,
             damaged: BTreeMap::new(),
             discarding: None,
+            stale_since: None,
             rechecks: Rechecks::default(),
             salvage: Salvage::default(),
             fallbacks: Fallbacks::default(),
@@ -97,7 +105,12 @@ impl Healing {
 
     /// Notes new damage, and lets the engine discard what the node has forgotten. Returns the
     /// damaged replicas, which all members have to hear of.
-    pub(crate) fn step(&mut self, gossip: &mut Gossip, replica: &mut Replica) -> Vec<Moving> {
+    pub(crate) fn step(
+        &mut self,
+        now: Tick,
+        gossip: &mut Gossip,
+        replica: &mut Replica,
+    ) -> Vec<Moving> {
         let suspects = replica.engine().suspect_partitions();
         let topology = gossip.placement().topology().clone();
         self.damaged
@@ -122,9 +135,19 @@ impl Healing {
         let stale = gossip.holdings().stale().iter().copied();
         let is_full = replica.engine().is_disk_full();
         let is_kept = |pair| self.fallbacks.keeps(pair, self.me, &topology, is_full);
-        let (kept, pairs): (Vec<_>, Vec<_>) = stale
+        let (mut kept, mut pairs): (Vec<_>, Vec<_>) = stale
             .filter(|it| !self.given_up.contains(it))
             .partition(|it| is_kept(*it));
+        let since = self.stale_since.take().unwrap_or(now);
+        if !pairs.is_empty()
+            && now.since(since) < DISCARD_INTERVAL
+            && suspects.is_empty()
+            && !(is_full || replica.engine().is_disk_short())
+            && self.expects_more(&pairs, &topology)
+        {
+            self.stale_since = Some(since);
+            kept.append(&mut pairs);
+        }
         replica.engine().set_aside(&kept);
         let has_work = !pairs.is_empty() || !whole.is_empty();
         if has_work && self.discarding.is_none() {
@@ -137,6 +160,22 @@ impl Healing {
             }
         }
         reports
+    }
+
+    /// Whether all these partitions have moved to other nodes, and more are about to.
+    fn expects_more(&self, pairs: &[(PartitionId, KeyspaceId)], topology: &Topology) -> bool {
+        let has_moved = |unit: Unit| {
+            let replicas = topology.replicas(unit.keyspace, unit.partition);
+            replicas.is_some_and(|it| it.since(self.me).is_none())
+        };
+        let mut all = topology
+            .assignments
+            .iter()
+            .flat_map(|it| it.partitions.iter());
+        pairs.iter().copied().map(unit_of).all(has_moved)
+            && all.any(|it| {
+                it.since(self.me).is_some() && it.target().iter().all(|it| it.node != self.me)
+            })
     }
 
     /// The keyspaces of which this node has a replica in a partition, each with its assignment and

@@ -186,3 +186,24 @@ fn default_rate_applies_only_while_some_member_has_clients() {
     assert!(largest_page(20) < Some(100_000));
     assert!(largest_page(0) > Some(250_000));
 }
+
+#[test]
+fn discards_are_batched_while_partitions_still_leave() {
+    let mut net = cluster(0);
+    fill(
+        &mut net,
+        &[0, 1, 2],
+        &Vec::from_iter((0..20).map(|it| format!("k{it}"))),
+        1,
+    );
+    let stuck = net.partition("k0");
+    net.hold(move |it| matches!(&it.body, Body::Request(_, PeerRequest::Scan(scan)) if scan.first == stuck));
+    let new = net.join(0, Some(2));
+    net.await_share(new, new);
+    let mut discards_after = |seconds| {
+        net.pass_seconds(seconds);
+        net.engines[2].discarded().len()
+    };
+    assert_eq!(discards_after(15), 0);
+    assert!(discards_after(25) > 0);
+}
