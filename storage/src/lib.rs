@@ -57,7 +57,8 @@ pub use check::verifier::{Verification, VerifyProgress, verify, verify_with_prog
 pub use disk::blob::{load_blob, store_blob};
 pub use disk::{Disk, DiskFile, FileDisk, MemoryDisk, Wait, read_past_damage, write_all};
 pub use engine::Engine;
-pub use engine::expiry::expired::Expired;
+pub use engine::expiry::aged::Aged;
+pub use engine::expiry::expired::{Expired, ExpiryGroup};
 pub use engine::maintenance::scrub_place::{ScrubPlace, Scrubbed};
 pub use engine::read::found::Found;
 pub use engine::read::listed::Listed;

@@ -172,6 +172,20 @@ impl<'a> Indexed<'a> {
         expiry(&Indexed::decode(bytes).ok()?.register)
     }
 
+    /// Returns when an encoded entry without a value last changed. A plain value with a promise
+    /// counts as infinitely old. Other values and markers yield `None`, and are not decoded.
+    #[inline]
+    pub(crate) fn aging_since(bytes: &[u8]) -> Option<Millis> {
+        let flags = *bytes.first().filter(|flags| **flags != 0)?;
+        let stamps = (flags & (PROMISED | BALLOT)).count_ones() as usize;
+        if flags & RECORD != 0 && bytes.get(1 + 16 * stamps)? & TOMBSTONE == 0 {
+            return (flags & (PROMISED | BALLOT) == PROMISED).then_some(Millis(0));
+        }
+        let register = Indexed::decode(bytes).ok()?.register;
+        let changed = register.stored_at.max(register.promised.wall());
+        Some(changed.max(register.head().expires_at))
+    }
+
     /// Returns an entry without its promise, if that was made before this time and nothing needs it
     /// any more. Damaged entries stay as they are.
     pub(crate) fn purged(bytes: &[u8], before: Millis) -> Option<Vec<u8>> {

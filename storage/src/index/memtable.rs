@@ -224,6 +224,25 @@ impl Memtable {
         sizes
     }
 
+    /// Returns the non-empty partitions that pass a test, in order.
+    pub(crate) fn select(
+        &self,
+        is_wanted: &dyn Fn(KeyspaceId, &Summary) -> bool,
+    ) -> Vec<(KeyspaceId, PartitionId)> {
+        let mut found = Vec::new();
+        for number in 0..self.shards.len() {
+            let mut shard = self.lock_shard(number);
+            for ([high, low, keyspace @ ..], summary) in self.digests(&mut shard).iter() {
+                let keyspace = KeyspaceId(u32::from_be_bytes(keyspace));
+                if is_wanted(keyspace, &summary) {
+                    found.push((keyspace, PartitionId(u16::from_be_bytes([high, low]))));
+                }
+            }
+        }
+        found.sort_unstable();
+        found
+    }
+
     /// Locks the shard of a partition.
     pub(crate) fn lock(&self, partition: PartitionId) -> MutexGuard<'_, Shard> {
         self.lock_shard(self.shard_of(partition))

@@ -61,6 +61,10 @@ impl Expiries {
         self.note(group, second);
     }
 
+    pub(crate) fn get(&self, group: usize) -> Second {
+        self.seconds.get(group).copied().unwrap_or(NEVER)
+    }
+
     pub(crate) fn earliest(&self) -> Second {
         self.earliest
     }

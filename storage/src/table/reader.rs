@@ -44,6 +44,8 @@ pub(crate) struct Table {
     last_reads: Vec<LastRead>,
     /// When each block has to be searched for expired values. Never held across I/O.
     expiries: Mutex<Expiries>,
+    /// The second of each block's oldest candidate for collection. Never held across I/O.
+    ages: Mutex<Expiries>,
 }
 
 impl Table {
@@ -53,6 +55,7 @@ impl Table {
         filter: Filter,
         index: SparseIndex,
         expiries: Expiries,
+        ages: Expiries,
     ) -> Self {
         let last_reads = (0..index.blocks()).map(|_| LastRead::default()).collect();
         Self {
@@ -63,6 +66,7 @@ impl Table {
             index,
             last_reads,
             expiries: Mutex::new(expiries),
+            ages: Mutex::new(ages),
         }
     }
 
@@ -179,7 +183,9 @@ impl Table {
             {
                 let expiries = expiries.and_then(|bytes| Expiries::decode(&bytes, index.blocks()));
                 let expiries = expiries.unwrap_or_else(|| Expiries::unknown(index.blocks()));
-                let table = Self::new(file, meta, filter.unwrap_or_default(), index, expiries);
+                let ages = Expiries::unknown(index.blocks());
+                let filter = filter.unwrap_or_default();
+                let table = Self::new(file, meta, filter, index, expiries, ages);
                 Ok(Ok((table, harmless)))
             }
             _ => damage(meta.index.offset, DamageKind::Malformed, 0, 0),
@@ -200,6 +206,13 @@ impl Table {
             + self.index.len_bytes()
             + self.last_reads.len() * size_of::<LastRead>()
             + self.expiries().len_bytes()
+            + self.ages().len_bytes()
+    }
+
+    pub(crate) fn ages(&self) -> MutexGuard<'_, Expiries> {
+        self.ages
+            .lock()
+            .expect("no thread panics while it holds the ages")
     }
 
     pub(crate) fn expiries(&self) -> MutexGuard<'_, Expiries> {

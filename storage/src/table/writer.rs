@@ -45,6 +45,7 @@ pub(crate) struct TableWriter {
     smallest: Vec<u8>,
     markers: u64,
     expiries: Expiries,
+    ages: Expiries,
     compressor: Option<Compressor>,
 }
 
@@ -70,6 +71,7 @@ impl TableWriter {
             smallest: Vec::new(),
             markers: 0,
             expiries: Expiries::default(),
+            ages: Expiries::default(),
             compressor: None,
         })
     }
@@ -119,6 +121,11 @@ impl TableWriter {
     /// Notes when the value of the last entry expires.
     pub(crate) fn note_expiry(&mut self, time: Millis) {
         self.expiries.note(self.index.blocks(), second_of(time));
+    }
+
+    /// Notes since when the last entry has been a candidate for collection.
+    pub(crate) fn note_age(&mut self, since: Millis) {
+        self.ages.note(self.index.blocks(), second_of(since));
     }
 
     fn end_block(&mut self) -> io::Result<()> {
@@ -191,6 +198,7 @@ impl TableWriter {
             filter,
             self.index,
             self.expiries,
+            self.ages,
         ))
     }
 }

@@ -30,7 +30,7 @@ pub(crate) const MEDIUM: Options = Options {
     ..SMALL
 };
 
-fn open(disk: &MemoryDisk, options: Options) -> Engine {
+pub(crate) fn open(disk: &MemoryDisk, options: Options) -> Engine {
     let (engine, recovery) = Engine::open(Arc::new(disk.clone()), options).expect("opens");
     assert_eq!(recovery.damaged, []);
     engine
@@ -70,7 +70,7 @@ fn rest(engine: &Engine) {
     maintain(engine);
 }
 
-fn flush_memtable(engine: &Engine) {
+pub(crate) fn flush_memtable(engine: &Engine) {
     flush(engine);
     assert!(engine.snapshot("s").expect("flushes"));
     engine.remove_snapshot("s").expect("removes");

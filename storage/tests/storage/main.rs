@@ -2,6 +2,7 @@
 
 #![allow(deprecated, reason = "deprecated functions have to keep working")]
 
+mod aged;
 mod basics;
 mod cache;
 mod changes;

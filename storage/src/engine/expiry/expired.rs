@@ -18,6 +18,18 @@ pub struct Expired {
     pub key: Vec<u8>,
     /// What the key held.
     pub register: Register<Place>,
+    /// Where it was found, for [`Engine::revisit`](crate::Engine::revisit).
+    pub group: ExpiryGroup,
+}
+
+/// Entries that are searched together: a block of a table, or a run of the memtable.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[non_exhaustive]
+pub struct ExpiryGroup {
+    pub(super) is_table: bool,
+    /// The id of the table, or the number of the memtable's shard.
+    pub(super) owner: u64,
+    pub(super) number: u32,
 }
 
 impl Expired {

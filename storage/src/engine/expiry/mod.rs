@@ -1,8 +1,9 @@
-//! Expiry: finding expired values, replacing them by stubs, and giving their room back.
+//! Expiry: finding expired values and old tombstones, storing stubs, and reclaiming space.
 //!
 //! The engine has no clock. Its owner says before which time values count as expired, and how often
 //! the room is reclaimed.
 
+pub(crate) mod aged;
 pub(crate) mod expired;
 pub(crate) mod reclaim;
 pub(crate) mod search;

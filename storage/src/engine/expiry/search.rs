@@ -9,7 +9,7 @@ use dunlin_protocol::register::Register;
 
 use crate::disk::Wait;
 use crate::engine::Engine;
-use crate::engine::expiry::expired::Expired;
+use crate::engine::expiry::expired::{Expired, ExpiryGroup};
 use crate::error::{Malformed, ReadError};
 use crate::index::indexed::{Indexed, expiry};
 use crate::index::view::View;
@@ -50,6 +50,7 @@ impl Search<'_> {
     /// the key still holds that record.
     fn look(
         &mut self,
+        group: ExpiryGroup,
         full: &[u8],
         body: &[u8],
         is_present: impl FnOnce(KeyRef<'_>, &mut Register<Place>) -> Result<bool, ReadError>,
@@ -75,6 +76,7 @@ impl Search<'_> {
                 keyspace: key.keyspace,
                 key: key.key.to_vec(),
                 register,
+                group,
             }),
             Err(_) => {}
         }
@@ -141,6 +143,21 @@ impl Engine {
         search.found
     }
 
+    /// Makes groups due at once, because the caller had no capacity for their values. If they have
+    /// been flushed or compacted since, their values are due in the new table. Does no I/O.
+    pub fn revisit(&self, groups: &[ExpiryGroup]) {
+        let view = self.view();
+        for group in groups {
+            let number = group.number as usize;
+            if !group.is_table {
+                let mut shard = self.memtable.lock_shard(group.owner as usize);
+                shard.expiries.note(number, 0);
+            } else if let Some(table) = view.levels.tables().find(|it| it.id().0 == group.owner) {
+                table.expiries().note(number, 0);
+            }
+        }
+    }
+
     fn search_shard(&self, number: usize, search: &mut Search<'_>, most: usize) {
         let mut from = 0;
         while search.cost < most {
@@ -149,7 +166,12 @@ impl Engine {
             let Some(group) = shard.expiries.next_due(from, search.now) else {
                 return;
             };
-            let look = |slot| search.look(shard.key(slot), shard.body(slot), |_, _| Ok(true));
+            let at = ExpiryGroup {
+                is_table: false,
+                owner: number as u64,
+                number: group as u32,
+            };
+            let look = |slot| search.look(at, shard.key(slot), shard.body(slot), |_, _| Ok(true));
             let again = shard.group(group).map(look).min();
             shard.expiries.set(group, again.unwrap_or(NEVER));
             from = group + 1;
@@ -167,9 +189,14 @@ impl Engine {
         let malformed = |Malformed| table.malformed(number);
         let block = table.read_block(number, Wait::Allowed)?;
         let mut cursor = BlockCursor::first(block).map_err(malformed)?;
+        let at = ExpiryGroup {
+            is_table: true,
+            owner: table.id().0,
+            number: number as u32,
+        };
         let mut again = NEVER;
         while let Some(key) = cursor.key() {
-            again = again.min(search.look(key, cursor.body(), |key, register| {
+            again = again.min(search.look(at, key, cursor.body(), |key, register| {
                 let found = std::mem::replace(register, self.entry(key)?.register);
                 Ok(found.head() == register.head())
             }));

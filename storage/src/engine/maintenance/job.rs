@@ -121,6 +121,9 @@ impl Job {
                 if let Some(time) = Indexed::expiry(body) {
                     writer.note_expiry(time);
                 }
+                if let Some(since) = Indexed::aging_since(body) {
+                    writer.note_age(since);
+                }
                 if writer.len() >= self.table_bytes {
                     self.finish_table()?;
                 }
