@@ -139,6 +139,8 @@ marks! {
     PendingSettled,
     /// A tombstone, a stub or a promise was dropped from all replicas.
     KeyCollected,
+    /// A replica removed the chunks of an unused upload.
+    UploadRemoved,
     /// All deciding replicas accepted a fast proposal.
     FastChosen,
     /// A fast round continued with an Accept's ballot, as if it had been a Prepare.
@@ -150,11 +152,11 @@ marks! {
 }
 
 thread_local! {
-    static MET: Cell<u64> = const { Cell::new(0) };
+    static MET: Cell<u128> = const { Cell::new(0) };
 }
 
 const _: () = assert!(
-    Mark::ALL.len() <= u64::BITS as usize,
+    Mark::ALL.len() <= u128::BITS as usize,
     "the marks fit into one word"
 );
 

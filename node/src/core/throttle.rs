@@ -106,6 +106,15 @@ impl Throttle {
         self.next_at = self.next_at.max(now + rest);
     }
 
+    /// Delays all jobs for a large reply that was not [paced](Self::pass). Returns when the next
+    /// request may leave.
+    pub(crate) fn charge(&mut self, now: Tick, bytes: usize) -> Tick {
+        self.spent_bytes += bytes as u64;
+        let cost = Duration::from_secs_f64(bytes as f64 / self.current_rate() as f64);
+        self.next_at = self.next_at.max(now) + cost;
+        self.opens_at(now).unwrap_or(now)
+    }
+
     /// Takes room for a value. Returns `false` if there is none. Anything fits if nothing is held.
     pub(crate) fn hold(&mut self, bytes: u64) -> bool {
         let fits = self.held_bytes == 0 || self.held_bytes + bytes <= self.max_bytes;

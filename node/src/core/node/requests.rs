@@ -491,9 +491,10 @@ impl Node {
             Done::BatchChecked { flight, found, .. } => {
                 self.with_coordinator(now, out, |c, cx| c.batch_found(flight, &found, cx));
             }
-            done @ (Done::Swept(_) | Done::Removed | Done::Expired(_)) => {
-                let (store, reads) = (&self.replica.store, &mut self.replica.reads);
-                self.replica.reclaimer.resume(now, done, store, reads);
+            Done::Collected(found) => self.replica.reclaimer.take_collected(now.tick, found),
+            Done::Expired(step) => {
+                self.replica.reclaimer.take_expired(now.tick, step);
+                self.with_jobs(now, out, |jobs, cx| jobs.settling.handle_expired(cx));
             }
             Done::ForJob { id, read } => self.with_machines(now, out, |_, cx| {
                 cx.dispatch.push_reply(RequestId(id), Reply::Read(read));

@@ -3,6 +3,8 @@
 //!
 //! Of the replicas in one region, only the first live one fetches from other regions. The later
 //! ones ask it until it has the chunk, which also makes it fetch that chunk next.
+//!
+//! Chunks that only a repair needs are throttled, and come last.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -55,6 +57,8 @@ pub(crate) struct ChunkFetcher {
     uploads: BTreeMap<UploadId, Tick>,
     /// When this node last waited in vain for each replica of its region.
     distrusted: BTreeMap<NodeId, Tick>,
+    /// When the throttle allows the next fetch for a repair.
+    repair_at: Tick,
 }
 
 /// A chunk that is being fetched.
@@ -66,6 +70,7 @@ struct Fetch {
     /// The distance to the farthest replica, or `None` if all live ones are in this region.
     distance: Option<Distance>,
     began: Tick,
+    is_throttled: bool,
     /// The replica that is being asked.
     from: NodeId,
     /// The replicas of this region that were not asked yet, the nearest one last.
@@ -88,12 +93,27 @@ impl ChunkFetcher {
     pub(crate) fn fetch_next(&mut self, cx: &mut JobContext<'_, '_>) -> bool {
         let distances = self.fetches.values().filter_map(|fetch| fetch.distance);
         let factor = distances.map(Distance::factor).max().unwrap_or(1);
-        while self.fetches.len() < MAX_FETCHES.min(NEAR_FETCHES * factor as usize)
-            && let Some((keyspace, chunk)) =
-                (self.wanted.pop_front()).or_else(|| cx.replica.audit.next_missing())
-        {
+        // More than a second's worth of chunks would hold up the other jobs for long.
+        let burst = (cx.throttle.rate() >> 20).max(1);
+        let may_repair = self.repair_at <= cx.now.tick && (self.fetches.len() as u64) < burst;
+        while self.fetches.len() < MAX_FETCHES.min(NEAR_FETCHES * factor as usize) {
+            let audit = &mut cx.replica.audit;
+            let urgent = self.wanted.pop_front().or_else(|| audit.next_missing());
+            let next = urgent.or_else(|| may_repair.then(|| audit.next_for_repair())?);
+            let Some((keyspace, chunk)) = next else { break };
             if !self.is_fetching(keyspace, chunk) {
-                self.begin(keyspace, chunk, cx.now.tick, cx);
+                let fetch = Fetch {
+                    keyspace,
+                    chunk,
+                    distance: None,
+                    began: cx.now.tick,
+                    is_throttled: urgent.is_none(),
+                    from: cx.me,
+                    near: Vec::new(),
+                    lacking: Vec::new(),
+                    far: Vec::new(),
+                };
+                self.begin(fetch, cx);
                 return true;
             }
         }
@@ -149,29 +169,24 @@ impl ChunkFetcher {
     }
 
     /// Begins to ask the live replicas, or begins again.
-    fn begin(
-        &mut self,
-        keyspace: KeyspaceId,
-        chunk: ChunkKey,
-        began: Tick,
-        cx: &mut JobContext<'_, '_>,
-    ) {
+    fn begin(&mut self, fetch: Fetch, cx: &mut JobContext<'_, '_>) {
+        let (keyspace, chunk) = (fetch.keyspace, fetch.chunk);
         let (far, mut near): (Vec<_>, Vec<_>) = others(keyspace, chunk.partition, cx)
             .into_iter()
             .partition(|node| cx.is_remote(*node));
         let distance = (!far.is_empty()).then(|| cx.distance(far.iter().copied()));
-        // The chunk may have come since it was missed, and shall not cross an ocean for nothing.
+        // The chunk may have come since it was missed, and shall not cross the WAN, or
+        // hold up other repairs, for nothing.
         let is_damaged = cx.replica.store.is_damaged_chunk(keyspace, &chunk);
-        near.extend(distance.filter(|_| !is_damaged).map(|_| cx.me));
+        let is_costly = distance.is_some() || fetch.is_throttled;
+        near.extend((is_costly && !is_damaged).then_some(cx.me));
         let fetch = Fetch {
-            keyspace,
-            chunk,
             distance,
-            began,
             from: cx.me,
             near,
             lacking: Vec::new(),
             far,
+            ..fetch
         };
         self.fetch_from_next(fetch, cx);
     }
@@ -250,8 +265,8 @@ impl ChunkFetcher {
             deadline: cx.now.wall + cx.times.op_lifetime,
             request: RegisterRequest::Write { record },
         };
-        // Until the replica has it, it could be missed and cross an ocean again.
-        if fetch.distance.is_some() {
+        // Until the replica has it, it could be missed and fetched again.
+        if fetch.distance.is_some() || fetch.is_throttled {
             self.fetches.insert(id, fetch);
         }
         cx.send(cx.me, id, &PeerRequest::Register(call));
@@ -287,7 +302,7 @@ impl Job for ChunkFetcher {
 
     fn handle_timeout(&mut self, number: u64, cx: &mut JobContext<'_, '_>) {
         if let Some(fetch) = self.fetches.remove(&RequestId::new(number, 0)) {
-            self.begin(fetch.keyspace, fetch.chunk, fetch.began, cx);
+            self.begin(fetch, cx);
         }
     }
 
@@ -298,6 +313,12 @@ impl Job for ChunkFetcher {
         match (outcome.status, outcome.content) {
             (Status::Ok, _) if fetch.from == cx.me => {}
             (_, Some(content @ Content::Value(..))) => {
+                if fetch.is_throttled {
+                    let now = cx.now.tick;
+                    self.repair_at = cx.throttle.charge(now, content.byte_len());
+                    // The node looks for the next fetch after every input.
+                    cx.dispatch.set_timer(self.repair_at, OWNER.number(0));
+                }
                 let record = Record::plain(outcome.version, content, Millis::NONE);
                 self.store(id, fetch, record, cx);
             }

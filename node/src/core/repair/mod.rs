@@ -11,8 +11,9 @@
 //! | [`LoadPoll`] | finds out whether the cluster is idle, so that the other jobs may speed up |
 //! | [`Healing`] | checks, reports and salvages damaged partitions, and frees the space of forgotten ones |
 //!
-//! Catch-up, transfers and sweeps share one [`Throttle`](crate::core::throttle::Throttle). Fetches
-//! of chunks and settling reads are bounded by their number alone, since clients may wait for them.
+//! Catch-up, transfers, sweeps and repairs of chunks share one
+//! [`Throttle`](crate::core::throttle::Throttle). Settling reads, and fetches that clients may wait
+//! for, are bounded by windows alone.
 
 mod catch_up;
 mod chunks;

@@ -74,10 +74,6 @@ impl<T> Requests<T> {
         asked.map(|(id, _)| *id).collect()
     }
 
-    pub(super) fn purposes(&self) -> impl Iterator<Item = &T> {
-        self.asked.values().map(|asked| &asked.purpose)
-    }
-
     pub(super) fn len(&self) -> usize {
         self.asked.len()
     }

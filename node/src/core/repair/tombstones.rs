@@ -1,15 +1,16 @@
 //! [`TombstoneCollector`]: drops tombstones, stubs and old promises from all replicas
 //! (docs/protocol.md 1.10).
 //!
-//! It sweeps one unit at a time, a batch of keys after another. This node's replica nominates them,
-//! all replicas are surveyed, and those on which they agree are dropped.
+//! This node's replica nominates one batch of keys after another. All replicas are surveyed, and
+//! the keys on which they agree are dropped. Batches are pipelined, so distance does not limit the
+//! throughput.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use dunlin_protocol::message::{AskSurvey, PeerRequest, RepairReply, RepairRequest, Unit};
 use dunlin_protocol::register::{RegisterReply, RegisterRequest, Survey, may_collect};
-use dunlin_protocol::{Answer, Canary, Epoch, Key, Mark, Millis, NodeId, Outcome, Tick};
+use dunlin_protocol::{Answer, Canary, Epoch, Key, Mark, Millis, NodeId, Outcome, Status, Tick};
 
 use super::requests::{Requests, call};
 use super::settling::settling_read;
@@ -18,6 +19,7 @@ use crate::core::dispatch::{JobKind, Owner, Reply, RequestId};
 use crate::core::job::{Job, JobContext, JobStatus};
 use crate::core::replica::{JobRead, JobWork, Nominated};
 
+const OWNER: Owner = Owner::Job(JobKind::Tombstones);
 /// How many passes over all units there are within `grace`.
 const PASSES_IN_GRACE: u32 = 3;
 /// A replica that is not the first one sweeps in one of so many passes. It finds what the first one
@@ -25,8 +27,21 @@ const PASSES_IN_GRACE: u32 = 3;
 const PASSES_OF_OTHERS: u64 = 4;
 /// What a key that was looked at counts for the rate, in bytes.
 const SEEN_KEY_BYTES: usize = 100;
-/// What a key that was nominated counts.
+/// What a nominated key counts, mostly for its CPU time. Once a pass is overdue, only its messages
+/// count, or tombstones would pile up.
 const NOMINATED_KEY_BYTES: usize = 2_000;
+const OVERDUE_KEY_BYTES: usize = 200;
+/// The batches in flight to replicas nearby. Each millisecond of the round trip adds one.
+const NEAR_BATCHES: usize = 2;
+const MAX_BATCHES: usize = 128;
+/// No batch is nominated while the keys in flight have this size, or so many are being settled.
+const MAX_KEY_BYTES: usize = 2 << 20;
+const MAX_SETTLING: usize = 128;
+/// Backoff and retry limit for work that an overloaded replica has refused.
+const BACKOFF: Duration = Duration::from_millis(100);
+const MAX_RETRIES: u32 = 8;
+/// Maximum number of units that one step passes over.
+const MAX_SKIPPED: usize = 1_024;
 
 /// The sweeps of this node.
 pub(crate) struct TombstoneCollector {
@@ -34,44 +49,52 @@ pub(crate) struct TombstoneCollector {
     /// When the next pass may begin.
     pass_at: Tick,
     passes: u64,
-    /// The units that the present pass has not reached.
+    /// The units that the present pass has not finished, and where it continues in the first one.
     waiting: VecDeque<Unit>,
-    sweep: Option<Sweep>,
+    next: Vec<u8>,
+    /// Whether this node's replica is listing units or nominating keys.
+    is_reading: bool,
+    batches: BTreeMap<u64, Batch>,
+    /// Congestion window, in batches. A success adds one, and an overloaded replica halves it.
+    window: usize,
+    settling: usize,
     /// The replica that ended the last sweep of a unit by not answering.
     held_back: BTreeMap<Unit, NodeId>,
 }
 
-/// The sweep of one unit, in its present batch.
-struct Sweep {
+/// Keys of one unit that are collected together.
+struct Batch {
     unit: Unit,
     number: Epoch,
     nodes: Vec<NodeId>,
-    /// The key behind which the next batch begins. The unit has ended if a batch leaves none.
-    next: Option<Key>,
-    /// When the batch began.
+    /// When its survey began.
     started_at: Millis,
     keys: Vec<Key>,
+    key_bytes: usize,
     surveys: Vec<Vec<Survey>>,
-    /// The Drops of the batch. This node's replica gets them last, and only those that all others
-    /// have answered. So the next pass nominates the rest again.
-    drops: BTreeMap<Key, RegisterRequest>,
+    /// The Drops, by the index of their key. This node's replica gets them last, and only those
+    /// that all others have answered. So the next pass nominates the rest again.
+    drops: BTreeMap<usize, RegisterRequest>,
+    /// The number of unanswered requests, and what follows them.
+    open: usize,
     step: Step,
+    is_overloaded: bool,
+    retries: u32,
 }
 
-/// What a sweep does when all its requests are answered.
 #[derive(Clone, Copy)]
 enum Step {
-    Nominate,
+    Survey,
     DropElsewhere,
     DropHere,
-    Continue,
     End,
 }
 
 enum Purpose {
-    Nominate,
-    Survey,
-    Drop(Key),
+    List,
+    Nominate(Unit),
+    Survey { batch: u64 },
+    Drop { batch: u64, index: usize },
     Settle,
 }
 
@@ -82,7 +105,11 @@ impl Default for TombstoneCollector {
             pass_at: Tick::default(),
             passes: 0,
             waiting: VecDeque::new(),
-            sweep: None,
+            next: Vec::new(),
+            is_reading: false,
+            batches: BTreeMap::new(),
+            window: NEAR_BATCHES,
+            settling: 0,
             held_back: BTreeMap::new(),
         }
     }
@@ -92,17 +119,11 @@ impl TombstoneCollector {
     /// Begins a pass if one is due. Call it every second.
     pub(crate) fn handle_round(&mut self, cx: &mut JobContext<'_, '_>) {
         self.requests.expire(cx);
-        if self.sweep.is_some() || cx.now.tick < self.pass_at || !cx.replica.may_collect() {
-            return;
+        let is_idle = !self.is_reading && self.waiting.is_empty() && self.batches.is_empty();
+        if is_idle && self.pass_at <= cx.now.tick && cx.replica.may_collect() {
+            self.is_reading = true;
+            self.requests.defer(JobWork::FindAging, Purpose::List, cx);
         }
-        self.pass_at = cx.now.tick + cx.times.grace / PASSES_IN_GRACE;
-        self.passes += 1;
-        let (me, placement) = (cx.me, cx.placement);
-        let units = cx.replica.shared_with(me, placement);
-        self.held_back
-            .retain(|unit, _| units.binary_search(unit).is_ok());
-        self.waiting = units.iter().copied().collect();
-        self.advance(cx);
     }
 
     /// Returns a replica that keeps the tombstones of a unit from being collected.
@@ -117,124 +138,229 @@ impl TombstoneCollector {
         down.or(silent).copied()
     }
 
-    /// Returns the sweep of a unit, if this node should and can sweep it in this pass.
-    fn sweep_of(&self, unit: Unit, cx: &Context<'_>) -> Option<Sweep> {
-        let replicas = cx
-            .placement
-            .topology()
-            .replicas(unit.keyspace, unit.partition)?;
+    /// Returns a unit's number and replicas, if this node should and can sweep it in this pass.
+    fn replicas_of(&self, unit: Unit, cx: &Context<'_>) -> Option<(Epoch, Vec<NodeId>)> {
+        let topology = cx.placement.topology();
+        topology.keyspace(unit.keyspace)?;
+        let replicas = topology.replicas(unit.keyspace, unit.partition)?;
+        replicas.since(cx.me)?;
         let mut nodes: Vec<NodeId> = replicas.nodes().collect();
         if Canary::CollectsWithoutAll.is_planted() {
             nodes.retain(|node| cx.peers.is_alive(*node));
         }
         let is_turn = nodes.first() == Some(&cx.me) || self.passes.is_multiple_of(PASSES_OF_OTHERS);
         let is_possible = replicas.new.is_none() && nodes.iter().all(|it| cx.peers.is_alive(*it));
-        (is_turn && is_possible && cx.replica.may_have_waste(unit)).then(|| Sweep {
-            unit,
-            number: replicas.number,
-            nodes,
-            next: None,
-            started_at: Millis::NONE,
-            keys: Vec::new(),
-            surveys: Vec::new(),
-            drops: BTreeMap::new(),
-            step: Step::Nominate,
-        })
+        (is_turn && is_possible).then_some((replicas.number, nodes))
     }
 
-    /// Takes steps until one has to wait.
-    fn advance(&mut self, cx: &mut JobContext<'_, '_>) {
-        while self.requests.len() == 0 {
-            let Some(sweep) = &mut self.sweep else {
-                let Some(unit) = self.waiting.pop_front() else {
-                    return;
-                };
+    /// Has the next batch nominated, if the window and the throttle allow it.
+    fn nominate(&mut self, cx: &mut JobContext<'_, '_>) {
+        let now = cx.now.tick;
+        if self.is_reading || self.settling >= MAX_SETTLING {
+            return;
+        }
+        for _ in 0..MAX_SKIPPED {
+            let Some(&unit) = self.waiting.front() else {
+                return;
+            };
+            if self.next.is_empty() {
                 self.held_back.remove(&unit);
-                self.sweep = self.sweep_of(unit, cx);
+            }
+            let replicas = self.replicas_of(unit, cx);
+            let Some((_, nodes)) = replicas.filter(|_| !self.held_back.contains_key(&unit)) else {
+                self.end_unit();
                 continue;
             };
-            match sweep.step {
-                Step::Nominate => {
-                    let now = cx.now.tick;
-                    if let Some(at) = cx.throttle.opens_at(now) {
-                        return cx
-                            .dispatch
-                            .set_timer(at, Owner::Job(JobKind::Tombstones).number(0));
-                    }
-                    cx.throttle.pass(now);
-                    (sweep.started_at, sweep.step) = (cx.now.wall, Step::End);
-                    let work = JobWork::Nominate {
-                        unit: sweep.unit,
-                        after: sweep.next.take(),
-                        at: sweep.started_at,
-                        times: cx.replica.times_in(sweep.unit.keyspace, cx.placement),
-                    };
-                    self.requests.defer(work, Purpose::Nominate, cx);
+            let farthest = nodes.iter().map(|node| cx.peers.round_trip(*node)).max();
+            let enough = NEAR_BATCHES + farthest.unwrap_or_default().as_millis() as usize;
+            let key_bytes: usize = self.batches.values().map(|it| it.key_bytes).sum();
+            if self.batches.len() >= self.window.min(enough) || key_bytes >= MAX_KEY_BYTES {
+                return;
+            }
+            if let Some(at) = cx.throttle.opens_at(now) {
+                return cx.dispatch.set_timer(at, OWNER.number(0));
+            }
+            cx.throttle.pass(now);
+            let work = JobWork::Nominate {
+                unit,
+                start: self.next.clone(),
+                at: cx.now.wall,
+                times: cx.replica.times_in(unit.keyspace, cx.placement),
+            };
+            self.is_reading = true;
+            return self.requests.defer(work, Purpose::Nominate(unit), cx);
+        }
+        cx.dispatch.set_timer(now + BACKOFF, OWNER.number(0));
+    }
+
+    fn end_unit(&mut self) {
+        self.waiting.pop_front();
+        self.next.clear();
+    }
+
+    /// Starts a batch with the keys that were nominated, and has the undecided ones settled.
+    fn take_nominated(&mut self, unit: Unit, found: Nominated, cx: &mut JobContext<'_, '_>) {
+        let now = cx.now.tick;
+        let each = if now < self.pass_at {
+            NOMINATED_KEY_BYTES
+        } else {
+            OVERDUE_KEY_BYTES
+        };
+        let nominated = found.collectable.len() + found.undecided.len();
+        let bytes = found.seen * SEEN_KEY_BYTES + nominated * each;
+        cx.throttle.observe(now, bytes, Duration::ZERO);
+        match found.next {
+            Some(next) => self.next = next,
+            None => self.end_unit(),
+        }
+        for key in found.undecided {
+            self.settling += 1;
+            let id = self.requests.note(cx.me, Purpose::Settle, cx);
+            cx.start(id, settling_read(unit, key));
+        }
+        let keys = found.collectable;
+        let Some((number, nodes)) = self.replicas_of(unit, cx).filter(|_| !keys.is_empty()) else {
+            return;
+        };
+        let batch = Batch {
+            unit,
+            number,
+            nodes,
+            started_at: Millis::NONE,
+            key_bytes: keys.iter().map(|key| key.as_bytes().len()).sum(),
+            keys,
+            surveys: Vec::new(),
+            drops: BTreeMap::new(),
+            open: 0,
+            step: Step::Survey,
+            is_overloaded: false,
+            retries: 0,
+        };
+        let id = cx.dispatch.draw(OWNER);
+        self.batches.insert(id, batch);
+        self.advance(id, cx);
+    }
+
+    /// Takes the steps of a batch until one has to wait.
+    fn advance(&mut self, id: u64, cx: &mut Context<'_>) {
+        let (me, in_flight) = (cx.me, self.batches.len());
+        while let Some(batch) = self.batches.get_mut(&id).filter(|it| it.open == 0) {
+            match batch.step {
+                Step::Survey => {
+                    batch.step = Step::DropElsewhere;
+                    batch.send_surveys(id, &mut self.requests, cx);
                 }
                 Step::DropElsewhere => {
-                    sweep.judge();
-                    sweep.step = Step::DropHere;
-                    let me = cx.me;
-                    for node in sweep.nodes.iter().filter(|node| **node != me) {
-                        sweep.send_drops(*node, &mut self.requests, cx);
-                    }
+                    batch.judge();
+                    batch.step = Step::DropHere;
+                    batch.send_drops(id, |node| node != me, &mut self.requests, cx);
                 }
                 Step::DropHere => {
-                    sweep.step = Step::Continue;
-                    sweep.send_drops(cx.me, &mut self.requests, cx);
+                    batch.step = Step::End;
+                    batch.send_drops(id, |node| node == me, &mut self.requests, cx);
                 }
-                Step::Continue if sweep.next.is_some() => sweep.step = Step::Nominate,
-                Step::Continue | Step::End => self.sweep = None,
+                Step::End if batch.is_overloaded => {
+                    self.window = self.window.min(in_flight).div_ceil(2);
+                    (batch.step, batch.is_overloaded) = (Step::Survey, false);
+                    batch.retries += 1;
+                    let at = cx.now.tick + BACKOFF * batch.retries;
+                    return cx.dispatch.set_timer(at, id);
+                }
+                Step::End => {
+                    self.window = MAX_BATCHES.min(self.window + 1);
+                    self.batches.remove(&id);
+                }
             }
         }
     }
 
-    /// Surveys the keys that this node's replica has nominated, and has the undecided ones settled.
-    fn survey(&mut self, found: Nominated, cx: &mut JobContext<'_, '_>) {
-        let Some(sweep) = &mut self.sweep else { return };
-        let nominated = found.collectable.len() + found.undecided.len();
-        let bytes = found.seen * SEEN_KEY_BYTES + nominated * NOMINATED_KEY_BYTES;
-        cx.throttle
-            .observe(cx.context.now.tick, bytes, Duration::ZERO);
-        (sweep.keys, sweep.next, sweep.step) = (found.collectable, found.next, Step::DropElsewhere);
-        sweep.surveys.clear();
-        let request = PeerRequest::Repair(RepairRequest::Survey(AskSurvey {
-            unit: sweep.unit,
-            number: sweep.number,
-            started_at: sweep.started_at,
-            keys: sweep.keys.clone(),
-        }));
-        for node in sweep.nodes.iter().filter(|_| !sweep.keys.is_empty()) {
-            self.requests.send(*node, &request, Purpose::Survey, cx);
+    /// Takes a replica's answer to the Drop with this index, or else to the survey.
+    fn take_answer(
+        &mut self,
+        id: u64,
+        index: Option<usize>,
+        node: NodeId,
+        reply: Reply,
+        cx: &mut JobContext<'_, '_>,
+    ) {
+        let Some(batch) = self.batches.get_mut(&id) else {
+            return;
+        };
+        let is_retried = is_overload(&reply) && batch.retries < MAX_RETRIES;
+        batch.is_overloaded |= is_retried;
+        batch.open -= 1;
+        match (index, reply) {
+            (Some(_), Reply::Answer(Answer::Reply(reply))) => {
+                if node == cx.me && matches!(reply, RegisterReply::Dropped) {
+                    Mark::KeyCollected.meet();
+                    cx.counters.collected_keys += 1;
+                }
+            }
+            (Some(index), _) => drop(batch.drops.remove(&index)),
+            (None, Reply::Repair(RepairReply::Survey(it))) if it.len() == batch.keys.len() => {
+                batch.surveys.push(it);
+            }
+            (None, _) => {
+                batch.step = Step::End;
+                if !is_retried {
+                    self.held_back.insert(batch.unit, node);
+                }
+            }
         }
-        for key in found.undecided {
-            let id = self.requests.note(cx.me, Purpose::Settle, cx);
-            cx.start(id, settling_read(sweep.unit, key));
+        if batch.open == 0 {
+            self.advance(id, cx);
+            self.nominate(cx);
         }
     }
 }
 
-impl Sweep {
-    /// Chooses the keys to drop, by the surveys of all replicas.
-    fn judge(&mut self) {
-        self.drops.clear();
-        let is_whole = self.keys.is_empty() || self.surveys.len() == self.nodes.len();
-        debug_assert!(
-            is_whole,
-            "nothing is dropped unless all replicas have answered"
-        );
-        for (place, key) in self.keys.drain(..).enumerate() {
-            let surveys: Vec<Survey> = self.surveys.iter().map(|of| of[place]).collect();
-            self.drops
-                .extend(may_collect(&surveys, self.started_at).map(|drop| (key, drop)));
+fn is_overload(reply: &Reply) -> bool {
+    matches!(reply, Reply::Answer(Answer::Refused { status, .. }) if *status == Status::Overloaded)
+}
+
+impl Batch {
+    fn send_surveys(&mut self, batch: u64, requests: &mut Requests<Purpose>, cx: &mut Context<'_>) {
+        (self.started_at, self.open) = (cx.now.wall, self.nodes.len());
+        self.surveys.clear();
+        let request = PeerRequest::Repair(RepairRequest::Survey(AskSurvey {
+            unit: self.unit,
+            number: self.number,
+            started_at: self.started_at,
+            keys: self.keys.clone(),
+        }));
+        for node in &self.nodes {
+            requests.send(*node, &request, Purpose::Survey { batch }, cx);
         }
     }
 
-    fn send_drops(&self, node: NodeId, requests: &mut Requests<Purpose>, cx: &mut Context<'_>) {
+    /// Chooses the keys to drop, by the surveys of all replicas.
+    fn judge(&mut self) {
+        debug_assert!(
+            self.surveys.len() == self.nodes.len(),
+            "nothing is dropped unless all replicas have answered"
+        );
+        let drop_of = |index| {
+            let surveys: Vec<Survey> = self.surveys.iter().map(|of| of[index]).collect();
+            Some((index, may_collect(&surveys, self.started_at)?))
+        };
+        self.drops = (0..self.keys.len()).filter_map(drop_of).collect();
+    }
+
+    fn send_drops(
+        &mut self,
+        batch: u64,
+        is_asked: impl Fn(NodeId) -> bool,
+        requests: &mut Requests<Purpose>,
+        cx: &mut Context<'_>,
+    ) {
         let deadline = self.started_at + cx.times.op_lifetime;
-        for (key, drop) in &self.drops {
-            let request = call(self.unit, self.number, key.clone(), deadline, drop.clone());
-            requests.send(node, &request, Purpose::Drop(key.clone()), cx);
+        for (&index, drop) in &self.drops {
+            let key = self.keys[index].clone();
+            let request = call(self.unit, self.number, key, deadline, drop.clone());
+            for node in self.nodes.iter().filter(|node| is_asked(**node)) {
+                self.open += 1;
+                requests.send(*node, &request, Purpose::Drop { batch, index }, cx);
+            }
         }
     }
 }
@@ -249,44 +375,55 @@ impl Job for TombstoneCollector {
     }
 
     fn handle_reply(&mut self, id: RequestId, reply: Reply, cx: &mut JobContext<'_, '_>) {
-        let (Some(asked), Some(sweep)) = (self.requests.take(id), &mut self.sweep) else {
+        let Some(asked) = self.requests.take(id) else {
             return;
         };
+        let now = cx.now.tick;
         match (asked.purpose, reply) {
-            (Purpose::Nominate, Reply::Read(JobRead::Nominated(found))) => self.survey(found, cx),
-            (Purpose::Survey, Reply::Repair(RepairReply::Survey(surveys)))
-                if surveys.len() == sweep.keys.len() =>
-            {
-                sweep.surveys.push(surveys);
+            (Purpose::Settle, _) => return,
+            (Purpose::Survey { batch }, reply) => {
+                return self.take_answer(batch, None, asked.node, reply, cx);
             }
-            (Purpose::Drop(_), Reply::Answer(Answer::Reply(reply))) => {
-                if asked.node == cx.me && matches!(reply, RegisterReply::Dropped) {
-                    Mark::KeyCollected.meet();
-                    cx.counters.collected_keys += 1;
-                }
+            (Purpose::Drop { batch, index }, reply) => {
+                return self.take_answer(batch, Some(index), asked.node, reply, cx);
             }
-            (Purpose::Drop(key), _) => drop(sweep.drops.remove(&key)),
-            _ => {
-                sweep.step = Step::End;
-                self.held_back.insert(sweep.unit, asked.node);
+            (Purpose::List, Reply::Read(JobRead::Aging(units))) => {
+                self.pass_at = now + cx.times.grace / PASSES_IN_GRACE;
+                self.passes += 1;
+                (self.held_back).retain(|unit, _| units.binary_search(unit).is_ok());
+                (self.waiting, self.window) = (units.into(), NEAR_BATCHES);
+            }
+            (Purpose::List, _) => {}
+            (Purpose::Nominate(unit), Reply::Read(JobRead::Nominated(found))) => {
+                self.take_nominated(unit, found, cx);
+            }
+            (Purpose::Nominate(_), reply) if is_overload(&reply) => {
+                self.is_reading = false;
+                return cx.dispatch.set_timer(now + BACKOFF, OWNER.number(0));
+            }
+            (Purpose::Nominate(unit), _) => {
+                self.held_back.insert(unit, cx.me);
+                self.end_unit();
             }
         }
-        self.advance(cx);
+        self.is_reading = false;
+        self.nominate(cx);
     }
 
-    fn handle_timeout(&mut self, _: u64, cx: &mut JobContext<'_, '_>) {
-        self.advance(cx);
+    fn handle_timeout(&mut self, number: u64, cx: &mut JobContext<'_, '_>) {
+        self.advance(number, cx);
+        self.nominate(cx);
     }
 
     fn handle_outcome(&mut self, id: RequestId, _: Outcome, cx: &mut JobContext<'_, '_>) {
-        self.requests.take(id);
-        self.advance(cx);
+        self.settling -= usize::from(self.requests.take(id).is_some());
+        self.nominate(cx);
     }
 
     fn status(&self) -> JobStatus {
         JobStatus {
             name: "tombstones",
-            running: usize::from(self.sweep.is_some()),
+            running: self.batches.len() + usize::from(self.is_reading),
             waiting: self.waiting.len(),
         }
     }

@@ -11,6 +11,7 @@ use dunlin_storage::{Found, KeyRef, Place, Position, Prepared, Wait, WriteError}
 
 use super::carry_out::{check_deadline, is_cold};
 use super::cold_read::record_of;
+use super::collector::drops_manifest;
 use super::reading::{Reading, Unread};
 use super::reply_queue::{log_failed, too_many_answers};
 use super::{Answered, Asker, Replica, Work, refuse};
@@ -174,11 +175,26 @@ impl Replica {
         let records = Vec::from_iter(requests.iter().filter_map(record_of));
         let stored_at = self.cuts.stored_at(wall, clock.is_confirmed());
         let mut changed = vec![false; open.len()];
+        let collector = &mut self.reclaimer.collector;
+        let mut rule = |register: &Register<Place>, index: usize, at: usize| {
+            let (reply, change) = decide(register, &requests[index], wall, times);
+            if drops_manifest(register, change.as_ref()) {
+                let (keyspace, partition) = (call.keyspace, call.keys[at].partition);
+                collector.release(
+                    Unit {
+                        keyspace,
+                        partition,
+                    },
+                    &call.keys[at].key,
+                );
+            }
+            (reply, change)
+        };
         let results =
             store
                 .engine
                 .store_many(&keys, &records, stored_at, &mut |index, register| {
-                    let (reply, change) = decide(register, &requests[index], wall, times);
+                    let (reply, change) = rule(register, index, open[index].0);
                     (replies[open[index].0], changed[index]) = (reply, change.is_some());
                     changed[index]
                 });
@@ -198,7 +214,7 @@ impl Replica {
                 );
                 let updated =
                     store.try_update(key, prepared, Some(records[index]), stored_at, |register| {
-                        let (reply, change) = decide(register, &requests[index], wall, times);
+                        let (reply, change) = rule(register, index, at);
                         (replies[at], changed[index]) = (reply, change.is_some());
                         ((), change)
                     });

@@ -7,6 +7,7 @@ use dunlin_protocol::{Epoch, HybridClock, KeyspaceId, Millis, PartitionId, Stamp
 use dunlin_storage::{KeyRef, Place, Position, ReadError, Wait, WriteError};
 
 use super::cold_read::{Preparation, Ready, Work, key_of, record_of};
+use super::collector::drops_manifest;
 use super::reading::{Reading, Unread, inline_view};
 use super::reply_queue::too_many_answers;
 use super::uploads::{Upload, is_long_expired};
@@ -155,9 +156,9 @@ impl Replica {
             holding,
             removals,
         } = ready.unwrap_or_default();
+        let has_manifest = holding.is_some();
         if let (Some(record), Some(holding)) = (record, holding) {
-            if removals != removals_now {
-                // Some of the chunks may have been removed since.
+            if (self.reclaimer.collector).may_have_removed(&holding.upload, removals) {
                 return Err(prepare().into());
             }
             // By a clock that is far ahead, live values would seem to need no chunks.
@@ -167,17 +168,12 @@ impl Replica {
             }
         }
         if let Some(upload) = Upload::of_chunk(call.keyspace, call.key.as_bytes()) {
-            if self.reclaimer.collector.is_removing(&upload) {
-                // What this reply says of the chunk would soon be wrong.
-                let message = "the chunk's upload is being removed";
-                return Err(refuse(Status::Overloaded, message).into());
-            }
-            self.reclaimer.collector.touch(&upload);
+            self.use_chunk(upload, request)?;
         }
         let record_in = |it: &Register<Place>| it.record.map(|held| (it.ballot, held.head.stamp));
         let mut before = None;
         let mut dropped = None;
-        let mut is_commit = false;
+        let (mut is_commit, mut is_accept, mut frees_upload) = (false, false, false);
         let replaces = record.is_some() && self.store.is_damaged(key);
         let updated = self.store.try_update(
             key,
@@ -199,9 +195,15 @@ impl Replica {
                 let decision = register.decide(request, wall, &self.times);
                 dropped = matches!(decision.change, Some(Change::Forget)).then(|| register.head());
                 is_commit = matches!(decision.change, Some(Change::Commit { .. }));
+                is_accept = matches!(decision.change, Some(Change::Accept { .. }));
+                frees_upload = drops_manifest(register, decision.change.as_ref())
+                    || has_manifest && decision.change.is_none_or(|it| !it.takes_record());
                 (decision.reply, decision.change)
             },
         );
+        if frees_upload || has_manifest && updated.is_err() {
+            self.reclaimer.collector.release(unit_of(call), &call.key);
+        }
         let updated = match (&updated, request) {
             (Ok(updated), _) => updated,
             // Damage is deferred, too: it has to be recorded durably.
@@ -224,6 +226,9 @@ impl Replica {
         }
         if is_commit {
             self.note_commit(entry.position);
+        }
+        if is_accept && record.is_some_and(|it| it.expires_at.is_some()) {
+            self.reclaimer.serial.accepted += 1;
         }
         if replaces {
             self.engine().clear_damaged_chunk(self.store.stored(key));

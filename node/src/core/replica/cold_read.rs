@@ -8,6 +8,7 @@ use dunlin_storage::{Entry, Found, KeyRef, Position, Prepared, Wait};
 use super::Asker;
 use super::batch::ColdBatch;
 use super::bulk::Ingest;
+use super::collector::{Collected, CollectorStep};
 use super::damage::{Inspected, Inspection};
 use super::feed::{FeedRead, FeedWork};
 use super::gather::{Checked, GatherRead};
@@ -15,7 +16,7 @@ use super::listing::{JobRead, JobWork};
 use super::reading::{Reading, Unread};
 use super::reclaimer::{Limits, Step};
 use super::store::Store;
-use super::uploads::{HeldChunks, Sweep, SweepPlace, Upload};
+use super::uploads::HeldChunks;
 use crate::core::shares::Claim;
 
 /// A read that has to wait for the disk, or a large record to stage there.
@@ -78,14 +79,8 @@ pub(crate) enum Work {
     Ingest(Ingest),
     /// Reads or looks up the cold keys of a batch.
     Batch(ColdBatch),
-    /// Looks for uploads that no key names.
-    Sweep {
-        place: SweepPlace,
-        last: PartitionId,
-        wall: Millis,
-    },
-    /// Removes uploads, unless a key names them by now.
-    Remove { uploads: Vec<Upload>, wall: Millis },
+    /// Finds or removes uploads that no key names.
+    Collect(CollectorStep),
     /// Gives up some of the expired values.
     Expire(Limits),
     /// Lets the engine give up what the node has forgotten, and the damage of whole partitions.
@@ -167,9 +162,8 @@ pub(crate) enum Done {
         id: u64,
         read: Result<FeedRead, PeerReplyBody>,
     },
-    Swept(Sweep),
+    Collected(Collected),
     Inspected(Inspected),
-    Removed,
     Expired(Step),
     /// Whether the engine has given up what it was told to.
     Discarded(bool),
@@ -295,12 +289,8 @@ impl ColdRead {
                 Done::Ingest(ingest, prepared)
             }
             Work::Batch(batch) => Done::Batch(batch.read(&reading)),
-            Work::Sweep { place, last, wall } => Done::Swept(reading.sweep(place, last, wall)),
-            Work::Remove { uploads, wall } => {
-                reading.remove(&uploads, wall);
-                Done::Removed
-            }
-            Work::Expire(limits) => Done::Expired(self.store.expire(limits)),
+            Work::Collect(step) => Done::Collected(reading.collect(step)),
+            Work::Expire(limits) => Done::Expired(self.store.expire(&limits)),
             Work::Discard { pairs, whole } => {
                 let discarded = self.store.engine.discard(&pairs, &whole);
                 if let Err(error) = &discarded {

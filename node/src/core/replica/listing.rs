@@ -38,10 +38,12 @@ pub(crate) enum JobWork {
         unit: Unit,
         limit: usize,
     },
+    /// Lists the units that hold a tombstone, a stub, or a promise on a key without a ballot.
+    FindAging,
     /// Looks at the next keys of a unit for a collector that started at `at`.
     Nominate {
         unit: Unit,
-        after: Option<Key>,
+        start: Vec<u8>,
         at: Millis,
         times: Times,
     },
@@ -57,6 +59,7 @@ pub(crate) enum JobRead {
     /// What the tables hold of each key, up to the first that cannot be read.
     Found(Vec<Found>),
     Pendings(Vec<(Key, Ballot)>),
+    Aging(Vec<Unit>),
     Nominated(Nominated),
 }
 
@@ -69,8 +72,8 @@ pub(crate) struct Nominated {
     pub(crate) undecided: Vec<Key>,
     /// The number of keys that were looked at.
     pub(crate) seen: usize,
-    /// The key behind which to go on, unless the unit has ended.
-    pub(crate) next: Option<Key>,
+    /// The key at which to continue, unless the unit has ended.
+    pub(crate) next: Option<Vec<u8>>,
 }
 
 impl Reading<'_> {
@@ -219,12 +222,13 @@ impl Reading<'_> {
                 Some(JobRead::Found(keys.iter().map_while(find).collect()))
             }
             JobWork::FindPendings { unit, limit } => self.pendings(unit, limit).ok(),
+            JobWork::FindAging => Some(JobRead::Aging(self.store.units(engine.aging_partitions()))),
             JobWork::Nominate {
                 unit,
-                after,
+                start,
                 at,
                 times,
-            } => self.nominate(unit, after.as_ref(), at, &times).ok(),
+            } => self.nominate(unit, &start, at, &times).ok(),
         };
         done.unwrap_or(JobRead::Failed)
     }
@@ -251,41 +255,36 @@ impl Reading<'_> {
     fn nominate(
         &self,
         unit: Unit,
-        after: Option<&Key>,
+        start: &[u8],
         at: Millis,
         times: &Times,
     ) -> Result<JobRead, Unread> {
-        let (mut page, mut last) = (Nominated::default(), Vec::new());
+        let start = self.store.stored(KeyRef {
+            partition: unit.partition,
+            keyspace: unit.keyspace,
+            key: start,
+        });
+        let aged = (self.store.engine).aged(start, at.minus(times.grace), PAGE_KEYS);
+        let aged = aged.map_err(|error| self.unread(&error))?;
+        let mut page = Nominated {
+            seen: aged.seen,
+            next: aged.next,
+            ..Nominated::default()
+        };
         let long_ago = at.minus(times.op_lifetime + 2 * times.max_clock_skew);
-        let visit = &mut |visited: &Visited<'_>| {
-            if page.collectable.len() + page.undecided.len() >= PAGE_KEYS {
-                return false;
-            }
-            page.seen += 1;
-            visited.key.clone_into(&mut last);
-            let (register, key) = (&visited.entry.register, || Key::new(visited.key.to_vec()));
+        for (key, register) in aged.keys {
             let head = register.head();
-            // A value with a ballot ends only by a decision. And a promise on a plain value is
-            // purged only once the value has a ballot.
-            let is_undecided = if register.ballot.is_zero() {
-                register.is_serial() && register.promised.wall() < long_ago && head.is_live(at)
-            } else {
-                head.is_expired(long_ago) && !head.tombstone
-            };
+            // A promise on a plain value is purged only once the value has a ballot.
+            let is_undecided = register.ballot.is_zero()
+                && register.is_serial()
+                && register.promised.wall() < long_ago
+                && head.is_live(at);
             match register.survey(at, at, times) {
                 _ if Canary::SweepSkipsStubs.is_planted() && head.is_stub() => {}
-                Survey::Collectable { .. } => page.collectable.extend(key()),
-                _ if is_undecided => page.undecided.extend(key()),
+                Survey::Collectable { .. } => page.collectable.extend(Key::new(key)),
+                _ if is_undecided => page.undecided.extend(Key::new(key)),
                 _ => {}
             }
-            true
-        };
-        let scanned = self
-            .store
-            .engine
-            .scan_with(self.range(unit, after), MOST_SKIPPED, visit);
-        if !scanned.map_err(|error| self.unread(&error))? {
-            page.next = Some(valid_key(last)?);
         }
         Ok(JobRead::Nominated(page))
     }

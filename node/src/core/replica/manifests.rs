@@ -2,7 +2,7 @@
 //! of it, and asks for those that it lacks (docs/protocol.md 2.9).
 
 use dunlin_protocol::message::{PeerReplyBody, RegisterCall};
-use dunlin_protocol::register::{Change, Register};
+use dunlin_protocol::register::{Change, Register, RegisterRequest};
 use dunlin_protocol::{Ballot, ChunkKey, Content, Millis, Record, Status};
 use dunlin_storage::{Place, Prepared, ReadError, WriteError};
 
@@ -24,15 +24,26 @@ impl Replica {
         let Some(manifest) = record.content.manifest() else {
             return Ok(());
         };
-        let upload = Upload::of(call, manifest);
+        let upload = holding.upload;
         if self.reclaimer.collector.is_removing(&upload) {
             let message = "the upload was unused, and its chunks are being removed";
             return Err(Some(refuse(Status::MissingChunks, message)));
         }
         if !holding.missing.is_empty() {
             let (count, of) = (holding.missing.len(), manifest.chunk_count());
+            let is_repair = matches!(call.request, RegisterRequest::Install { .. });
+            let collector = &mut self.reclaimer.collector;
+            if is_repair || holding.owner.is_some() {
+                collector.touch(upload, self.tick);
+            } else {
+                collector.note_overtaken(upload, manifest.value_len(), self.tick);
+            }
             for chunk in holding.missing {
-                self.audit.miss(upload.keyspace, chunk);
+                if is_repair {
+                    self.audit.miss_for_repair(upload.keyspace, chunk);
+                } else {
+                    self.audit.miss(upload.keyspace, chunk);
+                }
             }
             let message = format!("this replica lacks {count} of {of} chunks, and fetches them");
             return Err(Some(refuse(Status::MissingChunks, message)));
@@ -72,7 +83,28 @@ impl Replica {
             Err(WriteError::Read(ReadError::WouldBlock)) => return Err(None),
             Err(error) => return Err(Some(refuse(error.status(), error.to_string()))),
         }
-        self.reclaimer.collector.keep(&upload);
+        self.reclaimer.collector.keep(upload);
+        Ok(())
+    }
+
+    /// Tells the collector of a request for a chunk. Refuses it while its upload is being removed.
+    pub(super) fn use_chunk(
+        &mut self,
+        upload: Upload,
+        request: &RegisterRequest,
+    ) -> Result<(), PeerReplyBody> {
+        let collector = &mut self.reclaimer.collector;
+        if collector.is_removing(&upload) {
+            // What this reply says of the chunk would soon be wrong.
+            let message = "the chunk's upload is being removed";
+            return Err(refuse(Status::Overloaded, message));
+        }
+        collector.touch(upload, self.tick);
+        match request {
+            RegisterRequest::Read { want } if want.value_upto == 0 => {}
+            RegisterRequest::Read { .. } => collector.note_read(upload, self.tick),
+            _ => collector.note_write(upload),
+        }
         Ok(())
     }
 }

@@ -26,6 +26,7 @@ mod reading;
 mod reclaimer;
 mod repairs;
 mod reply_queue;
+mod serial_expiries;
 mod store;
 mod uploads;
 mod watchers;
@@ -341,8 +342,7 @@ impl Replica {
             | Done::BatchChecked { .. }
             | Done::ForJob { .. }
             | Done::Feed { .. }
-            | Done::Swept(_)
-            | Done::Removed
+            | Done::Collected(_)
             | Done::Expired(_)
             | Done::Discarded(_)
             | Done::Inspected(_)

@@ -3,25 +3,29 @@
 //! An expired plain value is replaced by its stub. A serial value is queued for a serial read,
 //! which decides a tombstone. The chunks of both are handed to the collector.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use dunlin_membership::Placement;
+use dunlin_protocol::message::Unit;
 use dunlin_protocol::{Key, KeyspaceId, Millis, Now, Tick, Version};
-use dunlin_storage::Expired;
+use dunlin_storage::{Expired, ExpiryGroup};
 
-use super::collector::{ChunkCollector, CollectorConfig};
+use super::collector::{ChunkCollector, Collected, CollectorConfig};
+use super::serial_expiries::{ExpiredValue, SerialExpiries};
 use super::uploads::Upload;
-use super::{DiskQueue, Done, Store, Work};
+use super::{DiskQueue, Store, Work};
 
 /// The version of the cluster that knows stubs.
 const STUBS: Version = Version(2);
 /// Time between two looks for expired values.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// What one step may handle ([`Engine::expired`](dunlin_storage::Engine::expired)), and the pause
-/// before the next one. That is some 100,000 short keys a second at most.
+/// before the next one. That is some 100,000 short keys a second.
 const SLICE_BYTES: usize = 256 << 10;
 const STEP_PAUSE: Duration = Duration::from_millis(20);
+/// The pause while plain values are found this late. Batches can store more than the usual rate.
+const LATE_PAUSE: Duration = Duration::from_millis(1);
+const LATE_AFTER: Duration = Duration::from_secs(10);
 /// Time between two requests to give room back, unless the disk is short.
 const RECLAIM_EVERY: Duration = Duration::from_secs(10);
 /// The number of these requests after the last value was given up.
@@ -29,12 +33,6 @@ const RECLAIMS: u8 = 3;
 /// A serial value is queued this much later than it is first found. The other replicas have seen
 /// its manifest by then, which the tombstone replaces.
 const SERIAL_DELAY: Duration = Duration::from_secs(3);
-/// Maximum size of the queue of serial keys. The others are found again.
-const MAX_SERIAL_BYTES: usize = 1 << 20;
-/// How long the chunks of an expired value stay after they were last read, and how long if the disk
-/// is short.
-const CHUNK_GRACE: Duration = Duration::from_secs(15);
-const SHORT_CHUNK_GRACE: Duration = Duration::from_secs(2);
 
 /// Schedules expiry and chunk collection, which run on other threads.
 pub(crate) struct Reclaimer {
@@ -46,17 +44,16 @@ pub(crate) struct Reclaimer {
     is_disk_short: bool,
     reclaim_at: Tick,
     reclaims_left: u8,
-    /// Keys that wait for a serial read, and their size.
-    serial: BTreeSet<(KeyspaceId, Key)>,
-    serial_bytes: usize,
+    pub(crate) serial: SerialExpiries,
 }
 
-/// The times before which values count as expired.
-#[derive(Clone, Copy, Debug)]
+/// The times before which values count as expired, and the groups to search again.
+#[derive(Debug)]
 pub(crate) struct Limits {
     usual: Millis,
     /// If the disk is short.
     short: Millis,
+    skipped: Vec<ExpiryGroup>,
 }
 
 /// What a step has done.
@@ -65,7 +62,8 @@ pub(crate) struct Step {
     is_disk_short: bool,
     has_found: bool,
     has_more: bool,
-    serial: Vec<(KeyspaceId, Key)>,
+    is_late: bool,
+    serial: Vec<(ExpiredValue, ExpiryGroup)>,
     uploads: Vec<Upload>,
 }
 
@@ -78,8 +76,7 @@ impl Reclaimer {
             is_disk_short: false,
             reclaim_at: Tick::default(),
             reclaims_left: 0,
-            serial: BTreeSet::new(),
-            serial_bytes: 0,
+            serial: SerialExpiries::default(),
         }
     }
 
@@ -107,38 +104,19 @@ impl Reclaimer {
         reads: &mut DiskQueue,
     ) {
         self.expire(now, placement, store, reads);
-        let step = self.collector.next_step(now, placement);
-        self.collect(step, now.tick, store, reads);
-    }
-
-    /// Handles the result of a step.
-    pub(crate) fn resume(&mut self, now: Now, done: Done, store: &Store, reads: &mut DiskQueue) {
-        match done {
-            Done::Swept(sweep) => {
-                let removal = self.collector.take_sweep(now, sweep);
-                self.collect(removal, now.tick, store, reads);
-            }
-            Done::Expired(step) => self.take_expired(now.tick, step),
-            _ => {
-                self.reclaims_left = RECLAIMS;
-                self.collector.take_removed(now.tick);
-            }
+        if let Some(step) = self.collector.next_step(now, placement.topology())
+            && (reads.defer(Work::Collect(step).into(), store, now.tick)).is_err()
+        {
+            self.collector.postpone(now.tick);
         }
     }
 
-    /// Queues a step of the collector, or postpones it if the queue is full.
-    fn collect(&mut self, step: Option<Work>, now: Tick, store: &Store, reads: &mut DiskQueue) {
-        if step.is_some_and(|work| reads.defer(work.into(), store, now).is_err()) {
-            self.collector.postpone(now);
+    /// Takes the result of a step of the collector.
+    pub(crate) fn take_collected(&mut self, now: Tick, collected: Collected) {
+        if self.collector.resume(now, collected) {
+            self.reclaims_left = RECLAIMS;
         }
-    }
-
-    /// Takes the next key whose serial value has expired. A serial read of it decides a tombstone.
-    /// If none does, the key comes again within a minute.
-    pub(crate) fn next_expired(&mut self) -> Option<(KeyspaceId, Key)> {
-        let next = self.serial.pop_first()?;
-        self.serial_bytes -= queued_bytes(&next.1);
-        Some(next)
+        self.is_disk_short = self.collector.is_disk_short();
     }
 
     /// Looks for expired values if that is due.
@@ -147,63 +125,61 @@ impl Reclaimer {
             return;
         }
         self.next_at = now.tick + LOOK_EVERY;
-        let extension = placement.extension();
-        if extension.is_none_or(|it| it.require(STUBS, "stubs").is_err()) {
-            return;
-        }
-        let grace = if self.is_disk_short {
-            SHORT_CHUNK_GRACE
-        } else {
-            CHUNK_GRACE
-        };
-        let removal = self.collector.next_removal(now, grace);
-        self.collect(removal, now.tick, store, reads);
         if self.reclaims_left > 0 && (self.reclaim_at <= now.tick || self.is_disk_short) {
             self.reclaims_left -= 1;
             self.reclaim_at = now.tick + RECLAIM_EVERY;
             store.engine.reclaim();
         }
+        let extension = placement.extension();
+        if extension.is_none_or(|it| it.require(STUBS, "stubs").is_err()) {
+            return;
+        }
         // The clock of every coordinator is within `max_clock_skew` of a confirmed one. The second
         // one lets reads end that began before.
         let short = now.wall.minus(self.max_clock_skew);
         let usual = short.minus(self.max_clock_skew);
-        let work = || Box::new(Work::Expire(Limits { usual, short }));
-        if store.engine.may_have_expired(short) && reads.defer(work(), store, now.tick).is_ok() {
+        let skipped = self.serial.take_skipped();
+        let is_due = !skipped.is_empty() || store.engine.may_have_expired(short);
+        let work = || {
+            Box::new(Work::Expire(Limits {
+                usual,
+                short,
+                skipped,
+            }))
+        };
+        if is_due && reads.defer(work(), store, now.tick).is_ok() {
             self.next_at = Tick::NEVER;
+        } else if self.serial.has_skipped() {
+            self.next_at = now.tick + STEP_PAUSE;
         }
     }
 
-    fn take_expired(&mut self, now: Tick, step: Step) {
+    /// Takes the result of a look for expired values.
+    pub(crate) fn take_expired(&mut self, now: Tick, step: Step) {
         self.is_disk_short = step.is_disk_short;
-        self.next_at = now
-            + if step.has_more {
-                STEP_PAUSE
-            } else {
-                LOOK_EVERY
-            };
         if step.has_found {
             self.reclaims_left = RECLAIMS;
         }
-        for (keyspace, key) in step.serial {
-            let bytes = queued_bytes(&key);
-            if self.serial_bytes + bytes <= MAX_SERIAL_BYTES && self.serial.insert((keyspace, key))
-            {
-                self.serial_bytes += bytes;
-            }
+        for (value, group) in step.serial {
+            self.serial.push(value, group);
         }
         for upload in step.uploads {
-            self.collector.expire(upload);
+            self.collector.expire(upload, now);
         }
+        let pause = if step.has_more && step.is_late {
+            LATE_PAUSE
+        } else if step.has_more || self.serial.has_skipped() {
+            STEP_PAUSE
+        } else {
+            LOOK_EVERY
+        };
+        self.next_at = now + pause;
     }
-}
-
-fn queued_bytes(key: &Key) -> usize {
-    key.as_bytes().len() + 64
 }
 
 impl Store {
     /// Gives up some of the expired values. Waits for the disk.
-    pub(super) fn expire(&self, limits: Limits) -> Step {
+    pub(super) fn expire(&self, limits: &Limits) -> Step {
         let engine = &self.engine;
         let mut step = Step {
             is_disk_short: engine.is_disk_short(),
@@ -214,6 +190,7 @@ impl Store {
         } else {
             limits.usual
         };
+        engine.revisit(&limits.skipped);
         for expired in engine.expired(before, SLICE_BYTES) {
             let keyspace = expired.keyspace.without_generation();
             if self.holdings.stored(keyspace, expired.partition) != expired.keyspace {
@@ -229,9 +206,17 @@ impl Store {
                     tracing::debug!(%error, "an expired value stays for now");
                     return step;
                 }
-            } else if register.head().is_expired(before.minus(SERIAL_DELAY)) {
-                let key = Key::new(expired.key).ok();
-                step.serial.extend(key.map(|key| (keyspace, key)));
+                step.is_late |= register.head().is_expired(before.minus(LATE_AFTER));
+            } else if register.head().is_expired(before.minus(SERIAL_DELAY))
+                && let Ok(key) = Key::new(expired.key)
+            {
+                let unit = Unit {
+                    keyspace,
+                    partition: expired.partition,
+                };
+                let len = register.head().value_len;
+                step.serial
+                    .push((ExpiredValue { unit, key, len }, expired.group));
             }
         }
         step.has_more = engine.may_have_expired(before);
@@ -254,12 +239,14 @@ impl Store {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
     use std::sync::Arc;
 
     use dunlin_protocol::register::Change;
     use dunlin_protocol::{Content, PartitionId, Record, Stamp};
     use dunlin_storage::{Engine, KeyRef, MemoryDisk, Options};
 
+    use super::super::serial_expiries::MAX_BYTES;
     use super::*;
 
     #[test]
@@ -285,15 +272,24 @@ mod tests {
             store.engine.write_pending().expect("writes");
         }
         let mut reclaimer = Reclaimer::new(CollectorConfig::default(), Duration::ZERO);
-        let mut queued_at = |millis| {
+        let mut queued_at = |millis, revisits| {
             let (usual, short) = (Millis(millis), Millis(millis));
-            while store.engine.may_have_expired(usual) {
-                reclaimer.take_expired(Tick(0), store.expire(Limits { usual, short }));
+            if revisits {
+                store.engine.revisit(&reclaimer.serial.take_skipped());
             }
-            std::iter::from_fn(|| reclaimer.next_expired()).count()
+            let limits = Limits {
+                usual,
+                short,
+                skipped: Vec::new(),
+            };
+            while store.engine.may_have_expired(usual) {
+                reclaimer.take_expired(Tick(0), store.expire(&limits));
+            }
+            BTreeSet::from_iter(std::iter::from_fn(|| Some(reclaimer.serial.pop()?.key)))
         };
-        let most = MAX_SERIAL_BYTES / (4_000 + 64);
-        let queued = [2_000, 7_000, 8_000, 12_000].map(&mut queued_at);
-        assert_eq!(queued, [0, most, 0, most]);
+        let most = MAX_BYTES / (4_000 + 64);
+        let queued = [2_000, 7_000, 8_000, 12_000].map(|at| queued_at(at, false));
+        assert_eq!(queued.each_ref().map(BTreeSet::len), [0, most, 0, most]);
+        assert_eq!(queued_at(12_000, true).union(&queued[3]).count(), 300);
     }
 }

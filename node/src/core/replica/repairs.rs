@@ -74,16 +74,6 @@ impl Replica {
             .tombstones(self.stored(unit), unit.partition)
     }
 
-    /// Whether a sweep may find something in a unit: a tombstone, a stub, or a promise on a key
-    /// without a ballot.
-    pub(crate) fn may_have_waste(&self, unit: Unit) -> bool {
-        let (_, unsettled) =
-            self.store
-                .engine
-                .root_as_of(self.stored(unit), unit.partition, u64::MAX);
-        unsettled > 0 || self.tombstones(unit) > 0
-    }
-
     /// Carries out a request of catch-up or collection.
     pub(super) fn repair(
         &mut self,

@@ -4,6 +4,7 @@
 use std::fmt;
 use std::sync::Arc;
 
+use dunlin_protocol::message::Unit;
 use dunlin_protocol::register::{Change, Held, Register};
 use dunlin_protocol::{ChunkKey, KeyspaceId, Millis, PartitionId, Record};
 use dunlin_storage::{
@@ -35,6 +36,20 @@ impl Store {
             keyspace: self.holdings.stored(key.keyspace, key.partition),
             ..key
         }
+    }
+
+    /// Converts partitions of the engine into units, in order. Leaves out earlier generations.
+    pub(super) fn units(&self, stored: Vec<(KeyspaceId, PartitionId)>) -> Vec<Unit> {
+        let unit = |(stored, partition): (KeyspaceId, PartitionId)| {
+            let id = stored.without_generation();
+            (self.holdings.stored(id, partition) == stored).then(|| Unit {
+                keyspace: id.owner(),
+                partition,
+            })
+        };
+        let mut units = Vec::from_iter(stored.into_iter().filter_map(unit));
+        units.sort_unstable();
+        units
     }
 
     /// Whether a key names a chunk whose stored bytes are damaged.

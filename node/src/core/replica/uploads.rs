@@ -1,25 +1,23 @@
 //! What a replica looks up about uploads on the threads that may wait for the disk: which chunks of
-//! a manifest it lacks, and which uploads no key names any more (docs/protocol.md 2.9).
+//! a manifest it lacks, and which uploads it holds (docs/protocol.md 2.9).
 
 use std::time::Duration;
 
 use bytes::Bytes;
-use dunlin_protocol::message::{PeerReplyBody, RegisterCall};
-use dunlin_protocol::register::{Change, Register};
+use dunlin_protocol::message::{PeerReplyBody, RegisterCall, Unit};
 use dunlin_protocol::{
     ChunkKey, Content, Key, KeyspaceId, Manifest, Millis, PartitionId, Record, RecordHead, Status,
     UploadId,
 };
-use dunlin_storage::{Found, KeyRef, Place, ReadError, ScanRange, Wait, WriteError};
+use dunlin_storage::{Found, KeyRef, ReadError, ScanRange, Visited, Wait};
 
 use super::cold_read::{key_of, record_of};
 use super::reading::Reading;
 use super::refuse;
 
-/// Maximum number of uploads that one step of the collector looks at.
-const UPLOADS: usize = 256;
-/// Maximum number of partitions that one step of the collector looks at.
-const PARTITIONS: u16 = 64;
+/// A page ends after this many uploads, or with the upload in which it reaches this many chunks.
+const PAGE_UPLOADS: usize = 256;
+const PAGE_CHUNKS: usize = 4_096;
 
 /// An upload, and where its chunks are.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -37,6 +35,13 @@ impl Upload {
             keyspace: call.keyspace,
             partition: call.partition,
             id: manifest.upload(),
+        }
+    }
+
+    pub(crate) fn unit(&self) -> Unit {
+        Unit {
+            keyspace: self.keyspace,
+            partition: self.partition,
         }
     }
 
@@ -75,6 +80,7 @@ impl Upload {
 /// What another thread has found of the chunks that a manifest names.
 #[derive(Debug)]
 pub(crate) struct HeldChunks {
+    pub(crate) upload: Upload,
     /// The chunks that the replica lacks.
     pub(crate) missing: Vec<ChunkKey>,
     /// The key that the upload belongs to, if one has named it before.
@@ -83,34 +89,31 @@ pub(crate) struct HeldChunks {
     pub(crate) owner_entry: Found,
 }
 
-/// Whether a key needs an upload.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Use {
-    /// A record or a pending of a key names it.
-    Named,
-    /// The replica held a manifest that named it, and does not any more.
-    Replaced,
-    /// The same, and the key holds the stub of an expired value.
-    Expired,
-    /// No manifest has named it here yet. Its chunks have this many bytes.
-    Unfinished(u64),
-}
-
-/// Where the collector continues: it goes through keyspaces, partitions and uploads in order.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(crate) struct SweepPlace {
-    pub(crate) keyspace: KeyspaceId,
-    pub(crate) partition: PartitionId,
-    /// The last upload that was seen in the partition.
-    pub(crate) after: Option<UploadId>,
-}
-
-/// A part of the uploads that the replica holds.
+/// What the index says about an upload.
 #[derive(Debug)]
-pub(crate) struct Sweep {
-    pub(crate) uploads: Vec<(Upload, Use)>,
-    /// Where the next step continues in this keyspace, or `None` after its last partition.
-    pub(crate) next: Option<SweepPlace>,
+pub(super) struct StoredUpload {
+    pub(super) upload: Upload,
+    pub(super) owner: Owner,
+    /// The number and total length of its chunks.
+    pub(super) chunks: usize,
+    pub(super) bytes: u64,
+}
+
+/// The key that first named an upload here.
+#[derive(Debug)]
+pub(super) enum Owner {
+    Nobody,
+    Key(Bytes),
+    /// It has to be [looked up](Reading::owner_of).
+    Unread,
+}
+
+/// Where a list of a unit's uploads continues.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct SweepPlace {
+    pub(crate) unit: Unit,
+    /// The last upload that was listed.
+    pub(crate) after: Option<UploadId>,
 }
 
 /// Time after which an expired value is gone for everybody. Its manifest then needs no chunks. This
@@ -154,6 +157,7 @@ impl Reading<'_> {
             .map_err(|error| self.unread(&error).into_refusal())?;
         let entry = ChunkKey::owner(upload.partition, upload.id).to_key();
         Ok(Some(HeldChunks {
+            upload,
             missing,
             owner,
             owner_entry: self.find(upload.at_chunk(&entry))?,
@@ -202,7 +206,7 @@ impl Reading<'_> {
 
     /// Calls `visit` with each chunk of an upload that the replica holds, and its length. The last
     /// one is the owner entry.
-    fn for_chunks(
+    pub(super) fn for_chunks(
         &self,
         upload: &Upload,
         visit: &mut dyn FnMut(ChunkKey, u32),
@@ -225,88 +229,63 @@ impl Reading<'_> {
         Ok(())
     }
 
-    /// Goes through the next uploads of a keyspace, up to partition `last`.
-    pub(super) fn sweep(&self, place: SweepPlace, last: PartitionId, wall: Millis) -> Sweep {
-        let (uploads, next) = self.uploads(place, last);
-        let with_use = |upload| {
-            // What cannot be read may name it.
-            let found = self.use_of(&upload, wall).inspect_err(
-                |error| tracing::error!(%error, "the owner of an upload cannot be read"),
-            );
-            Some((upload, found.ok()?))
+    /// Lists the next uploads of a unit, and where to continue. A failed read ends the unit.
+    pub(super) fn uploads(&self, place: SweepPlace) -> (Vec<StoredUpload>, Option<SweepPlace>) {
+        let Unit {
+            keyspace,
+            partition,
+        } = place.unit;
+        let after = place
+            .after
+            .map(|id| ChunkKey::owner(partition, id).to_key());
+        let stored = self.store.holdings.stored(keyspace.chunks(), partition);
+        let range = ScanRange {
+            after: after.as_ref().map(Key::as_bytes),
+            ..ScanRange::all(stored, partition, partition)
         };
-        Sweep {
-            uploads: uploads.into_iter().filter_map(with_use).collect(),
-            next,
-        }
-    }
-
-    /// Lists the next uploads of a keyspace, and where to continue.
-    pub(super) fn uploads(
-        &self,
-        mut place: SweepPlace,
-        last: PartitionId,
-    ) -> (Vec<Upload>, Option<SweepPlace>) {
-        let mut uploads = Vec::new();
-        let end = PartitionId(last.0.min(place.partition.0.saturating_add(PARTITIONS - 1)));
-        for _ in 0..UPLOADS {
-            let after = place.after.map(|upload| {
-                let past = ChunkKey {
-                    hash: [u8::MAX; 32],
-                    ..ChunkKey::owner(place.partition, upload)
-                };
-                past.to_key()
-            });
-            let range = ScanRange {
-                after: after.as_ref().map(|key| key.as_bytes()),
-                ..ScanRange::all(place.keyspace.chunks(), place.partition, end)
+        let (mut uploads, mut chunks) = (Vec::<StoredUpload>::new(), 0);
+        let visit = &mut |visited: &Visited<'_>| {
+            let record = visited.entry.register.record;
+            let Some((held, chunk)) = record.zip(ChunkKey::from_bytes(visited.key)) else {
+                return true;
             };
-            let mut found = None;
-            let scanned =
-                self.store
-                    .scan(range, usize::MAX, Wait::Allowed, &mut |_, key, entry| {
-                        if entry.register.record.is_some() {
-                            found = Upload::of_chunk(range.keyspace, key);
-                        }
-                        found.is_none()
-                    });
-            if let Err(error) = scanned {
-                tracing::error!(%error, "the chunks of some partitions cannot be listed");
-            }
-            let Some(upload) = found else {
-                let next = (end < last).then(|| SweepPlace {
-                    partition: PartitionId(end.0 + 1),
-                    after: None,
-                    ..place
+            let id = chunk.upload;
+            if uploads.last().is_none_or(|last| last.upload.id != id) {
+                if uploads.len() >= PAGE_UPLOADS || chunks >= PAGE_CHUNKS {
+                    return false;
+                }
+                uploads.push(StoredUpload {
+                    upload: Upload {
+                        keyspace,
+                        partition,
+                        id,
+                    },
+                    owner: Owner::Nobody,
+                    chunks: 0,
+                    bytes: 0,
                 });
-                return (uploads, next);
-            };
-            uploads.push(upload);
-            (place.partition, place.after) = (upload.partition, Some(upload.id));
-        }
-        (uploads, Some(place))
-    }
-
-    /// Looks up whether a key of this replica names an upload.
-    fn use_of(&self, upload: &Upload, wall: Millis) -> Result<Use, ReadError> {
-        let Some(owner) = self.owner_of(upload)? else {
-            let mut bytes = 0;
-            self.for_chunks(upload, &mut |_, len| bytes += u64::from(len))?;
-            return Ok(Use::Unfinished(bytes));
+            }
+            let last = uploads.last_mut().expect("it has the chunk's upload");
+            if chunk == ChunkKey::owner(partition, id) {
+                let key = visited.value().map(Bytes::copy_from_slice);
+                last.owner = key.map_or(Owner::Unread, Owner::Key);
+            } else {
+                chunks += 1;
+                last.chunks += 1;
+                last.bytes += u64::from(held.head.value_len);
+            }
+            true
         };
-        let key = upload.at_owner(&owner);
-        if self
-            .manifests(key, wall)?
-            .iter()
-            .any(|it| it.upload() == upload.id)
-        {
-            return Ok(Use::Named);
+        let scanned = self.store.engine.scan_with(range, usize::MAX, visit);
+        if let Err(error) = &scanned {
+            tracing::error!(%error, "the chunks of a partition cannot be listed");
+            if let Some(last) = uploads.last_mut() {
+                last.owner = Owner::Unread;
+            }
         }
-        Ok(if self.store.entry(key)?.register.head().is_stub() {
-            Use::Expired
-        } else {
-            Use::Replaced
-        })
+        let after = uploads.last().map(|last| last.upload.id);
+        let next = matches!(scanned, Ok(false)).then_some(SweepPlace { after, ..place });
+        (uploads, next)
     }
 
     /// Returns the manifests in the record and the pending of a key that still need their chunks.
@@ -333,33 +312,5 @@ impl Reading<'_> {
                 found => return found,
             }
         }
-    }
-
-    /// Removes the uploads that still nobody names. The owner entry goes last, so that the
-    /// collector finds an upload again whose removal was interrupted.
-    pub(super) fn remove(&self, uploads: &[Upload], wall: Millis) {
-        for upload in uploads {
-            if let Err(error) = self.remove_one(upload, wall) {
-                // The collector finds what is left.
-                tracing::warn!(%error, upload = %upload.id, "an unused upload was not removed");
-            }
-        }
-    }
-
-    fn remove_one(&self, upload: &Upload, wall: Millis) -> Result<(), WriteError> {
-        // Damage may hide the manifest or the owner entry.
-        if self.use_of(upload, wall)? == Use::Named
-            || self.store.is_suspect(upload.keyspace, upload.partition)
-        {
-            return Ok(());
-        }
-        let mut chunks = Vec::new();
-        self.for_chunks(upload, &mut |chunk, _| chunks.push(chunk))?;
-        for chunk in chunks {
-            let rule = |it: &Register<Place>| ((), (!it.is_absent()).then_some(Change::Forget));
-            self.store
-                .update(upload.at_chunk(&chunk.to_key()), None, Millis::NONE, rule)?;
-        }
-        Ok(())
     }
 }

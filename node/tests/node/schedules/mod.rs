@@ -33,6 +33,7 @@ mod oceans;
 mod old_evidence;
 mod plain;
 mod promises;
+mod reclaiming;
 mod recovery;
 mod regions;
 mod renaming;

@@ -1,5 +1,8 @@
 //! [`Settler`]: has a proposer decide the keys that nobody else will (docs/protocol.md 2.6).
 
+mod window;
+
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use dunlin_protocol::message::Unit;
@@ -8,9 +11,10 @@ use dunlin_protocol::{Action, Key, Mark, Outcome, Stamp, Status, Tick};
 use super::requests::Requests;
 use crate::core::context::Context;
 use crate::core::coordinator::{OwnOperation, Route};
-use crate::core::dispatch::{JobKind, Reply, RequestId};
+use crate::core::dispatch::{JobKind, Owner, Reply, RequestId};
 use crate::core::job::{Job, JobContext, JobStatus};
 use crate::core::replica::{JobRead, JobWork};
+use window::{Permit, Window};
 
 /// A pending of this age has lost its proposer.
 const ABANDONED_AFTER: Duration = Duration::from_secs(5);
@@ -18,8 +22,14 @@ const ABANDONED_AFTER: Duration = Duration::from_secs(5);
 const STAGGER: Duration = Duration::from_secs(1);
 /// How long a proposer has for a key.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum number of keys that are settled at the same time.
-const MAX_SETTLING: usize = 16;
+/// So many rounds start after each pause, and two with each decision. As in TCP's slow start, the
+/// window thus fills without bursts, and only while rounds succeed.
+const PACED_ROUNDS: usize = 16;
+const PAUSE: Duration = Duration::from_millis(10);
+/// Maximum number of keys that one step leaves to other replicas.
+const MAX_SKIPPED: usize = 1024;
+/// A pending proposal's value is assumed to have this length.
+const PENDING_LEN: u32 = 256 << 10;
 /// Maximum number of keys that wait for their turn. The next rounds find the others.
 const MAX_WAITING: usize = 1024;
 
@@ -45,8 +55,11 @@ pub(super) fn is_settled(outcome: &Outcome) -> bool {
 pub(crate) struct Settler {
     requests: Requests<Purpose>,
     waiting: Vec<(Unit, Key)>,
-    /// The number of reads under way that end an expired value.
-    expiring: usize,
+    /// The keys whose rounds are in flight.
+    running: BTreeSet<(Unit, Key)>,
+    window: Window,
+    has_timer: bool,
+    is_searching: bool,
     /// When the first round was. Pendings of unknown age count from then.
     started_at: Option<Tick>,
     /// The unit that was searched for pendings last.
@@ -54,9 +67,16 @@ pub(crate) struct Settler {
 }
 
 enum Purpose {
-    Search { unit: Unit, mark: u64, limit: usize },
-    Settle(Unit, Key),
-    Expire,
+    Search {
+        unit: Unit,
+        mark: u64,
+        limit: usize,
+    },
+    Round {
+        key: (Unit, Key),
+        route: Route,
+        permit: Permit,
+    },
 }
 
 impl Default for Settler {
@@ -64,7 +84,10 @@ impl Default for Settler {
         Self {
             requests: Requests::new(JobKind::Settling),
             waiting: Vec::new(),
-            expiring: 0,
+            running: BTreeSet::new(),
+            window: Window::default(),
+            has_timer: false,
+            is_searching: false,
             started_at: None,
             searched: None,
         }
@@ -77,7 +100,9 @@ impl Settler {
         let now = cx.now.tick;
         let started_at = *self.started_at.get_or_insert(now);
         self.search(cx);
-        self.expire_next(cx);
+        let stored = std::mem::take(&mut cx.replica.reclaimer.serial.accepted);
+        self.window.adjust(stored);
+        self.window.measure(cx);
         if !self.waiting.is_empty() || !cx.clock.is_confirmed() {
             return;
         }
@@ -87,66 +112,75 @@ impl Settler {
         };
         let due = cx.replica.pendings.iter().filter(is_due).take(MAX_WAITING);
         self.waiting = due.map(|(unit, key, _)| (unit, key.clone())).collect();
-        self.settle_next(cx);
+        self.start_rounds(PACED_ROUNDS, cx);
+    }
+
+    /// Starts rounds for the expired values that the replica has just queued.
+    pub(crate) fn handle_expired(&mut self, cx: &mut JobContext<'_, '_>) {
+        self.start_rounds(PACED_ROUNDS, cx);
     }
 
     /// Searches the next unit whose pendings are not all known.
     fn search(&mut self, cx: &mut Context<'_>) {
-        let is_search = |purpose: &Purpose| matches!(purpose, Purpose::Search { .. });
-        if !self.requests.purposes().any(is_search)
+        if !self.is_searching
             && let Some((unit, mark, limit)) = cx.replica.pendings.next_unknown(self.searched)
         {
-            self.searched = Some(unit);
+            (self.searched, self.is_searching) = (Some(unit), true);
             let purpose = Purpose::Search { unit, mark, limit };
             self.requests
                 .defer(JobWork::FindPendings { unit, limit }, purpose, cx);
         }
     }
 
-    /// Reads expired serial values, which decides a tombstone (docs/protocol.md 2.3). The first
-    /// live replica does that for all.
-    fn expire_next(&mut self, cx: &mut JobContext<'_, '_>) {
-        while self.expiring < MAX_SETTLING
-            && let Some((keyspace, key)) = cx.replica.reclaimer.next_expired()
-        {
-            let partition = cx.placement.partition_of(keyspace, &key);
-            let list = cx.placement.preference_list(keyspace, partition);
-            let first = list.and_then(|it| it.nodes.iter().find(|node| cx.peers.is_alive(**node)));
-            if first == Some(&cx.me) {
-                self.expiring += 1;
-                let id = self.requests.note(cx.me, Purpose::Expire, cx);
-                let read = settling_read(
-                    Unit {
-                        keyspace,
-                        partition,
-                    },
-                    key,
-                );
-                cx.start(
-                    id,
-                    OwnOperation {
-                        route: Route::Serial,
-                        ..read
-                    },
-                );
+    /// Starts up to `count` rounds, as far as the window allows. Pending proposals come first.
+    fn start_rounds(&mut self, count: usize, cx: &mut JobContext<'_, '_>) {
+        let limit = self.running.len() + count;
+        for _ in 0..MAX_SKIPPED {
+            if !self.window.is_open() || self.running.len() == limit {
+                break;
             }
+            if let Some((unit, key)) = self.waiting.pop() {
+                if cx.replica.pendings.has(unit, &key) {
+                    self.start(unit, key, PENDING_LEN, Route::Settle, cx);
+                }
+            } else if let Some(value) = cx.replica.reclaimer.serial.pop() {
+                // A serial read decides a tombstone (docs/protocol.md 2.3).
+                if expires_here(value.unit, cx) {
+                    self.start(value.unit, value.key, value.len, Route::Serial, cx);
+                }
+            } else {
+                return;
+            }
+        }
+        let has_more = self.waiting.len() + cx.replica.reclaimer.serial.len() > 0;
+        if has_more && !std::mem::replace(&mut self.has_timer, true) {
+            let at = cx.now.tick + PAUSE;
+            (cx.dispatch).set_timer(at, Owner::Job(JobKind::Settling).number(0));
         }
     }
 
-    fn settle_next(&mut self, cx: &mut JobContext<'_, '_>) {
-        while self.requests.len() - self.expiring < MAX_SETTLING
-            && let Some((unit, key)) = self.waiting.pop()
+    fn start(&mut self, unit: Unit, key: Key, len: u32, route: Route, cx: &mut JobContext<'_, '_>) {
+        if let Some(list) = cx.placement.preference_list(unit.keyspace, unit.partition)
+            && self.running.insert((unit, key.clone()))
         {
-            let is_same =
-                |it: &Purpose| matches!(it, Purpose::Settle(u, k) if (*u, k) == (unit, &key));
-            if cx.replica.pendings.has(unit, &key) && !self.requests.purposes().any(is_same) {
-                let id = self
-                    .requests
-                    .note(cx.me, Purpose::Settle(unit, key.clone()), cx);
-                cx.start(id, settling_read(unit, key));
-            }
+            let permit = self.window.admit(list, len, cx);
+            let read = settling_read(unit, key.clone());
+            let key = (unit, key);
+            let purpose = Purpose::Round { key, route, permit };
+            let id = self.requests.note(cx.me, purpose, cx);
+            cx.start(id, OwnOperation { route, ..read });
         }
     }
+}
+
+/// Whether this node expires a unit's serial values: it is the first of a live quorum.
+fn expires_here(unit: Unit, cx: &Context<'_>) -> bool {
+    let list = cx.placement.preference_list(unit.keyspace, unit.partition);
+    list.is_some_and(|list| {
+        let alive = cx.peers.alive(list);
+        let first = alive.iter().next().map(|replica| list.nodes[replica]);
+        first == Some(cx.me) && list.quorums.is_quorum(alive)
+    })
 }
 
 /// How long this node leaves a pending to others. Returns `None` if no quorum could settle it.
@@ -162,6 +196,7 @@ fn wait_of(unit: Unit, cx: &Context<'_>) -> Option<Duration> {
 impl Job for Settler {
     fn handle_reply(&mut self, id: RequestId, reply: Reply, cx: &mut JobContext<'_, '_>) {
         let purpose = self.requests.take(id).map(|asked| asked.purpose);
+        self.is_searching = false;
         if let Some(Purpose::Search { unit, mark, limit }) = purpose
             && let Reply::Read(JobRead::Pendings(keys)) = reply
         {
@@ -174,15 +209,24 @@ impl Job for Settler {
     }
 
     fn handle_outcome(&mut self, id: RequestId, outcome: Outcome, cx: &mut JobContext<'_, '_>) {
-        if let Some(Purpose::Expire) = self.requests.take(id).map(|asked| asked.purpose) {
-            self.expiring -= 1;
-            return self.expire_next(cx);
-        }
+        let purpose = self.requests.take(id).map(|asked| asked.purpose);
+        let Some(Purpose::Round { key, route, permit }) = purpose else {
+            return;
+        };
+        self.running.remove(&key);
+        self.window.release(permit, is_settled(&outcome));
         if is_settled(&outcome) {
-            Mark::PendingSettled.meet();
-            cx.counters.settled_keys += 1;
+            if route == Route::Settle {
+                Mark::PendingSettled.meet();
+                cx.counters.settled_keys += 1;
+            }
+            self.start_rounds(2, cx);
         }
-        self.settle_next(cx);
+    }
+
+    fn handle_timeout(&mut self, _: u64, cx: &mut JobContext<'_, '_>) {
+        self.has_timer = false;
+        self.start_rounds(PACED_ROUNDS, cx);
     }
 
     fn status(&self) -> JobStatus {

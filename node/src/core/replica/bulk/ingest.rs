@@ -13,6 +13,7 @@ use dunlin_protocol::{Epoch, HybridClock, Mark, Millis, Status};
 use dunlin_storage::{Found, Place, Position, Prepared, WriteError};
 
 use crate::core::replica::carry_out::{Stop, check_deadline, is_cold};
+use crate::core::replica::collector::drops_manifest;
 use crate::core::replica::listing::key_in;
 use crate::core::replica::reading::Reading;
 use crate::core::replica::{Answered, Asker, Replica, Work, refuse};
@@ -159,12 +160,17 @@ impl Replica {
         );
         let records = Vec::from_iter(entries.iter().map(|it| &it.record));
         let mut is_new = vec![false; entries.len()];
-        let results = self
-            .engine()
-            .store_many(&keys, &records, stored_at, &mut |at, register| {
-                is_new[at] = decide(register, &entries[at]).change.is_some();
-                is_new[at]
-            });
+        let results =
+            self.store
+                .engine
+                .store_many(&keys, &records, stored_at, &mut |at, register| {
+                    let change = decide(register, &entries[at]).change;
+                    if drops_manifest(register, change.as_ref()) {
+                        self.reclaimer.collector.release(unit, &entries[at].key);
+                    }
+                    is_new[at] = change.is_some();
+                    is_new[at]
+                });
         let mut outcome = Ok(());
         for ((entry, result), is_new) in entries.iter().zip(results).zip(is_new) {
             match result {
@@ -209,6 +215,9 @@ impl Replica {
             .store
             .try_update(key, prepared(), record, stored_at, |register| {
                 let decision = decide(register, entry);
+                if drops_manifest(register, decision.change.as_ref()) {
+                    self.reclaimer.collector.release(unit, &entry.key);
+                }
                 (decision, decision.change)
             })?;
         let (Decision { reply, change }, after) = (updated.reply, updated.entry);

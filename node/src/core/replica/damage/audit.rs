@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use dunlin_protocol::{Canary, ChunkKey, KeyspaceId, Now, PartitionId, Tick, Topology};
+use dunlin_protocol::{Canary, ChunkKey, KeyspaceId, Now, Tick, Topology};
 use dunlin_storage::Engine;
 
 use super::Inspection;
@@ -37,8 +37,9 @@ pub(crate) struct ChunkAudit {
     /// Whether damage has made the audit start over.
     has_started_over: bool,
     is_running: bool,
-    /// Missing chunks that no job is fetching yet.
+    /// Missing chunks that no job is fetching yet: those that a client may wait for, and others.
     fetch_queue: BTreeSet<(KeyspaceId, ChunkKey)>,
+    repair_queue: BTreeSet<(KeyspaceId, ChunkKey)>,
 }
 
 impl ChunkAudit {
@@ -84,19 +85,32 @@ impl ChunkAudit {
         counts
     }
 
-    /// Notes that the replica should have a chunk and lacks it.
+    /// Notes that the replica lacks a chunk that a client may wait for.
     pub(crate) fn miss(&mut self, keyspace: KeyspaceId, chunk: ChunkKey) {
         if self.fetch_queue.len() < MAX_MISSING {
             self.fetch_queue.insert((keyspace, chunk));
+            self.repair_queue.remove(&(keyspace, chunk));
         }
+    }
+
+    /// Notes that the replica lacks a chunk that only a repair needs. Its fetch is throttled.
+    pub(crate) fn miss_for_repair(&mut self, keyspace: KeyspaceId, chunk: ChunkKey) {
+        if self.repair_queue.len() < MAX_MISSING && !self.fetch_queue.contains(&(keyspace, chunk)) {
+            self.repair_queue.insert((keyspace, chunk));
+        }
+    }
+
+    /// Takes the next such chunk.
+    pub(crate) fn next_for_repair(&mut self) -> Option<(KeyspaceId, ChunkKey)> {
+        self.repair_queue.pop_first()
     }
 
     /// Whether chunks are missing that nobody fetches yet.
     pub(crate) fn lacks_chunks(&self) -> bool {
-        !self.fetch_queue.is_empty()
+        !self.fetch_queue.is_empty() || !self.repair_queue.is_empty()
     }
 
-    /// Takes the next missing chunk, and the keyspace of its value.
+    /// Takes the next chunk that a client may wait for, and the keyspace of its value.
     pub(crate) fn next_missing(&mut self) -> Option<(KeyspaceId, ChunkKey)> {
         self.fetch_queue.pop_first()
     }
@@ -119,17 +133,13 @@ impl ChunkAudit {
             .is_none_or(|at| at <= now.tick && progress.places.is_empty())
         {
             self.pass_at = Some(now.tick + PERIOD);
-            let stored = engine.sizes().into_keys().filter(|id| id.is_chunks());
-            let keyspaces: BTreeSet<_> = stored.map(|id| id.without_generation().owner()).collect();
-            let start = |keyspace| SweepPlace {
-                keyspace,
-                ..SweepPlace::default()
-            };
-            progress.places = keyspaces.into_iter().map(start).collect();
+            let units = store.units(engine.chunk_partitions());
+            let start = |unit| SweepPlace { unit, after: None };
+            progress.places = units.into_iter().map(start).collect();
         }
         progress
             .places
-            .retain(|it| topology.keyspace(it.keyspace).is_some());
+            .retain(|it| topology.keyspace(it.unit.keyspace).is_some());
         self.uploads
             .retain(|it, _| topology.keyspace(it.keyspace).is_some());
         self.has_counted |= progress.places.is_empty();
@@ -142,7 +152,6 @@ impl ChunkAudit {
             let step = AuditStep {
                 uploads: in_turn(self.uploads.keys().copied(), REVISITS, progress.steps).collect(),
                 progress: progress.clone(),
-                last: PartitionId((topology.partitioning.count() - 1) as u16),
                 wall: now.wall,
             };
             let work = Box::new(Work::Inspect(Inspection::Audit(step)));
@@ -172,7 +181,7 @@ impl ChunkAudit {
                 tracing::warn!(keyspace, %key, count, "chunks are damaged or missing; fetching them");
             }
             for chunk in missing.into_iter().filter(|_| has_room) {
-                self.miss(upload.keyspace, chunk);
+                self.miss_for_repair(upload.keyspace, chunk);
             }
         }
     }

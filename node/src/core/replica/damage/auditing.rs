@@ -15,8 +15,8 @@ use crate::core::replica::uploads::{SweepPlace, Upload};
 pub(crate) const CHUNKS: &str = "CHUNKS";
 /// Number of uploads after which a step of a pass ends.
 const UPLOADS: usize = 1_024;
-/// Maximum number of lists of uploads in such a step. Most are empty.
-const LISTS: usize = 256;
+/// Maximum number of lists of uploads in such a step.
+const LISTS: usize = 1_024;
 /// Maximum number of damaged chunks that one step reads again.
 const REREADS: usize = 8;
 
@@ -26,7 +26,7 @@ pub(super) type Marks = Vec<(PartitionId, KeyspaceId, Vec<u8>)>;
 /// How far the audit is. It goes to the reading thread with each step, and comes back.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Progress {
-    /// Where the present pass continues in each keyspace that it has not finished.
+    /// Where the present pass continues in each unit that it has not finished.
     pub(super) places: Vec<SweepPlace>,
     /// The damaged chunks after the last step, or `None` until the file is read.
     pub(super) marks: Option<Marks>,
@@ -42,7 +42,6 @@ pub(crate) struct AuditStep {
     pub(super) progress: Progress,
     /// The uploads to look at, beside those of the pass and those with new damage.
     pub(super) uploads: BTreeSet<Upload>,
-    pub(super) last: PartitionId,
     pub(super) wall: Millis,
 }
 
@@ -61,7 +60,6 @@ impl Reading<'_> {
         let AuditStep {
             mut progress,
             mut uploads,
-            last,
             wall,
         } = step;
         progress.steps += 1;
@@ -70,8 +68,8 @@ impl Reading<'_> {
             let Some(place) = progress.places.pop_if(|_| uploads.len() < UPLOADS) else {
                 break;
             };
-            let (found, next) = self.uploads(place, last);
-            uploads.extend(found);
+            let (found, next) = self.uploads(place);
+            uploads.extend(found.iter().map(|it| it.upload));
             progress.places.extend(next);
         }
         let uploads = uploads.into_iter().map(|it| (it, self.lack_of(&it, wall)));
