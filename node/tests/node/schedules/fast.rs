@@ -9,6 +9,7 @@ use dunlin_protocol::{
 };
 use dunlin_storage::{KeyRef, Place};
 
+use super::chunks::Upload;
 use super::disks::tidy;
 use super::net::{Body, Message, Net, increment, put, read, swap, value};
 use super::upgrades::upgraded;
@@ -62,6 +63,20 @@ fn a_cold_key_takes_one_round_trip_unless_a_replica_is_down() {
         }
         assert_eq!(round_trips(&mut net, a, increment("k")), expected);
     }
+}
+
+/// That is why the explorers need no chunks.
+#[test]
+fn a_manifest_is_never_proposed_fast() {
+    let mut net = upgraded();
+    let [a, ..] = replicas(&net);
+    let upload = Upload::new(&net, "k", 1, 1_500);
+    for index in 0..2 {
+        net.operate(a, upload.put_chunk(index));
+    }
+    net.hold(|it| matches!(it.register(), Some(RegisterRequest::Fast { .. })));
+    assert_eq!(round_trips(&mut net, a, upload.finish(Level::Serial)), 2);
+    assert!(net.held.is_empty());
 }
 
 #[test]

@@ -128,3 +128,31 @@ fn a_chosen_proposal_survives_while_any_deciding_replica_does() {
         assert_eq!(w.verdict(), None, "{lost} of {count} are lost");
     }
 }
+
+/// A salvage (2.5) lets any replicas forget the key and keep voting.
+#[test]
+fn a_salvage_loses_a_chosen_proposal_only_if_no_intact_replica_has_committed_it() {
+    let subsets = || (0..8).map(|bits| Vec::from_iter((A..=C).filter(|it| bits >> it & 1 == 1)));
+    for (committed, salvaged) in subsets().flat_map(|a| subsets().map(move |b| (a.clone(), b))) {
+        let mut w = World::fast(&[A, B, C], None);
+        w.choose_fast(&committed);
+        for node in &salvaged {
+            w.nodes[*node].salvage(KEY);
+        }
+        for (node, peer) in (A..=C).flat_map(|node| (A..=C).map(move |peer| (node, peer))) {
+            w.round(node, peer);
+        }
+        w.end();
+        let held = [A, B, C].map(|it| w.nodes[it].registers[KEY].head().op_id);
+        let is_safe = salvaged.is_empty() || committed.iter().any(|it| !salvaged.contains(it));
+        let expected = if is_safe {
+            w.history.writes[0].op_id
+        } else {
+            held[A]
+        };
+        assert_eq!(
+            held, [expected; 3],
+            "{committed:?} committed, {salvaged:?} salvaged"
+        );
+    }
+}

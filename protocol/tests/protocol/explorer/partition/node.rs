@@ -157,6 +157,14 @@ impl Node {
         self.undecided.iter_mut().for_each(|it| it.since = None);
     }
 
+    /// Drops an unreadable key, with its promise and its pending proposal.
+    pub(super) fn salvage(&mut self, key: usize) {
+        self.registers[key] = Register::default();
+        self.undo.clear();
+        self.undecided.retain(|it| it.key != key);
+        self.peers.fill(Peer::default());
+    }
+
     /// Forgets how to undo the changes up to a second.
     pub(super) fn forget_undo(&mut self, upto: u64) {
         self.undo.retain(|(second, _)| *second > upto);
