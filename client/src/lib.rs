@@ -230,7 +230,7 @@ pub use request::{
 };
 pub use scan::{Pages, Scan};
 #[doc(hidden)]
-pub use task::boxed;
+pub use task::{boxed, join_all};
 pub use trace::{current_trace, in_trace};
 pub use upgrade::{MemberVersion, UpgradeStatus};
 #[cfg(feature = "json")]

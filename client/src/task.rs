@@ -38,7 +38,8 @@ pub fn boxed<'a, T>(future: impl Future<Output = T> + Send + 'a) -> crate::Boxed
 }
 
 /// Runs a few futures concurrently, and returns their results in order.
-pub(crate) async fn join_all<T>(mut futures: Vec<crate::Boxed<'_, T>>) -> Vec<T> {
+#[doc(hidden)]
+pub async fn join_all<T>(mut futures: Vec<crate::Boxed<'_, T>>) -> Vec<T> {
     let mut results = Vec::from_iter(futures.iter().map(|_| None));
     std::future::poll_fn(|context| {
         for (future, result) in futures.iter_mut().zip(&mut results) {

@@ -293,6 +293,7 @@ impl Link {
                 match Client::connect_beside(options.clone(), cluster.doors.clone()).await {
                     Ok(client) => {
                         is_connected = true;
+                        client.enable_auto_batching();
                         self.place(&client);
                         self.set(Ok(client));
                     }

@@ -21,7 +21,7 @@ use tokio::io::{AsyncRead, ReadBuf};
 
 use super::{MAX_WINDOW, MIN_WINDOW, operation_on, window_for};
 use crate::attempts::Attempts;
-use crate::core::{Core, IfUnavailable};
+use crate::core::{Core, IfUnavailable, Start};
 use crate::error::Error;
 use crate::found::Found;
 use crate::task::Task;
@@ -364,7 +364,7 @@ impl Origin {
         let options = RequestOptions::at(Level::Quorum);
         let outcome = self
             .core
-            .operate(operation, options, self.timeout, None, None)
+            .operate(operation, options, self.timeout, None, Start::Singly)
             .await
             .outcome;
         match outcome.status {

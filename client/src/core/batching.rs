@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use dunlin_protocol::message::{Batch, BatchAction, BatchResult, ReplyBody};
 use dunlin_protocol::{
-    Key, KeyspaceId, Millis, NodeId, OpId, Operation, Outcome, RequestOptions, Stamp, Status, Tick,
-    Topology, Version,
+    Content, Key, KeyspaceId, Millis, Mutation, NodeId, OpId, Operation, Outcome, RequestOptions,
+    Stamp, Status, Tick, Topology, Version,
 };
 
 use super::{Core, OPERATION_BYTES, Shape};
-use crate::attempts::{Attempts, Step, is_stale, ttl_until};
+use crate::attempts::{Attempts, STALE_STAMP, Step, is_stale, ttl_until};
 use crate::net::connection::Connection;
 use crate::observer::Observer;
 use crate::task::{boxed, join_all};
@@ -32,6 +32,8 @@ pub(crate) struct BatchTerms {
     /// The stamp that all writes must exceed.
     pub(crate) floor: Stamp,
     pub(crate) timeout: Duration,
+    /// Whether the observer has already seen the operations begin.
+    pub(crate) is_observed: bool,
 }
 
 /// One operation of a batch.
@@ -83,12 +85,7 @@ impl Core {
             .iter()
             .map(|group| boxed(self.attempt(terms, items, group)))
             .collect();
-        let unsent = ItemAttempt {
-            result: BatchResult::Skipped,
-            op_id: OpId::ZERO,
-            number: None,
-        };
-        let mut results = vec![unsent; items.len()];
+        let mut results = vec![ItemAttempt::unsent_as(BatchResult::Skipped); items.len()];
         for (group, ended) in groups.iter().zip(join_all(attempts).await) {
             for (at, attempt) in group.items.iter().zip(ended.unwrap_or_default()) {
                 results[*at] = attempt;
@@ -178,7 +175,11 @@ impl Core {
             regional,
             group.items.iter().enumerate().map(item).collect(),
         );
-        let numbers = self.observe(&batch);
+        let numbers = if terms.is_observed {
+            Vec::new()
+        } else {
+            self.observe(&batch)
+        };
         let shape =
             Shape::of(&first, &terms.topology).filter(|_| regional.is_none_or(|it| it.is_local()));
         let shape = shape.map(|it| it.with_bytes(group.weight()));
@@ -289,6 +290,76 @@ impl Core {
             session.reserve_ids(group.items.len() - 1);
         }
         Some((attempts.operation().clone(), until))
+    }
+}
+
+impl BatchItem {
+    /// Whether a batch can carry this write.
+    pub(crate) fn fits(key: &[u8], mutation: &Mutation) -> bool {
+        match mutation {
+            Mutation::Put { attributes, .. } => {
+                key.len() + mutation.byte_len() + size_of_val(&*attributes.0)
+                    <= Batch::MAX_ITEM_BYTES
+            }
+            Mutation::Delete => true,
+            Mutation::PutChunked { .. } | Mutation::Edit { .. } => false,
+        }
+    }
+
+    /// Returns the action of a write that [fits](Self::fits).
+    pub(crate) fn action_of(mutation: Mutation) -> BatchAction {
+        let (value, ttl_millis) = match mutation {
+            Mutation::Put {
+                value,
+                attributes,
+                ttl_millis,
+            } => (Some((value, attributes)), ttl_millis),
+            _ => (None, 0),
+        };
+        BatchAction::Write { value, ttl_millis }
+    }
+}
+
+impl ItemAttempt {
+    /// Returns an attempt that has no id.
+    pub(super) fn unsent_as(result: BatchResult) -> Self {
+        Self {
+            result,
+            op_id: OpId::ZERO,
+            number: None,
+        }
+    }
+
+    /// The id under which a write that has not ended may take effect.
+    pub(crate) fn tried(&self) -> Option<OpId> {
+        Some(self.op_id).filter(|it| !it.is_zero() && self.result != BatchResult::Skipped)
+    }
+
+    /// Returns what a single operation would have answered, if the operation has ended.
+    pub(crate) fn into_outcome(self, is_write: bool) -> Option<Outcome> {
+        let with = |status, version| Outcome {
+            version,
+            ..Outcome::of(status)
+        };
+        Some(match self.result {
+            BatchResult::Read {
+                version,
+                expires_at,
+                value,
+            } if !is_write => match value {
+                Some((value, attributes)) => Outcome {
+                    expires_at,
+                    content: Some(Content::Value(value, attributes)),
+                    ..with(Status::Ok, version)
+                },
+                None => with(Status::NotFound, version),
+            },
+            BatchResult::Written if is_write => with(Status::Ok, self.op_id),
+            BatchResult::Unknown if is_write => {
+                Outcome::because(Status::OutcomeUnknown, STALE_STAMP)
+            }
+            _ => return None,
+        })
     }
 }
 

@@ -1,11 +1,13 @@
 //! `Core`: the state that all clones of a client share. It sends the requests.
 
 mod asking;
+mod auto_batching;
 mod avoiding;
 mod batching;
 mod distance;
 mod failover;
 mod fetching;
+mod flights;
 mod names;
 mod nearness;
 mod own;
@@ -20,15 +22,12 @@ pub(crate) use failover::IfUnavailable;
 pub(crate) use names::{Names, decode_topology};
 pub(crate) use polling::{Cause, FeedRequest, Miss};
 
-use std::future::{Future, poll_fn};
-use std::pin::Pin;
+use std::future::Future;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::task::Poll;
 use std::time::Duration;
 
-use dunlin_protocol::message::ClientReply;
-use dunlin_protocol::message::{ReplyBody, ScanRequest};
+use dunlin_protocol::message::ScanRequest;
 use dunlin_protocol::phrase::CLIENT_OVERLOADED;
 use dunlin_protocol::{Consistency, RegionalReceipt, RequestOptions, Version};
 use dunlin_protocol::{
@@ -37,12 +36,14 @@ use dunlin_protocol::{
 use tokio::sync::Semaphore;
 
 use self::asking::too_old;
-use self::avoiding::{Avoidance, Shape, Timing};
+use self::auto_batching::AutoBatches;
+use self::avoiding::{Avoidance, Shape};
+use self::flights::Flights;
 use self::ranking::Purpose;
 use crate::attempts::{Attempts, Event, Step};
 use crate::backoff::Backoff;
 use crate::jitter::Jitter;
-use crate::net::connection::{Closed, Connection, PendingReply};
+use crate::net::connection::{Closed, Connection};
 use crate::net::dial::Dialer;
 use crate::net::dialing::Dialed;
 use crate::net::pool::Pool;
@@ -70,6 +71,7 @@ pub(crate) struct Core {
     prefers_contacted: AtomicBool,
     session: Mutex<Session>,
     avoidance: Avoidance,
+    auto_batches: AutoBatches,
     nearness: Mutex<nearness::Nearness>,
     ticks: Ticks,
     names: Mutex<Arc<Names>>,
@@ -92,6 +94,16 @@ pub(crate) struct Core {
     sent: AtomicU64,
 }
 
+/// Who makes the first attempt of an operation.
+pub(crate) enum Start {
+    /// The operation itself.
+    Singly,
+    /// An automatic batch if possible.
+    InBatch,
+    /// A batch has made it.
+    After(Box<FirstAttempt>),
+}
+
 /// How an operation ended.
 #[derive(Debug)]
 pub(crate) struct Ended {
@@ -106,7 +118,7 @@ pub(crate) struct Ended {
 }
 
 impl Ended {
-    /// Returns the end of an operation that no node has answered.
+    /// Returns the end of an operation that made no attempt of its own.
     pub(crate) fn unsent(outcome: Outcome, op_id: OpId) -> Self {
         Self {
             outcome,
@@ -151,6 +163,7 @@ impl Core {
             prefers_contacted: AtomicBool::new(false),
             session: Mutex::new(session),
             avoidance: Avoidance::new(ticks),
+            auto_batches: AutoBatches::default(),
             nearness: Mutex::new(nearness::Nearness::new(&names.topology, contacted)),
             ticks,
             names: Mutex::new(Arc::new(names)),
@@ -286,7 +299,7 @@ impl Core {
         options: RequestOptions,
         timeout: Duration,
         expires_at: Option<Millis>,
-        mut first: Option<Box<FirstAttempt>>,
+        mut first: Start,
     ) -> Ended {
         operation.level = options.wire_level(&operation.action);
         let Some(observer) = &self.options.observer else {
@@ -294,7 +307,10 @@ impl Core {
                 .carry_out(operation, options, timeout, expires_at, first)
                 .await;
         };
-        let observed = first.as_mut().and_then(|it| it.observed.take());
+        let observed = match &mut first {
+            Start::After(first) => first.observed.take(),
+            _ => None,
+        };
         let number = match (observed, options.consistency.regional()) {
             (Some((_, number)), _) => number,
             (None, Some(consistency)) => observer.began_at(&operation, consistency),
@@ -313,12 +329,22 @@ impl Core {
         options: RequestOptions,
         timeout: Duration,
         expires_at: Option<Millis>,
-        first: Option<Box<FirstAttempt>>,
+        first: Start,
     ) -> Ended {
-        let (tried, resolved_in) = first
-            .and_then(|it| Some((it.tried?, it.topology.clone())))
-            .unzip();
-        let start = self.ticks.now();
+        let (start, mut tried, mut resolved_in) = (self.ticks.now(), None, None);
+        if let Start::After(first) = &first {
+            (tried, resolved_in) = first.tried.map(|it| (it, first.topology.clone())).unzip();
+        } else if let Start::InBatch = first
+            && let Some((topology, attempt)) =
+                self.join_batch(&operation, options, (start, timeout), expires_at)
+        {
+            let attempt = attempt.await;
+            let op_id = attempt.op_id;
+            (tried, resolved_in) = (attempt.tried(), Some(topology));
+            if let Some(outcome) = attempt.into_outcome(operation.action.is_write()) {
+                return Ended::unsent(outcome, op_id);
+            }
+        }
         let deadline = start + timeout;
         let size = u32::try_from(OPERATION_BYTES + operation.byte_len()).unwrap_or(u32::MAX);
         let permits = size.min(self.options.max_bytes_in_flight);
@@ -516,55 +542,5 @@ impl Core {
 
     fn session(&self) -> MutexGuard<'_, Session> {
         self.session.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-/// The attempts of one operation that wait for a reply or for a connection.
-#[derive(Default)]
-struct Flights {
-    sent: Vec<(u32, PendingReply, Option<Timing>)>,
-    connecting: Option<(u32, Dialing)>,
-    /// The receipt of the last reply that had one with regions.
-    receipt: Option<Box<RegionalReceipt>>,
-}
-
-type Dialing = Pin<Box<dyn Future<Output = Dialed> + Send>>;
-
-impl Flights {
-    /// Waits for the next event of any attempt. Returns `None` at `until`.
-    async fn next(&mut self, until: tokio::time::Instant) -> Option<(u32, Event)> {
-        let happens = poll_fn(|context| {
-            for at in 0..self.sent.len() {
-                if let Poll::Ready(reply) = Pin::new(&mut self.sent[at].1).poll(context) {
-                    let (attempt, _, timing) = self.sent.swap_remove(at);
-                    let reply = reply.map(|reply| match reply.body {
-                        ReplyBody::Receipted(outcome, receipt) => {
-                            self.receipt = Some(receipt);
-                            ClientReply {
-                                body: ReplyBody::Outcome(outcome),
-                                ..reply
-                            }
-                        }
-                        _ => reply,
-                    });
-                    if let Some(timing) = timing {
-                        timing.end(reply.as_ref().ok());
-                    }
-                    return Poll::Ready((attempt, reply.map_or(Event::Lost, Event::Reply)));
-                }
-            }
-            if let Some((attempt, dialing)) = &mut self.connecting
-                && let Poll::Ready(connection) = dialing.as_mut().poll(context)
-            {
-                let attempt = *attempt;
-                self.connecting = None;
-                return Poll::Ready((
-                    attempt,
-                    connection.map_or(Event::NotSent, |_| Event::Connected),
-                ));
-            }
-            Poll::Pending
-        });
-        tokio::time::timeout_at(until, happens).await.ok()
     }
 }

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use super::Draft;
 use crate::attempts::{Attempts, expire_at};
-use crate::core::{Ended, FirstAttempt};
+use crate::core::{Ended, FirstAttempt, Start};
 use crate::error::Error;
 
 /// A request that is being sent.
@@ -154,8 +154,13 @@ impl Call<'_> {
             operation.seen = draft.client.history().floor((keyspace, self.key));
         }
         let floor = operation.seen;
+        let start = match first {
+            Some(first) => Start::After(first),
+            None if draft.may_batch => Start::InBatch,
+            None => Start::Singly,
+        };
         let mut ended = core
-            .operate(operation, options, timeout, draft.expires_at, first)
+            .operate(operation, options, timeout, draft.expires_at, start)
             .await;
         let may_have_lost = !self.op_id.is_zero() && self.op_id.hlc() <= floor.hlc();
         if may_have_lost && ended.outcome.status == Status::Ok {

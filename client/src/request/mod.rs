@@ -70,6 +70,8 @@ struct Draft {
     refusal: Option<Refusal>,
     /// Whether a failed condition returns the current value.
     wants_current: bool,
+    /// Whether the request may join an automatic batch. It may not if a batch has left it out.
+    may_batch: bool,
     /// What a batch has done for the request. Only one clone continues that.
     first: Option<Arc<Mutex<Option<Box<FirstAttempt>>>>>,
 }
@@ -96,6 +98,7 @@ impl Draft {
             refusal: None,
             wants_current: false,
             first: None,
+            may_batch: true,
         };
         draft.key = draft.take(key);
         draft

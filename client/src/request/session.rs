@@ -6,6 +6,7 @@ use dunlin_protocol::{
 
 use super::Draft;
 use crate::attempts::Attempts;
+use crate::core::Start;
 
 impl Draft {
     /// Lets the session remember the version of a write, or of a read at its own level. An outcome
@@ -55,7 +56,7 @@ impl Draft {
                 Attempts::operation_on(keyspace, key.clone(), Action::Read { value: false });
             read.epoch = core.topology().epoch;
             let found = core
-                .operate(read, options, self.timeout, None, None)
+                .operate(read, options, self.timeout, None, Start::Singly)
                 .await
                 .outcome;
             if matches!(found.status, Status::Ok | Status::NotFound)

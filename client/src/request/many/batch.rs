@@ -4,14 +4,13 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use dunlin_protocol::message::{Batch, BatchAction, BatchResult};
+use dunlin_protocol::message::{BatchAction, BatchResult};
 use dunlin_protocol::{
     Consistency, Content, Key, KeyspaceId, Level, Mutation, OpId, Outcome, Stamp, Status, Version,
 };
 use tokio::time::Instant;
 
 use crate::Boxed;
-use crate::attempts::STALE_STAMP;
 use crate::chunks::Upload;
 use crate::client::Client;
 use crate::core::{BatchItem, BatchTerms, FirstAttempt, ItemAttempt, Names};
@@ -162,18 +161,15 @@ impl Write {
     /// Whether a batch can carry the write, as far as the write itself tells.
     pub(super) fn is_plain(&self) -> bool {
         let draft = &self.draft;
-        let fits = match &self.mutation {
-            Mutation::Put {
-                value, attributes, ..
-            } => {
-                draft.key.len() + self.mutation.byte_len() + size_of_val(&*attributes.0)
-                    <= Batch::MAX_ITEM_BYTES
-                    && Upload::is_whole(value.len(), draft.client.core.options().chunk_len)
+        let is_whole = match &self.mutation {
+            Mutation::Put { value, .. } => {
+                Upload::is_whole(value.len(), draft.client.core.options().chunk_len)
             }
-            Mutation::Delete => true,
-            Mutation::PutChunked { .. } | Mutation::Edit { .. } => false,
+            _ => true,
         };
-        fits && self.conditions.is_empty()
+        is_whole
+            && BatchItem::fits(&draft.key, &self.mutation)
+            && self.conditions.is_empty()
             && self.op_id.is_zero()
             && draft.mistake.is_none()
             && (1..=Key::MAX_LEN).contains(&draft.key.len())
@@ -181,24 +177,15 @@ impl Write {
 
     /// Returns a plain write as an item, in a keyspace with this default time to live.
     fn item(&self, default_ttl: u64) -> BatchItem {
-        let action = match self.mutation.clone() {
-            Mutation::Put {
-                value,
-                attributes,
-                ttl_millis,
-            } => BatchAction::Write {
-                value: Some((value, attributes)),
-                ttl_millis: if self.draft.has_default_ttl {
-                    default_ttl
-                } else {
-                    ttl_millis
-                },
-            },
-            _ => BatchAction::Write {
-                value: None,
-                ttl_millis: 0,
-            },
-        };
+        let mut action = BatchItem::action_of(self.mutation.clone());
+        if let BatchAction::Write {
+            value: Some(_),
+            ttl_millis,
+        } = &mut action
+            && self.draft.has_default_ttl
+        {
+            *ttl_millis = default_ttl;
+        }
         let key = Key::new(self.draft.key.clone()).expect("a plain write has a valid key");
         BatchItem {
             key,
@@ -223,6 +210,7 @@ impl Draft {
         if let Some(Attempted::Open(first, left)) = attempt {
             self.first = first.map(|it| Arc::new(Mutex::new(Some(it))));
             self.timeout = left;
+            self.may_batch = false;
         }
     }
 
@@ -311,6 +299,7 @@ impl Draft {
             options,
             floor,
             timeout,
+            is_observed: false,
         })
     }
 
@@ -347,59 +336,22 @@ impl Draft {
         attempt: ItemAttempt,
         left: Duration,
     ) -> Attempted {
-        let ItemAttempt {
-            result,
-            op_id,
-            number,
-        } = attempt;
-        let observer = self.client.core.options().observer.as_ref().zip(number);
-        let ended = |outcome: &dyn Fn() -> Outcome| {
-            if let Some((observer, number)) = observer {
-                observer.ended(number, op_id, &outcome());
-            }
-        };
+        let (op_id, tried) = (attempt.op_id, attempt.tried());
+        let observer = self
+            .client
+            .core
+            .options()
+            .observer
+            .as_ref()
+            .zip(attempt.number);
         let (keyspace, is_write) = (terms.keyspace, item.action.is_write());
-        let outcome = match result {
-            BatchResult::Read {
-                version,
-                expires_at,
-                value,
-            } if !is_write => {
-                ended(&|| match value.clone() {
-                    Some((value, attributes)) => Outcome {
-                        version,
-                        expires_at,
-                        content: Some(Content::Value(value, attributes)),
-                        ..Outcome::of(Status::Ok)
-                    },
-                    None => Outcome {
-                        version,
-                        ..Outcome::of(Status::NotFound)
-                    },
-                });
-                return Attempted::Read(value.map(|(value, attributes)| Found {
-                    value,
-                    attributes,
-                    version,
-                    expires_at,
-                }));
-            }
-            BatchResult::Written if is_write => {
-                ended(&|| Outcome {
-                    version: op_id,
-                    ..Outcome::of(Status::Ok)
-                });
-                return Attempted::Written(op_id);
-            }
-            BatchResult::Unknown if is_write => {
-                Outcome::because(Status::OutcomeUnknown, STALE_STAMP)
-            }
-            _ if !is_write && left.is_zero() => {
+        let outcome = match attempt.into_outcome(is_write) {
+            Some(outcome) => outcome,
+            None if !is_write && left.is_zero() => {
                 let why = format!("no answer within {} ms", self.timeout.as_millis());
                 Outcome::because(Status::ReadTimeout, why)
             }
-            result => {
-                let tried = Some(op_id).filter(|_| is_write && result != BatchResult::Skipped);
+            None => {
                 let first = (tried.is_some() || observer.is_some()).then(|| FirstAttempt {
                     keyspace,
                     topology: terms.topology.clone(),
@@ -409,15 +361,32 @@ impl Draft {
                 return Attempted::Open(first.map(Box::new), left);
             }
         };
-        ended(&|| outcome.clone());
-        Attempted::Failed(Box::new(
-            Answer {
-                outcome,
-                op_id,
-                keyspace,
-                key: item.key,
+        if let Some((observer, number)) = observer {
+            observer.ended(number, op_id, &outcome);
+        }
+        match outcome {
+            Outcome {
+                content: Some(Content::Value(value, attributes)),
+                version,
+                expires_at,
+                ..
+            } => Attempted::Read(Some(Found {
+                value,
+                attributes,
+                version,
+                expires_at,
+            })),
+            _ if outcome.status == Status::Ok => Attempted::Written(op_id),
+            _ if outcome.status == Status::NotFound => Attempted::Read(None),
+            outcome => {
+                let answer = Answer {
+                    outcome,
+                    op_id,
+                    keyspace,
+                    key: item.key,
+                };
+                Attempted::Failed(Box::new(answer.into()))
             }
-            .into(),
-        ))
+        }
     }
 }

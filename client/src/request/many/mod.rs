@@ -25,6 +25,22 @@ use crate::found::Found;
 use crate::task::boxed;
 use crate::value::{IntoBytes, ValueError};
 
+impl Client {
+    /// Sends single gets, plain puts and deletes in batches if they begin at the same moment, like
+    /// automatic pipelining in Redis clients. This holds for all clones of the client, and works
+    /// best on a single-threaded runtime.
+    ///
+    /// No request waits for a batch to fill, and each keeps its guarantees and its own result. But
+    /// it waits for the slowest key of its batch, so batching pauses for a second after a batch
+    /// has taken 50 ms, or has needed second attempts for over a quarter of its keys.
+    ///
+    /// Requests go singly if they cross regions, or have a receipt, a trace, or a timeout below a
+    /// second.
+    pub fn enable_auto_batching(&self) {
+        self.core.enable_auto_batching();
+    }
+}
+
 /// Reads many keys. Await it to get all values, or take them one by one.
 ///
 /// The values come in the order of the keys, `None` for a key without a value. The keys travel in

@@ -77,6 +77,9 @@ pub(crate) struct RawBench {
     /// With put, get or serial: send this many keys together, and count each as an operation
     #[arg(long, value_name = "N", conflicts_with = "rate")]
     batch: Option<usize>,
+    /// Batch the requests that clients send at the same moment, as the HTTP server does
+    #[arg(long, conflicts_with = "batch")]
+    auto_batch: bool,
     /// Target throughput of all clients together, in requests per second
     #[arg(long, value_name = "N")]
     rate: Option<u32>,
@@ -127,6 +130,7 @@ pub(crate) struct Bench {
     is_stored: bool,
     /// Number of keys that a client sends together.
     batch: usize,
+    is_auto_batched: bool,
 }
 
 /// Default number of clients with `--rate`. There must be enough to send requests that are due
@@ -234,6 +238,7 @@ impl TryFrom<RawBench> for Bench {
             level,
             is_stored: raw.stored,
             batch,
+            is_auto_batched: raw.auto_batch,
         })
     }
 }
@@ -251,6 +256,9 @@ async fn measure(
     mut bench: Bench,
     output: &mut Output,
 ) -> Result<(), Failure> {
+    if bench.is_auto_batched {
+        client.enable_auto_batching();
+    }
     if bench.draws_seed {
         // It is short enough to type, and every reader of JSON keeps its digits.
         bench.plan.seed = SysRng

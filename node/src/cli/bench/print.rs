@@ -89,6 +89,7 @@ pub(super) fn object(bench: &Bench, report: &Report, cpu: &CpuUsed) -> Map<Strin
         ("workload", Value::from(bench.kind.name)),
         ("clients", plan.clients.into()),
         ("batch", bench.batch.into()),
+        ("auto_batch", bench.is_auto_batched.into()),
         ("rate_wanted", plan.rate.map(|rate| rate.get()).into()),
         ("keys", plan.keys.into()),
         ("distribution", bench.pattern.distribution.name().into()),

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use dunlin_client::Client;
+use dunlin_client::{Client, boxed, join_all};
 use dunlin_protocol::OpId;
 
-use super::call::{Ended, level_of, read_ended, write_ended, write_for};
+use super::call::{Ended, call, level_of, read_ended, write_ended, write_for};
 use crate::trial::journal::Journal;
 use crate::trial::journal::op_record::Intent;
 
@@ -35,4 +35,19 @@ pub(super) async fn call_many(
         ended.push(read_ended(found));
     }
     ended
+}
+
+/// Begins single operations at the same moment, and lets the client batch them.
+pub(super) async fn call_concurrently(
+    client: &Client,
+    journal: &Journal,
+    intents: &[Intent],
+    timeout: Duration,
+) -> Vec<Ended> {
+    client.enable_auto_batching();
+    let key = |intent: &Intent| &journal.plan.keys[intent.key].name;
+    let calls = intents
+        .iter()
+        .map(|it| boxed(call(client, key(it), it, OpId::ZERO, timeout)));
+    join_all(calls.collect()).await
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use dunlin_client::Client;
 use dunlin_protocol::{Consistency, Level, OpId, Outcome, Status, Tick, Topology};
 
-use super::batch::call_many;
+use super::batch::{call_concurrently, call_many};
 use super::call::{Ended, call, failed};
 use super::tap::Tap;
 use super::workload::{Phase, UserStep, Workload};
@@ -265,6 +265,7 @@ impl User {
         let (sent, invoked) = (client.attempts_sent(), journal.stamp());
         let ended = match &intents[..] {
             [intent] => vec![call(&client, name(intent), intent, own_id, timeout).await],
+            _ if sent % 2 == 0 => call_concurrently(&client, &journal, &intents, timeout).await,
             _ => call_many(&client, &journal, &intents, timeout).await,
         };
         if ended

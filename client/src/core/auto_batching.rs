@@ -1,0 +1,216 @@
+//! Turns single operations that begin at the same moment into batches.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+use dunlin_protocol::message::{Batch, BatchAction, BatchResult};
+use dunlin_protocol::{
+    Action, KeyspaceId, Level, Mark, Millis, OpId, Operation, RequestOptions, Stamp, Tick,
+    Topology, Version,
+};
+use tokio::sync::oneshot;
+
+use super::{BatchItem, BatchTerms, Core, ItemAttempt};
+use crate::task::boxed;
+use crate::trace::current_trace;
+
+/// An operation with less time could not afford a batch that fails.
+const MIN_TIMEOUT: Duration = Duration::from_secs(1);
+/// All keys of a batch wait for its slowest one, which matters if that takes this long.
+const SLOW: Duration = Duration::from_millis(50);
+/// How long operations go singly after a batch was slow, or left over a quarter of its keys open.
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// The batches that still take operations.
+#[derive(Debug)]
+pub(super) struct AutoBatches {
+    /// The tick from which operations are batched, which is the last one unless that is enabled.
+    from: AtomicU64,
+    /// Each batch belongs to the task that will send it.
+    open: Mutex<Vec<Weak<Mutex<Option<OpenBatch>>>>>,
+}
+
+struct OpenBatch {
+    keyspace: KeyspaceId,
+    topology: Arc<Topology>,
+    options: RequestOptions,
+    /// The earliest deadline of its operations.
+    deadline: Tick,
+    members: Vec<(BatchItem, oneshot::Sender<ItemAttempt>)>,
+}
+
+impl Default for AutoBatches {
+    fn default() -> Self {
+        Self {
+            from: AtomicU64::new(u64::MAX),
+            open: Mutex::default(),
+        }
+    }
+}
+
+impl Core {
+    pub(crate) fn enable_auto_batching(&self) {
+        self.auto_batches.from.store(0, Ordering::Relaxed);
+    }
+
+    /// Lets a batch make the first attempt of an operation, if it can. Returns the topology of that
+    /// attempt, and its future result.
+    pub(super) fn join_batch(
+        self: &Arc<Self>,
+        operation: &Operation,
+        options: RequestOptions,
+        (now, timeout): (Tick, Duration),
+        expires_at: Option<Millis>,
+    ) -> Option<(Arc<Topology>, impl Future<Output = ItemAttempt> + use<>)> {
+        if now.0 < self.auto_batches.from.load(Ordering::Relaxed) || timeout < MIN_TIMEOUT {
+            return None;
+        }
+        let action = batch_action(operation, &options)?;
+        let names = self.names();
+        let topology = &names.topology;
+        // One session's stamps must not become the floor of all. Across regions, a key that needs a
+        // second attempt would lose more than the others gain.
+        if names.version() < Version::BATCHES
+            || operation.epoch != topology.epoch
+            || current_trace().is_some()
+            || !operation.seen.is_zero() && operation.seen > self.seen()
+            || !self
+                .crossing(operation, options.consistency, topology)
+                .is_zero()
+        {
+            return None;
+        }
+        let (sender, attempt) = oneshot::channel();
+        let item = BatchItem {
+            key: operation.key.clone(),
+            action,
+            expires_at,
+        };
+        let mut shared = RequestOptions::at(options.consistency);
+        shared.is_default = options.is_default;
+        self.enqueue(
+            operation.keyspace,
+            topology,
+            shared,
+            now + timeout,
+            (item, sender),
+        )?;
+        // Only the end of its runtime stops the batch's task.
+        let abandoned = |_| ItemAttempt::unsent_as(BatchResult::Unknown);
+        Some((topology.clone(), async move {
+            attempt.await.unwrap_or_else(abandoned)
+        }))
+    }
+
+    /// Adds an item to a batch of its kind. Refuses a key that is there already, because nodes
+    /// protect themselves against hot keys only among single operations.
+    fn enqueue(
+        self: &Arc<Self>,
+        keyspace: KeyspaceId,
+        topology: &Arc<Topology>,
+        options: RequestOptions,
+        deadline: Tick,
+        member: (BatchItem, oneshot::Sender<ItemAttempt>),
+    ) -> Option<()> {
+        let is_alike = |it: &&mut OpenBatch| {
+            (it.keyspace, it.options) == (keyspace, options)
+                && Arc::ptr_eq(&it.topology, topology)
+                && it.members[0].0.action.is_write() == member.0.action.is_write()
+                && it.members.len() < Batch::MAX_KEYS
+        };
+        let mut open = lock(&self.auto_batches.open);
+        for batch in open.iter().rev().filter_map(Weak::upgrade) {
+            if let Some(batch) = lock(&batch).as_mut().filter(is_alike) {
+                if batch.members.iter().any(|(it, _)| it.key == member.0.key) {
+                    return None;
+                }
+                batch.deadline = batch.deadline.min(deadline);
+                batch.members.push(member);
+                return Some(());
+            }
+        }
+        let (topology, members) = (topology.clone(), vec![member]);
+        let batch = OpenBatch {
+            keyspace,
+            topology,
+            options,
+            deadline,
+            members,
+        };
+        let batch = Arc::new(Mutex::new(Some(batch)));
+        open.retain(|it| it.strong_count() > 0);
+        open.push(Arc::downgrade(&batch));
+        drop(open);
+        // The tasks that are ready now run first, and may join.
+        tokio::spawn(boxed(self.clone().send_open(batch)));
+        Some(())
+    }
+
+    async fn send_open(self: Arc<Self>, shared: Arc<Mutex<Option<OpenBatch>>>) {
+        let batch = lock(&shared).take().expect("only this task takes it");
+        drop(shared);
+        // A cancelled write must not get a later id than its caller's next one.
+        let waiting = batch.members.into_iter().filter(|(_, it)| !it.is_closed());
+        let (items, senders): (Vec<_>, Vec<_>) = waiting.unzip();
+        let began = self.ticks.now();
+        let terms = BatchTerms {
+            keyspace: batch.keyspace,
+            topology: batch.topology,
+            options: batch.options,
+            floor: Stamp::ZERO,
+            timeout: batch.deadline.since(began),
+            is_observed: true,
+        };
+        let attempts = if items.len() < 2 {
+            vec![ItemAttempt::unsent_as(BatchResult::Skipped)]
+        } else {
+            Mark::AutoBatch.meet();
+            let attempts = boxed(self.attempt_batches(&terms, &items)).await;
+            let is_open =
+                |it: &&ItemAttempt| matches!(it.result, BatchResult::Skipped | BatchResult::Tried);
+            let (open, now) = (attempts.iter().filter(is_open).count(), self.ticks.now());
+            if now.since(began) > SLOW || open > items.len().div_ceil(4) {
+                self.auto_batches
+                    .from
+                    .store((now + PAUSE).0, Ordering::Relaxed);
+            }
+            attempts
+        };
+        for (sender, attempt) in senders.into_iter().zip(attempts) {
+            // The caller may have stopped waiting.
+            let _ = sender.send(attempt);
+        }
+    }
+}
+
+/// Returns the operation as an item of a batch, if that can do all that it asks for.
+fn batch_action(operation: &Operation, options: &RequestOptions) -> Option<BatchAction> {
+    if operation.op_id != OpId::ZERO
+        || operation.wants_receipt
+        || operation.keyspace == KeyspaceId::SYSTEM
+        || operation.keyspace.is_chunks()
+    {
+        return None;
+    }
+    let mutation = match &operation.action {
+        Action::Read { value: true } => {
+            return Some(BatchAction::Get {
+                version: options.session_version,
+                acknowledged_by: options.acknowledged_by,
+            });
+        }
+        Action::Write {
+            conditions,
+            mutation,
+        } if conditions.is_empty() => mutation,
+        _ => return None,
+    };
+    let is_plain = options.consistency != Level::Serial.into()
+        && BatchItem::fits(operation.key.as_bytes(), mutation);
+    is_plain.then(|| BatchItem::action_of(mutation.clone()))
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
