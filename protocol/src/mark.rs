@@ -137,6 +137,10 @@ marks! {
     KeyCaughtUp,
     /// Catch-up compared the digests of pages.
     PagesCompared,
+    /// Catch-up asked for the changes of several keyspaces in one request.
+    KeyspacesListedTogether,
+    /// The cursors of several keyspaces became those of their group.
+    CursorsMerged,
     /// A replica had a key settled whose pending was abandoned.
     PendingSettled,
     /// A tombstone, a stub or a promise was dropped from all replicas.

@@ -22,6 +22,8 @@ impl Version {
     pub const COMPRESSION: Self = Self(2);
     /// The version that brought catch-up and collection.
     pub const REPAIR: Self = Self(2);
+    /// The version from which catch-up treats the keyspaces of an assignment as one group.
+    pub const GROUPS: Self = Self(3);
     /// The version that brought replicas by region, and the levels that know of regions.
     pub const REGIONS: Self = Self(2);
     /// The version that brought the change feed, and [`KeyspaceEdit`](crate::KeyspaceEdit).

@@ -219,6 +219,16 @@ impl Holdings {
         rest
     }
 
+    /// Returns whether keyspaces were only added since `before`.
+    pub(crate) fn extends(&self, before: &Self) -> bool {
+        self.shares.starts_with(&before.shares) && self.keyspaces.starts_with(&before.keyspaces)
+    }
+
+    /// Returns whether the node has always held the same partitions of two keyspaces.
+    pub(crate) fn are_alike(&self, one: KeyspaceId, other: KeyspaceId) -> bool {
+        self.share_of(one) == self.share_of(other)
+    }
+
     /// The index of a keyspace's share. Returns `None` if the node knows no such keyspace.
     fn share_of(&self, keyspace: KeyspaceId) -> Option<u16> {
         let known = &self.keyspaces;

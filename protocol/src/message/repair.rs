@@ -9,7 +9,7 @@ use crate::record::{Content, Record, RecordHead};
 use crate::register::Survey;
 use crate::time::{Ballot, Millis, Stamp};
 
-/// A partition of a keyspace. Replicas compare and list each one by itself.
+/// A partition of a keyspace.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct Unit {
     /// The keyspace.
@@ -35,6 +35,11 @@ pub enum RepairRequest {
     Roots(AskRoots),
     /// List what has changed since a cut.
     Changes(AskChanges),
+    /// Show the root of each keyspace in the group of this unit. The receiver refuses another
+    /// epoch. From version 3.
+    KeyspaceRoots(Unit, Epoch),
+    /// List the changes of several units, as far as they fit a page. From version 3.
+    ManyChanges(Vec<AskChanges>),
     /// Tell which of some keys may be collected.
     Survey(AskSurvey),
     /// List records in blocks. From version 3.
@@ -51,6 +56,10 @@ pub enum RepairReply {
     Roots(Roots),
     /// A page of changes.
     Changes(Changes),
+    /// The keyspaces that hold anything in the partition, with their present roots.
+    KeyspaceRoots(Vec<(KeyspaceId, u128)>),
+    /// A page for each of the first units, at least one. Only the last may have a next page.
+    ManyChanges(Vec<Changes>),
     /// What the replica says of each key, in the order of the request.
     Survey(Vec<Survey>),
     /// A page of blocks.
@@ -63,6 +72,7 @@ pub enum RepairReply {
 }
 
 /// Asks for the roots of the units that two nodes share. Both number these from 0, in their order.
+/// From version 3, the first keyspace of each assignment stands for all its keyspaces.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct AskRoots {
     /// The node that asks.
@@ -104,6 +114,11 @@ pub struct AskChanges {
     pub since: Option<Cut>,
     /// The key behind which the page begins.
     pub after: Option<Key>,
+}
+
+impl AskChanges {
+    /// Maximum number of units in a [`RepairRequest::ManyChanges`].
+    pub const MAX_TOGETHER: usize = 64;
 }
 
 /// A page of records, each in the shortest form that fits it. Pendings and promises are left out.

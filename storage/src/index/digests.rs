@@ -62,7 +62,11 @@ pub(crate) const DIGEST_LEN: u64 = size_of::<(Prefix, Summary, Recent)>() as u64
 
 /// The digests of a shard's partitions, or of all partitions. Empty ones are removed.
 #[derive(Clone, Default)]
-pub(crate) struct Digests(HashTable<(Prefix, Summary, Recent)>);
+pub(crate) struct Digests {
+    all: HashTable<(Prefix, Summary, Recent)>,
+    /// What has changed since it was last taken, if that is tracked.
+    changed: Option<HashTable<Prefix>>,
+}
 
 /// What the change of a register does to its partition's digest.
 pub(crate) struct DigestChange {
@@ -162,8 +166,42 @@ fn place_of(prefix: &Prefix) -> u64 {
 }
 
 impl Digests {
+    /// Tracks changes from now on. All present digests count as changed.
+    pub(crate) fn track(&mut self) {
+        let changed = self
+            .changed
+            .insert(HashTable::with_capacity(self.all.len()));
+        for (prefix, ..) in &self.all {
+            changed.insert_unique(place_of(prefix), *prefix, place_of);
+        }
+    }
+
+    #[inline]
+    fn note_change(&mut self, prefix: &Prefix) {
+        if let Some(changed) = &mut self.changed {
+            let entry = changed.entry(place_of(prefix), |other| other == prefix, place_of);
+            entry.or_insert(*prefix);
+        }
+    }
+
+    /// Visits the digests that have changed since the last call, each with its latest second.
+    pub(crate) fn take_changed(&mut self, mut visit: impl FnMut(Prefix, Summary, u64)) {
+        for prefix in self
+            .changed
+            .as_mut()
+            .map(std::mem::take)
+            .unwrap_or_default()
+        {
+            match self.entry(&prefix) {
+                Some((_, summary, recent)) => visit(prefix, *summary, recent.newest),
+                None => visit(prefix, Summary::default(), 0),
+            }
+        }
+    }
+
     fn entry(&self, prefix: &Prefix) -> Option<&(Prefix, Summary, Recent)> {
-        self.0.find(place_of(prefix), |(other, ..)| other == prefix)
+        self.all
+            .find(place_of(prefix), |(other, ..)| other == prefix)
     }
 
     pub(crate) fn find(&self, prefix: &Prefix) -> Option<Summary> {
@@ -181,15 +219,16 @@ impl Digests {
 
     pub(crate) fn remove(&mut self, prefix: &Prefix) -> Option<Summary> {
         let entry = self
-            .0
+            .all
             .find_entry(place_of(prefix), |(other, ..)| other == prefix);
         let ((_, summary, _), _) = entry.ok()?.remove();
+        self.note_change(prefix);
         Some(summary)
     }
 
     /// The partitions and keyspaces that hold anything, in no order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (Prefix, Summary)> {
-        self.0
+        self.all
             .iter()
             .map(|(prefix, summary, _)| (*prefix, *summary))
     }
@@ -214,18 +253,20 @@ impl Digests {
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.0.len()
+        self.all.len()
     }
 
     pub(crate) fn insert(&mut self, prefix: Prefix, summary: Summary) {
+        self.note_change(&prefix);
         let entry = (prefix, summary, Recent::default());
-        self.0
+        self.all
             .insert_unique(place_of(&prefix), entry, |(prefix, ..)| place_of(prefix));
     }
 
     pub(crate) fn apply(&mut self, change: &DigestChange) {
         let prefix = &change.prefix;
-        let entry = self.0.entry(
+        self.note_change(prefix);
+        let entry = self.all.entry(
             place_of(prefix),
             |(other, ..)| other == prefix,
             |(prefix, ..)| place_of(prefix),

@@ -122,6 +122,15 @@ impl Memtable {
         &shard.digests
     }
 
+    /// Visits the digests of each shard, with all changes.
+    pub(crate) fn each_digests(&self, mut visit: impl FnMut(&mut Digests)) {
+        for number in 0..self.shards.len() {
+            let mut shard = self.lock_shard(number);
+            self.digests(&mut shard);
+            visit(&mut shard.digests);
+        }
+    }
+
     /// Removes the digest of a discarded partition and keyspace. Returns the number of its keys.
     pub(crate) fn discard(&self, pair: &Prefix) -> u64 {
         let [p0, p1, ..] = *pair;

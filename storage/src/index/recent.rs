@@ -9,7 +9,7 @@ const SECONDS: u64 = 8;
 /// one that has a change. Changes of earlier seconds are forgotten.
 #[derive(Clone, Default)]
 pub(crate) struct Recent {
-    newest: u64,
+    pub(super) newest: u64,
     /// A second's place is its remainder by [`SECONDS`].
     changes: [Digest; SECONDS as usize],
 }

@@ -2,13 +2,12 @@
 //! (docs/protocol.md 2.6).
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_membership::Placement;
 use dunlin_protocol::message::{AskRoots, Cut, PeerReplyBody, RepairReply, Roots, Unit};
-use dunlin_protocol::{Epoch, Millis, NodeId, RESERVE_STEP, Status, Tick};
-use dunlin_storage::{Digest, Position, Suspects};
+use dunlin_protocol::{Epoch, Millis, RESERVE_STEP, Status, Tick};
+use dunlin_storage::{Position, Suspects};
 
 use super::{Replica, refuse};
 
@@ -30,10 +29,6 @@ pub(crate) struct Cuts {
     /// The time of the first cut since the node started. All cuts of earlier runs are older, even
     /// if the data directory has since been replaced by a copy.
     first: Option<Millis>,
-    /// The epoch for which `shared` holds.
-    epoch: Option<Epoch>,
-    /// The units of this node, by each of their replicas.
-    shared: BTreeMap<NodeId, Arc<[Unit]>>,
     /// The units in which this node is far behind, and until when it shows no root of them. Peers
     /// would otherwise list what it has just got from them.
     withheld: BTreeMap<Unit, Tick>,
@@ -46,8 +41,6 @@ impl Cuts {
             reserve,
             resumed: Millis::NONE,
             first: None,
-            epoch: None,
-            shared: BTreeMap::new(),
             withheld: BTreeMap::new(),
         }
     }
@@ -128,29 +121,40 @@ impl Replica {
         }
     }
 
-    /// The units of which both this node and `peer` are replicas, in their order.
-    pub(crate) fn shared_with(&mut self, peer: NodeId, placement: &Placement) -> Arc<[Unit]> {
-        if self.cuts.epoch.replace(placement.epoch()) != Some(placement.epoch()) {
-            let topology = placement.topology();
-            let mut shared = BTreeMap::<NodeId, Vec<Unit>>::new();
-            for keyspace in topology.live_keyspaces() {
-                let of = &topology.assignments[usize::from(keyspace.assignment)].partitions;
-                let all = topology.partitioning.all().zip(of);
-                for (partition, replicas) in all.filter(|(_, it)| it.since(self.me).is_some()) {
-                    let keyspace = keyspace.id;
-                    for node in replicas.nodes().filter(|it| replicas.since(*it).is_some()) {
-                        let units = shared.entry(node).or_default();
-                        units.push(Unit {
-                            keyspace,
-                            partition,
-                        });
-                    }
-                }
-            }
-            let shared = shared.into_iter().map(|(node, units)| (node, units.into()));
-            self.cuts.shared = shared.collect();
+    /// Returns the present root of a unit. It is 0 if the unit has no record.
+    pub(crate) fn root(&self, unit: Unit) -> u128 {
+        let stored = self.store.holdings.stored(unit.keyspace, unit.partition);
+        let (root, _) = self
+            .store
+            .engine
+            .root_as_of(stored, unit.partition, u64::MAX);
+        u128::from_le_bytes(root.to_bytes())
+    }
+
+    /// Shows the root of each keyspace in a lead unit's group.
+    pub(super) fn keyspace_roots(
+        &mut self,
+        placement: &Placement,
+        lead: Unit,
+        epoch: Epoch,
+    ) -> Result<(PeerReplyBody, Position), PeerReplyBody> {
+        if epoch != placement.epoch() {
+            return Err(refuse(Status::StaleEpoch, ""));
         }
-        self.cuts.shared.get(&peer).cloned().unwrap_or_default()
+        self.take_inventory(placement);
+        let suspects = self.store.engine.suspect_partitions();
+        if self.inventory.groups.lead_unit(lead) != Some(lead)
+            || self.answers_for_group(lead, placement, &suspects).is_none()
+        {
+            return Err(refuse(
+                Status::NotReplica,
+                "it does not answer for this group",
+            ));
+        }
+        let roots = self.inventory.roots(lead);
+        let roots = roots.map(|(keyspace, it)| (keyspace, u128::from_le_bytes(it.to_bytes())));
+        let reply = RepairReply::KeyspaceRoots(roots.collect());
+        Ok((PeerReplyBody::Repair(reply), self.store.engine.end()))
     }
 
     /// Returns the number of a unit's placement if this replica answers for it.
@@ -164,7 +168,7 @@ impl Replica {
         number.ok().filter(|_| !suspects.contains(unit.partition))
     }
 
-    /// The digest of the roots of some units as of a second. Returns `None` unless the replica
+    /// The digest of the roots of some lead units as of a second. Returns `None` unless the replica
     /// answers for all of them.
     pub(crate) fn digest(
         &self,
@@ -175,11 +179,12 @@ impl Replica {
         let suspects = self.store.engine.suspect_partitions();
         let mut hasher = blake3::Hasher::new();
         for (place, unit) in (0u32..).zip(units) {
-            self.answers_for(*unit, placement, &suspects)?;
-            let stored = self.store.holdings.stored(unit.keyspace, unit.partition);
-            let (root, _) = self.store.engine.root_as_of(stored, unit.partition, second);
-            if root != Digest::NONE {
-                hasher.update(&place.to_le_bytes()).update(&root.to_bytes());
+            self.answers_for_group(*unit, placement, &suspects)?;
+            let root = self.inventory.root_as_of(*unit, second, &self.store);
+            if root != 0 {
+                hasher
+                    .update(&place.to_le_bytes())
+                    .update(&root.to_le_bytes());
             }
         }
         hasher
@@ -208,7 +213,7 @@ impl Replica {
         if asked.epoch != placement.epoch() {
             return Err(refuse(Status::StaleEpoch, ""));
         }
-        let units = self.shared_with(asked.from, placement);
+        let units = self.shared_leads(asked.from, placement);
         let engine = &self.store.engine;
         let second = engine.latest_second().max(wall.0 / 1000);
         let mut digests = Vec::new();

@@ -29,10 +29,7 @@ pub(crate) enum JobWork {
     /// Syncs the log, and then stores the cursors.
     StoreCursors(Vec<u8>),
     /// Looks keys up in the tables.
-    Find {
-        unit: Unit,
-        keys: Vec<Key>,
-    },
+    Find(Vec<(Unit, Key)>),
     /// Finds up to `limit` keys that have a pending.
     FindPendings {
         unit: Unit,
@@ -88,6 +85,7 @@ impl Reading<'_> {
         let reply = match request {
             RepairRequest::Blocks(asked) => RepairReply::Blocks(Box::new(self.blocks(asked)?)),
             RepairRequest::Changes(asked) => RepairReply::Changes(self.changes(asked)?),
+            RepairRequest::ManyChanges(all) => RepairReply::ManyChanges(self.many_changes(all)?),
             RepairRequest::Survey(asked) => RepairReply::Survey(self.survey(asked, wall, times)?),
             _ => return Err(Unread::Refused(refuse(Status::InvalidArgument, ""))),
         };
@@ -101,6 +99,22 @@ impl Reading<'_> {
             after: after.map(Key::as_bytes),
             ..ScanRange::all(stored, unit.partition, unit.partition)
         }
+    }
+
+    /// Lists one unit after the other, until they fill a page.
+    fn many_changes(&self, all: &[AskChanges]) -> Result<Vec<Changes>, Unread> {
+        let (mut pages, mut keys, mut bytes) = (Vec::new(), 0, 0);
+        for asked in all {
+            let page = self.changes(asked)?;
+            keys += page.len();
+            bytes += page.byte_len();
+            let is_full = page.next.is_some() || keys >= PAGE_KEYS || bytes >= PAGE_BYTES;
+            pages.push(page);
+            if is_full {
+                break;
+            }
+        }
+        Ok(pages)
     }
 
     fn changes(&self, asked: &AskChanges) -> Result<Changes, Unread> {
@@ -217,8 +231,8 @@ impl Reading<'_> {
                 });
                 stored.ok().map(|()| JobRead::Stored)
             }
-            JobWork::Find { unit, keys } => {
-                let find = |key| self.find(key_in(unit, key)).ok();
+            JobWork::Find(keys) => {
+                let find = |(unit, key): &(Unit, Key)| self.find(key_in(*unit, key)).ok();
                 Some(JobRead::Found(keys.iter().map_while(find).collect()))
             }
             JobWork::FindPendings { unit, limit } => self.pendings(unit, limit).ok(),

@@ -18,6 +18,8 @@ mod dropped;
 mod empty;
 mod feed;
 mod gather;
+mod groups;
+mod inventory;
 mod listing;
 mod manifests;
 mod parked;
@@ -63,6 +65,8 @@ use cuts::Cuts;
 use damage::ChunkAudit;
 use disk_queue::DiskQueue;
 use gather::Gathers;
+pub(crate) use groups::Groups;
+use inventory::Inventory;
 pub(crate) use parked::{Parked, ParkedCalls};
 use pendings::Pendings;
 use reclaimer::Reclaimer;
@@ -98,6 +102,7 @@ pub(crate) struct Replica {
     /// Damaged partitions that begin anew as soon as the engine has given up what they had.
     renewed: BTreeSet<PartitionId>,
     pub(crate) cuts: Cuts,
+    pub(crate) inventory: Inventory,
     pub(crate) pendings: Pendings,
     commits: Option<DeferredCommits>,
     pub(crate) watchers: Watchers,
@@ -165,6 +170,7 @@ impl Replica {
             gathers: Gathers::default(),
             renewed: BTreeSet::new(),
             cuts: Cuts::new(reserve),
+            inventory: Inventory::default(),
             pendings: Pendings::default(),
             watchers: Watchers::default(),
             commits: None,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use dunlin_membership::Placement;
-use dunlin_protocol::message::{PeerReplyBody, RepairRequest, Unit};
+use dunlin_protocol::message::{AskChanges, PeerReplyBody, RepairRequest, Unit};
 use dunlin_protocol::{Epoch, KeyspaceId, Millis, Status, Tick, Times};
 
 use super::carry_out::{Stop, lost, other_number};
@@ -43,7 +43,7 @@ impl Replica {
 
     /// Notes the units that have pendings from an earlier life. Call it once, at the start.
     pub(crate) fn recall_pendings(&mut self, placement: &Placement) {
-        for unit in self.shared_with(self.me, placement).iter() {
+        for unit in &self.occupied_units(placement) {
             if self
                 .store
                 .engine
@@ -57,9 +57,11 @@ impl Replica {
 
     /// Forgets the pendings of units that this node no longer has.
     pub(crate) fn forget_pendings(&mut self, placement: &Placement) {
-        let units = self.shared_with(self.me, placement);
-        self.pendings
-            .retain(|unit| units.binary_search(&unit).is_ok());
+        self.pendings.retain(|unit| {
+            let replicas = placement.topology().replicas(unit.keyspace, unit.partition);
+            unit.keyspace < KeyspaceId::TOPOLOGY
+                && replicas.is_some_and(|it| it.since(self.me).is_some())
+        });
     }
 
     /// The keyspace under which the engine keeps a unit.
@@ -84,6 +86,9 @@ impl Replica {
     ) -> Option<Answered> {
         let answer = match request {
             RepairRequest::Roots(asked) => self.roots(wall, placement, asked).map_err(Stop::from),
+            RepairRequest::KeyspaceRoots(lead, epoch) => self
+                .keyspace_roots(placement, *lead, *epoch)
+                .map_err(Stop::from),
             _ => match self.check_repair(placement, request) {
                 Ok(()) => Err(Stop::from(Work::List {
                     asker,
@@ -109,6 +114,13 @@ impl Replica {
         let (unit, number) = match request {
             RepairRequest::Blocks(asked) => (asked.changes.unit, asked.changes.number),
             RepairRequest::Changes(asked) => (asked.unit, asked.number),
+            RepairRequest::ManyChanges(all)
+                if (1..=AskChanges::MAX_TOGETHER).contains(&all.len()) =>
+            {
+                return all
+                    .iter()
+                    .try_for_each(|it| self.check_unit(placement, it.unit, it.number));
+            }
             RepairRequest::Survey(asked) => {
                 self.check_collection(placement, asked.unit)?;
                 (asked.unit, asked.number)

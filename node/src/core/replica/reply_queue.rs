@@ -150,6 +150,10 @@ fn value_bytes(body: &PeerReplyBody) -> usize {
         PeerReplyBody::Gathered(gathered) => gathered.byte_len(),
         PeerReplyBody::Repair(RepairReply::Blocks(page)) => page.byte_len(),
         PeerReplyBody::Repair(RepairReply::Changes(page)) => page.byte_len(),
+        PeerReplyBody::Repair(RepairReply::ManyChanges(pages)) => {
+            pages.iter().map(|page| page.byte_len()).sum()
+        }
+        PeerReplyBody::Repair(RepairReply::KeyspaceRoots(roots)) => size_of_val(&**roots),
         _ => 0,
     }
 }

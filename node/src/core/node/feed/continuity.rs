@@ -17,10 +17,15 @@ impl Node {
 
     /// Lets a peer whose cursor belongs to a replaced history get all records.
     pub(crate) fn check_cursor(&self, request: &mut PeerRequest) {
-        if let PeerRequest::Repair(
-            RepairRequest::Changes(asked) | RepairRequest::Blocks(AskBlocks { changes: asked, .. }),
-        ) = request
-        {
+        let all = match request {
+            PeerRequest::Repair(
+                RepairRequest::Changes(asked)
+                | RepairRequest::Blocks(AskBlocks { changes: asked, .. }),
+            ) => std::slice::from_mut(asked),
+            PeerRequest::Repair(RepairRequest::ManyChanges(all)) => all,
+            _ => return,
+        };
+        for asked in all {
             asked.since.take_if(|cut| self.is_undone(*cut));
         }
     }

@@ -1,19 +1,24 @@
 //! [`Cursors`]: how far this node has all that each other replica of its units has.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use dunlin_protocol::message::{Cut, Unit};
-use dunlin_protocol::{Epoch, NodeId, Tick, Topology};
+use dunlin_protocol::{Epoch, KeyspaceId, Mark, NodeId, Tick, Topology};
 
-/// This node's units, with a cursor for each of their other replicas.
+use crate::core::replica::Groups;
+
+/// This node's lead units, with a cursor for each of their other replicas.
 #[derive(Default)]
 pub(super) struct Cursors {
+    pub(super) groups: Arc<Groups>,
     pub(super) units: BTreeMap<Unit, UnitState>,
     /// Whether a cursor has moved in its peer's log since they were last encoded.
     pub(super) has_changed: bool,
 }
 
 /// What this node knows of one of its units.
+#[derive(Clone)]
 pub(super) struct UnitState {
     /// The number of its placement.
     pub(super) number: Epoch,
@@ -28,6 +33,7 @@ pub(super) struct UnitState {
 }
 
 /// How far this node has what one other replica of a unit has.
+#[derive(Clone)]
 pub(super) struct Cursor {
     pub(super) node: NodeId,
     /// Since when that node is a replica.
@@ -71,12 +77,64 @@ pub(super) struct Cover {
     pub(super) time: Option<Tick>,
 }
 
+/// The units that have old pending proposals. It names them and not their leads, which may change.
+#[derive(Default)]
+pub(super) struct Unsettled(Vec<Unit>);
+
+impl Unsettled {
+    pub(super) fn new(mut units: Vec<Unit>) -> Self {
+        units.sort_unstable_by_key(|unit| unit.partition);
+        Self(units)
+    }
+
+    /// Returns whether a lead unit stands for any of them.
+    pub(super) fn has(&self, lead: Unit, groups: &Groups) -> bool {
+        let first = self.0.partition_point(|it| it.partition < lead.partition);
+        let mut units = self.0[first..]
+            .iter()
+            .take_while(|it| it.partition == lead.partition);
+        units.any(|it| groups.lead_unit(*it) == Some(lead))
+    }
+}
+
 /// The peer, since when this node and the peer are replicas, and the cut.
 type Shared = (NodeId, Epoch, Epoch, Cut);
-/// The contents of the file `CURSORS`, as MessagePack.
+/// The contents of the file `CURSORS`, as MessagePack. If a group has several keyspaces, the file
+/// has a pair of the [`Groups`] and this.
 type Encoded = Vec<(Shared, Vec<Unit>)>;
 
 impl Cursors {
+    /// Gives each new group what held for all its keyspaces. Returns whether any groups merged.
+    pub(super) fn regroup(&mut self, groups: Arc<Groups>, units: &[Unit]) -> bool {
+        let sources = groups.sources(&self.groups);
+        self.groups = groups;
+        if sources
+            .iter()
+            .all(|(lead, of)| of.iter().all(|it| *it == Some(*lead)))
+        {
+            return false;
+        }
+        let inherit = |unit: &Unit| {
+            let state = |source: &Option<KeyspaceId>| {
+                self.units.get(&Unit {
+                    keyspace: (*source)?,
+                    ..*unit
+                })
+            };
+            let mut states = sources.get(&unit.keyspace)?.iter().map(state);
+            let first = states.next()??.clone();
+            Some((*unit, states.try_fold(first, |all, it| all.merged(it?))?))
+        };
+        self.units = units.iter().filter_map(inherit).collect();
+        self.has_changed = true;
+        sources.values().any(|it| it.len() > 1)
+    }
+
+    /// Returns the state that a unit shares with its group.
+    pub(super) fn of(&self, unit: Unit) -> Option<&UnitState> {
+        self.units.get(&self.groups.lead_unit(unit)?)
+    }
+
     /// Goes on with the units of a new topology. A cursor belongs to a pair of replicas, and ends
     /// with either. The time of a cover ends with the number: an old quorum may hold what the new
     /// replicas had not copied by then.
@@ -169,26 +227,64 @@ impl Cursors {
             }
         }
         let encoded: Encoded = groups.into_iter().collect();
-        rmp_serde::to_vec(&encoded).expect("memory takes all of it")
+        let bytes = if *self.groups == self.groups.separated() {
+            rmp_serde::to_vec(&encoded)
+        } else {
+            rmp_serde::to_vec(&(&*self.groups, encoded))
+        };
+        bytes.expect("memory takes all of it")
     }
 
     /// Takes the stored cuts that still belong to their pairs of replicas. Without a cut, catch-up
     /// only takes longer, so bytes that make no sense are ignored.
     pub(super) fn load(&mut self, bytes: &[u8]) {
-        let encoded: Encoded = rmp_serde::from_slice(bytes).unwrap_or_default();
+        let (groups, encoded): (Groups, Encoded) = rmp_serde::from_slice(bytes)
+            .or_else(|_| rmp_serde::from_slice(bytes).map(|it| (self.groups.separated(), it)))
+            .unwrap_or_default();
+        let mut stored = BTreeMap::new();
         for ((node, own, theirs, cut), units) in encoded {
-            for unit in units {
-                let state = self.units.get_mut(&unit).filter(|it| it.since == own);
-                let mut peers = state.into_iter().flat_map(|state| &mut state.peers);
-                if let Some(cursor) = peers.find(|it| (it.node, it.since) == (node, theirs)) {
-                    cursor.cut = Some(cut);
-                }
+            stored.extend(
+                units
+                    .into_iter()
+                    .map(|unit| ((unit, node, own, theirs), cut)),
+            );
+        }
+        let sources = self.groups.sources(&groups);
+        for (unit, state) in &mut self.units {
+            for cursor in &mut state.peers {
+                let cut = |source: &Option<KeyspaceId>| {
+                    let unit = Unit {
+                        keyspace: (*source)?,
+                        ..*unit
+                    };
+                    stored
+                        .get(&(unit, cursor.node, state.since, cursor.since))
+                        .copied()
+                };
+                let cuts = sources.get(&unit.keyspace).into_iter().flatten().map(cut);
+                let cuts: Option<Vec<Cut>> = cuts.collect();
+                cursor.cut = cuts.into_iter().flatten().min();
             }
         }
     }
 }
 
 impl UnitState {
+    /// Returns what holds for two units, or `None` if they have different replicas.
+    fn merged(mut self, other: &Self) -> Option<Self> {
+        Mark::CursorsMerged.meet();
+        for own in &mut self.peers {
+            let other = other.cursor(own.node).filter(|it| it.since == own.since)?;
+            own.cut = own.cut.min(other.cut);
+            own.covered = own.covered.min(other.covered);
+            own.moved_at = own.moved_at.min(other.moved_at);
+        }
+        self.got_at = self.got_at.max(other.got_at);
+        self.fresh = self.fresh.min(other.fresh);
+        self.complete = self.complete.min(other.complete);
+        ((self.number, self.since) == (other.number, other.since)).then_some(self)
+    }
+
     pub(super) fn cursor(&self, node: NodeId) -> Option<&Cursor> {
         self.peers.iter().find(|cursor| cursor.node == node)
     }

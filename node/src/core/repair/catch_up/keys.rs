@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use dunlin_protocol::message::Unit;
 use dunlin_protocol::register::{RegisterReply, RegisterRequest, View, Want, covers};
 use dunlin_protocol::{Answer, Ballot, Key, Mark, Millis, Record, RecordHead, Status, Tick};
 use dunlin_storage::Found;
@@ -28,8 +29,10 @@ const ROOM_POLL: Duration = Duration::from_millis(20);
 /// installing it, and one thread for all would wait for a slow disk key after key.
 const FOUND_TOGETHER: usize = 32;
 
+/// A key with its unit.
+pub(super) type UnitKey = (Unit, Key);
 /// A record in a page, with its ballot.
-pub(super) type Listed = (Key, Ballot, Record);
+pub(super) type Listed = (UnitKey, Ballot, Record);
 
 /// A key that this node may lack.
 pub(super) struct OpenKey {
@@ -68,7 +71,7 @@ impl List {
     }
 
     /// Notes the next step of a key.
-    fn open(&mut self, key: &Key, ballot: Ballot, head: RecordHead, step: Step) {
+    fn open(&mut self, key: &UnitKey, ballot: Ballot, head: RecordHead, step: Step) {
         let open = self.open.entry(key.clone()).or_insert(OpenKey {
             ballot,
             head,
@@ -98,10 +101,7 @@ impl CatchUp {
             for (key, ballot, record) in &batch {
                 list.open(key, *ballot, record.head(), Step::Installing);
             }
-            let work = JobWork::Find {
-                unit: list.unit,
-                keys: batch.iter().map(|(key, ..)| key.clone()).collect(),
-            };
+            let work = JobWork::Find(batch.iter().map(|(key, ..)| key.clone()).collect());
             self.requests
                 .defer(work, Purpose::Find(number, deadline, batch), cx);
         }
@@ -137,7 +137,7 @@ impl CatchUp {
         if let Some(list) = self.lists.get_mut(&number) {
             list.open(&key, ballot, record.head(), Step::Installing);
             let install = RegisterRequest::Install { ballot, record };
-            let call = register_call(list.unit, list.number, key.clone(), deadline, install);
+            let call = register_call(key.0, list.number, key.1.clone(), deadline, install);
             let id = self.requests.note(cx.me, Purpose::Key(number, key), cx);
             cx.call_own(id, &call, found);
         }
@@ -147,7 +147,7 @@ impl CatchUp {
     pub(super) fn look(
         &mut self,
         number: u64,
-        key: Key,
+        key: UnitKey,
         ballot: Ballot,
         head: RecordHead,
         cx: &mut Context<'_>,
@@ -156,7 +156,7 @@ impl CatchUp {
             list.open(&key, ballot, head, Step::Looking);
             let deadline = cx.now.wall + cx.times.op_lifetime;
             let read = RegisterRequest::Read { want: Want::HEAD };
-            let request = call(list.unit, list.number, key.clone(), deadline, read);
+            let request = call(key.0, list.number, key.1.clone(), deadline, read);
             self.requests
                 .send(cx.me, &request, Purpose::Key(number, key), cx);
         }
@@ -168,7 +168,7 @@ impl CatchUp {
         while let Some((due, number, key)) = self.fetches.first().cloned() {
             let list = self.lists.get_mut(&number);
             let Some((list, open)) =
-                list.and_then(|it| Some(((it.unit, it.number, it.peer), it.open.get_mut(&key)?)))
+                list.and_then(|it| Some(((it.number, it.peer), it.open.get_mut(&key)?)))
             else {
                 self.fetches.pop_first();
                 continue;
@@ -187,9 +187,9 @@ impl CatchUp {
             debug_assert!(open.step == Step::Waiting(due) && open.held_bytes == 0);
             (open.step, open.held_bytes) = (Step::Fetching(deadline), open.head.value_len.into());
             let read = RegisterRequest::Read { want: Want::ALL };
-            let request = call(list.0, list.1, key.clone(), deadline, read);
+            let request = call(key.0, list.0, key.1.clone(), deadline, read);
             self.requests
-                .send(list.2, &request, Purpose::Key(number, key), cx);
+                .send(list.1, &request, Purpose::Key(number, key), cx);
         }
     }
 
@@ -197,7 +197,7 @@ impl CatchUp {
     pub(super) fn take_key(
         &mut self,
         number: u64,
-        key: Key,
+        key: UnitKey,
         reply: Reply,
         cx: &mut JobContext<'_, '_>,
     ) -> usize {
@@ -259,9 +259,9 @@ impl CatchUp {
     }
 
     /// Decides the next step of a key by what this node holds.
-    fn judge(&mut self, number: u64, key: Key, own: &View, cx: &mut JobContext<'_, '_>) {
+    fn judge(&mut self, number: u64, key: UnitKey, own: &View, cx: &mut JobContext<'_, '_>) {
         let list = self.lists.get_mut(&number);
-        let Some((unit, open)) = list.and_then(|it| Some((it.unit, it.open.get_mut(&key)?))) else {
+        let Some(open) = list.and_then(|it| it.open.get_mut(&key)) else {
             return;
         };
         let makes_room = open.head.tombstone && !own.record.head.tombstone;
@@ -281,7 +281,7 @@ impl CatchUp {
             let id = self
                 .requests
                 .note(cx.me, Purpose::Key(number, key.clone()), cx);
-            cx.start(id, settling_read(unit, key));
+            cx.start(id, settling_read(key.0, key.1));
         }
     }
 
@@ -289,7 +289,7 @@ impl CatchUp {
     pub(super) fn retry(
         &mut self,
         number: u64,
-        key: Key,
+        key: UnitKey,
         pause: Duration,
         cx: &mut JobContext<'_, '_>,
     ) {
@@ -309,14 +309,14 @@ impl CatchUp {
     }
 
     /// Goes on without a key. Its list then moves no cursor.
-    fn skip(&mut self, number: u64, key: &Key, cx: &mut JobContext<'_, '_>) {
+    fn skip(&mut self, number: u64, key: &UnitKey, cx: &mut JobContext<'_, '_>) {
         if let Some(list) = self.lists.get_mut(&number) {
             list.has_failed = true;
         }
         self.close(number, key, cx);
     }
 
-    fn close(&mut self, number: u64, key: &Key, cx: &mut JobContext<'_, '_>) {
+    fn close(&mut self, number: u64, key: &UnitKey, cx: &mut JobContext<'_, '_>) {
         let open = self
             .lists
             .get_mut(&number)

@@ -17,7 +17,9 @@ impl CatchUp {
     /// leaves a partition. If not, it lists those replicas from now on.
     pub(crate) fn covers_leavers(&mut self, moving: Moving, cx: &Context<'_>) -> bool {
         let topology = cx.placement.topology();
-        let keyspaces = topology.live_keyspaces();
+        let groups = self.cursors.groups.clone();
+        let leads = groups.iter().filter(|(id, lead)| id == lead);
+        let keyspaces = leads.filter_map(|(id, _)| topology.keyspace(id));
         let mut is_covered = true;
         for keyspace in keyspaces.filter(|it| it.assignment == moving.assignment) {
             let unit = Unit {

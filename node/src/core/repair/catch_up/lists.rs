@@ -1,28 +1,29 @@
-//! [`List`]: goes through what a peer holds of one unit, page by page, and installs what this node
-//! lacks.
+//! [`List`]: goes through what a peer holds of a group in one partition, page by page, and installs
+//! what this node lacks.
 //!
 //! With a cursor it lists the changes since. Without one, or as a check, it compares the BLAKE3
 //! digests of pages, and lists those that differ.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use dunlin_protocol::message::{
-    AskChanges, Changes, Cut, PeerRequest, RepairRequest, ReplicaPage, ReplicaScan, Unit,
-};
+use dunlin_protocol::message::{Changes, Cut, PeerRequest, ReplicaPage, ReplicaScan, Unit};
 use dunlin_protocol::register::Want;
-use dunlin_protocol::{Ballot, Canary, Epoch, Key, Mark, Millis, NodeId, Record, Tick};
+use dunlin_protocol::{Ballot, Canary, Epoch, Key, Mark, Millis, NodeId, Record, Tick, Version};
 
 use super::cursors::Cover;
-use super::keys::OpenKey;
+use super::keys::{OpenKey, UnitKey};
+use super::keyspaces::Queued;
 use super::turns::Turn;
 use super::{CatchUp, Purpose};
 use crate::core::context::Context;
 use crate::core::dispatch::{JobKind, Owner};
 use crate::core::job::JobContext;
 
-/// Maximum number of lists under way. Each has one page in memory.
-const MAX_LISTS: usize = 16;
+/// Maximum number of running lists for each reason. Each has one page in memory.
+const MAX_LISTS: usize = 8;
+/// The same for peers in other regions, as far as their pages are short.
+const MAX_FAR_LISTS: usize = 128;
 /// No list asks for its next page while so many keys are being installed or asked for. They wait
 /// for the same threads as the reads of clients.
 const MAX_OPEN_KEYS: usize = 256;
@@ -63,27 +64,34 @@ pub(super) enum Reason {
     Check,
 }
 
-/// The list of one unit at one peer.
+/// The list of one lead unit at one peer.
 pub(super) struct List {
+    pub(super) lead: Unit,
+    /// The unit that it is at, and the keyspaces after that.
     pub(super) unit: Unit,
+    pub(super) queued: VecDeque<Queued>,
     pub(super) peer: NodeId,
     pub(super) number: Epoch,
-    reason: Reason,
+    is_far: bool,
+    pub(super) reason: Reason,
     /// What holds at its end.
     cover: Cover,
-    since: Option<Cut>,
+    pub(super) since: Option<Cut>,
     /// The last key that is done.
-    after: Option<Key>,
-    step: Step,
+    pub(super) after: Option<Key>,
+    pub(super) step: Step,
     /// How often in a row a replica had no room for its page, and when to ask again.
     refusals: u32,
     retry_at: Tick,
-    pub(super) open: BTreeMap<Key, OpenKey>,
+    pub(super) open: BTreeMap<UnitKey, OpenKey>,
     /// Whether a key was given up. The other keys are still installed.
     pub(super) has_failed: bool,
 }
 
-enum Step {
+pub(super) enum Step {
+    /// The roots of the keyspaces are asked for next.
+    Select,
+    Selecting,
     /// Digests are compared next.
     Compare,
     /// Waits for the digests of both replicas, and has this one of them.
@@ -97,6 +105,7 @@ enum Step {
     Listing {
         until: Option<Key>,
     },
+    /// The unit has no more pages.
     Ended,
 }
 
@@ -157,7 +166,10 @@ impl CatchUp {
         reason: Reason,
         cx: &mut Context<'_>,
     ) {
-        let is_same = |list: &List| (list.unit, list.peer, list.reason) == (unit, peer, reason);
+        if self.lists.is_empty() {
+            self.page_keys = EXPECTED_KEYS;
+        }
+        let is_same = |list: &List| (list.lead, list.peer, list.reason) == (unit, peer, reason);
         if !self.lists.values().any(is_same) && self.listed.insert((reason, unit, peer)) {
             self.waiting
                 .entry(reason)
@@ -171,18 +183,22 @@ impl CatchUp {
 
     /// Takes the next list that may begin. Each reason has places of its own, so that neither keeps
     /// the others waiting.
-    fn next_waiting(&mut self) -> Option<(Reason, Unit, NodeId)> {
-        let has_room = |reason: Reason| {
+    fn next_waiting(&mut self, cx: &Context<'_>) -> Option<(Reason, Unit, NodeId)> {
+        let has_room = |reason: Reason, peer: NodeId| {
+            let is_far = cx.is_remote(peer);
             let running = self.lists.values().filter(|list| list.reason == reason);
-            running.count()
-                < if reason == Reason::Check {
-                    1
-                } else {
-                    MAX_LISTS / 2
-                }
+            let most = match reason {
+                Reason::Check => return running.count() == 0,
+                _ if is_far => MAX_LISTS * EXPECTED_KEYS / self.page_keys.max(1),
+                _ => MAX_LISTS,
+            };
+            running.filter(|it| it.is_far == is_far).count() < most.clamp(MAX_LISTS, MAX_FAR_LISTS)
         };
-        let mut queues = self.waiting.iter_mut().filter(|(_, it)| !it.is_empty());
-        let (reason, queue) = queues.find(|(reason, _)| has_room(**reason))?;
+        let (reason, queue) = self.waiting.iter_mut().find(|(reason, queue)| {
+            queue
+                .front()
+                .is_some_and(|(_, peer)| has_room(**reason, *peer))
+        })?;
         let (unit, peer) = queue.pop_front()?;
         self.listed.remove(&(*reason, unit, peer));
         Some((*reason, unit, peer))
@@ -190,10 +206,10 @@ impl CatchUp {
 
     /// Begins the lists that wait, as far as there is room.
     fn begin_lists(&mut self, cx: &mut Context<'_>) {
-        while let Some((reason, unit, peer)) = self.next_waiting() {
+        while let Some((reason, unit, peer)) = self.next_waiting(cx) {
             let cut = self.rounds.get(&peer).and_then(|it| it.latest_cut());
             let cover = cut
-                .map(|cut| cut.cover(unit))
+                .map(|cut| cut.cover(unit, &self.cursors.groups))
                 .filter(|_| cx.peers.is_alive(peer));
             let state = self.cursors.units.get(&unit);
             let found = state.and_then(|it| Some((it.number, it.cursor(peer)?.cut, cover?)));
@@ -208,9 +224,12 @@ impl CatchUp {
             }
             let since = since.filter(|_| reason != Reason::Check);
             let list = List {
+                lead: unit,
                 unit,
+                queued: VecDeque::new(),
                 peer,
                 number,
+                is_far: cx.is_remote(peer),
                 reason,
                 cover,
                 since,
@@ -223,11 +242,17 @@ impl CatchUp {
             };
             let number = cx.dispatch.draw(Owner::Job(JobKind::CatchUp));
             self.lists.insert(number, list);
+            if cx.has_version(Version::GROUPS) {
+                self.ask_keyspaces(number, cx);
+            }
         }
     }
 
     /// Ends the lists that are done, and lets the others ask as far as the throttle allows.
     pub(super) fn pump(&mut self, cx: &mut JobContext<'_, '_>) {
+        for list in self.lists.values_mut() {
+            list.next_keyspace();
+        }
         let is_over = |list: &List| list.open.is_empty() && matches!(list.step, Step::Ended);
         while let Some((number, _)) = self.lists.iter().find(|(_, list)| is_over(list)) {
             self.end_list(*number, cx);
@@ -247,7 +272,7 @@ impl CatchUp {
                 _ => list.open.len(),
             };
             let is_ready = |list: &List| {
-                let is_next = matches!(list.step, Step::Compare | Step::List { .. });
+                let is_next = matches!(list.step, Step::Select | Step::Compare | Step::List { .. });
                 is_next && list.open.is_empty() && list.retry_at <= now
             };
             // They take turns.
@@ -275,17 +300,15 @@ impl CatchUp {
         let Some(list) = self.lists.get_mut(&number) else {
             return;
         };
+        if let Step::Select = list.step {
+            return self.ask_keyspaces(number, cx);
+        }
         let deadline = cx.now.wall + cx.times.op_lifetime;
         if let Step::List { until } = &mut list.step {
             list.step = Step::Listing {
                 until: until.take(),
             };
-            let request = PeerRequest::Repair(RepairRequest::Changes(AskChanges {
-                unit: list.unit,
-                number: list.number,
-                since: list.since,
-                after: list.after.clone(),
-            }));
+            let request = PeerRequest::Repair(list.page_request());
             return self
                 .requests
                 .send(list.peer, &request, Purpose::Page(number, deadline), cx);
@@ -349,12 +372,13 @@ impl CatchUp {
         bytes
     }
 
-    /// Takes a page of records. They may be installed until `deadline`, which counts from when they
-    /// were asked for (condition 6 in docs/protocol.md 1.10). Returns what it counts for the rate.
-    pub(super) fn take_page(
+    /// Takes a page of the list's unit, and perhaps of the next ones. Their records may be
+    /// installed until `deadline`, which counts from when they were asked for (condition 6 in
+    /// docs/protocol.md 1.10). Returns what they count for the rate.
+    pub(super) fn take_pages(
         &mut self,
         number: u64,
-        page: Changes,
+        pages: Vec<Changes>,
         deadline: Millis,
         cx: &mut Context<'_>,
     ) -> usize {
@@ -364,32 +388,47 @@ impl CatchUp {
         let Step::Listing { until } = &mut list.step else {
             return 0;
         };
-        let (bytes, keys) = (page.byte_len(), page.len());
-        cx.counters.listed_bytes += bytes as u64;
-        list.step = match (&page.next, until.take()) {
-            (None, _) => Step::Ended,
-            // A peer that does not go on would be asked for ever.
-            _ if page.next <= list.after => {
-                list.has_failed = true;
-                Step::Ended
+        let mut until = until.take();
+        let (mut records, mut heads, mut bytes) = (Vec::new(), Vec::new(), 0);
+        for (at, page) in pages.into_iter().enumerate() {
+            if at > 0 && !list.next_keyspace() {
+                break;
             }
-            (Some(next), Some(until)) if *next >= until => Step::Compare,
-            (_, until) => Step::List { until },
-        };
-        (list.after, list.refusals) = (page.next, 0);
-        let plain = page
-            .plain
-            .into_iter()
-            .map(|(key, stamp, content, expires_at)| {
-                (key, Ballot::ZERO, Record::plain(stamp, content, expires_at))
-            });
-        let records = plain.chain(page.whole);
+            bytes += page.byte_len();
+            list.step = match (&page.next, until.take()) {
+                (None, _) => Step::Ended,
+                // A peer that does not go on would be asked for ever.
+                _ if page.next <= list.after => {
+                    list.has_failed = true;
+                    Step::Ended
+                }
+                (Some(next), Some(until)) if *next >= until => Step::Compare,
+                (_, until) => Step::List { until },
+            };
+            (list.after, list.refusals) = (page.next, 0);
+            let plain = page
+                .plain
+                .into_iter()
+                .map(|(key, stamp, content, expires_at)| {
+                    (key, Ballot::ZERO, Record::plain(stamp, content, expires_at))
+                });
+            for (key, ballot, record) in plain.chain(page.whole) {
+                records.push(((list.unit, key), ballot, record));
+            }
+            for (key, ballot, head) in page.heads {
+                heads.push(((list.unit, key), ballot, head));
+            }
+        }
+        let keys = records.len() + heads.len();
+        cx.counters.listed_bytes += bytes as u64;
+        self.page_keys = (self.page_keys * 7 / 8).max(keys).max(bytes >> 10);
+        let records = records.into_iter();
         if cx.replica.engine().is_disk_full() {
             records.for_each(|(key, ballot, it)| self.look(number, key, ballot, it.head(), cx));
         } else {
             self.install_all(number, records, deadline, cx);
         }
-        for (key, ballot, head) in page.heads {
+        for (key, ballot, head) in heads {
             self.look(number, key, ballot, head, cx);
         }
         if cx.replica.is_busy() {
@@ -406,6 +445,7 @@ impl CatchUp {
             return;
         };
         list.step = match std::mem::replace(&mut list.step, Step::Ended) {
+            Step::Selecting => Step::Select,
             Step::Listing { until } => Step::List { until },
             Step::Comparing(None) => Step::Discarding,
             _ => Step::Compare,
@@ -432,9 +472,9 @@ impl CatchUp {
         let now = cx.now.tick;
         cx.throttle.release(list.held_bytes());
         if list.reason == Reason::Long {
-            cx.replica.cuts.withhold(list.unit, now + WITHHELD_AFTER);
+            cx.replica.cuts.withhold(list.lead, now + WITHHELD_AFTER);
         }
-        let Some(cursor) = self.cursors.get_mut(list.unit, list.peer, list.cover.epoch) else {
+        let Some(cursor) = self.cursors.get_mut(list.lead, list.peer, list.cover.epoch) else {
             return;
         };
         if list.has_failed {

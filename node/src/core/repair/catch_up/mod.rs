@@ -4,9 +4,13 @@
 //! peer has changed ([`lists`]) since its cursor ([`cursors`]), and installs it ([`keys`]). How far
 //! it has got with a majority, and with all, are its [`watermarks`]. The replicas of a region take
 //! [`turns`] with far peers. A rebalancing waits for the catch-up with its [`leavers`].
+//!
+//! All its state is by lead unit, which stands for a partition of a whole group of keyspaces. Only
+//! a list tells the [`keyspaces`] apart.
 
 mod cursors;
 mod keys;
+mod keyspaces;
 mod leavers;
 mod lists;
 mod round;
@@ -17,7 +21,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use dunlin_protocol::message::{RepairReply, Unit};
-use dunlin_protocol::{Answer, Epoch, Key, Millis, NodeId, Outcome, Status, Tick};
+use dunlin_protocol::{Answer, Epoch, Millis, NodeId, Outcome, Status, Tick};
 use dunlin_storage::Position;
 
 use super::requests::Requests;
@@ -25,8 +29,8 @@ use crate::core::context::Context;
 use crate::core::dispatch::{JobKind, Owner, Reply, RequestId};
 use crate::core::job::{Job, JobContext, JobStatus};
 use crate::core::replica::{JobRead, JobWork};
-use cursors::{Cover, Cursors};
-use keys::Listed;
+use cursors::{Cover, Cursors, Unsettled};
+use keys::{Listed, UnitKey};
 use lists::{List, Reason};
 use round::{Comparison, Rounds};
 
@@ -59,13 +63,15 @@ pub(crate) struct CatchUp {
     lists: BTreeMap<u64, List>,
     /// The list that asked for a page last.
     asked_last: u64,
+    /// The number of keys in recent pages: a maximum that decays.
+    page_keys: usize,
     /// The keys to read from peers: from when on, and for which list.
-    fetches: BTreeSet<(Tick, u64, Key)>,
+    fetches: BTreeSet<(Tick, u64, UnitKey)>,
     timer: Option<Tick>,
     /// What holds once the log is durable up to a position.
     granted: VecDeque<(Position, Grant)>,
     /// The units in which this node had old pendings, and a time before which the others had none.
-    own: (Vec<Unit>, Option<Tick>),
+    own: (Unsettled, Option<Tick>),
     /// The units in which this node is catching up.
     behind: BTreeSet<Unit>,
     /// Whether the disk was full a second ago.
@@ -86,19 +92,20 @@ enum File {
 
 enum Grant {
     Peers(Vec<Cover>),
-    Own(Vec<Unit>, Option<Tick>),
+    Own(Unsettled, Option<Tick>),
 }
 
 /// What a request is for. The numbers are those of lists.
 enum Purpose {
     File,
     Roots(Comparison),
+    Keyspaces(u64),
     Digest(u64),
     /// With the deadline of the Installs that follow from the page.
     Page(u64, Millis),
     /// Looks the keys of these records up, which are then installed until the deadline.
     Find(u64, Millis, Vec<Listed>),
-    Key(u64, Key),
+    Key(u64, UnitKey),
 }
 
 impl Default for CatchUp {
@@ -117,10 +124,11 @@ impl Default for CatchUp {
             listed: BTreeSet::new(),
             lists: BTreeMap::new(),
             asked_last: 0,
+            page_keys: 0,
             fetches: BTreeSet::new(),
             timer: None,
             granted: VecDeque::new(),
-            own: (Vec::new(), None),
+            own: (Unsettled::default(), None),
             behind: BTreeSet::new(),
             was_full: false,
             spared_at: Tick::default(),
@@ -136,7 +144,14 @@ impl CatchUp {
         if before == self.epoch {
             return;
         }
-        let units = cx.replica.shared_with(me, placement);
+        let units = cx.replica.shared_leads(me, placement);
+        let has_merged = self
+            .cursors
+            .regroup(cx.replica.inventory.groups.clone(), &units);
+        if has_merged {
+            // They cover only a part of the new group, and so do the running lists.
+            self.granted.clear();
+        }
         let now = before.map(|_| cx.now.tick);
         self.cursors.follow(me, &units, placement.topology(), now);
         self.rounds
@@ -144,8 +159,8 @@ impl CatchUp {
         self.connected_at
             .retain(|node, _| placement.topology().member(*node).is_some());
         let has_changed = |list: &List| {
-            let state = self.cursors.units.get(&list.unit);
-            state.is_none_or(|state| state.number != list.number)
+            let state = self.cursors.units.get(&list.lead);
+            has_merged || state.is_none_or(|state| state.number != list.number)
         };
         let over = self.lists.iter().filter(|(_, list)| has_changed(list));
         for number in Vec::from_iter(over.map(|(number, _)| *number)) {
@@ -173,7 +188,7 @@ impl CatchUp {
         if self.seconds.is_multiple_of(period) {
             let (unsettled, age) = cx.replica.unsettled();
             let upto = cx.now.tick.0.checked_sub(age.as_nanos() as u64).map(Tick);
-            self.queue(Grant::Own(unsettled, upto), cx);
+            self.queue(Grant::Own(Unsettled::new(unsettled), upto), cx);
             self.raise_watermarks(cx);
             self.begin_rounds(cx);
             self.is_hurried = false;
@@ -206,7 +221,8 @@ impl CatchUp {
 
     /// Compares all pages of a unit again, because this node has lost some of its records.
     pub(crate) fn start_over(&mut self, unit: Unit) {
-        if let Some(state) = self.cursors.units.get_mut(&unit) {
+        let lead = self.cursors.groups.lead_unit(unit);
+        if let Some(state) = lead.and_then(|it| self.cursors.units.get_mut(&it)) {
             (state.fresh, state.complete) = (None, None);
             for cursor in &mut state.peers {
                 self.cursors.has_changed |= cursor.cut.take().is_some();
@@ -353,7 +369,26 @@ impl Job for CatchUp {
             }
             (Purpose::Digest(number), Reply::Page(page)) => self.take_digest(number, node, page),
             (Purpose::Page(number, deadline), Reply::Repair(RepairReply::Changes(page))) => {
-                self.take_page(number, page, deadline, cx).max(1)
+                self.take_pages(number, vec![page], deadline, cx).max(1)
+            }
+            (Purpose::Page(number, deadline), Reply::Repair(RepairReply::ManyChanges(pages)))
+                if !pages.is_empty() =>
+            {
+                self.take_pages(number, pages, deadline, cx).max(1)
+            }
+            (Purpose::Keyspaces(number), Reply::Repair(RepairReply::KeyspaceRoots(roots))) => {
+                self.take_keyspaces(number, roots, cx);
+                0
+            }
+            (Purpose::Keyspaces(number), reply) => {
+                match reply {
+                    Reply::Answer(Answer::Refused {
+                        status: Status::Overloaded | Status::StaleEpoch,
+                        ..
+                    }) => self.ask_again(number, cx),
+                    _ => self.give_up(number, cx),
+                }
+                0
             }
             (Purpose::Find(number, deadline, records), reply) => {
                 return self.take_found(number, records, reply, deadline, cx);

@@ -8,10 +8,10 @@ use dunlin_protocol::message::{AskRoots, Cut, PeerRequest, RepairRequest, Roots,
 use dunlin_protocol::{Epoch, Mark, NodeId, Tick};
 use dunlin_storage::Position;
 
-use super::cursors::Cover;
+use super::cursors::{Cover, Unsettled};
 use super::{CatchUp, Purpose};
 use crate::core::context::Context;
-use crate::core::replica::MAX_SPANS;
+use crate::core::replica::{Groups, MAX_SPANS};
 
 /// The time between two rounds while neither node writes anything.
 const ROUND_AT_REST: Duration = Duration::from_millis(2_500);
@@ -54,7 +54,7 @@ pub(super) struct PeerCut {
     second: u64,
     /// The time for which it vouches, except in the `unsettled` units.
     time: Option<Tick>,
-    unsettled: Vec<Unit>,
+    unsettled: Unsettled,
 }
 
 /// A request for roots.
@@ -63,20 +63,20 @@ pub(super) struct Comparison {
     cut: Option<Arc<PeerCut>>,
     epoch: Epoch,
     spans: Vec<(u32, u32)>,
+    /// The spans that did not fit into this request.
+    rest: Vec<(u32, u32)>,
     is_first: bool,
 }
 
 impl PeerCut {
     /// What holds once this node has all that the peer held of a unit at this cut.
-    pub(super) fn cover(&self, unit: Unit) -> Cover {
+    pub(super) fn cover(&self, unit: Unit, groups: &Groups) -> Cover {
         Cover {
             unit,
             peer: self.peer,
             epoch: self.epoch,
             cut: self.cut,
-            time: self
-                .time
-                .filter(|_| self.unsettled.binary_search(&unit).is_err()),
+            time: self.time.filter(|_| !self.unsettled.has(unit, groups)),
         }
     }
 }
@@ -100,7 +100,7 @@ impl CatchUp {
     /// Begins a round with a peer, if one is due.
     pub(super) fn begin_round(&mut self, peer: NodeId, cx: &mut Context<'_>) {
         let (now, end) = (cx.now, cx.replica.engine().end());
-        let units = cx.replica.shared_with(peer, cx.placement);
+        let units = cx.replica.shared_leads(peer, cx.placement);
         if units.is_empty() || peer == cx.me || !cx.peers.is_alive(peer) {
             return;
         }
@@ -122,6 +122,7 @@ impl CatchUp {
             cut: ripe.filter(|_| !is_at_rest).cloned(),
             epoch: cx.placement.epoch(),
             spans: vec![(0, units.len() as u32)],
+            rest: Vec::new(),
             is_first: true,
         };
         (rounds.last, rounds.is_running) = (Some((now.tick, end)), true);
@@ -136,6 +137,7 @@ impl CatchUp {
                 cut: None,
                 epoch: cx.placement.epoch(),
                 spans: Vec::new(),
+                rest: Vec::new(),
                 is_first: true,
             };
             self.ask_roots(peer, comparison, cx);
@@ -172,10 +174,9 @@ impl CatchUp {
                 None => rounds.failures.saturating_add(counts.into()),
             };
         }
-        let Some(mut roots) = roots.filter(|it| it.digests.len() == asked.spans.len()) else {
+        let Some(roots) = roots.filter(|it| it.digests.len() == asked.spans.len()) else {
             return;
         };
-        roots.unsettled.sort_unstable();
         // The peer's monotonic clock may run a little slower.
         let waited = |millis: u32| (u64::from(millis) + u64::from(millis) / 64) * 1_000_000;
         let new = Arc::new(PeerCut {
@@ -188,7 +189,7 @@ impl CatchUp {
                 .pending_millis
                 .and_then(|it| asked_at.0.checked_sub(waited(it)))
                 .map(Tick),
-            unsettled: roots.unsettled,
+            unsettled: Unsettled::new(roots.unsettled),
         });
         if asked.is_first {
             rounds.cuts.push_back(new.clone());
@@ -203,7 +204,7 @@ impl CatchUp {
         // A node that is behind rather lists a little too much than waits.
         let is_ripe = asked.cut.is_some() || cx.peers.is_behind(cx.me);
         let cut = asked.cut.unwrap_or(new);
-        let units = cx.replica.shared_with(peer, cx.placement);
+        let units = cx.replica.shared_leads(peer, cx.placement);
         let (mut covers, mut spans, mut is_level) = (Vec::new(), Vec::new(), asked.is_first);
         for ((first, behind), theirs) in asked.spans.into_iter().zip(roots.digests) {
             let span = &units[first as usize..behind as usize];
@@ -215,7 +216,7 @@ impl CatchUp {
                         if cursor.wait.take().is_some() {
                             self.spared_at = cx.now.tick;
                         }
-                        covers.push(cut.cover(*unit));
+                        covers.push(cut.cover(*unit, &self.cursors.groups));
                     }
                 }
                 continue;
@@ -239,22 +240,25 @@ impl CatchUp {
             }
         }
         self.grant(covers, cx);
+        // A round does not outlast its cut.
+        if cx.now.tick.since(cut.asked_at) < STALE_AFTER {
+            spans.extend(asked.rest);
+        }
         let turn = self.seconds / self.period();
         let rounds = self.rounds.entry(peer).or_default();
         rounds.was_level = is_level;
         if !spans.is_empty() {
-            // Where there are too many, each round looks at others.
-            if spans.len() > MAX_SPANS {
-                let first = turn * MAX_SPANS % spans.len();
-                spans.rotate_left(first);
-                spans.truncate(MAX_SPANS);
-                spans.sort_unstable();
-            }
+            // Each round begins with other spans, in case it does not get to all of them.
+            let first = turn * MAX_SPANS % spans.len();
+            spans.rotate_left(first);
+            let rest = spans.split_off(spans.len().min(MAX_SPANS));
+            spans.sort_unstable();
             rounds.is_running = true;
             let comparison = Comparison {
                 cut: Some(cut),
                 epoch: asked.epoch,
                 spans,
+                rest,
                 is_first: false,
             };
             self.ask_roots(peer, comparison, cx);

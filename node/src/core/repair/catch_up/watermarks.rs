@@ -1,5 +1,6 @@
 //! The watermarks `fresh` and `complete`, which follow from the covers of a unit.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use dunlin_membership::Placement;
@@ -76,6 +77,7 @@ fn vouching(unit: Unit, list: &PreferenceList, cx: &Context<'_>) -> Quorums {
 impl CatchUp {
     /// Raises all watermarks, and notes whether this node is behind.
     pub(crate) fn raise_watermarks(&mut self, cx: &mut Context<'_>) {
+        cx.replica.take_inventory(cx.placement);
         self.behind.clear();
         self.raise_watermarks_of(Vec::from_iter(self.cursors.units.keys().copied()), cx);
     }
@@ -94,7 +96,7 @@ impl CatchUp {
             let Some(state) = self.cursors.units.get_mut(&unit) else {
                 continue;
             };
-            match cx.replica.answers_for(unit, cx.placement, &suspects) {
+            match cx.replica.answers_for_group(unit, cx.placement, &suspects) {
                 Some(number) if number == state.number => {}
                 // The cursors have yet to follow the placement.
                 Some(_) => continue,
@@ -103,7 +105,7 @@ impl CatchUp {
                     continue;
                 }
             }
-            let own = settled_upto.filter(|_| unsettled.binary_search(&unit).is_err());
+            let own = settled_upto.filter(|_| !unsettled.has(unit, &self.cursors.groups));
             state.raise(unit, own, cx);
             if state.is_behind(unit, slack, cx) {
                 self.behind.insert(unit)
@@ -123,13 +125,13 @@ impl CatchUp {
 
     /// Returns the watermarks `fresh` and `complete` of a unit, if this node has it.
     pub(crate) fn watermarks(&self, unit: Unit) -> Option<(Option<Tick>, Option<Tick>)> {
-        let state = self.cursors.units.get(&unit)?;
+        let state = self.cursors.of(unit)?;
         Some((state.fresh, state.complete))
     }
 
     /// Returns the last cut of a peer that this node has whole, under this number of a unit.
     pub(crate) fn cursor(&self, unit: Unit, number: Epoch, peer: NodeId) -> Option<Cut> {
-        let state = self.cursors.units.get(&unit);
+        let state = self.cursors.of(unit);
         state.filter(|it| it.number == number)?.cursor(peer)?.cut
     }
 
@@ -149,29 +151,38 @@ impl CatchUp {
             let age = now.since(pauses.backdate(time?)?);
             Some(age.as_micros().div_ceil(1000) as u64)
         };
-        let of_keyspace = |units: &[(&Unit, &UnitState)]| {
+        let of_group = |units: &[(&Unit, &UnitState)]| {
             let mut repair = KeyspaceRepair::default();
             let (unit, worst) = units.iter().min_by_key(|(_, state)| state.complete)?;
-            repair.keyspace = unit.keyspace;
             repair.complete_millis = lag(worst.complete);
             repair.fresh_millis = lag(units.iter().map(|(_, state)| state.fresh).min()?);
             let slowest = worst.peers.iter().min_by_key(|cursor| cursor.covered);
             // If all peers are ahead of the watermark, this node's own damage or pendings hold it.
             let slowest = slowest.filter(|cursor| cursor.covered <= worst.complete);
             repair.held_back_by = Some(slowest.map_or(me, |cursor| cursor.node));
-            for (unit, _) in units {
-                let tombstones = replica.tombstones(**unit);
-                let list = placement.preference_list(unit.keyspace, unit.partition);
-                repair.tombstones += tombstones;
-                if let Some(list) = list.filter(|_| tombstones > 0) {
-                    let known = repair.collection_held_back_by;
-                    repair.collection_held_back_by =
-                        known.or_else(|| holds_back(**unit, &list.nodes));
-                }
+            Some((unit.keyspace, repair))
+        };
+        let groups = units.chunk_by(|(a, _), (b, _)| a.keyspace == b.keyspace);
+        let groups: BTreeMap<_, _> = groups.filter_map(of_group).collect();
+        let mut tombstones = replica.inventory.tombstones.iter().peekable();
+        let of_keyspace = |(keyspace, lead)| {
+            let mut repair = groups.get(&lead)?.clone();
+            repair.keyspace = keyspace;
+            while tombstones
+                .next_if(|(unit, _)| unit.keyspace < keyspace)
+                .is_some()
+            {}
+            while let Some((unit, count)) = tombstones.next_if(|(it, _)| it.keyspace == keyspace) {
+                repair.tombstones += count;
+                repair.collection_held_back_by = repair.collection_held_back_by.or_else(|| {
+                    holds_back(
+                        *unit,
+                        &placement.preference_list(keyspace, unit.partition)?.nodes,
+                    )
+                });
             }
             Some(repair)
         };
-        let keyspaces = units.chunk_by(|(a, _), (b, _)| a.keyspace == b.keyspace);
-        keyspaces.filter_map(of_keyspace).collect()
+        self.cursors.groups.iter().filter_map(of_keyspace).collect()
     }
 }

@@ -1,0 +1,98 @@
+//! Takes a [`List`] through the keyspaces of its group.
+//!
+//! It first asks the peer for the root of each keyspace, and skips those that are equal. Keyspaces
+//! with few changes then share a request.
+
+use dunlin_protocol::message::{AskChanges, PeerRequest, RepairRequest, Unit};
+use dunlin_protocol::{KeyspaceId, Mark};
+
+use super::lists::{List, Reason, Step};
+use super::{CatchUp, Purpose};
+use crate::core::context::Context;
+
+/// A keyspace that a list has yet to go through.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Queued {
+    /// Whether the digests of its pages are compared first.
+    is_compared: bool,
+    keyspace: KeyspaceId,
+}
+
+impl List {
+    /// Continues with the next keyspace, if the last one has ended. Returns whether it does.
+    pub(super) fn next_keyspace(&mut self) -> bool {
+        let has_ended = matches!(self.step, Step::Ended);
+        let Some(next) = self.queued.pop_front_if(|_| has_ended) else {
+            return false;
+        };
+        (self.unit.keyspace, self.after) = (next.keyspace, None);
+        self.step = if next.is_compared {
+            Step::Compare
+        } else {
+            Step::List { until: None }
+        };
+        true
+    }
+
+    /// Returns the request for the next page. The first page of a keyspace comes with those of the
+    /// following keyspaces, as far as they fit.
+    pub(super) fn page_request(&self) -> RepairRequest {
+        let ask = |keyspace| AskChanges {
+            unit: Unit {
+                keyspace,
+                ..self.unit
+            },
+            number: self.number,
+            since: self.since,
+            after: self.after.clone(),
+        };
+        let following = self.queued.iter().take(AskChanges::MAX_TOGETHER - 1);
+        let following = following.take_while(|it| !it.is_compared && self.after.is_none());
+        let mut all = vec![ask(self.unit.keyspace)];
+        all.extend(following.map(|it| ask(it.keyspace)));
+        match <[_; 1]>::try_from(all) {
+            Ok([one]) => RepairRequest::Changes(one),
+            Err(all) => {
+                Mark::KeyspacesListedTogether.meet();
+                RepairRequest::ManyChanges(all)
+            }
+        }
+    }
+}
+
+impl CatchUp {
+    pub(super) fn ask_keyspaces(&mut self, number: u64, cx: &mut Context<'_>) {
+        if let Some(list) = self.lists.get_mut(&number) {
+            list.step = Step::Selecting;
+            let request = RepairRequest::KeyspaceRoots(list.lead, cx.placement.epoch());
+            let request = PeerRequest::Repair(request);
+            self.requests
+                .send(list.peer, &request, Purpose::Keyspaces(number), cx);
+        }
+    }
+
+    /// Queues the keyspaces of which the peer may have something that this node lacks.
+    pub(super) fn take_keyspaces(
+        &mut self,
+        number: u64,
+        roots: Vec<(KeyspaceId, u128)>,
+        cx: &Context<'_>,
+    ) {
+        let Some(list) = self.lists.get_mut(&number) else {
+            return;
+        };
+        let queue = |(keyspace, theirs)| {
+            let own = cx.replica.root(Unit {
+                keyspace,
+                ..list.lead
+            });
+            (own != theirs || list.reason == Reason::Check).then_some(Queued {
+                is_compared: list.since.is_none() && own != 0,
+                keyspace,
+            })
+        };
+        let mut queued: Vec<_> = roots.into_iter().filter_map(queue).collect();
+        queued.sort_unstable();
+        (list.queued, list.step) = (queued.into(), Step::Ended);
+    }
+}

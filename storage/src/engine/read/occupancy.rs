@@ -1,0 +1,48 @@
+//! [`Occupancy`]: lets a caller track which partitions of which keyspaces hold anything, without
+//! asking for each of them.
+
+use dunlin_protocol::{KeyspaceId, PartitionId};
+
+use crate::engine::Engine;
+use crate::index::digest::Digest;
+
+/// What a partition holds of a keyspace.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Occupancy {
+    /// The keyspace.
+    pub keyspace: KeyspaceId,
+    /// The partition.
+    pub partition: PartitionId,
+    /// The digest root, or `None` if nothing is left, not even a promise.
+    pub root: Option<Digest>,
+    /// [`Engine::root_as_of`] undoes nothing for this second or a later one.
+    pub latest_second: u64,
+    /// The number of tombstones and stubs.
+    pub tombstones: u64,
+}
+
+impl Engine {
+    /// Makes the next [`take_occupancy`](Self::take_occupancy) report all that the engine holds.
+    pub fn track_occupancy(&self) {
+        self.memtable.each_digests(|digests| digests.track());
+    }
+
+    /// Returns what has changed since the last call, in no order. It serves one caller only, and
+    /// returns nothing before [`track_occupancy`](Self::track_occupancy). Does no I/O.
+    pub fn take_occupancy(&self) -> Vec<Occupancy> {
+        let mut changed = Vec::new();
+        self.memtable.each_digests(|digests| {
+            digests.take_changed(|[p0, p1, keyspace @ ..], summary, latest_second| {
+                changed.push(Occupancy {
+                    keyspace: KeyspaceId(u32::from_be_bytes(keyspace)),
+                    partition: PartitionId(u16::from_be_bytes([p0, p1])),
+                    root: (!summary.is_empty()).then_some(summary.root),
+                    latest_second,
+                    tombstones: summary.records.saturating_sub(summary.values),
+                });
+            });
+        });
+        changed
+    }
+}
