@@ -4,29 +4,34 @@
 //! *doubtful*: a write may be on its way. It differs if the replica still lacks what another one
 //! showed at first, when it is looked at again.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
 use dunlin_protocol::message::{ClientRequest, ReplicaPage, ReplicaScan, ReplyBody, Unit};
 use dunlin_protocol::register::{View, Want, covers};
-use dunlin_protocol::{Ballot, Key, Millis, NodeId, RecordHead, Status, Times};
+use dunlin_protocol::{
+    Ballot, Key, Millis, NodeId, PartitionId, RecordHead, Status, Times, Topology,
+};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::client::Client;
 use crate::error::Error;
 use crate::repair::{away, chosen};
-use crate::task::boxed;
+use crate::task::{boxed, join_all};
 
 /// Maximum number of keys in a page.
 const PAGE_KEYS: u32 = 1024;
 /// Maximum size of a page, approximately.
 const PAGE_BYTES: u32 = 256 << 10;
-/// Maximum number of pages that are compared at the same time.
-const UNDER_WAY: usize = 4;
-/// A page takes at least this long for each key. That makes 200,000 keys a second at most.
-const PACE: Duration = Duration::from_micros(20);
+/// Bounds of the window: the number of pages that are compared at the same time.
+const MIN_WINDOW: usize = 4;
+const MAX_WINDOW: usize = 128;
+/// Maximum number of partitions in a page.
+const PAGE_PARTITIONS: usize = 256;
+/// The least time for each key. That makes 200,000 keys a second at most.
+const PACE: Duration = Duration::from_micros(5);
 /// The number of doubtful keys from which they are looked at again before the comparison goes on.
 const MAX_DOUBTFUL: usize = 16_384;
 /// The pause before each further look. Together they outlast the settling of an abandoned write.
@@ -93,11 +98,41 @@ struct Page {
     next: Option<Key>,
 }
 
-/// The result for one page.
+/// Consecutive partitions of a keyspace that are still to be compared.
+struct Span {
+    first: Unit,
+    /// The key after which the first one begins.
+    after: Option<Key>,
+    last: PartitionId,
+}
+
+/// The result for the first page of a span.
+#[derive(Default)]
 struct Compared {
     keys: u32,
     doubts: Doubts,
-    next: Option<Key>,
+    /// What is left of the span, the last partitions first.
+    rest: Vec<Span>,
+}
+
+impl Span {
+    fn len(&self) -> u64 {
+        u64::from(self.last.0 - self.first.partition.0) + 1
+    }
+
+    /// Ends the span with a partition, and returns what followed.
+    fn split_after(&mut self, last: PartitionId) -> Option<Self> {
+        (self.first.partition..self.last)
+            .contains(&last)
+            .then(|| Self {
+                first: Unit {
+                    partition: PartitionId(last.0 + 1),
+                    ..self.first
+                },
+                after: None,
+                last: std::mem::replace(&mut self.last, last),
+            })
+    }
 }
 
 impl Client {
@@ -123,36 +158,45 @@ impl Client {
             partitions: names.len() as u64 * u64::from(partitioning.count()),
             ..Comparison::default()
         };
-        let ids: Vec<_> = names.keys().copied().collect();
-        let mut units = ids.into_iter().flat_map(move |keyspace| {
-            let unit = move |partition| Unit {
+        let whole = |&keyspace| Span {
+            first: Unit {
                 keyspace,
-                partition,
-            };
-            partitioning.all().map(unit)
-        });
-        let compare = |unit, after| {
-            let client = self.clone();
-            async move { (unit, client.compare_page(unit, after).await) }
+                partition: PartitionId(0),
+            },
+            after: None,
+            last: PartitionId((partitioning.count() - 1) as u16),
         };
+        let mut waiting = VecDeque::from_iter(names.keys().map(whole));
         let mut under_way = JoinSet::new();
-        for unit in units.by_ref().take(UNDER_WAY) {
-            under_way.spawn(boxed(compare(unit, None)));
-        }
-        let (mut doubtful, mut count) = (Vec::new(), 0);
-        while let Some(joined) = under_way.join_next().await {
-            let (unit, page) = joined.map_err(|e| Error::refused(Status::Local, e.to_string()))?;
-            let Compared { keys, doubts, next } = page?;
-            found.keys += u64::from(keys);
-            found.partitions_done += u64::from(next.is_none());
-            if next.is_some() {
-                under_way.spawn(boxed(compare(unit, next)));
-            } else if let Some(unit) = units.next() {
-                under_way.spawn(boxed(compare(unit, None)));
+        let (mut doubtful, mut count, mut paced_at) = (Vec::new(), 0, Instant::now());
+        loop {
+            while under_way.len() < self.comparison_window()
+                && let Some(mut span) = waiting.pop_front()
+            {
+                let (client, unit) = (self.clone(), span.first);
+                if let Some(rest) = span.split_after(last_alike(&topology, unit, span.last)) {
+                    waiting.push_front(rest);
+                }
+                under_way.spawn(boxed(async move {
+                    if paced_at > Instant::now() {
+                        sleep_until(paced_at).await;
+                    }
+                    (unit, span.len(), client.compare_page(span).await)
+                }));
             }
+            let Some(joined) = under_way.join_next().await else {
+                break;
+            };
+            let (unit, len, page) =
+                joined.map_err(|e| Error::refused(Status::Local, e.to_string()))?;
+            let Compared { keys, doubts, rest } = page?;
+            paced_at = Instant::now().max(paced_at + PACE * keys);
+            found.keys += u64::from(keys);
+            found.partitions_done += len - rest.iter().map(Span::len).sum::<u64>();
+            rest.into_iter().for_each(|it| waiting.push_front(it));
             count += doubts.len();
             doubtful.extend((!doubts.is_empty()).then_some((unit, doubts)));
-            if count >= MAX_DOUBTFUL || under_way.is_empty() {
+            if count >= MAX_DOUBTFUL || under_way.is_empty() && waiting.is_empty() {
                 self.resolve(&mut doubtful).await?;
                 count = 0;
                 for (unit, doubts) in doubtful.drain(..) {
@@ -164,36 +208,49 @@ impl Client {
         Ok(found)
     }
 
-    async fn compare_page(&self, unit: Unit, after: Option<Key>) -> Result<Compared, Error> {
-        let start = Instant::now();
-        let digests = ReplicaScan {
-            digest_only: true,
-            ..scan_of(unit, after.clone())
-        };
-        let pages = self.ask_replicas(digests).await?;
+    /// Allows a page for each millisecond of the round trip.
+    fn comparison_window(&self) -> usize {
+        (self.core.longest_round_trip().as_millis() as usize).clamp(MIN_WINDOW, MAX_WINDOW)
+    }
+
+    async fn compare_page(&self, mut span: Span) -> Result<Compared, Error> {
+        let mut scan = scan_of(span.first, span.after.clone());
+        (scan.last, scan.digest_only) = (span.last, true);
+        let pages = self.ask_replicas(&mut scan).await?;
+        let mut compared = Compared::default();
+        compared.rest.extend(span.split_after(scan.last));
         let is_alike = |first: &&ReplicaPage| {
             let mut all = pages.values();
             all.all(|page| (page.digest, page.done) == (first.digest, first.done))
         };
-        let compared = match pages.values().next().filter(is_alike) {
-            Some(page) => Compared {
-                keys: page.digest.map_or(0, |digest| digest.keys),
-                doubts: Doubts::new(),
-                next: end_of(page),
-            },
-            None => {
-                let page = Page::merge(self.ask_replicas(scan_of(unit, after)).await?);
-                let (now, keys) = (self.cluster_time(), page.keys.len() as u32);
-                let doubt = |(key, views)| Some((key, Doubt::of(&views, now)?));
-                Compared {
-                    keys,
-                    doubts: page.keys.into_iter().filter_map(doubt).collect(),
-                    next: page.next,
-                }
+        if let Some(page) = pages.values().next().filter(is_alike) {
+            compared.keys = page.digest.map_or(0, |digest| digest.keys);
+            if let Some(last) = page.entries.last().filter(|_| !page.done) {
+                span.first.partition = last.partition.clamp(scan.first, scan.last);
+                span.after = Some(last.key.clone());
+                // Halves keep the window full.
+                let middle = PartitionId(span.first.partition.0.midpoint(span.last.0));
+                compared.rest.extend(span.split_after(middle));
+                compared.rest.push(span);
             }
-        };
-        if compared.next.is_some() {
-            sleep_until(start + PACE * compared.keys).await;
+        } else if span.len() > 1 && !pages.is_empty() {
+            // Keys are compared within one partition.
+            for last in (scan.first.0..scan.last.0)
+                .step_by(span.len().div_ceil(16) as usize)
+                .rev()
+            {
+                compared.rest.extend(span.split_after(PartitionId(last)));
+            }
+            compared.rest.push(span);
+        } else {
+            scan.digest_only = false;
+            let page = Page::merge(self.ask_replicas(&mut scan).await?);
+            let now = self.cluster_time();
+            let doubt = |(key, views)| Some((key, Doubt::of(&views, now)?));
+            compared.keys = page.keys.len() as u32;
+            compared.doubts = page.keys.into_iter().filter_map(doubt).collect();
+            span.after = page.next;
+            compared.rest.extend(span.after.is_some().then_some(span));
         }
         Ok(compared)
     }
@@ -205,8 +262,14 @@ impl Client {
                 break;
             }
             sleep(pause).await;
-            for (unit, doubts) in doubtful.iter_mut() {
-                *doubts = self.look_again(*unit, std::mem::take(doubts)).await?;
+            for some in doubtful.chunks_mut(self.comparison_window()) {
+                let mut looks = Vec::new();
+                for (unit, doubts) in some.iter_mut() {
+                    looks.push(boxed(self.look_again(*unit, std::mem::take(doubts))));
+                }
+                for (kept, (_, doubts)) in join_all(looks).await.into_iter().zip(some) {
+                    *doubts = kept?;
+                }
             }
             doubtful.retain(|(_, doubts)| !doubts.is_empty());
         }
@@ -216,12 +279,12 @@ impl Client {
     async fn look_again(&self, unit: Unit, mut doubts: Doubts) -> Result<Doubts, Error> {
         let mut kept = Doubts::new();
         while let Some((first, last)) = doubts.keys().next().zip(doubts.keys().next_back()) {
-            let scan = ReplicaScan {
+            let mut scan = ReplicaScan {
                 start: first.to_bytes(),
                 end: [last.as_bytes(), &[0]].concat().into(),
                 ..scan_of(unit, None)
             };
-            let page = Page::merge(self.ask_replicas(scan).await?);
+            let page = Page::merge(self.ask_replicas(&mut scan).await?);
             let is_shown = |key: &Key| page.next.as_ref().is_none_or(|next| key <= next);
             let (shown, rest): (Doubts, _) = doubts.into_iter().partition(|(key, _)| is_shown(key));
             doubts = rest;
@@ -235,18 +298,23 @@ impl Client {
         Ok(kept)
     }
 
-    /// Returns the page of each replica of a partition, and none if the keyspace was dropped.
+    /// Returns the page of each replica, and none if the keyspace was dropped. It shortens the scan
+    /// to the partitions that have the same replicas.
     async fn ask_replicas(
         &self,
-        mut scan: ReplicaScan,
+        scan: &mut ReplicaScan,
     ) -> Result<BTreeMap<NodeId, ReplicaPage>, Error> {
         let mut topology = self.topology();
         loop {
-            let is_live = topology.live_keyspaces().any(|it| it.id == scan.keyspace);
             let replicas = topology.replicas(scan.keyspace, scan.first);
-            let Some(replicas) = replicas.filter(|_| is_live) else {
+            let Some(replicas) = replicas else {
                 return Ok(BTreeMap::new());
             };
+            let first = Unit {
+                keyspace: scan.keyspace,
+                partition: scan.first,
+            };
+            scan.last = last_alike(&topology, first, scan.last);
             (scan.epoch, scan.number) = (topology.epoch, replicas.number);
             let mut asked = JoinSet::new();
             for node in replicas.voters().map(|holder| holder.node) {
@@ -348,6 +416,24 @@ pub(crate) fn lacks(
     !is_collected && !covers(view, *ballot, head)
 }
 
+/// Returns up to which partition a page can reach: all need the same voters and number.
+fn last_alike(topology: &Topology, first: Unit, last: PartitionId) -> PartitionId {
+    let voters = |partition| {
+        let replicas = topology.replicas(first.keyspace, partition)?;
+        Some((
+            replicas.number,
+            BTreeSet::from_iter(replicas.voters().map(|it| it.node)),
+        ))
+    };
+    let wanted = voters(first.partition);
+    let all = (first.partition.0..=last.0)
+        .take(PAGE_PARTITIONS)
+        .map(PartitionId);
+    all.take_while(|it| voters(*it) == wanted)
+        .last()
+        .unwrap_or(first.partition)
+}
+
 /// Returns the key behind which a replica's next page begins.
 fn end_of(page: &ReplicaPage) -> Option<Key> {
     let last = page.entries.last().filter(|_| !page.done);
@@ -376,8 +462,8 @@ pub(crate) fn scan_of(unit: Unit, after: Option<Key>) -> ReplicaScan {
 
 #[cfg(test)]
 mod tests {
+    use dunlin_protocol::Stamp;
     use dunlin_protocol::message::PageEntry;
-    use dunlin_protocol::{PartitionId, Stamp};
 
     use super::*;
 

@@ -429,14 +429,18 @@ impl Client {
     async fn await_epoch(&self, epoch: Epoch, deadline: Instant) {
         let members = self.status().await.map(|status| status.members);
         let alive = members.unwrap_or_default();
+        let mut waits = Vec::new();
         for member in alive.into_iter().filter(|member| member.alive) {
-            while let Ok(status) = self.status_of(member.node, self.status_timeout()).await
-                && status.epoch < epoch
-                && Instant::now() < deadline
-            {
-                sleep(PAUSE).await;
-            }
+            waits.push(crate::task::boxed(async move {
+                while let Ok(status) = self.status_of(member.node, self.status_timeout()).await
+                    && status.epoch < epoch
+                    && Instant::now() < deadline
+                {
+                    sleep(PAUSE).await;
+                }
+            }));
         }
+        crate::task::join_all(waits).await;
     }
 }
 

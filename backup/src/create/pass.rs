@@ -7,6 +7,7 @@ use std::time::Duration;
 use dunlin_client::boxed;
 use dunlin_client::{ChangeToken, Changed, Client, Content, Key, KeyspaceId, Status};
 use dunlin_protocol::PartitionId;
+use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -18,6 +19,9 @@ use crate::format::{Body, Layer, Record, Saved, Value};
 use crate::layer::Writer;
 use crate::pace::{Throttle, joined};
 use crate::progress::Progress;
+
+/// The number of large values that a lane copies at the same time from a far cluster.
+const FAR_VALUES: usize = 4;
 
 /// One pass over a keyspace. Each **lane** reads a range of partitions, and one writer takes the
 /// pages of all, so that a small run has one file.
@@ -178,12 +182,12 @@ impl Pass {
                 break;
             };
             self.trickle.count(asked)?;
-            let (mut records, mut bytes) = (Vec::with_capacity(page.changes.len()), 0);
-            for changed in page.changes {
+            let mut bytes = 0;
+            for changed in &page.changes {
                 let carried = changed.content.as_ref().map_or(0, Content::byte_len);
                 bytes += (changed.key.as_bytes().len() + carried) as u64;
-                records.push(self.record_of(changed).await?);
             }
+            let records = self.records_of(page.changes).await?;
             self.progress.count(records.len() as u64, bytes);
             let page = Page {
                 partition: page.partition.0,
@@ -201,6 +205,22 @@ impl Pass {
         }
         let _ = sender.send(LaneEvent::Cursor(lane, changes.token())).await;
         Ok(())
+    }
+
+    async fn records_of(&self, changes: Vec<Changed>) -> Result<Vec<Record>, Error> {
+        let is_large = |it: &Changed| matches!(it.content, Some(Content::Chunked(..)));
+        if changes.iter().any(is_large) && !self.client.distance().is_zero() {
+            let copies = stream::iter(changes).map(|it| self.record_of(it));
+            let mut records: Vec<Record> =
+                copies.buffer_unordered(FAR_VALUES).try_collect().await?;
+            records.sort_unstable_by(|a, b| a.key.cmp(&b.key));
+            return Ok(records);
+        }
+        let mut records = Vec::with_capacity(changes.len());
+        for changed in changes {
+            records.push(self.record_of(changed).await?);
+        }
+        Ok(records)
     }
 
     async fn record_of(&self, changed: Changed) -> Result<Record, Error> {

@@ -31,6 +31,18 @@ impl Core {
         }
     }
 
+    /// Returns the round trip to the farthest member that has a connection.
+    pub(crate) fn longest_round_trip(&self) -> Duration {
+        let topology = self.topology();
+        let live = topology
+            .members
+            .iter()
+            .filter_map(|it| self.pool.live(it.id));
+        live.map(|it| it.shortest_round_trip())
+            .max()
+            .unwrap_or_default()
+    }
+
     /// Returns the round trip that a chunk makes until it is stored.
     pub(crate) fn chunk_distance(&self) -> Duration {
         if has_regions(&self.topology()) {

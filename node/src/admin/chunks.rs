@@ -1,9 +1,10 @@
 //! Asks the members which chunks of large values they lack.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use dunlin_client::{Client, NodeId, RepairStatus};
+use dunlin_client::{Client, NodeId, RepairStatus, boxed};
+use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::AdminError;
@@ -17,24 +18,37 @@ pub async fn missing(
     timeout: Duration,
 ) -> Result<BTreeMap<NodeId, u64>, AdminError> {
     let topology = client.topology();
-    let chosen = || {
+    let chosen = Vec::from_iter(
         keyspaces
             .iter()
-            .filter_map(|name| topology.keyspace_named(name))
-    };
-    let partitions =
-        chosen().flat_map(|it| &topology.assignments[usize::from(it.assignment)].partitions);
-    let mut missing: BTreeMap<_, _> = partitions
-        .flat_map(|it| it.voters())
-        .map(|it| (it.node, 0))
-        .collect();
-    for (node, count) in &mut missing {
-        let mut status = client.repair_status_of(*node, timeout).await?;
-        while status.tasks(RepairStatus::CHUNK_AUDIT) > 0 {
-            sleep(POLL_INTERVAL).await;
-            status = client.repair_status_of(*node, timeout).await?;
-        }
-        *count = chosen().map(|it| status.missing_chunks(it.id)).sum();
+            .filter_map(|it| topology.keyspace_named(it)),
+    );
+    let assignments = BTreeSet::from_iter(chosen.iter().map(|it| usize::from(it.assignment)));
+    let (mut nodes, mut asked) = (BTreeSet::new(), JoinSet::new());
+    for replicas in assignments
+        .into_iter()
+        .flat_map(|it| &topology.assignments[it].partitions)
+    {
+        nodes.extend(replicas.voters().map(|it| it.node));
+    }
+    for node in nodes {
+        let client = client.clone();
+        asked.spawn(boxed(async move {
+            loop {
+                match client.repair_status_of(node, timeout).await {
+                    Ok(it) if it.tasks(RepairStatus::CHUNK_AUDIT) > 0 => sleep(POLL_INTERVAL).await,
+                    status => return (node, status),
+                }
+            }
+        }));
+    }
+    let mut missing = BTreeMap::<_, u64>::new();
+    for (node, status) in asked.join_all().await {
+        let status = status?;
+        missing.insert(
+            node,
+            chosen.iter().map(|it| status.missing_chunks(it.id)).sum(),
+        );
     }
     missing.retain(|_, count| *count > 0);
     Ok(missing)

@@ -43,3 +43,28 @@ fn a_client_in_a_lost_region_finds_a_far_survivor_that_has_restarted() {
             Ok(())
         });
 }
+
+#[test]
+fn comparing_replicas_takes_no_round_trip_for_each_partition() {
+    let regions = ["sa-east-1", "ap-southeast-1"];
+    for nodes in [2, 4] {
+        Cluster::new(nodes)
+            .regions(regions)
+            .seeds(0..1)
+            .run(async |net| {
+                let client = net.client().await?;
+                for key in 0..10 {
+                    client
+                        .put(key.to_string(), 1)
+                        .consistency(Level::All)
+                        .await?;
+                }
+                let start = net.elapsed();
+                let found = client.compare_replicas(Some("default"), |_| {}).await?;
+                assert_eq!((found.keys, found.partitions_done), (10, found.partitions));
+                let took = net.elapsed() - start;
+                assert!(took < Duration::from_secs(3), "{took:?}");
+                Ok(())
+            });
+    }
+}
