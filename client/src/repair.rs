@@ -200,10 +200,9 @@ pub(crate) fn chosen(topology: &Topology, name: Option<&str>) -> Result<Vec<Keys
 /// Returns for each node those of the keyspaces of which it holds a partition, or shall hold one.
 fn holders(topology: &Topology, keyspaces: &[Keyspace]) -> BTreeMap<NodeId, BTreeSet<KeyspaceId>> {
     let mut holders = BTreeMap::<_, BTreeSet<_>>::new();
-    let is_chosen = |live: &&Keyspace| keyspaces.iter().any(|it| it.id == live.id);
-    for keyspace in topology.live_keyspaces().filter(is_chosen) {
-        let partitions = &topology.assignments[usize::from(keyspace.assignment)].partitions;
-        for node in partitions.iter().flat_map(|replicas| replicas.nodes()) {
+    let nodes = Vec::from_iter(topology.assignments.iter().map(|it| it.nodes()));
+    for keyspace in keyspaces.iter().filter_map(|it| topology.keyspace(it.id)) {
+        for &node in &nodes[usize::from(keyspace.assignment)] {
             holders.entry(node).or_default().insert(keyspace.id);
         }
     }

@@ -14,7 +14,7 @@ use crate::replication::{Rule, retarget, rule_with};
 use crate::topology_codec::{MAX_TOPOLOGY_BYTES, encode_topology};
 
 /// Maximum number of keyspaces. Whoever copies a partition asks for each of them.
-pub const MAX_KEYSPACES: usize = 256;
+pub const MAX_KEYSPACES: usize = 2048;
 
 /// Why a keyspace cannot be created or changed like this.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -575,9 +575,11 @@ mod tests {
         }
         let none = next_topology(&topology, &create("a", &[Setting::Replicas(0)]));
         assert!(matches!(none, Err(ChangeError::Proposal(_))), "{none:?}");
-        for name in 2..MAX_KEYSPACES {
-            topology = changed(&topology, &create(&name.to_string(), &[]));
-        }
+        let keyspace = |id| Keyspace::new(KeyspaceId(id), &id.to_string(), 0);
+        topology
+            .keyspaces
+            .extend((2..MAX_KEYSPACES as u32 - 1).map(keyspace));
+        topology = changed(&topology, &create("last", &[]));
         assert_eq!(
             refused(&topology, &create("a", &[])),
             KeyspaceError::TooMany

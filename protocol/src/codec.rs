@@ -26,7 +26,7 @@ const MAX_DEPTH: usize = 32;
 /// takes much more memory than its bytes.
 const MAX_JOIN_LEN: usize = 8 << 10;
 /// Maximum length in bytes of a request for hot keys. The ids of all keyspaces fit.
-const MAX_HOT_LEN: usize = 8 << 10;
+const MAX_HOT_LEN: usize = 12 << 10;
 
 /// The error for a body that is not what its opcode says.
 #[derive(Debug, thiserror::Error)]

@@ -1,5 +1,7 @@
 //! What holds between a topology and the one that follows it.
 
+use std::collections::BTreeSet;
+
 use dunlin_protocol::Topology;
 
 /// Asserts, in builds with debug assertions, what every change of a valid topology must keep.
@@ -25,18 +27,26 @@ pub(super) fn debug_assert_follows(before: &Topology, next: &Topology) {
         next.next_keyspace >= before.next_keyspace
             && next.keyspaces.iter().all(|keyspace| {
                 keyspace.id >= before.next_keyspace
-                    || before.keyspaces.iter().any(|known| known.id == keyspace.id)
+                    || before
+                        .keyspaces
+                        .binary_search_by_key(&keyspace.id, |it| it.id)
+                        .is_ok()
             }),
         "the id of a keyspace is never used again"
     );
+    let assignments = before
+        .live_keyspaces()
+        .filter_map(|it| Some((it.assignment, next.keyspace(it.id)?.assignment)));
     debug_assert!(
-        before.live_keyspaces().all(|keyspace| {
-            next.partitioning.all().all(|partition| {
-                let both = before.replicas(keyspace.id, partition);
-                let both = both.zip(next.replicas(keyspace.id, partition));
-                both.is_none_or(|(before, next)| next.number >= before.number)
-            })
-        }),
+        BTreeSet::from_iter(assignments)
+            .into_iter()
+            .all(|(old, new)| {
+                let old = &before.assignments[usize::from(old)].partitions;
+                let new = &next.assignments[usize::from(new)].partitions;
+                old.iter()
+                    .zip(new)
+                    .all(|(old, new)| new.number >= old.number)
+            }),
         "the number of a placement never goes back"
     );
 }

@@ -75,17 +75,30 @@ impl Lags {
 
     /// Returns how far a keyspace is.
     pub fn of_keyspace(&self, topology: &Topology, keyspace: &Keyspace) -> KeyspaceLag {
+        let assignment = &topology.assignments[usize::from(keyspace.assignment)];
+        self.among(&assignment.nodes(), keyspace)
+    }
+
+    /// Returns how far each live keyspace is, in order.
+    pub fn of_keyspaces(&self, topology: &Topology) -> Vec<KeyspaceLag> {
+        let nodes = Vec::from_iter(topology.assignments.iter().map(|it| it.nodes()));
+        let lag = |it: &Keyspace| self.among(&nodes[usize::from(it.assignment)], it);
+        topology.live_keyspaces().map(lag).collect()
+    }
+
+    fn among(&self, replicas: &BTreeSet<NodeId>, keyspace: &Keyspace) -> KeyspaceLag {
         let told = self.0.iter().filter_map(|(node, status)| {
-            let mut all = status.keyspaces.iter();
-            Some((*node, all.find(|it| it.keyspace == keyspace.id)?))
+            let at = status
+                .keyspaces
+                .binary_search_by_key(&keyspace.id, |it| it.keyspace);
+            Some((*node, &status.keyspaces[at.ok()?]))
         });
         let told: Vec<_> = told.collect();
         let worst = |lag: fn(&KeyspaceRepair) -> Option<u64>| {
             let lags: Option<Vec<u64>> = told.iter().map(|(_, it)| lag(it)).collect();
             lags?.into_iter().max()
         };
-        let partitions = &topology.assignments[usize::from(keyspace.assignment)].partitions;
-        let replicas = partitions.iter().flat_map(|replicas| replicas.nodes());
+        let replicas = replicas.iter().copied();
         let mut held_back_by: BTreeSet<_> = replicas.filter(|it| self.of(*it).is_none()).collect();
         if held_back_by.is_empty() {
             // A node that catches up names the peer whose writes it lacks, but is the cause itself.

@@ -7,7 +7,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use dunlin_membership::{TopologyError, decode_extended, encode_extended};
 use dunlin_protocol::Assignment;
 use dunlin_protocol::{
-    Epoch, Extension, KeyspaceId, NodeId, PartitionId, Replicas, Topology, Version,
+    Epoch, Extended, Extension, KeyspaceId, NodeId, PartitionId, Replicas, Topology, Version,
 };
 use serde::{Deserialize, Serialize};
 
@@ -126,11 +126,13 @@ impl Holdings {
     /// Returns what the node `me` holds once it knows `topology`. It may have missed some epochs
     /// before that one.
     pub(crate) fn under(&self, me: NodeId, topology: &Topology) -> Self {
-        let taken: BTreeSet<_> = self.stale.iter().copied().collect();
-        let is_free = |partition: PartitionId, id: KeyspaceId, generation: u8| {
-            !taken.contains(&(partition, id.in_generation(generation)))
-                && !taken.contains(&(partition, id.chunks().in_generation(generation)))
-        };
+        // Keyspaces change generations together, so `system` stands for all of them here.
+        let known = self.stale.iter().filter_map(|(partition, stored)| {
+            let id = stored.without_generation();
+            self.share_of(id.owner())?;
+            Some((*partition, KeyspaceId(stored.0 ^ id.0)))
+        });
+        let generations: BTreeSet<_> = known.collect();
         let epoch = topology.epoch;
         let share = |before: Option<u16>, assignment: u16| {
             let replicas = &topology.assignments[usize::from(assignment)].partitions;
@@ -138,8 +140,8 @@ impl Holdings {
             let held = partitions.map(|(partition, replicas)| {
                 let held = self.held(before, partition);
                 held.under(me, replicas, epoch, |generation| {
-                    let mut keyspaces = self.keyspaces.iter();
-                    keyspaces.all(|(id, _)| is_free(partition, *id, generation))
+                    !generations
+                        .contains(&(partition, KeyspaceId::SYSTEM.in_generation(generation)))
                 })
             });
             held.collect::<Vec<_>>()
@@ -163,7 +165,8 @@ impl Holdings {
         let keepers = self
             .keepers
             .under(me, &topology.keepers, epoch, |generation| {
-                is_free(topology.own_partition(), KeyspaceId::TOPOLOGY, generation)
+                let stored = KeyspaceId::TOPOLOGY.in_generation(generation);
+                !self.stale.contains(&(topology.own_partition(), stored))
             });
         let mut next = Self {
             keepers,
@@ -185,6 +188,10 @@ impl Holdings {
         let mut forgotten = BTreeMap::new();
         for (keyspace, old) in &before.keyspaces {
             let new = self.share_of(*keyspace);
+            if new.is_some() && self.keyspaces.len() > Extended::MAX_UNGROUPED_KEYSPACES {
+                // These would be millions of empty pairs. `with_leftovers` adds those with data.
+                continue;
+            }
             let pairs = forgotten.entry((*old, new)).or_insert_with(|| {
                 let old = before.shares.get(usize::from(*old));
                 let old = (0..=u16::MAX)
@@ -210,6 +217,24 @@ impl Holdings {
     /// What the node has forgotten, as the engine names it.
     pub(crate) fn stale(&self) -> &[(PartitionId, KeyspaceId)] {
         &self.stale
+    }
+
+    /// Returns the same with those of the engine's pairs noted as stale that are of another
+    /// generation, or `None` if all are noted.
+    pub(crate) fn with_leftovers(&self, occupied: Vec<(PartitionId, KeyspaceId)>) -> Option<Self> {
+        let is_left = |(partition, stored): &(PartitionId, KeyspaceId)| {
+            let id = stored.without_generation();
+            self.stored(id, *partition) != *stored && self.share_of(id.owner()).is_some()
+        };
+        let mut left: BTreeSet<_> = occupied.into_iter().filter(is_left).collect();
+        for pair in &self.stale {
+            left.remove(pair);
+        }
+        (!left.is_empty()).then(|| {
+            let mut next = self.clone();
+            next.stale.extend(left);
+            next
+        })
     }
 
     /// Returns the same without what the engine has given up.

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::id::{Epoch, KeyspaceId, NodeId, PartitionId};
 use crate::key::Key;
 use crate::message::block::{AskBlocks, Blocks, Ingested};
+use crate::message::peer::Partitions;
 use crate::record::{Content, Record, RecordHead};
 use crate::register::Survey;
 use crate::time::{Ballot, Millis, Stamp};
@@ -40,6 +41,9 @@ pub enum RepairRequest {
     KeyspaceRoots(Unit, Epoch),
     /// List the changes of several units, as far as they fit a page. From version 3.
     ManyChanges(Vec<AskChanges>),
+    /// Name the keyspaces that hold anything in some partitions of a keyspace's assignment. From
+    /// version 3.
+    Occupied(Partitions),
     /// Tell which of some keys may be collected.
     Survey(AskSurvey),
     /// List records in blocks. From version 3.
@@ -60,6 +64,9 @@ pub enum RepairReply {
     KeyspaceRoots(Vec<(KeyspaceId, u128)>),
     /// A page for each of the first units, at least one. Only the last may have a next page.
     ManyChanges(Vec<Changes>),
+    /// The partitions that the replica answers for, as far as they fit. Each has its keyspaces in
+    /// order, including those for chunks, and perhaps those of other assignments.
+    Occupied(Vec<(PartitionId, Vec<KeyspaceId>)>),
     /// What the replica says of each key, in the order of the request.
     Survey(Vec<Survey>),
     /// A page of blocks.

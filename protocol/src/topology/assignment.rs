@@ -1,8 +1,11 @@
 //! `Assignment`: the replicas of all partitions, for one replication rule.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use super::{Holder, Replicas, Replication};
+use crate::id::NodeId;
 
 /// The replicas of all partitions, for one replication rule.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
@@ -38,6 +41,11 @@ impl Assignment {
             partitions,
             replication: Replication::default(),
         }
+    }
+
+    /// Returns the nodes that hold a partition, or shall hold one.
+    pub fn nodes(&self) -> BTreeSet<NodeId> {
+        self.partitions.iter().flat_map(Replicas::nodes).collect()
     }
 
     /// Leaves out what version 1 lacks, as its clients do. No node may count quorums by the rest.

@@ -52,6 +52,9 @@ pub struct Extended {
 }
 
 impl Extended {
+    /// Maximum number of keyspaces before [`Version::GROUPS`].
+    pub const MAX_UNGROUPED_KEYSPACES: usize = 256;
+
     /// Checks that nothing in it is newer than its version.
     pub fn validate(&self) -> Result<(), NeedsFinish> {
         if self.extension.version < Version::REGIONS
@@ -60,6 +63,13 @@ impl Extended {
             return self
                 .extension
                 .require(Version::REGIONS, "placing a keyspace by region");
+        }
+        if self.topology.keyspaces.len() > Self::MAX_UNGROUPED_KEYSPACES {
+            let feature = format!(
+                "having more than {} keyspaces",
+                Self::MAX_UNGROUPED_KEYSPACES
+            );
+            self.extension.require(Version::GROUPS, &feature)?;
         }
         self.extension.validate()
     }

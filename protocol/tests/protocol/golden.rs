@@ -12,6 +12,7 @@ mod version_3_compact;
 mod version_3_disk;
 mod version_3_fast;
 mod version_3_feed;
+mod version_3_groups;
 mod version_3_levels;
 mod version_3_names;
 mod version_3_origins;

@@ -53,7 +53,7 @@ pub(super) fn print(lags: &Lags, topology: &Topology, output: &mut Output) -> Re
 
 fn print_keyspaces(lags: &Lags, topology: &Topology, output: &mut Output) -> Result<(), Failure> {
     let all = topology.live_keyspaces();
-    let mut all: Vec<_> = all.map(|it| (it, lags.of_keyspace(topology, it))).collect();
+    let mut all: Vec<_> = all.zip(lags.of_keyspaces(topology)).collect();
     all.sort_by_key(|(_, lag)| Reverse(lag.held_back_by.len() + lag.collection_held_back_by.len()));
     let row = |(keyspace, lag): &(&Keyspace, KeyspaceLag)| {
         [
@@ -95,8 +95,7 @@ pub(super) fn add_fields(lags: &Lags, topology: &Topology, object: &mut Map<Stri
         member["jobs"] = own.map_or(Value::Null, |own| own.jobs.iter().map(job).collect());
     }
     let shown = object.get_mut("keyspaces").and_then(Value::as_array_mut);
-    for (shown, keyspace) in shown.into_iter().flatten().zip(topology.live_keyspaces()) {
-        let lag = lags.of_keyspace(topology, keyspace);
+    for (shown, lag) in shown.into_iter().flatten().zip(lags.of_keyspaces(topology)) {
         shown["fresh_millis"] = lag.fresh_millis.into();
         shown["complete_millis"] = lag.complete_millis.into();
         shown["held_back_by"] = ids(&lag.held_back_by);

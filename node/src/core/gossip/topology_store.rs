@@ -30,6 +30,8 @@ pub(crate) struct TopologyStore {
     pub(super) next: Option<Extended>,
     /// The epoch whose members the outbox connects to.
     connected: Option<Epoch>,
+    /// Whether the engine was searched for leftovers under the present holdings.
+    is_searched: bool,
 }
 
 impl TopologyStore {
@@ -51,6 +53,7 @@ impl TopologyStore {
             is_submitted: false,
             next: None,
             connected: None,
+            is_searched: false,
         }
     }
 
@@ -62,6 +65,18 @@ impl TopologyStore {
     /// durable. Until then it would be given up again, which does no harm.
     pub(crate) fn forget_stale(&mut self, given_up: &BTreeSet<(PartitionId, KeyspaceId)>) {
         self.holdings = self.holdings.without_stale(given_up).into();
+    }
+
+    /// Notes the forgotten data that the holdings do not list. A restart finds it again.
+    pub(crate) fn find_leftovers(
+        &mut self,
+        occupied: impl FnOnce() -> Vec<(PartitionId, KeyspaceId)>,
+    ) {
+        if !std::mem::replace(&mut self.is_searched, true)
+            && let Some(holdings) = self.holdings.with_leftovers(occupied())
+        {
+            self.holdings = holdings.into();
+        }
     }
 
     /// The epoch of the latest topology that this node has, durable or not.
@@ -159,6 +174,7 @@ impl TopologyStore {
             tracing::info!(epoch = %new.topology.epoch, "a newer topology is adopted");
         }
         self.holdings = new.holdings;
+        self.is_searched = false;
         self.extension = new.extension.clone();
         self.placement = Arc::new(Placement::new(Arc::new(new.topology)).extended(new.extension));
         (self.encoded, self.encoded_whole) = encode(&self.placement);

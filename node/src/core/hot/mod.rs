@@ -12,7 +12,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dunlin_membership::MAX_KEYSPACES;
 use dunlin_protocol::message::{AskHot, HotReport, KeyName, Usage};
 use dunlin_protocol::{KeyspaceId, PartitionId, SplitMix, Status, Tick};
 
@@ -27,6 +26,8 @@ const EXACT: u64 = 1_024;
 const ENTRIES: usize = 4_096;
 /// The same for one keyspace.
 const ENTRIES_EACH: usize = 128;
+/// Maximum number of keyspaces in a window. A hot one is among the first to get a request.
+const MAX_KEYSPACES: usize = 256;
 /// An estimate from fewer samples is not reported. Under an even load, any key has one by chance.
 const LEAST_SAMPLES: u32 = 4;
 
@@ -155,7 +156,7 @@ impl HotKeys {
     }
 
     /// Begins to count a keyspace, at the expense of the others' entries. Returns `false` if there
-    /// is no room, because keyspaces were dropped and created within this window.
+    /// is no room.
     #[cold]
     fn enter(&mut self, keyspace: KeyspaceId) -> bool {
         if self.present.len() >= MAX_KEYSPACES {

@@ -48,7 +48,7 @@ impl Node {
             PeerRequest::Repair(RepairRequest::Blocks(asked)) => {
                 (asked.changes.number, asked.changes.unit.keyspace)
             }
-            PeerRequest::FindEmpty(asked) => {
+            PeerRequest::FindEmpty(asked) | PeerRequest::Repair(RepairRequest::Occupied(asked)) => {
                 let numbers = asked.partitions.iter().map(|(_, number)| *number);
                 (numbers.max().unwrap_or_default(), asked.keyspace)
             }

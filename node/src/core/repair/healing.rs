@@ -130,6 +130,9 @@ impl Healing {
             .collect();
         reports.sort_unstable();
         reports.dedup();
+        gossip
+            .topologies
+            .find_leftovers(|| replica.engine().occupied());
         let whole = self.end_suspicions(gossip, replica);
         self.forget_given_up(gossip, replica);
         let stale = gossip.holdings().stale().iter().copied();

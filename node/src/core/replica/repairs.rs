@@ -69,13 +69,6 @@ impl Replica {
         self.store.holdings.stored(unit.keyspace, unit.partition)
     }
 
-    /// The number of a unit's tombstones and stubs.
-    pub(crate) fn tombstones(&self, unit: Unit) -> u64 {
-        self.store
-            .engine
-            .tombstones(self.stored(unit), unit.partition)
-    }
-
     /// Carries out a request of catch-up or collection.
     pub(super) fn repair(
         &mut self,
@@ -86,6 +79,7 @@ impl Replica {
     ) -> Option<Answered> {
         let answer = match request {
             RepairRequest::Roots(asked) => self.roots(wall, placement, asked).map_err(Stop::from),
+            RepairRequest::Occupied(asked) => Ok(self.find_occupied(placement, asked)),
             RepairRequest::KeyspaceRoots(lead, epoch) => self
                 .keyspace_roots(placement, *lead, *epoch)
                 .map_err(Stop::from),

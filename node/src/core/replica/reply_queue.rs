@@ -154,6 +154,9 @@ fn value_bytes(body: &PeerReplyBody) -> usize {
             pages.iter().map(|page| page.byte_len()).sum()
         }
         PeerReplyBody::Repair(RepairReply::KeyspaceRoots(roots)) => size_of_val(&**roots),
+        PeerReplyBody::Repair(RepairReply::Occupied(all)) => {
+            all.iter().map(|(_, it)| size_of_val(&**it)).sum()
+        }
         _ => 0,
     }
 }

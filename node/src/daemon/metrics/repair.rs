@@ -69,7 +69,10 @@ fn write_keyspaces(page: &mut Page, node: &NodeMetrics) {
     let keyspaces = || {
         let all = node.repair.keyspaces.iter().filter(|_| node.repair.is_on);
         all.filter_map(|it| {
-            let (_, name) = node.keyspaces.iter().find(|(id, _)| *id == it.keyspace)?;
+            let at = node
+                .keyspaces
+                .binary_search_by_key(&it.keyspace, |(id, _)| *id);
+            let (_, name) = &node.keyspaces[at.ok()?];
             Some((vec![("keyspace", name.clone())], it))
         })
     };

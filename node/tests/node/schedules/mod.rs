@@ -20,6 +20,7 @@ mod explore;
 mod fast;
 mod floods;
 mod gathers;
+mod groups;
 mod hand_over;
 mod hanging;
 mod healing;

@@ -186,7 +186,12 @@ fn recovery_loses_nothing_while_the_old_replicas_have_a_majority() {
     let is_copy = |m: &Message| {
         matches!(
             m.body,
-            Body::Request(_, PeerRequest::Scan(_) | PeerRequest::FindEmpty(_))
+            Body::Request(
+                _,
+                PeerRequest::Scan(_)
+                    | PeerRequest::FindEmpty(_)
+                    | PeerRequest::Repair(dunlin_protocol::message::RepairRequest::Occupied(_))
+            )
         )
     };
     let is_cut = |m: &Message| m.from >= 3 || m.to >= 3;

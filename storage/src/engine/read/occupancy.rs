@@ -5,6 +5,7 @@ use dunlin_protocol::{KeyspaceId, PartitionId};
 
 use crate::engine::Engine;
 use crate::index::digest::Digest;
+use crate::key::Prefix;
 
 /// What a partition holds of a keyspace.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -23,6 +24,14 @@ pub struct Occupancy {
 }
 
 impl Engine {
+    /// Returns the partitions and keyspaces that hold anything, in no order. Does no I/O.
+    pub fn occupied(&self) -> Vec<(PartitionId, KeyspaceId)> {
+        let mut all = Vec::new();
+        self.memtable
+            .each_digests(|digests| all.extend(digests.iter().map(|(it, _)| pair(it))));
+        all
+    }
+
     /// Makes the next [`take_occupancy`](Self::take_occupancy) report all that the engine holds.
     pub fn track_occupancy(&self) {
         self.memtable.each_digests(|digests| digests.track());
@@ -33,10 +42,11 @@ impl Engine {
     pub fn take_occupancy(&self) -> Vec<Occupancy> {
         let mut changed = Vec::new();
         self.memtable.each_digests(|digests| {
-            digests.take_changed(|[p0, p1, keyspace @ ..], summary, latest_second| {
+            digests.take_changed(|prefix, summary, latest_second| {
+                let (partition, keyspace) = pair(prefix);
                 changed.push(Occupancy {
-                    keyspace: KeyspaceId(u32::from_be_bytes(keyspace)),
-                    partition: PartitionId(u16::from_be_bytes([p0, p1])),
+                    keyspace,
+                    partition,
                     root: (!summary.is_empty()).then_some(summary.root),
                     latest_second,
                     tombstones: summary.records.saturating_sub(summary.values),
@@ -45,4 +55,11 @@ impl Engine {
         });
         changed
     }
+}
+
+fn pair([p0, p1, keyspace @ ..]: Prefix) -> (PartitionId, KeyspaceId) {
+    (
+        PartitionId(u16::from_be_bytes([p0, p1])),
+        KeyspaceId(u32::from_be_bytes(keyspace)),
+    )
 }

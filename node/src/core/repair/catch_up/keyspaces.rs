@@ -81,6 +81,12 @@ impl CatchUp {
         let Some(list) = self.lists.get_mut(&number) else {
             return;
         };
+        // The roots of a damaged replica may still count what it has lost.
+        let suspects = cx.replica.engine().suspect_partitions();
+        list.has_failed |= cx
+            .replica
+            .answers_for_group(list.lead, cx.placement, &suspects)
+            .is_none();
         let queue = |(keyspace, theirs)| {
             let own = cx.replica.root(Unit {
                 keyspace,

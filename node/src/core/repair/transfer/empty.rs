@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use dunlin_protocol::message::{Partitions, PeerRequest};
-use dunlin_protocol::{KeyspaceId, Mark, Moving, NodeId, PartitionId, Topology};
+use dunlin_protocol::message::{Partitions, PeerRequest, RepairReply, RepairRequest};
+use dunlin_protocol::{KeyspaceId, Mark, Moving, NodeId, PartitionId, Serial, Topology, Version};
 
 use super::{OWNER, Safety, Transfers};
 use crate::core::dispatch::{Reply, RequestId};
@@ -16,6 +16,9 @@ const MOST: usize = 1024;
 /// How long the other nodes have to answer. What is not known by then is copied.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// With more keyspaces than this, asking again is cheaper than copying them all.
+const MOST_COPIED_BLINDLY: usize = 64;
+
 /// Partitions of one assignment that may be empty.
 pub(super) struct Search {
     pub(super) number: u64,
@@ -23,6 +26,10 @@ pub(super) struct Search {
     keyspaces: Vec<KeyspaceId>,
     /// The nodes that hold nothing there.
     empty: BTreeMap<(PartitionId, KeyspaceId), BTreeSet<NodeId>>,
+    /// From version 3 instead: the only keyspaces of which each node holds anything, in order.
+    occupied: BTreeMap<PartitionId, BTreeMap<NodeId, Vec<KeyspaceId>>>,
+    /// Whether a partition without a quorum of answers is left to a later search.
+    insists: bool,
     /// What was asked, by the slot of the request.
     asked: BTreeMap<u16, (NodeId, KeyspaceId)>,
 }
@@ -51,7 +58,7 @@ impl Search {
     }
 }
 
-/// The keyspaces of an assignment, and those for their chunks.
+/// The keyspaces of an assignment, and those for their chunks, in order.
 fn keyspaces_of(topology: &Topology, assignment: u16) -> Vec<KeyspaceId> {
     let keyspaces = topology.keyspaces.iter();
     let ids = keyspaces.filter(|k| k.assignment == assignment);
@@ -78,20 +85,27 @@ impl Transfers {
             partitions.insert(moving.partition, moving);
         }
         let topology = cx.placement.topology().clone();
+        let is_grouped = cx.has_version(Version::GROUPS);
+        let keyspaces = keyspaces_of(&topology, first.assignment);
         let mut search = Search {
             number: cx.dispatch.draw(OWNER),
             partitions,
-            keyspaces: keyspaces_of(&topology, first.assignment),
+            insists: is_grouped && keyspaces.len() > MOST_COPIED_BLINDLY,
+            keyspaces,
+            occupied: BTreeMap::new(),
             empty: BTreeMap::new(),
             asked: BTreeMap::new(),
         };
         let replicas = &topology.assignments[usize::from(first.assignment)].partitions;
         let mut requests = Vec::new();
-        for keyspace in &search.keyspaces {
+        let asked = if is_grouped { 1 } else { usize::MAX };
+        for keyspace in search.keyspaces.iter().take(asked) {
             let mut calls = BTreeMap::<NodeId, Vec<_>>::new();
             for (partition, moving) in &search.partitions {
                 let silent = &self.silent;
-                let answers = |node: &NodeId| cx.peers.is_alive(*node) && !silent.contains(node);
+                let answers = |node: &NodeId| {
+                    cx.peers.is_alive(*node) && (search.insists || !silent.contains(node))
+                };
                 let voters = replicas[usize::from(partition.0)].voters();
                 for node in voters.map(|holder| holder.node).filter(answers) {
                     let call = calls.entry(node).or_default();
@@ -108,7 +122,12 @@ impl Transfers {
                     keyspace: *keyspace,
                     partitions,
                 };
-                requests.push((node, id, PeerRequest::FindEmpty(asked)));
+                let request = if is_grouped {
+                    PeerRequest::Repair(RepairRequest::Occupied(asked))
+                } else {
+                    PeerRequest::FindEmpty(asked)
+                };
+                requests.push((node, id, request));
             }
         }
         let number = search.number;
@@ -139,6 +158,14 @@ impl Transfers {
                 let nodes = search.empty.entry((partition, keyspace)).or_default();
                 nodes.insert(node);
             }
+        } else if let Reply::Repair(RepairReply::Occupied(partitions)) = reply {
+            for (partition, keyspaces) in partitions {
+                search
+                    .occupied
+                    .entry(partition)
+                    .or_default()
+                    .insert(node, keyspaces);
+            }
         }
         if search.asked.is_empty() {
             self.end_search(cx);
@@ -147,7 +174,7 @@ impl Transfers {
 
     /// Goes on to copy the partitions that hold something, or may.
     pub(super) fn end_search(&mut self, cx: &mut JobContext<'_, '_>) {
-        let Some(search) = self.search.take() else {
+        let Some(mut search) = self.search.take() else {
             return;
         };
         let silent = search.asked.values().map(|(node, _)| *node);
@@ -160,15 +187,33 @@ impl Transfers {
                 continue;
             };
             let list = cx.placement.list_of(replicas);
-            let is_empty = |keyspace: &KeyspaceId| {
-                let nodes = search.empty.get(&(partition, *keyspace));
-                nodes.is_some_and(|nodes| {
-                    let empty = nodes.iter().filter_map(|node| list.number_of(*node));
-                    let old = list.quorums.of_old(topology.is_serial_off(*keyspace));
-                    old.is_quorum(empty.collect())
-                })
+            let is_serial_off = assignment.is_some_and(|it| it.replication.serial == Serial::Off);
+            let is_quorum = |nodes: &mut dyn Iterator<Item = &NodeId>| {
+                let replicas = nodes.filter_map(|node| list.number_of(*node)).collect();
+                list.quorums.of_old(is_serial_off).is_quorum(replicas)
             };
-            let mut filled = search.keyspaces.clone();
+            let occupied = search.occupied.remove(&partition).unwrap_or_default();
+            let is_empty = |keyspace: &KeyspaceId| {
+                let without = occupied
+                    .iter()
+                    .filter(|(_, it)| it.binary_search(keyspace).is_err());
+                let nodes = search
+                    .empty
+                    .get(&(partition, *keyspace))
+                    .into_iter()
+                    .flatten();
+                is_quorum(&mut nodes.chain(without.map(|(node, _)| node)))
+            };
+            let mut filled = if is_quorum(&mut occupied.keys()) {
+                let named = BTreeSet::from_iter(occupied.values().flatten().copied()).into_iter();
+                named
+                    .filter(|it| search.keyspaces.binary_search(it).is_ok())
+                    .collect()
+            } else if search.insists {
+                continue;
+            } else {
+                search.keyspaces.clone()
+            };
             filled.retain(|keyspace| !is_empty(keyspace));
             if filled.is_empty() {
                 Mark::NothingToCopy.meet();
