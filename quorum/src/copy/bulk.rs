@@ -3,7 +3,7 @@
 //! It never advances the copy, which afterwards compares the same keys with a quorum. So it may
 //! skip any key, and stop at any time.
 
-use dunlin_protocol::Key;
+use dunlin_protocol::{Key, ReplicaSet};
 
 use super::{CopyEffect, PartitionCopy};
 
@@ -12,6 +12,8 @@ use super::{CopyEffect, PartitionCopy};
 pub(super) struct Bulk {
     /// The last key that they covered.
     upto: Option<Key>,
+    /// The replicas that have sent their last page. If they were stale, another one follows.
+    exhausted: ReplicaSet,
     /// The replica whose blocks are in flight.
     pub(super) source: Option<usize>,
 }
@@ -37,7 +39,6 @@ impl PartitionCopy {
     /// Lets the copy ask for blocks. It does so only if it knows this node's own replica.
     pub fn in_bulk(mut self) -> Self {
         self.bulk = Some(Bulk::default());
-        self.heads_only = true;
         self
     }
 
@@ -60,7 +61,10 @@ impl PartitionCopy {
                     });
                 }
             }
-            BlocksOutcome::Stored { .. } => self.bulk = None,
+            BlocksOutcome::Stored { .. } => {
+                bulk.exhausted.insert(replica);
+                bulk.upto = None;
+            }
             BlocksOutcome::Failed => self.fail(replica),
             BlocksOutcome::Refused => {}
         }
@@ -70,7 +74,11 @@ impl PartitionCopy {
 
     /// Starts the bulk phase if it is due. Returns whether blocks are in flight.
     pub(super) fn ask_blocks(&mut self) -> bool {
-        let nearest = self.nearest();
+        let exhausted = self
+            .bulk
+            .as_ref()
+            .map_or(ReplicaSet::EMPTY, |it| it.exhausted);
+        let nearest = self.sources().find(|it| !exhausted.contains(*it));
         let Some(bulk) = &mut self.bulk else {
             return false;
         };

@@ -95,8 +95,6 @@ pub struct PartitionCopy {
     own: Option<usize>,
     /// Whether the keys are those of chunks.
     is_of_chunks: bool,
-    /// Whether pages never bring values. Chunks, and the values that blocks omit, are too large.
-    heads_only: bool,
     /// The old replicas whose pages are merged. They are a quorum.
     chosen: ReplicaSet,
     failed: ReplicaSet,
@@ -113,7 +111,7 @@ pub struct PartitionCopy {
     has_digests: bool,
     /// How many narrow digests to compare before a wide one is tried again.
     narrow_left: u32,
-    /// `None` if no more blocks are wanted.
+    /// `None` if the replicas send no blocks.
     bulk: Option<Bulk>,
     /// The keys that are being copied.
     open: BTreeMap<Key, OpenKey>,
@@ -164,7 +162,6 @@ impl PartitionCopy {
             order: Vec::new(),
             own,
             is_of_chunks: false,
-            heads_only: false,
             chosen: ReplicaSet::EMPTY,
             failed: ReplicaSet::EMPTY,
             feeds: BTreeMap::new(),
@@ -185,7 +182,6 @@ impl PartitionCopy {
     /// key they belong.
     pub fn of_chunks(mut self) -> Self {
         self.is_of_chunks = true;
-        self.heads_only = true;
         self
     }
 
@@ -370,17 +366,20 @@ impl PartitionCopy {
         self.quorums.is_quorum(self.chosen)
     }
 
-    /// The chosen replica that sends the values.
-    fn nearest(&self) -> Option<usize> {
-        let mut others = self.order.iter().copied();
-        others.find(|r| self.chosen.contains(*r) && self.own != Some(*r))
+    /// The chosen replicas that can send values, the best first.
+    fn sources(&self) -> impl Iterator<Item = usize> {
+        let others = self.order.iter().copied();
+        others.filter(|r| self.chosen.contains(*r) && self.own != Some(*r))
     }
 
     /// Asks for the pages that are missing. Returns whether all are there.
     fn ask(&mut self) -> bool {
+        // Chunks, and the values that blocks omit, are too large for a page.
+        let heads_only = self.is_of_chunks || self.bulk.is_some() && self.own.is_some();
         let whole = self
-            .nearest()
-            .filter(|_| self.lacks_most && !self.heads_only);
+            .sources()
+            .next()
+            .filter(|_| self.lacks_most && !heads_only);
         for (replica, feed) in &mut self.feeds {
             if !feed.is_ready() && !std::mem::replace(&mut feed.is_asked, true) {
                 self.effects.push_back(CopyEffect::Page {

@@ -173,3 +173,40 @@ proptest! {
         prop_assert_eq!(work.changed, copy(&replicas, false).changed);
     }
 }
+
+#[test]
+fn stale_source_of_blocks_is_followed_by_another() {
+    let mut copy = PartitionCopy::new(Quorums::majority(3), Some(3)).in_bulk();
+    copy.resume(vec![0, 1, 2]);
+    loop {
+        match copy.poll().expect("it is not done") {
+            CopyEffect::Blocks { replica: 0, .. } => copy.take_blocks(BlocksOutcome::Stored {
+                next: None,
+                lacked_most: false,
+            }),
+            CopyEffect::Blocks { replica, after } => {
+                return assert_eq!((replica, after), (1, Some(key(0))));
+            }
+            CopyEffect::Page {
+                replica,
+                after: None,
+                ..
+            } => {
+                let view = view(1).filter(|_| replica == 1);
+                let entry = view.map(|view| PageEntry {
+                    partition: PartitionId(0),
+                    key: key(0),
+                    view,
+                });
+                let page = ReplicaPage {
+                    done: entry.is_none(),
+                    entries: Vec::from_iter(entry),
+                    digest: None,
+                };
+                copy.take_page(replica, Some(page));
+            }
+            CopyEffect::Install { key, .. } => copy.take_stored(&key, true),
+            other => panic!("{other:?}"),
+        }
+    }
+}

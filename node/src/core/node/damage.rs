@@ -17,9 +17,10 @@ impl Node {
         let stranded = std::mem::take(&mut self.machines.jobs.topology.stranded);
         self.healing
             .fall_back(&stranded, &self.gossip, &self.replica);
+        let free_bytes = self.disk_space.map(|it| it.free_bytes);
         let damaged = self
             .healing
-            .step(now.tick, &mut self.gossip, &mut self.replica);
+            .step(now.tick, free_bytes, &mut self.gossip, &mut self.replica);
         if !damaged.is_empty() {
             self.with_jobs(now, out, |jobs, cx| {
                 jobs.topology.report_damage(damaged, cx)

@@ -18,6 +18,8 @@ use crate::core::replica::{Rechecked, Replica, Work};
 /// How long discards are batched during a rebalancing. Each one makes the engine rewrite tables and
 /// scan its whole index.
 const DISCARD_INTERVAL: Duration = Duration::from_secs(30);
+/// The free disk space below which discards do not wait.
+const AMPLE_BYTES: u64 = 4 << 30;
 
 /// The damaged partitions of this node, and the data that its engine is giving up. It sends no
 /// request itself: the topology's job passes its reports on.
@@ -108,6 +110,7 @@ impl Healing {
     pub(crate) fn step(
         &mut self,
         now: Tick,
+        free_bytes: Option<u64>,
         gossip: &mut Gossip,
         replica: &mut Replica,
     ) -> Vec<Moving> {
@@ -141,14 +144,14 @@ impl Healing {
         let (mut kept, mut pairs): (Vec<_>, Vec<_>) = stale
             .filter(|it| !self.given_up.contains(it))
             .partition(|it| is_kept(*it));
-        let since = self.stale_since.take().unwrap_or(now);
-        if !pairs.is_empty()
+        self.stale_since = (!pairs.is_empty()).then(|| self.stale_since.unwrap_or(now));
+        if let Some(since) = self.stale_since
             && now.since(since) < DISCARD_INTERVAL
             && suspects.is_empty()
-            && !(is_full || replica.engine().is_disk_short())
+            && !is_full
+            && free_bytes.is_none_or(|free| free >= AMPLE_BYTES)
             && self.expects_more(&pairs, &topology)
         {
-            self.stale_since = Some(since);
             kept.append(&mut pairs);
         }
         replica.engine().set_aside(&kept);
@@ -160,6 +163,7 @@ impl Healing {
             };
             if replica.defer(Work::Discard { pairs, whole }).is_ok() {
                 self.discarding = Some(discarding);
+                self.stale_since = None;
             }
         }
         reports

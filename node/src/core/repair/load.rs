@@ -4,6 +4,7 @@
 //! jobs have much to do, it asks all live members once a second. A missing answer counts as load.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use dunlin_protocol::message::{PeerReplyBody, PeerRequest, RepairReply, RepairRequest};
 use dunlin_protocol::{NodeId, Outcome, Version};
@@ -13,6 +14,9 @@ use crate::core::job::{Job, JobContext, JobStatus};
 
 /// Maximum number of client operations per second on an idle node. Health checks stay below it.
 const IDLE_OPERATIONS: u64 = 10;
+/// Each wait of this length counts as one more operation. Otherwise a client that is far away, has
+/// large requests, or is slowed down by the jobs, would go unnoticed.
+const OPERATION_MILLIS: u64 = 10;
 /// Minimum number of bytes per second that makes a poll worthwhile.
 const POLL_FROM_BYTES: u64 = 256 << 10;
 
@@ -21,6 +25,8 @@ pub(crate) struct LoadPoll {
     /// The client operations that this node has coordinated: in all, and in the last round.
     total: u64,
     recent: u64,
+    /// The entries that backups and watches have read. Each counts as an operation.
+    pub(crate) feed_entries: u64,
     /// The members that have not reported in this round that they are idle.
     awaited: BTreeMap<RequestId, NodeId>,
 }
@@ -33,7 +39,14 @@ impl LoadPoll {
 
     pub(crate) fn handle_round(&mut self, cx: &mut JobContext<'_, '_>) {
         let statuses = cx.counters.requests.iter().flat_map(|(_, it)| &it.statuses);
-        let total = statuses.map(|(_, count)| count).sum();
+        let operations: u64 = statuses.map(|(_, count)| count).sum();
+        let waited: Duration = cx
+            .counters
+            .requests
+            .iter()
+            .map(|(_, it)| it.durations.sum)
+            .sum();
+        let total = operations + self.feed_entries + waited.as_millis() as u64 / OPERATION_MILLIS;
         self.recent = total - std::mem::replace(&mut self.total, total);
         let polls = cx.throttle.take_spent() >= POLL_FROM_BYTES
             && self.recent <= IDLE_OPERATIONS

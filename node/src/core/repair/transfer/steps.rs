@@ -4,10 +4,12 @@ use std::time::Duration;
 
 use dunlin_protocol::message::{PeerRequest, RegisterCall, RepairReply, ReplicaScan};
 use dunlin_protocol::register::{RegisterReply, RegisterRequest, Want};
-use dunlin_protocol::{Action, Answer, Key, Mark, NodeId, Outcome, Stamp, Status};
-use dunlin_quorum::{BlocksOutcome, CopyEffect, CopyState};
+use dunlin_protocol::{Action, Answer, Key, Mark, NodeId, Outcome, Stamp, Status, Version};
+use dunlin_quorum::{BlocksOutcome, CopyEffect, CopyState, PAGES_IN_DIGEST};
 
-use super::{InFlight, LISTED_KEY_BYTES, OWNER, REPLY_TIMEOUT, Safety, Transfers, resume};
+use super::{
+    InFlight, LISTED_KEY_BYTES, MAX_COPIES, OWNER, REPLY_TIMEOUT, Safety, Transfers, resume,
+};
 use crate::core::context::Context;
 use crate::core::coordinator::{OwnOperation, Route};
 use crate::core::dispatch::{Reply, RequestId};
@@ -26,6 +28,15 @@ const DIGEST_KEY_BYTES: u32 = 128;
 const PAUSE: Duration = Duration::from_secs(1);
 /// The shortest backoff after a replica was overloaded. It doubles up to [`PAUSE`].
 const FIRST_BACKOFF: Duration = Duration::from_millis(20);
+
+/// Earlier releases build a view of each key that they hash.
+fn hashed_key_bytes(cx: &Context<'_>) -> usize {
+    if cx.has_version(Version::BLOCKS) {
+        HASHED_KEY_BYTES
+    } else {
+        LISTED_KEY_BYTES as usize / 2
+    }
+}
 
 impl Transfers {
     /// Carries out what a copy wants done.
@@ -130,7 +141,10 @@ impl Transfers {
         };
         // Digests are equal only if all replicas got the same limits, and distances change.
         let (limit, limit_bytes) = if *digest_only {
-            let keys = flight.copy.digest_keys();
+            // All copies may ask at once, and other jobs wait until their replies are paid for.
+            let affordable = cx.throttle.rate() / (4 * MAX_COPIES * hashed_key_bytes(cx)) as u64;
+            let most = affordable.max((PAGE_ENTRIES * PAGES_IN_DIGEST).into());
+            let keys = most.min(flight.copy.digest_keys().into()) as u32;
             (keys, keys * DIGEST_KEY_BYTES)
         } else {
             let factor = cx.distance(flight.list.nodes.iter().copied()).factor();
@@ -265,7 +279,7 @@ impl Transfers {
         let bytes = match &reply {
             _ if node == cx.me => 0,
             Reply::Page(page) => match page.digest {
-                Some(digest) => digest.keys as usize * HASHED_KEY_BYTES,
+                Some(digest) => digest.keys as usize * hashed_key_bytes(cx),
                 None => page.byte_len() + page.entries.len() * LISTED_KEY_BYTES as usize,
             },
             Reply::Answer(Answer::Reply(RegisterReply::View(view))) => view.byte_len(),
@@ -406,8 +420,11 @@ impl Transfers {
         } else if paused.is_empty() {
             let mut fetched = Vec::new();
             // The own replica always answers. Asking again would pile pages up behind a slow disk.
-            let is_late = |_: &u16, it: &mut InFlight| {
-                it.node != cx.me || !matches!(it.effect, CopyEffect::Blocks { .. })
+            // And without its own pages, a new replica would copy everything again.
+            let is_late = |_: &u16, it: &mut InFlight| match it.effect {
+                CopyEffect::Blocks { .. } => it.node != cx.me,
+                CopyEffect::Page { replica, .. } => flight.old.all().contains(replica),
+                _ => true,
             };
             for (_, InFlight { node, effect, .. }) in flight.asked.extract_if(.., is_late) {
                 match effect {
