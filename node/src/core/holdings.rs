@@ -249,13 +249,8 @@ impl Holdings {
         self.shares.starts_with(&before.shares) && self.keyspaces.starts_with(&before.keyspaces)
     }
 
-    /// Returns whether the node has always held the same partitions of two keyspaces.
-    pub(crate) fn are_alike(&self, one: KeyspaceId, other: KeyspaceId) -> bool {
-        self.share_of(one) == self.share_of(other)
-    }
-
     /// The index of a keyspace's share. Returns `None` if the node knows no such keyspace.
-    fn share_of(&self, keyspace: KeyspaceId) -> Option<u16> {
+    pub(crate) fn share_of(&self, keyspace: KeyspaceId) -> Option<u16> {
         let known = &self.keyspaces;
         let place = known.binary_search_by_key(&keyspace, |(id, _)| *id);
         place.ok().map(|place| known[place].1)

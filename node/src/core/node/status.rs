@@ -6,7 +6,7 @@ use std::time::Duration;
 use dunlin_membership::name_keyspaces;
 use dunlin_protocol::availability::Report;
 use dunlin_protocol::message::{Health, NodeSummary, ReplyBody};
-use dunlin_protocol::{KeyspaceId, NodeList, Now, Replicas, Tick};
+use dunlin_protocol::{KeyspaceId, Moving, NodeList, Now, Replicas, Tick};
 
 use super::Node;
 use super::time::explain;
@@ -106,22 +106,26 @@ impl Node {
         let topology = self.gossip.placement().topology();
         let (mut stuck, mut waiting, mut down) =
             (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
-        for (keyspace, moving) in self.healing.damaged_replicas(&self.gossip, &self.replica) {
-            // The record of the topology is the cluster's own, like all in `system`.
-            let name = topology.keyspace(keyspace).map_or("system", |k| &k.name);
+        for moving in self.healing.damaged_replicas(&self.gossip, &self.replica) {
             let (soundness, is_alive) = (self.machines.jobs.topology.soundness(), |n| {
                 self.peers.is_alive(n)
             });
             match soundness.prospect(self.id, moving, topology, is_alive) {
                 Prospect::Heals => {}
                 Prospect::Waits(nodes) => {
-                    waiting.insert(name);
+                    waiting.insert(moving.assignment);
                     down.extend(nodes);
                 }
-                Prospect::Stuck => drop(stuck.insert(name)),
+                Prospect::Stuck => drop(stuck.insert(moving.assignment)),
             }
         }
-        let named = |names: BTreeSet<&str>| {
+        let named = |assignments: BTreeSet<u16>| {
+            let all = topology
+                .live_keyspaces()
+                .filter(|it| assignments.contains(&it.assignment));
+            let mut names: BTreeSet<&str> = all.map(|it| it.name.as_str()).collect();
+            // The record of the topology is the cluster's own, like all in `system`.
+            names.extend(assignments.contains(&Moving::KEEPERS).then_some("system"));
             name_keyspaces(&names.into_iter().map(str::to_owned).collect::<Vec<_>>())
         };
         let mut sentences = Vec::new();

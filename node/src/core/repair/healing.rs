@@ -127,10 +127,7 @@ impl Healing {
                 self.damaged.entry(partition).or_insert(topology.epoch);
             }
         }
-        let mut reports: Vec<Moving> = self
-            .damaged_replicas(gossip, replica)
-            .map(|(_, it)| it)
-            .collect();
+        let mut reports: Vec<Moving> = self.damaged_replicas(gossip, replica).collect();
         reports.sort_unstable();
         reports.dedup();
         gossip
@@ -185,18 +182,19 @@ impl Healing {
             })
     }
 
-    /// The keyspaces of which this node has a replica in a partition, each with its assignment and
-    /// the epoch in which the replica began.
+    /// Those of `keyspaces` of which this node has a replica in a partition, each with its
+    /// assignment and the epoch in which the replica began.
     fn replicas_in(
         &self,
         partition: PartitionId,
+        keyspaces: Vec<(KeyspaceId, u16)>,
         gossip: &Gossip,
     ) -> impl Iterator<Item = (KeyspaceId, u16, Epoch)> {
         let topology = gossip.placement().topology();
         let keepers = (KeyspaceId::TOPOLOGY, Moving::KEEPERS);
         let keepers = (partition == topology.own_partition()).then_some(keepers);
-        let keyspaces = topology.live_keyspaces().map(|k| (k.id, k.assignment));
         keyspaces
+            .into_iter()
             .chain(keepers)
             .filter_map(move |(id, assignment)| {
                 let since = topology.replicas(id, partition)?.since(self.me)?;
@@ -216,18 +214,19 @@ impl Healing {
         damaged
     }
 
-    /// This node's replicas that may have lost something, each with its keyspace.
+    /// This node's replicas that may have lost something.
     pub(crate) fn damaged_replicas(
         &self,
         gossip: &Gossip,
         replica: &Replica,
-    ) -> impl Iterator<Item = (KeyspaceId, Moving)> {
+    ) -> impl Iterator<Item = Moving> {
+        let keyspaces = representatives(gossip);
         Self::damaged_partitions(gossip, replica)
             .into_iter()
             .flat_map(move |partition| {
                 let noticed = self.damaged.get(&partition).copied();
-                self.replicas_in(partition, gossip).filter_map(
-                    move |(keyspace, assignment, since)| {
+                self.replicas_in(partition, keyspaces.clone(), gossip)
+                    .filter_map(move |(keyspace, assignment, since)| {
                         let is_marked = gossip.holdings().is_damaged(keyspace, partition);
                         let noticed = noticed.filter(|noticed| since <= *noticed);
                         let moving = Moving {
@@ -239,9 +238,8 @@ impl Healing {
                             keyspace,
                             partition,
                         });
-                        (!is_salvaged).then_some((keyspace, moving))
-                    },
-                )
+                        (!is_salvaged).then_some(moving)
+                    })
             })
     }
 
@@ -253,9 +251,10 @@ impl Healing {
     fn end_suspicions(&mut self, gossip: &mut Gossip, replica: &mut Replica) -> Vec<PartitionId> {
         let holdings = gossip.holdings().clone();
         let (mut whole, mut mixed, mut unconfirmed) = (Vec::new(), Vec::new(), Vec::new());
+        let keyspaces = representatives(gossip);
         for (partition, noticed) in &self.damaged {
             let (mut has_new, mut has_unmarked, mut is_salvaged) = (false, false, false);
-            for (keyspace, _, since) in self.replicas_in(*partition, gossip) {
+            for (keyspace, _, since) in self.replicas_in(*partition, keyspaces.clone(), gossip) {
                 has_new |= since > *noticed;
                 is_salvaged |= self.salvage.has(Unit {
                     keyspace,
@@ -310,6 +309,15 @@ impl Healing {
             }
         }
     }
+}
+
+/// Returns the first of all keyspaces that are damaged and heal together, with their assignment.
+fn representatives(gossip: &Gossip) -> Vec<(KeyspaceId, u16)> {
+    let mut seen = BTreeSet::new();
+    let all = gossip.placement().topology().live_keyspaces();
+    all.filter(|it| seen.insert((it.assignment, gossip.holdings().share_of(it.id))))
+        .map(|it| (it.id, it.assignment))
+        .collect()
 }
 
 /// Returns these partitions in each keyspace of their assignments.

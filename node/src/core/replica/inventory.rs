@@ -73,7 +73,7 @@ impl Inventory {
         }
         let strays = groups
             .iter()
-            .filter(|(id, lead)| !holdings.are_alike(*id, *lead));
+            .filter(|(id, lead)| holdings.share_of(*id) != holdings.share_of(*lead));
         self.strays = strays.map(|(id, lead)| (lead, id)).collect();
         let topology = placement.topology();
         let leads = BTreeSet::from_iter(groups.iter().map(|(_, lead)| lead));
@@ -182,7 +182,7 @@ impl Replica {
     }
 
     /// Returns this node's units that hold anything, be it only a promise, in order.
-    pub(crate) fn occupied_units(&mut self, placement: &Placement) -> Vec<Unit> {
+    pub(super) fn occupied_units(&mut self, placement: &Placement) -> Vec<Unit> {
         let mut units = Vec::new();
         for lead in self.shared_leads(self.me, placement).iter() {
             let roots = self.inventory.roots(*lead);
