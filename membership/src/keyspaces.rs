@@ -13,7 +13,7 @@ use crate::changing::ChangeError;
 use crate::replication::{Rule, retarget, rule_with};
 use crate::topology_codec::{MAX_TOPOLOGY_BYTES, encode_topology};
 
-/// Maximum number of keyspaces. Whoever copies a partition asks for each of them.
+/// Maximum number of keyspaces. Every topology lists them all.
 pub const MAX_KEYSPACES: usize = 2048;
 
 /// Why a keyspace cannot be created or changed like this.

@@ -43,7 +43,8 @@ pub async fn missing(
         }));
     }
     let mut missing = BTreeMap::<_, u64>::new();
-    for (node, status) in asked.join_all().await {
+    while let Some(joined) = asked.join_next().await {
+        let (node, status) = joined.unwrap_or_else(|it| std::panic::resume_unwind(it.into_panic()));
         let status = status?;
         missing.insert(
             node,

@@ -220,11 +220,18 @@ impl Holdings {
     }
 
     /// Returns the same with those of the engine's pairs noted as stale that are of another
-    /// generation, or `None` if all are noted.
-    pub(crate) fn with_leftovers(&self, occupied: Vec<(PartitionId, KeyspaceId)>) -> Option<Self> {
+    /// generation or a dropped keyspace, or `None` if all are noted.
+    pub(crate) fn with_leftovers(
+        &self,
+        occupied: Vec<(PartitionId, KeyspaceId)>,
+        topology: &Topology,
+    ) -> Option<Self> {
         let is_left = |(partition, stored): &(PartitionId, KeyspaceId)| {
             let id = stored.without_generation();
-            self.stored(id, *partition) != *stored && self.share_of(id.owner()).is_some()
+            match self.share_of(id.owner()) {
+                Some(_) => self.stored(id, *partition) != *stored,
+                None => id.owner() < topology.next_keyspace,
+            }
         };
         let mut left: BTreeSet<_> = occupied.into_iter().filter(is_left).collect();
         for pair in &self.stale {
@@ -242,11 +249,6 @@ impl Holdings {
         let mut rest = self.clone();
         rest.stale.retain(|pair| !given_up.contains(pair));
         rest
-    }
-
-    /// Returns whether keyspaces were only added since `before`.
-    pub(crate) fn extends(&self, before: &Self) -> bool {
-        self.shares.starts_with(&before.shares) && self.keyspaces.starts_with(&before.keyspaces)
     }
 
     /// The index of a keyspace's share. Returns `None` if the node knows no such keyspace.

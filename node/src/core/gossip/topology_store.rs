@@ -73,7 +73,9 @@ impl TopologyStore {
         occupied: impl FnOnce() -> Vec<(PartitionId, KeyspaceId)>,
     ) {
         if !std::mem::replace(&mut self.is_searched, true)
-            && let Some(holdings) = self.holdings.with_leftovers(occupied())
+            && let Some(holdings) = self
+                .holdings
+                .with_leftovers(occupied(), self.placement.topology())
         {
             self.holdings = holdings.into();
         }

@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use dunlin_membership::MAX_KEYSPACES;
 use dunlin_protocol::message::{AskHot, HotReport, KeyName, Usage};
 use dunlin_protocol::{KeyspaceId, PartitionId, SplitMix, Status, Tick};
 
@@ -26,8 +27,6 @@ const EXACT: u64 = 1_024;
 const ENTRIES: usize = 4_096;
 /// The same for one keyspace.
 const ENTRIES_EACH: usize = 128;
-/// Maximum number of keyspaces in a window. A hot one is among the first to get a request.
-const MAX_KEYSPACES: usize = 256;
 /// An estimate from fewer samples is not reported. Under an even load, any key has one by chance.
 const LEAST_SAMPLES: u32 = 4;
 
@@ -156,16 +155,18 @@ impl HotKeys {
     }
 
     /// Begins to count a keyspace, at the expense of the others' entries. Returns `false` if there
-    /// is no room.
+    /// is no room, because keyspaces were dropped and created within this window.
     #[cold]
     fn enter(&mut self, keyspace: KeyspaceId) -> bool {
         if self.present.len() >= MAX_KEYSPACES {
             return false;
         }
-        let capacity = capacity(self.present.len() + 1);
-        for counted in self.present.values_mut() {
-            counted.keys.shrink(capacity);
-            counted.partitions.shrink(capacity);
+        let each = capacity(self.present.len() + 1);
+        if each < capacity(self.present.len().max(1)) {
+            for counted in self.present.values_mut() {
+                counted.keys.shrink(each);
+                counted.partitions.shrink(each);
+            }
         }
         let counted = Counted {
             all: Usage::default(),
@@ -328,8 +329,8 @@ mod tests {
     #[test]
     fn memory_is_bounded_with_long_keys_in_all_keyspaces() {
         let (mut hot, mut key) = (HotKeys::new(1), [b'k'; 4_096]);
-        for keyspace in (1..300).map(KeyspaceId) {
-            for last in 0..if keyspace.0 < 40 { 130 } else { 20 } {
+        for keyspace in (1..MAX_KEYSPACES as u32 + 40).map(KeyspaceId) {
+            for last in 0..if keyspace.0 < 40 { 130 } else { 3 } {
                 key[4_095] = last;
                 read(&mut hot, 10, keyspace, &key);
             }

@@ -12,6 +12,10 @@ use crate::core::replica::Inspected;
 impl Node {
     /// Takes the next step with damaged and forgotten partitions.
     pub(super) fn heal(&mut self, now: Now, out: &mut dyn Outbox) {
+        // This comes first, because the leftovers may be fallbacks.
+        self.gossip
+            .topologies
+            .find_leftovers(|| self.replica.engine().occupied());
         let accepted = std::mem::take(&mut self.machines.jobs.topology.accepted);
         self.healing.accept(&accepted, &self.gossip);
         let stranded = std::mem::take(&mut self.machines.jobs.topology.stranded);

@@ -130,9 +130,6 @@ impl Healing {
         let mut reports: Vec<Moving> = self.damaged_replicas(gossip, replica).collect();
         reports.sort_unstable();
         reports.dedup();
-        gossip
-            .topologies
-            .find_leftovers(|| replica.engine().occupied());
         let whole = self.end_suspicions(gossip, replica);
         self.forget_given_up(gossip, replica);
         let stale = gossip.holdings().stale().iter().copied();

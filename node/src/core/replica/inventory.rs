@@ -66,15 +66,28 @@ impl Inventory {
             return;
         }
         let groups = Groups::of(placement);
-        if !before.is_some_and(|(.., old)| holdings.extends(&old) && groups.extends(&self.groups)) {
-            self.contents.clear();
-            self.tombstones.clear();
-            store.engine.track_occupancy();
-        }
+        let had_strays = !self.strays.is_empty();
         let strays = groups
             .iter()
             .filter(|(id, lead)| holdings.share_of(*id) != holdings.share_of(*lead));
         self.strays = strays.map(|(id, lead)| (lead, id)).collect();
+        if let Some((.., old)) = before
+            && groups.extends(&self.groups)
+            && !had_strays
+            && self.strays.is_empty()
+        {
+            // A new generation begins empty.
+            let stays = |unit: &Unit| {
+                let stored = |it: &Holdings| it.stored(unit.keyspace, unit.partition);
+                stored(&old) == stored(holdings)
+            };
+            self.contents.retain(|lead, _| stays(lead));
+            self.tombstones.retain(|unit, _| stays(unit));
+        } else {
+            self.contents.clear();
+            self.tombstones.clear();
+            store.engine.track_occupancy();
+        }
         let topology = placement.topology();
         let leads = BTreeSet::from_iter(groups.iter().map(|(_, lead)| lead));
         let mut shared = BTreeMap::<NodeId, Vec<Unit>>::new();

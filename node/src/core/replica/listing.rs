@@ -82,9 +82,12 @@ impl Reading<'_> {
         wall: Millis,
         times: &Times,
     ) -> Result<(PeerReplyBody, Position), Unread> {
+        let mut skips_left = MOST_SKIPPED;
         let reply = match request {
             RepairRequest::Blocks(asked) => RepairReply::Blocks(Box::new(self.blocks(asked)?)),
-            RepairRequest::Changes(asked) => RepairReply::Changes(self.changes(asked)?),
+            RepairRequest::Changes(asked) => {
+                RepairReply::Changes(self.changes(asked, &mut skips_left)?)
+            }
             RepairRequest::ManyChanges(all) => RepairReply::ManyChanges(self.many_changes(all)?),
             RepairRequest::Survey(asked) => RepairReply::Survey(self.survey(asked, wall, times)?),
             _ => return Err(Unread::Refused(refuse(Status::InvalidArgument, ""))),
@@ -104,8 +107,9 @@ impl Reading<'_> {
     /// Lists one unit after the other, until they fill a page.
     fn many_changes(&self, all: &[AskChanges]) -> Result<Vec<Changes>, Unread> {
         let (mut pages, mut keys, mut bytes) = (Vec::new(), 0, 0);
+        let mut skips_left = MOST_SKIPPED;
         for asked in all {
-            let page = self.changes(asked)?;
+            let page = self.changes(asked, &mut skips_left)?;
             keys += page.len();
             bytes += page.byte_len();
             let is_full = page.next.is_some() || keys >= PAGE_KEYS || bytes >= PAGE_BYTES;
@@ -117,7 +121,7 @@ impl Reading<'_> {
         Ok(pages)
     }
 
-    fn changes(&self, asked: &AskChanges) -> Result<Changes, Unread> {
+    fn changes(&self, asked: &AskChanges, skips_left: &mut usize) -> Result<Changes, Unread> {
         let (engine, range) = (
             &self.store.engine,
             self.range(asked.unit, asked.after.as_ref()),
@@ -136,7 +140,7 @@ impl Reading<'_> {
         let listed = match asked.since {
             Some(cut) => {
                 let since = (Position::new(cut.position), cut.stored_at);
-                engine.changes_within(range, since, PAGE_KEYS, MOST_SKIPPED, visit)
+                engine.changes_counting(range, since, PAGE_KEYS, skips_left, visit)
             }
             None => engine.scan_with(range, PAGE_KEYS, visit).map(|is_over| {
                 if is_over {

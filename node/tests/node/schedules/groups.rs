@@ -179,3 +179,23 @@ fn a_join_ignores_empty_keyspaces() {
     assert_eq!((0..4).map(|node| held(&net, node)).sum::<u64>(), 3 * 20);
     assert!(net.engines[0].discarded().len() <= 21);
 }
+
+#[test]
+fn a_restart_finds_the_data_of_a_dropped_keyspace() {
+    let [mut net, mut other] = [(); 2].map(|()| {
+        let mut net = with_keyspaces(256);
+        upgrade(&mut net);
+        net.create_keyspace("more", 3);
+        store(&mut net, 2, 0);
+        net
+    });
+    store(&mut other, 256, 0);
+    net.decide(0, Change::DropKeyspace(KeyspaceId(256)));
+    net.pass_seconds(2);
+    // As if the node had stored both epochs of the drop before it looked for leftovers.
+    net.engines[2] = other.engines[2].clone();
+    assert_eq!(held(&net, 2), 2);
+    net.restart(2);
+    net.pass_seconds(3);
+    assert_eq!(held(&net, 2), 1);
+}

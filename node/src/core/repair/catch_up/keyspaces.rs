@@ -46,7 +46,13 @@ impl List {
             since: self.since,
             after: self.after.clone(),
         };
-        let following = self.queued.iter().take(AskChanges::MAX_TOGETHER - 1);
+        // One unreadable keyspace fails the whole request.
+        let most = if self.is_retry {
+            1
+        } else {
+            AskChanges::MAX_TOGETHER
+        };
+        let following = self.queued.iter().take(most - 1);
         let following = following.take_while(|it| !it.is_compared && self.after.is_none());
         let mut all = vec![ask(self.unit.keyspace)];
         all.extend(following.map(|it| ask(it.keyspace)));
@@ -99,6 +105,16 @@ impl CatchUp {
         };
         let mut queued: Vec<_> = roots.into_iter().filter_map(queue).collect();
         queued.sort_unstable();
+        // A keyspace that always ends the list must not starve those after it.
+        let cursor = self
+            .cursors
+            .of(list.lead)
+            .and_then(|it| it.cursor(list.peer));
+        let failures = cursor.map_or(0, |it| it.failures);
+        list.is_retry = failures > 1;
+        if failures % 2 == 1 {
+            queued.reverse();
+        }
         (list.queued, list.step) = (queued.into(), Step::Ended);
     }
 }

@@ -73,6 +73,8 @@ pub(super) struct List {
     pub(super) peer: NodeId,
     pub(super) number: Epoch,
     is_far: bool,
+    /// Whether several earlier lists have failed in a row.
+    pub(super) is_retry: bool,
     pub(super) reason: Reason,
     /// What holds at its end.
     cover: Cover,
@@ -230,6 +232,7 @@ impl CatchUp {
                 peer,
                 number,
                 is_far: cx.is_remote(peer),
+                is_retry: false,
                 reason,
                 cover,
                 since,
