@@ -65,6 +65,21 @@ impl History {
             .max(self.highest_forgotten)
     }
 
+    /// Stops ordering writes after these versions. The cluster's time stands in for the forgotten
+    /// versions below them. Reads keep their times, and so their guarantee.
+    pub(crate) fn abandon(&mut self, is_abandoned: &dyn Fn(Stamp) -> bool, now: Millis) {
+        if is_abandoned(self.highest_forgotten) {
+            self.highest_forgotten = Stamp::new(now, 0, 0);
+        }
+        self.highest = self.highest_forgotten;
+        for (_, version) in self.keys.values_mut() {
+            if is_abandoned(*version) {
+                *version = Stamp::ZERO;
+            }
+            self.highest = self.highest.max(*version);
+        }
+    }
+
     /// Adds what the session knows of a key to the options of a read.
     pub(crate) fn complete(
         &self,
@@ -166,6 +181,27 @@ mod tests {
         let mut options = RequestOptions::at(dunlin_protocol::Consistency::Session);
         history.complete((KeyspaceId::DEFAULT, &key(number)), &mut options);
         (options.session_version, options.acknowledged_by)
+    }
+
+    #[test]
+    fn an_abandoned_version_takes_no_other_floor_with_it() {
+        let (mut history, at) = (History::default(), |millis| {
+            Stamp::new(Millis(millis), 0, 0)
+        });
+        for (number, time) in [(1, 9_000), (2, 9_001), (3, 105)] {
+            history.note(
+                (KeyspaceId::DEFAULT, &key(number)),
+                at(time),
+                Millis(number),
+            );
+        }
+        history.keep(2);
+        history.abandon(&|it| it >= at(9_000), Millis(100));
+        let floors = [1, 2, 3].map(|it| history.floor((KeyspaceId::DEFAULT, &key(it))));
+        assert_eq!(
+            (floors, history.highest),
+            ([100, 100, 105].map(at), at(105))
+        );
     }
 
     #[test]

@@ -114,4 +114,11 @@ impl Client {
     pub(crate) fn history(&self) -> MutexGuard<'_, History> {
         self.history.lock().unwrap_or_else(PoisonError::into_inner)
     }
+
+    /// Returns the session's history, without the versions that a write need no longer exceed.
+    pub(crate) fn history_for_write(&self) -> MutexGuard<'_, History> {
+        let mut history = self.history();
+        self.core.forget_abandoned(&mut history);
+        history
+    }
 }

@@ -41,6 +41,7 @@ pub struct Cluster {
     nodes: Vec<NodeId>,
     options: Options,
     doors: Doors,
+    has_auto_batching: bool,
     read: Read,
     metrics: Option<ReadNode>,
     liveness: Liveness,
@@ -86,6 +87,7 @@ impl Cluster {
             nodes,
             options,
             doors: Doors::default(),
+            has_auto_batching: true,
             read: Arc::new(read),
             metrics: None,
             liveness: Liveness(Arc::new(|| Ok(()))),
@@ -105,6 +107,14 @@ impl Cluster {
     #[doc(hidden)]
     pub fn with_doors(self, doors: Doors) -> Self {
         Self { doors, ..self }
+    }
+
+    /// Sets whether single requests that arrive together are sent as batches. By default they are.
+    pub fn with_auto_batching(self, has_auto_batching: bool) -> Self {
+        Self {
+            has_auto_batching,
+            ..self
+        }
     }
 
     /// Lets `/healthz` fail with the error of `check`, which must not block.
@@ -293,7 +303,9 @@ impl Link {
                 match Client::connect_beside(options.clone(), cluster.doors.clone()).await {
                     Ok(client) => {
                         is_connected = true;
-                        client.enable_auto_batching();
+                        if cluster.has_auto_batching {
+                            client.enable_auto_batching();
+                        }
                         self.place(&client);
                         self.set(Ok(client));
                     }

@@ -284,6 +284,13 @@ impl Attempts {
         }
     }
 
+    /// Begins with the second node if the first one has let the operation's batch time out.
+    #[must_use]
+    pub(crate) fn after_timeout_of(mut self, node: Option<NodeId>) -> Self {
+        self.next = usize::from(self.nodes.len() > 1 && node == Some(self.nodes[0]));
+        self
+    }
+
     /// Continues a write that a batch has tried under this id.
     pub(crate) fn resume(&mut self, op_id: OpId) {
         Mark::BatchWriteResumed.meet();

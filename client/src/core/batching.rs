@@ -51,6 +51,8 @@ pub(crate) struct FirstAttempt {
     pub(crate) topology: Arc<Topology>,
     /// The id under which the write may take effect.
     pub(crate) tried: Option<OpId>,
+    /// As in [`ItemAttempt`].
+    pub(crate) timed_out: Option<NodeId>,
     /// The observer that has seen the operation begin, and its number there.
     pub(crate) observed: Option<(Arc<dyn Observer>, u64)>,
 }
@@ -63,6 +65,8 @@ pub(crate) struct ItemAttempt {
     pub(crate) op_id: OpId,
     /// The operation's number at the observer, if that has seen it begin.
     pub(crate) number: Option<u64>,
+    /// The coordinator, if it has run out of time.
+    pub(crate) timed_out: Option<NodeId>,
 }
 
 /// The operations that go to one node in one batch.
@@ -187,7 +191,9 @@ impl Core {
             .exchange_batch(&connection, batch, shape, sent..until)
             .await;
         let results = results.unwrap_or_else(|| vec![BatchResult::Skipped; count]);
+        let is_late = self.ticks.now().since(sent).as_millis() >= first.timeout_millis.into();
         let attempt = |(index, result)| ItemAttempt {
+            timed_out: is_late.then_some(node),
             result,
             op_id: if first.op_id.is_zero() {
                 OpId::ZERO
@@ -289,7 +295,10 @@ impl Core {
         if first.action.is_write() {
             session.reserve_ids(group.items.len() - 1);
         }
-        Some((attempts.operation().clone(), until))
+        // If a key hangs, the results of the others must still arrive.
+        let mut first = attempts.operation().clone();
+        first.timeout_millis -= first.timeout_millis / 5;
+        Some((first, until))
     }
 }
 
@@ -327,6 +336,7 @@ impl ItemAttempt {
             result,
             op_id: OpId::ZERO,
             number: None,
+            timed_out: None,
         }
     }
 

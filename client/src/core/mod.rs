@@ -42,6 +42,7 @@ use self::flights::Flights;
 use self::ranking::Purpose;
 use crate::attempts::{Attempts, Event, Step};
 use crate::backoff::Backoff;
+use crate::history::History;
 use crate::jitter::Jitter;
 use crate::net::connection::{Closed, Connection};
 use crate::net::dial::Dialer;
@@ -210,6 +211,21 @@ impl Core {
         self.session().seen()
     }
 
+    /// Removes the versions from a time that the cluster has given up. They would hold up the
+    /// session's writes again when the cluster's time comes near them.
+    pub(crate) fn forget_abandoned(&self, history: &mut History) {
+        let session = self.session();
+        if history.highest <= session.seen() {
+            return;
+        }
+        let now = self.ticks.now();
+        if session.is_abandoned(history.highest, now)
+            && let Some(time) = session.cluster_time(now)
+        {
+            history.abandon(&|it| session.is_abandoned(it, now), time);
+        }
+    }
+
     /// Returns a source of random pauses. The client's seed decides them.
     pub(crate) fn jitter(&self) -> Jitter {
         Jitter(SplitMix::new(self.seed.fetch_add(1, Ordering::Relaxed)))
@@ -332,7 +348,9 @@ impl Core {
         first: Start,
     ) -> Ended {
         let (start, mut tried, mut resolved_in) = (self.ticks.now(), None, None);
+        let mut timed_out = None;
         if let Start::After(first) = &first {
+            timed_out = first.timed_out;
             (tried, resolved_in) = first.tried.map(|it| (it, first.topology.clone())).unzip();
         } else if let Start::InBatch = first
             && let Some((topology, attempt)) =
@@ -340,6 +358,7 @@ impl Core {
         {
             let attempt = attempt.await;
             let op_id = attempt.op_id;
+            timed_out = attempt.timed_out;
             (tried, resolved_in) = (attempt.tried(), Some(topology));
             if let Some(outcome) = attempt.into_outcome(operation.action.is_write()) {
                 return Ended::unsent(outcome, op_id);
@@ -387,7 +406,8 @@ impl Core {
             Attempts::new(operation, timeout, nodes, start, seed).with_expiry(expires_at);
         let mut attempts = attempts
             .with_near(near, options.consistency)
-            .with_crossing(crossing);
+            .with_crossing(crossing)
+            .after_timeout_of(timed_out);
         if let Some(op_id) = tried {
             attempts.resume(op_id);
         }

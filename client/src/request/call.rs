@@ -151,7 +151,7 @@ impl Call<'_> {
         operation.wants_receipt = draft.receipt.is_some();
         let options = draft.options(keyspace, self.key, &operation.action);
         if operation.action.is_write() {
-            operation.seen = draft.client.history().floor((keyspace, self.key));
+            operation.seen = draft.client.history_for_write().floor((keyspace, self.key));
         }
         let floor = operation.seen;
         let start = match first {

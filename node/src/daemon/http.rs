@@ -58,6 +58,9 @@ pub(super) fn start(
         Cluster::new(ids, options, credentials).with_metrics(move || metrics.clone().read());
     let watched = running.clone();
     let cluster = cluster.with_liveness(move || watched.check_liveness());
+    // A batch has one span and one line in the log of slow requests, and neither names a key.
+    let is_inspected = settings.carries_traces || first.config.tracing.tracer.shows_keys;
+    let cluster = cluster.with_auto_batching(!is_inspected);
     let address = section.listen;
     Server::start(settings, cluster.with_doors(doors))
         .map_err(|source| DaemonError::Http { address, source })

@@ -277,7 +277,7 @@ impl Draft {
             return None;
         }
         let seen = self.client.core.seen();
-        let (history, mut floor) = (self.client.history(), Stamp::ZERO);
+        let (history, mut floor) = (self.client.history_for_write(), Stamp::ZERO);
         for item in items {
             if action.is_write() {
                 // Every id exceeds what the client has seen, which usually covers its session.
@@ -336,7 +336,7 @@ impl Draft {
         attempt: ItemAttempt,
         left: Duration,
     ) -> Attempted {
-        let (op_id, tried) = (attempt.op_id, attempt.tried());
+        let (op_id, tried, timed_out) = (attempt.op_id, attempt.tried(), attempt.timed_out);
         let observer = self
             .client
             .core
@@ -352,10 +352,12 @@ impl Draft {
                 Outcome::because(Status::ReadTimeout, why)
             }
             None => {
-                let first = (tried.is_some() || observer.is_some()).then(|| FirstAttempt {
+                let matters = tried.is_some() || timed_out.is_some() || observer.is_some();
+                let first = matters.then(|| FirstAttempt {
                     keyspace,
                     topology: terms.topology.clone(),
                     tried,
+                    timed_out,
                     observed: observer.map(|(it, number)| (it.clone(), number)),
                 });
                 return Attempted::Open(first.map(Box::new), left);
