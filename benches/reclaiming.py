@@ -108,7 +108,7 @@ def large(options: argparse.Namespace, stack: ExitStack) -> None:
     with ThreadPoolExecutor(8) as pool:
         count = sum(pool.map(lambda _: node.write("key", LARGE) < 300, range(options.values)))
     stored = count / (time.monotonic() - began)
-    time.sleep(30)
+    time.sleep(40)
     # The metric also counts the owner entry of each value.
     total = node.count("dunlin_chunks") / 2
     cluster.ask("keyspace", "alter", KEYSPACE, "--max-bytes", "1MiB")
@@ -121,13 +121,20 @@ def full(options: argparse.Namespace, stack: ExitStack) -> None:
     cluster = Cluster(options.program, str(disk), processes, ["--nodes", "1"])
     cluster.ask("keyspace", "create", KEYSPACE)
     node, count = Node(cluster, 1), 0
+    value = os.urandom(32 << 20)
+    node.write("download", value)
     while node.write(count, LARGE) != 507:
         count += 1
+    # Nobody reads the pipe, so the download stalls.
+    download = cluster.start("get", "download", "--keyspace", KEYSPACE).stdout
+    first = download.read(1)
+    node.write("download", None)
     # Every segment keeps some live values, which have to move.
     deleted = sum(node.write(key, None) < 300 for key in range(count) if key % 4) * len(LARGE)
     seconds = wait(lambda: shutil.disk_usage(disk).free > deleted / 2)
     seconds += wait(lambda: node.write("new", LARGE) < 300)
     print(f"Full disk: writable, with half of {deleted >> 20} MiB freed, after {seconds:.0f} s")
+    print("The stalled download", "completed" if first + download.read() == value else "FAILED")
 
 
 def chunks(options: argparse.Namespace, stack: ExitStack) -> None:

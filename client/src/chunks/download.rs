@@ -24,8 +24,11 @@ use crate::attempts::Attempts;
 use crate::core::{Core, IfUnavailable, Start};
 use crate::error::Error;
 use crate::found::Found;
-use crate::task::Task;
+use crate::task::{Task, boxed, join_all};
 use crate::trace::in_trace;
+
+/// Time between two heartbeats of a download.
+const HEARTBEAT: Duration = Duration::from_secs(5);
 
 /// A value that is read piece by piece, as [`Client::get_stream`](crate::Client::get_stream) finds
 /// it.
@@ -57,6 +60,8 @@ pub struct Download {
     most_ahead: usize,
     /// What is left of a piece that did not fit into a reader's buffer.
     left: Bytes,
+    /// Runs until the last chunk is read.
+    heartbeats: Option<Task<()>>,
 }
 
 /// The key that a value comes from.
@@ -95,6 +100,10 @@ impl Download {
             Body::Whole(_) => MIN_WINDOW,
             Body::Chunks(origin, _) => window_for(origin.distance()),
         };
+        let heartbeats = match &body {
+            Body::Whole(_) => None,
+            Body::Chunks(origin, it) => Some(Task::spawn(origin.clone().keep_alive(it.clone()))),
+        };
         Some(Self {
             len,
             hash,
@@ -106,6 +115,7 @@ impl Download {
             ahead: VecDeque::new(),
             most_ahead,
             left: Bytes::new(),
+            heartbeats,
         })
     }
 
@@ -247,6 +257,7 @@ impl Stream for Download {
                 this.ahead.clear();
             }
         }
+        this.heartbeats.take_if(|_| this.rest.is_empty());
         Poll::Ready(Some(piece))
     }
 }
@@ -284,6 +295,36 @@ impl Origin {
         let replicas = topology.holders(self.keyspace, partition);
         self.core
             .distance_to(replicas.into_iter().flatten().map(|member| member.id))
+    }
+
+    /// Keeps telling all replicas that the value is being read. If it is replaced, they then keep
+    /// it for the full grace period, even if they lack space (docs/protocol.md 2.9).
+    async fn keep_alive(self, manifest: Manifest) {
+        while let Some((hash, _)) = manifest.chunk(0) {
+            tokio::time::sleep(HEARTBEAT).await;
+            let topology = self.core.topology();
+            let partition = topology.partition_of(self.keyspace, self.key.as_bytes());
+            let chunk = ChunkKey {
+                partition,
+                upload: manifest.upload(),
+                index: 0,
+                hash,
+            };
+            let read = operation_on(self.keyspace, chunk, Action::Read { value: false });
+            let mut probes = Vec::new();
+            for member in topology
+                .holders(self.keyspace, partition)
+                .into_iter()
+                .flatten()
+            {
+                probes.push(boxed(self.core.probe_chunk(
+                    member.id,
+                    read.clone(),
+                    HEARTBEAT,
+                )));
+            }
+            join_all(probes).await;
+        }
     }
 
     /// Reads a chunk, or finds out why no replica has it.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use dunlin_protocol::message::{ClientReply, ReplyBody};
 use dunlin_protocol::{Consistency, RequestOptions, Version};
-use dunlin_protocol::{NodeId, Operation, Outcome, Status};
+use dunlin_protocol::{Level, NodeId, Operation, Outcome, Status};
 use tokio::sync::SemaphorePermit;
 use tokio::time::Instant;
 
@@ -113,6 +113,16 @@ impl Core {
             }
         }
         Err(failover.into_error(Outcome::of(Status::ReadTimeout)))
+    }
+
+    /// Sends a read of a chunk to one node, once, and ignores the outcome.
+    pub(crate) async fn probe_chunk(&self, node: NodeId, mut read: Operation, timeout: Duration) {
+        read.timeout_millis = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);
+        (read.level, read.epoch) = (Some(Level::One), self.topology().epoch);
+        let answer = self.exchange(node, &read, Level::One.into(), timeout);
+        if let Ok(Ok(_)) = tokio::time::timeout(timeout, answer).await {
+            self.session().answered(node);
+        }
     }
 
     /// Returns the candidates for a chunk: the replicas by distance, then other nodes. Equally near

@@ -16,7 +16,8 @@ pub struct ValuesSection {
     #[serde(deserialize_with = "field::size::<_, u64, _>")]
     pub max_bytes: u64,
     /// How long the chunks of a replaced or deleted value are kept after their last read, so that
-    /// slow downloads can finish, 10 to 604,800. A full disk shortens it to 30. Default: 600.
+    /// slow downloads can finish, 10 to 604,800. Without a download in progress, low disk space
+    /// or a quota can shorten it to 30. Default: 600.
     #[serde(deserialize_with = "field::seconds")]
     pub replaced_grace_seconds: u64,
     /// How long the chunks of an interrupted upload are kept, so that it can resume, 60 to

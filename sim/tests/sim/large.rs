@@ -6,7 +6,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use dunlin_client::{Attributes, Client, Error, Level, Options, Settled, Status};
+use dunlin_client::{Attributes, Client, Error, Level, Options, Setting, Settled, Status};
 use dunlin_sim::history::Session;
 use dunlin_sim::invariants::Linearizable;
 use dunlin_sim::{Cluster, Faults, History, Local, Net, Result};
@@ -316,6 +316,23 @@ fn a_crash_in_the_middle_ends_neither_an_upload_nor_a_download() {
             net.restart(node);
             net.healed().await;
         }
+        Ok(())
+    });
+}
+
+#[test]
+fn a_stalled_download_keeps_a_deleted_value_beyond_the_quota() {
+    Cluster::new(3).seeds(0..1).run(async |net| {
+        let small = |options: &mut Options| options.chunk_len = CHUNK as u32;
+        let (client, value) = (net.client_with(small).await?, value(8 * CHUNK));
+        client.put_stream("k", &value[..]).await?;
+        let found = client.get_stream("k").await?.ok_or("it has a value")?;
+        client.delete("k").await?;
+        let quota = [Setting::MaxBytes(1_000)];
+        client.alter_keyspace("default", &quota).await?;
+        net.sleep(Duration::from_secs(60)).await;
+        net.crash(1);
+        assert!(found.into_bytes().await? == value);
         Ok(())
     });
 }

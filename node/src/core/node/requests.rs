@@ -491,7 +491,10 @@ impl Node {
             Done::BatchChecked { flight, found, .. } => {
                 self.with_coordinator(now, out, |c, cx| c.batch_found(flight, &found, cx));
             }
-            Done::Collected(found) => self.replica.reclaimer.take_collected(now.tick, found),
+            Done::Collected(found) => {
+                let audit = &mut self.replica.audit;
+                (self.replica.reclaimer).take_collected(now.tick, found, audit);
+            }
             Done::Expired(step) => {
                 self.replica.reclaimer.take_expired(now.tick, step);
                 self.with_jobs(now, out, |jobs, cx| jobs.settling.handle_expired(cx));

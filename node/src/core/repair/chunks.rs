@@ -4,7 +4,7 @@
 //! Of the replicas in one region, only the first live one fetches from other regions. The later
 //! ones ask it until it has the chunk, which also makes it fetch that chunk next.
 //!
-//! Chunks that only a repair needs are throttled, and come last.
+//! Chunks that only an Install needs are throttled, and come last.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -95,7 +95,8 @@ impl ChunkFetcher {
         let factor = distances.map(Distance::factor).max().unwrap_or(1);
         // More than a second's worth of chunks would hold up the other jobs for long.
         let burst = (cx.throttle.rate() >> 20).max(1);
-        let may_repair = self.repair_at <= cx.now.tick && (self.fetches.len() as u64) < burst;
+        let throttled = self.fetches.values().filter(|it| it.is_throttled).count();
+        let may_repair = self.repair_at <= cx.now.tick && (throttled as u64) < burst;
         while self.fetches.len() < MAX_FETCHES.min(NEAR_FETCHES * factor as usize) {
             let audit = &mut cx.replica.audit;
             let urgent = self.wanted.pop_front().or_else(|| audit.next_missing());

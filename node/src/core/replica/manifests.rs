@@ -6,6 +6,7 @@ use dunlin_protocol::register::{Change, Register, RegisterRequest};
 use dunlin_protocol::{Ballot, ChunkKey, Content, Millis, Record, Status};
 use dunlin_storage::{Place, Prepared, ReadError, WriteError};
 
+use super::collector::Refusal;
 use super::uploads::{HeldChunks, Upload};
 use super::{Replica, refuse};
 
@@ -32,11 +33,14 @@ impl Replica {
         if !holding.missing.is_empty() {
             let (count, of) = (holding.missing.len(), manifest.chunk_count());
             let is_repair = matches!(call.request, RegisterRequest::Install { .. });
-            let collector = &mut self.reclaimer.collector;
-            if is_repair || holding.owner.is_some() {
-                collector.touch(upload, self.tick);
-            } else {
-                collector.note_overtaken(upload, manifest.value_len(), self.tick);
+            if holding.owner.is_none() {
+                let refusal = Refusal {
+                    upload,
+                    key: call.key.clone(),
+                    stamp: record.stamp,
+                    value_len: manifest.value_len(),
+                };
+                self.reclaimer.collector.note_refusal(refusal, self.tick);
             }
             for chunk in holding.missing {
                 if is_repair {
@@ -99,11 +103,12 @@ impl Replica {
             let message = "the chunk's upload is being removed";
             return Err(refuse(Status::Overloaded, message));
         }
-        collector.touch(upload, self.tick);
         match request {
-            RegisterRequest::Read { want } if want.value_upto == 0 => {}
-            RegisterRequest::Read { .. } => collector.note_read(upload, self.tick),
-            _ => collector.note_write(upload),
+            RegisterRequest::Read { want } if want.value_upto == 0 => {
+                collector.note_probe(upload, self.tick);
+            }
+            RegisterRequest::Read { .. } => collector.touch(upload, self.tick),
+            _ => collector.note_write(upload, self.tick),
         }
         Ok(())
     }

@@ -13,7 +13,7 @@ use dunlin_storage::{Expired, ExpiryGroup};
 use super::collector::{ChunkCollector, Collected, CollectorConfig};
 use super::serial_expiries::{ExpiredValue, SerialExpiries};
 use super::uploads::Upload;
-use super::{DiskQueue, Store, Work};
+use super::{ChunkAudit, DiskQueue, Store, Work};
 
 /// The version of the cluster that knows stubs.
 const STUBS: Version = Version(2);
@@ -112,8 +112,13 @@ impl Reclaimer {
     }
 
     /// Takes the result of a step of the collector.
-    pub(crate) fn take_collected(&mut self, now: Tick, collected: Collected) {
-        if self.collector.resume(now, collected) {
+    pub(crate) fn take_collected(
+        &mut self,
+        now: Tick,
+        collected: Collected,
+        audit: &mut ChunkAudit,
+    ) {
+        if self.collector.resume(now, collected, audit) {
             self.reclaims_left = RECLAIMS;
         }
         self.is_disk_short = self.collector.is_disk_short();

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dunlin_protocol::{KeyspaceId, Level, Operation, Setting, Status};
+use dunlin_protocol::{Action, KeyspaceId, Level, Operation, Setting, Status};
 
 use super::catch_up::{delete, progress, rejoin, write};
 use super::chunks::Upload;
@@ -77,14 +77,15 @@ fn overwritten_values_beyond_the_quota_go_together_also_after_a_restart() {
         let mut net = single();
         limit(&mut net, KeyspaceId::DEFAULT, Setting::MaxBytes(1_000));
         for id in 1..=600 {
-            store(&mut net, "k", id, 100);
+            let upload = store(&mut net, "k", id, 100);
+            write(&mut net, 0, upload.read_chunk(0));
         }
         if restarts {
             net.restart(0);
         }
         net.pass_seconds(15);
         assert_eq!(values(&net, 0, KeyspaceId::DEFAULT.chunks()), 2 * 600);
-        net.pass_seconds(15);
+        net.pass_seconds(25);
         assert_eq!(values(&net, 0, KeyspaceId::DEFAULT.chunks()), 2);
     }
 }
@@ -92,24 +93,56 @@ fn overwritten_values_beyond_the_quota_go_together_also_after_a_restart() {
 #[test]
 fn lack_of_space_shortens_the_grace_period_but_spares_downloads() {
     let mut net = single();
-    let keys = ["unread", "stalled", "slow"];
+    let keys = ["finished", "stalled", "slow"];
     let uploads = [0, 1, 2].map(|at| store(&mut net, keys[at], at as u128 + 1, 2_000));
-    write(&mut net, 0, uploads[1].read_chunk(0));
-    for key in keys {
+    for (key, upload) in keys.iter().zip(&uploads) {
+        write(&mut net, 0, upload.read_chunk(0));
         write(&mut net, 0, delete(key, Level::All));
     }
-    for (free, held) in [
-        (1 << 30, [3; 3]),
-        (8 << 20, [0, 3, 3]),
-        (1 << 20, [0, 0, 3]),
-    ] {
+    let heartbeat = Operation {
+        action: Action::Read { value: false },
+        ..uploads[1].read_chunk(0)
+    };
+    for (free, held) in [(1 << 30, [3; 3]), (1 << 20, [0, 3, 3])] {
         net.disks[0].set_capacity(Some(net.disks[0].used() + free));
-        for _ in 0..2 {
+        for _ in 0..5 {
+            write(&mut net, 0, heartbeat.clone());
             write(&mut net, 0, uploads[2].read_chunk(1));
-            net.pass_seconds(25);
+            net.pass_seconds(10);
         }
         assert_eq!(uploads.each_ref().map(|it| net.held_of(0, it)), held);
     }
+    net.pass_seconds(25);
+    assert_eq!(values(&net, 0, KeyspaceId::DEFAULT.chunks()), 0);
+}
+
+#[test]
+fn upload_can_resume_after_its_manifest_was_refused() {
+    let mut net = single();
+    net.disks[0].set_capacity(Some(net.disks[0].used() + (8 << 20)));
+    let upload = Upload::new(&net, "k", 1, 2_000);
+    write(&mut net, 0, upload.put_chunk(0));
+    let refused = net.operate(0, upload.finish(Level::All));
+    assert_eq!(refused.status, Status::MissingChunks);
+    net.pass_seconds(60);
+    assert_eq!(net.held_of(0, &upload), 1);
+}
+
+#[test]
+fn catch_up_stops_fetching_a_deleted_value() {
+    let mut net = Net::with(3, |config| {
+        config.coordinator.copy_rate = 2_048;
+        config.replica.collector.replaced_grace = Duration::from_secs(10);
+    });
+    upgrade(&mut net);
+    net.cut(&[2]);
+    let upload = store(&mut net, "k", 1, 100 << 10);
+    rejoin(&mut net);
+    net.pass_seconds(10);
+    assert!(net.held_of(2, &upload) > 0);
+    write(&mut net, 0, delete("k", Level::All));
+    net.pass_seconds(25);
+    assert_eq!([0, 1, 2].map(|node| net.held_of(node, &upload)), [0; 3]);
 }
 
 /// One replica gets the manifest before the chunks, and another only after the next write.

@@ -42,13 +42,6 @@ impl Engine {
         self.is_disk_full() || self.disk.free_bytes().is_some_and(|free| free < least)
     }
 
-    /// Whether the disk is full, or has no space for another segment. Large records are refused
-    /// then, even if the log still has space. It asks the file system, which may wait.
-    pub fn is_disk_exhausted(&self) -> bool {
-        let least = self.options.segment_bytes;
-        self.is_disk_full() || self.disk.free_bytes().is_some_and(|free| free < least)
-    }
-
     /// Whether the rest of a segment may soon expire, too.
     pub(crate) fn is_spared(&self, segment: &Segment) -> bool {
         let round = self.backlog.reclaims.load(Ordering::Relaxed);

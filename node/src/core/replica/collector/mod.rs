@@ -4,13 +4,15 @@
 //! [`searches`] find unused uploads, which wait in [`unused`] for their grace period. Other threads
 //! carry out the [`steps`], one at a time.
 
+mod refusals;
 mod searches;
 mod steps;
 mod unused;
 
+pub(super) use refusals::Refusal;
 pub(crate) use steps::{Collected, CollectorStep};
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use dunlin_protocol::message::Unit;
@@ -18,12 +20,14 @@ use dunlin_protocol::register::{Change, Held, Register};
 use dunlin_protocol::{Key, KeyspaceId, Now, Tick, Topology};
 use dunlin_storage::Place;
 
+use super::damage::ChunkAudit;
 use super::uploads::{StoredUpload, Upload};
+use refusals::Refusals;
 use searches::Searches;
-use steps::{Owners, Progress, Space, Task};
+use steps::{Owners, Progress, Task};
 use unused::{Kind, Unused, UnusedUploads};
 
-/// Searches stop at this many unused uploads. That counts as a full disk, and half as low space.
+/// Searches stop at this many unused uploads. Half of it counts as low disk space.
 const MAX_UNUSED: usize = 131_072;
 /// Beyond this, uploads without an owner are left to a later sweep, so that they stop no search.
 const MAX_OWNERLESS: usize = MAX_UNUSED * 3 / 4;
@@ -31,15 +35,16 @@ const MAX_OWNERLESS: usize = MAX_UNUSED * 3 / 4;
 const MAX_REMOVED: usize = 256;
 /// Number of removals whose uploads are remembered.
 const REMEMBERED_REMOVALS: usize = 32;
-/// Maximum number of uploads in a generation of recent reads.
-const MAX_READ: usize = 32_768;
+/// How long a download's heartbeat keeps the full grace period in force, and for how many uploads.
+const LEASE: Duration = Duration::from_secs(20);
+const MAX_LEASES: usize = 16_384;
 /// Time between two steps while there is a backlog, and while there is none.
 const STEP_PAUSE: Duration = Duration::from_millis(10);
 const IDLE_PAUSE: Duration = Duration::from_secs(1);
-/// The grace period if space is low, or if unused uploads exceed their keyspace's quota.
-const SHORT_GRACE: Duration = Duration::from_secs(20);
-/// How long a download may stall if the disk is full.
-const STALLED_DOWNLOAD: Duration = Duration::from_secs(30);
+/// The grace period of replaced values if space is low, or if they exceed their keyspace's quota.
+const SHORT_GRACE: Duration = Duration::from_secs(30);
+/// The grace period of unfinished uploads that exceed the quota.
+const CROWDED_GRACE: Duration = Duration::from_secs(20);
 /// The grace period of an expired value, usually and if space is low.
 const EXPIRED_GRACE: Duration = Duration::from_secs(15);
 const SHORT_EXPIRED_GRACE: Duration = Duration::from_secs(2);
@@ -71,21 +76,28 @@ pub(super) struct ChunkCollector {
     config: CollectorConfig,
     /// When the next step is due, or [`Tick::NEVER`] while one is in flight.
     next_at: Tick,
-    /// What the last step found of the disk, and when.
-    space: Space,
-    measured_at: Tick,
+    /// What the last step found of the disk.
+    is_disk_short: bool,
+    refusals: Refusals,
+    review_at: Tick,
     searches: Searches,
     unused: UnusedUploads,
     /// The uploads that a key has named during the step in flight, whose findings may be older.
     named: BTreeSet<Upload>,
-    /// The uploads that were read since `rotated_at`, and in the generation before.
-    read: [BTreeSet<Upload>; 2],
-    rotated_at: Tick,
+    leases: BTreeMap<Upload, Lease>,
     /// The uploads that another thread is removing, in order. No manifest may name them.
     removing: Vec<Upload>,
     /// The number of removals so far, and the uploads of the latest ones, the newest first.
     removals: u64,
     removed: VecDeque<Vec<Upload>>,
+}
+
+/// Says that a download is in progress.
+#[derive(Default)]
+struct Lease {
+    until: Tick,
+    /// The upload's kind before it became [`Kind::Leased`].
+    kind: Option<Kind>,
 }
 
 /// Whether a change may remove a manifest from a register.
@@ -132,6 +144,7 @@ impl ChunkCollector {
     /// Notes that a key names an upload now.
     pub(super) fn keep(&mut self, upload: Upload) {
         self.unused.remove(&upload);
+        self.refusals.remove(&upload);
         self.searches.note_manifest(&upload);
         if self.next_at == Tick::NEVER {
             self.named.insert(upload);
@@ -151,36 +164,41 @@ impl ChunkCollector {
     }
 
     /// Notes that a chunk is stored.
-    pub(super) fn note_write(&mut self, upload: Upload) {
+    pub(super) fn note_write(&mut self, upload: Upload, now: Tick) {
+        self.touch(upload, now);
         self.searches.note_chunk(upload);
     }
 
-    /// Notes that the bytes of a chunk are read.
-    pub(super) fn note_read(&mut self, upload: Upload, now: Tick) {
-        self.rotate_reads(now);
-        self.read[0].insert(upload);
-        if let Some(unused) = self.unused.get(&upload)
-            && unused.kind == Kind::Replaced
+    /// Notes a read without a value: the heartbeat of a download, or an upload that resumes.
+    pub(super) fn note_probe(&mut self, upload: Upload, now: Tick) {
+        if self
+            .unused
+            .get(&upload)
+            .is_some_and(|it| !it.kind.has_owner())
         {
-            let kind = Kind::Downloading;
-            self.unused.insert(upload, Unused { kind, ..unused });
+            self.touch(upload, now);
+        } else if self.leases.len() < MAX_LEASES || self.leases.contains_key(&upload) {
+            self.leases.entry(upload).or_default().until = now + LEASE;
         }
     }
 
-    fn rotate_reads(&mut self, now: Tick) {
-        if self.read[0].len() >= MAX_READ || now.since(self.rotated_at) > self.config.replaced_grace
-        {
-            self.read[1] = std::mem::take(&mut self.read[0]);
-            self.rotated_at = now;
-        }
+    fn end_leases(&mut self, now: Tick) {
+        self.leases.retain(|upload, lease| {
+            if lease.until <= now
+                && let Some(kind) = lease.kind
+                && let Some(unused) = self.unused.get(upload).filter(|it| it.kind == Kind::Leased)
+            {
+                self.unused.insert(*upload, Unused { kind, ..unused });
+            }
+            now < lease.until
+        });
     }
 
-    /// Notes that a client's manifest was refused, because its upload of this size lacks chunks.
-    pub(super) fn note_overtaken(&mut self, upload: Upload, bytes: u64, since: Tick) {
-        if self.unused.len() < MAX_OWNERLESS {
-            let kind = Kind::Overtaken;
-            self.unused.insert(upload, Unused { kind, since, bytes });
-        }
+    /// Notes that a manifest was refused, because its upload lacks chunks.
+    pub(super) fn note_refusal(&mut self, refusal: Refusal, now: Tick) {
+        self.touch(refusal.upload, now);
+        let until = now + self.config.unfinished_grace;
+        self.refusals.insert(refusal, until);
     }
 
     /// Notes that the value of an upload has expired.
@@ -188,7 +206,9 @@ impl ChunkCollector {
         let (kind, bytes) = (Kind::Expired, 0);
         if self.unused.len() >= MAX_UNUSED {
             *self.searches.include(upload.unit()) = Owners::All;
-        } else if self.unused.get(&upload).is_none_or(|it| it.kind != kind) {
+        } else if (self.unused.get(&upload))
+            .is_none_or(|it| ![kind, Kind::Leased].contains(&it.kind))
+        {
             self.unused.insert(upload, Unused { kind, since, bytes });
         }
     }
@@ -199,18 +219,16 @@ impl ChunkCollector {
             return Duration::ZERO;
         };
         let exceeds_quota = quota > 0 && bytes > quota;
-        let is_full = self.space == Space::Exhausted || self.unused.len() >= MAX_UNUSED;
-        let is_low = self.space >= Space::Low || self.unused.len() >= MAX_UNUSED / 2;
+        let is_low = self.is_disk_short || self.unused.len() >= MAX_UNUSED / 2;
         let (replaced, unfinished) = (self.config.replaced_grace, self.config.unfinished_grace);
         match kind {
-            Kind::Unfinished if exceeds_quota => unfinished.min(SHORT_GRACE),
+            Kind::Unfinished if exceeds_quota => unfinished.min(CROWDED_GRACE),
             Kind::Unfinished => unfinished,
-            Kind::Replaced | Kind::Overtaken if exceeds_quota || is_low => {
+            Kind::Replaced | Kind::Superseded if exceeds_quota || is_low => {
                 replaced.min(SHORT_GRACE)
             }
-            Kind::Downloading if is_full => replaced.min(STALLED_DOWNLOAD),
-            Kind::Replaced | Kind::Overtaken | Kind::Downloading => replaced,
-            Kind::Expired if self.space >= Space::Low => replaced.min(SHORT_EXPIRED_GRACE),
+            Kind::Replaced | Kind::Superseded | Kind::Leased => replaced,
+            Kind::Expired if self.is_disk_short => replaced.min(SHORT_EXPIRED_GRACE),
             Kind::Expired => replaced.min(EXPIRED_GRACE),
         }
     }
@@ -220,7 +238,7 @@ impl ChunkCollector {
         if self.next_at > now.tick {
             return None;
         }
-        self.rotate_reads(now.tick);
+        self.end_leases(now.tick);
         self.postpone(now.tick);
         let task = self.next_task(now.tick, topology)?;
         self.next_at = Tick::NEVER;
@@ -229,21 +247,54 @@ impl ChunkCollector {
     }
 
     fn next_task(&mut self, now: Tick, topology: &Topology) -> Option<Task> {
+        let pause = self.config.pause;
         let grace = |keyspace, kind, bytes| self.grace(keyspace, kind, bytes, topology);
         let mut due = Vec::from_iter(self.unused.due(now, grace).take(MAX_REMOVED));
-        let is_unmeasured = self.unused.len() > 0 && self.measured_at + self.config.pause <= now;
-        if due.is_empty() {
-            let has_capacity = self.unused.len() < MAX_UNUSED;
-            let search = has_capacity.then(|| self.searches.next(now, self.config.pause, topology));
-            return search.flatten().or(is_unmeasured.then_some(Task::Measure));
+        if !due.is_empty() || self.searches.has_backlog() {
+            self.next_at = now + pause.min(STEP_PAUSE);
         }
-        // A dropped keyspace is discarded as a whole.
-        for upload in due.extract_if(.., |it| topology.keyspace(it.keyspace).is_none()) {
+        due.retain(|upload| !self.spare(*upload, now, topology));
+        if !due.is_empty() {
+            due.sort_unstable();
+            self.removing.clone_from(&due);
+            return Some(Task::Remove(due));
+        }
+        if self.review_at <= now {
+            self.review_at = now + pause.max(IDLE_PAUSE);
+            let refusals = self.refusals.recent(now);
+            // The step also measures the free space.
+            if refusals.len() + self.unused.len() > 0 {
+                return Some(Task::Review(refusals));
+            }
+        }
+        if self.unused.len() >= MAX_UNUSED {
+            return None;
+        }
+        self.searches.next(now, pause, self.is_disk_short, topology)
+    }
+
+    /// Requeues or forgets a due upload that is not to be removed. Returns whether it did.
+    fn spare(&mut self, upload: Upload, now: Tick, topology: &Topology) -> bool {
+        let exists = topology.keyspace(upload.keyspace).is_some();
+        let Some(unused) = self.unused.get(&upload).filter(|_| exists) else {
+            // A dropped keyspace is discarded as a whole.
             self.unused.remove(&upload);
+            return true;
+        };
+        let replicas = topology.replicas(upload.keyspace, upload.partition);
+        match (unused.kind, self.leases.get_mut(&upload)) {
+            // A transfer copies the chunks before their manifests.
+            (Kind::Unfinished, _) if replicas.is_some_and(|it| it.new.is_some()) => {
+                self.touch(upload, now);
+            }
+            (Kind::Replaced | Kind::Expired, Some(lease)) => {
+                lease.kind = Some(unused.kind);
+                let kind = Kind::Leased;
+                self.unused.insert(upload, Unused { kind, ..unused });
+            }
+            _ => return false,
         }
-        due.sort_unstable();
-        self.removing.clone_from(&due);
-        Some(Task::Remove(due))
+        true
     }
 
     /// Tries a step again later that could not begin.
@@ -253,19 +304,29 @@ impl ChunkCollector {
     }
 
     /// Takes the result of a step. Returns whether it was a removal.
-    pub(super) fn resume(&mut self, now: Tick, collected: Collected) -> bool {
+    pub(super) fn resume(
+        &mut self,
+        now: Tick,
+        collected: Collected,
+        audit: &mut ChunkAudit,
+    ) -> bool {
         let (pause, named) = (self.config.pause, std::mem::take(&mut self.named));
-        (self.space, self.measured_at) = (collected.space, now);
+        self.is_disk_short = collected.is_disk_short;
         self.next_at = now + pause.min(STEP_PAUSE);
         match collected.progress {
-            Progress::Measured => {}
+            Progress::Superseded(uploads) => {
+                for refusal in uploads.iter().filter_map(|it| self.refusals.remove(it)) {
+                    audit.cancel_repair(&refusal.upload);
+                    if self.unused.len() < MAX_OWNERLESS {
+                        let (kind, since, bytes) = (Kind::Superseded, now, refusal.value_len);
+                        self.unused
+                            .insert(refusal.upload, Unused { kind, since, bytes });
+                    }
+                }
+            }
             Progress::Listed(units) => self.searches.begin_sweep(now, pause, units),
-            Progress::Searched {
-                unused,
-                checked,
-                rest,
-            } => {
-                self.searches.advance(now, pause, checked, rest);
+            Progress::Searched { unused, cost, rest } => {
+                self.searches.advance(now, pause, cost, rest);
                 for (stored, kind) in unused.iter().filter(|it| !named.contains(&it.0.upload)) {
                     self.take_unused(stored, *kind, now);
                 }
@@ -280,22 +341,17 @@ impl ChunkCollector {
 
     /// Whether the last step found the disk short of space.
     pub(super) fn is_disk_short(&self) -> bool {
-        self.space >= Space::Low
+        self.is_disk_short
     }
 
     fn take_unused(&mut self, stored: &StoredUpload, kind: Kind, now: Tick) {
         let (upload, bytes) = (stored.upload, stored.bytes);
         let is_unfinished = kind == Kind::Unfinished;
-        let was_read = || self.read.iter().any(|it| it.contains(&upload));
-        let (kind, since) = match self.unused.get(&upload) {
-            Some(known) if known.kind == kind => (kind, known.since),
+        let since = match self.unused.get(&upload) {
+            Some(known) if known.kind == kind => known.since,
             Some(known) if known.kind.has_owner() == kind.has_owner() => return,
             None if is_unfinished && self.unused.len() >= MAX_OWNERLESS => return,
-            // A download of one chunk ends with its first read.
-            _ if kind == Kind::Replaced && stored.chunks > 1 && was_read() => {
-                (Kind::Downloading, now)
-            }
-            _ => (kind, now),
+            _ => now,
         };
         self.unused.insert(upload, Unused { kind, since, bytes });
     }

@@ -11,8 +11,8 @@ use crate::core::replica::uploads::{SweepPlace, Upload};
 
 /// Maximum number of units in a step.
 const STEP_UNITS: usize = 256;
-/// A sweep is followed by one pause for so many uploads that it checked, and at least this many.
-const UPLOADS_PER_PAUSE: usize = 256;
+/// The time between two sweeps is so many times the cost of the last, and at least so many pauses.
+const SWEEP_COST_FACTOR: u32 = 20;
 const MIN_SWEEP_PAUSES: u32 = 120;
 /// Maximum number of uploads in progress that are tracked singly.
 const MAX_WRITTEN: usize = 4_096;
@@ -29,8 +29,10 @@ pub(super) struct Searches {
     pass_at: Tick,
     sweep: VecDeque<Search>,
     sweep_at: Tick,
-    /// The number of uploads that the sweep has checked.
-    checked: usize,
+    sweep_cost: Duration,
+    /// When the pass and the sweep may take their next steps, unless the disk is short.
+    pass_step_at: Tick,
+    sweep_step_at: Tick,
     /// Whether the latest step is the sweep's. The two take turns.
     is_sweeping: bool,
 }
@@ -54,7 +56,13 @@ impl Searches {
     }
 
     /// Returns the next step, if there is one. It stays queued until its result is taken.
-    pub(super) fn next(&mut self, now: Tick, pause: Duration, topology: &Topology) -> Option<Task> {
+    pub(super) fn next(
+        &mut self,
+        now: Tick,
+        pause: Duration,
+        is_disk_short: bool,
+        topology: &Topology,
+    ) -> Option<Task> {
         if self.sweep.is_empty() && self.sweep_at <= now {
             return Some(Task::List);
         }
@@ -66,12 +74,18 @@ impl Searches {
             let changed = std::mem::take(&mut self.changed).into_iter();
             self.pass = changed.map(|(unit, it)| search_of(unit, it)).collect();
         }
-        self.is_sweeping = !self.sweep.is_empty() && (self.pass.is_empty() || !self.is_sweeping);
+        let may_pass = !self.pass.is_empty() && (is_disk_short || self.pass_step_at <= now);
+        let may_sweep = !self.sweep.is_empty() && (is_disk_short || self.sweep_step_at <= now);
+        self.is_sweeping = may_sweep && !(may_pass && self.is_sweeping);
         let queue = self.queue();
         let is_live = |id| id != KeyspaceId::SYSTEM && topology.keyspace(id).is_some();
         let first = queue.iter().take(STEP_UNITS);
         let live = first.filter(|it| is_live(it.place.unit.keyspace));
-        (!queue.is_empty()).then(|| Task::Search(live.cloned().collect()))
+        (may_pass || may_sweep).then(|| Task::Search(live.cloned().collect()))
+    }
+
+    pub(super) fn has_backlog(&self) -> bool {
+        !self.pass.is_empty() || !self.sweep.is_empty()
     }
 
     fn queue(&mut self) -> &mut VecDeque<Search> {
@@ -85,7 +99,7 @@ impl Searches {
     pub(super) fn begin_sweep(&mut self, now: Tick, pause: Duration, units: Vec<Unit>) {
         let searches = units.into_iter().map(|unit| search_of(unit, Owners::All));
         self.sweep = searches.collect();
-        self.checked = 0;
+        self.sweep_cost = Duration::ZERO;
         self.sweep_at = now + pause * MIN_SWEEP_PAUSES;
     }
 
@@ -94,16 +108,19 @@ impl Searches {
         &mut self,
         now: Tick,
         pause: Duration,
-        checked: usize,
+        cost: Duration,
         rest: VecDeque<Search>,
     ) {
         let queue = self.queue();
         queue.drain(..STEP_UNITS.min(queue.len()));
         rest.into_iter().rev().for_each(|it| queue.push_front(it));
         if self.is_sweeping {
-            self.checked += checked;
-            let pauses = (self.checked / UPLOADS_PER_PAUSE) as u32;
-            self.sweep_at = now + pause * pauses.max(MIN_SWEEP_PAUSES);
+            self.sweep_step_at = now + cost;
+            self.sweep_cost += cost;
+            let least = pause * MIN_SWEEP_PAUSES;
+            self.sweep_at = now + least.max(self.sweep_cost * SWEEP_COST_FACTOR);
+        } else {
+            self.pass_step_at = now + cost;
         }
     }
 }

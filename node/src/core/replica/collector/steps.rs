@@ -1,6 +1,7 @@
 //! The collector's steps on the threads that may wait for the disk: searches and removals.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
 
 use bytes::Bytes;
 use dunlin_protocol::message::Unit;
@@ -8,13 +9,17 @@ use dunlin_protocol::register::{Change, Register};
 use dunlin_protocol::{Mark, Millis, UploadId};
 use dunlin_storage::{Place, ReadError, WriteError};
 
+use super::refusals::Refusal;
 use super::unused::Kind;
 use crate::core::replica::reading::Reading;
 use crate::core::replica::uploads::{Owner, StoredUpload, SweepPlace, Upload};
 
-/// A search ends when it has found this many unused uploads, or listed this many chunks.
-const MAX_FOUND: usize = 256;
+/// A search ends when it has checked this many uploads, or listed this many chunks.
+const MAX_CHECKED: usize = 256;
 const MAX_LISTED: usize = 4_096;
+/// The pause after a search for each listed chunk, and for each upload that proves to be in use.
+const LISTED_COST: Duration = Duration::from_micros(20);
+const NAMED_COST: Duration = Duration::from_millis(1);
 /// With more changed keys than this, all uploads of their unit are checked.
 const MAX_OWNERS: usize = 32;
 
@@ -27,8 +32,8 @@ pub(crate) struct CollectorStep {
 
 #[derive(Debug)]
 pub(super) enum Task {
-    /// Only measures the free space, as every step does.
-    Measure,
+    /// Finds the refused manifests that are superseded.
+    Review(Vec<Refusal>),
     /// Lists the units that hold chunks.
     List,
     Search(VecDeque<Search>),
@@ -40,30 +45,21 @@ pub(super) enum Task {
 #[derive(Debug)]
 pub(crate) struct Collected {
     pub(super) progress: Progress,
-    pub(super) space: Space,
+    pub(super) is_disk_short: bool,
 }
 
 #[derive(Debug)]
 pub(super) enum Progress {
-    Measured,
+    Superseded(Vec<Upload>),
     Listed(Vec<Unit>),
     Searched {
         unused: Vec<(StoredUpload, Kind)>,
-        /// The number of uploads that were checked.
-        checked: usize,
+        /// The pause that keeps its fruitless reads at a low rate.
+        cost: Duration,
         rest: VecDeque<Search>,
     },
     /// So many uploads are dealt with. The log had no capacity for the others.
     Removed(usize),
-}
-
-/// How much free space the disk has.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
-pub(super) enum Space {
-    #[default]
-    Enough,
-    Low,
-    Exhausted,
 }
 
 /// The search of one unit.
@@ -114,24 +110,29 @@ impl Reading<'_> {
     pub(in crate::core::replica) fn collect(&self, step: CollectorStep) -> Collected {
         let engine = &self.store.engine;
         let progress = match step.task {
-            Task::Measure => Progress::Measured,
+            Task::Review(refusals) => {
+                let superseded = refusals.iter().filter(|it| self.is_superseded(it));
+                Progress::Superseded(superseded.map(|it| it.upload).collect())
+            }
             Task::List => Progress::Listed(self.store.units(engine.chunk_partitions())),
             Task::Search(searches) => self.search_unused(searches, step.wall),
             Task::Remove(uploads) => Progress::Removed(self.remove(&uploads, step.wall)),
         };
-        let space = if engine.is_disk_exhausted() {
-            Space::Exhausted
-        } else if engine.is_disk_short() {
-            Space::Low
-        } else {
-            Space::Enough
-        };
-        Collected { progress, space }
+        Collected {
+            progress,
+            is_disk_short: engine.is_disk_short(),
+        }
+    }
+
+    fn is_superseded(&self, refusal: &Refusal) -> bool {
+        let key = refusal.upload.at_owner(refusal.key.as_bytes());
+        !self.store.is_suspect(key.keyspace, key.partition)
+            && (self.store.entry(key)).is_ok_and(|it| it.register.head().stamp > refusal.stamp)
     }
 
     fn search_unused(&self, mut rest: VecDeque<Search>, wall: Millis) -> Progress {
         let (mut unused, mut checked, mut listed) = (Vec::new(), 0, 0);
-        while unused.len() < MAX_FOUND
+        while checked < MAX_CHECKED
             && listed < MAX_LISTED
             && let Some(Search { place, owners }) = rest.pop_front()
         {
@@ -156,9 +157,10 @@ impl Reading<'_> {
                 rest.push_front(Search { place, owners });
             }
         }
+        let named = checked - unused.len();
         Progress::Searched {
             unused,
-            checked,
+            cost: LISTED_COST * listed as u32 + NAMED_COST * named as u32,
             rest,
         }
     }

@@ -13,20 +13,19 @@ use crate::core::replica::uploads::Upload;
 pub(super) enum Kind {
     /// No manifest has named it here yet.
     Unfinished,
-    /// Its manifest overtook a chunk, and was refused. The write has probably succeeded elsewhere,
-    /// so catch-up soon brings the manifest, unless it was replaced.
-    Overtaken,
+    /// Its manifest was refused, and the key holds a later record by now.
+    Superseded,
     /// Its value was replaced or deleted.
     Replaced,
-    /// The same, and a download may be in progress.
-    Downloading,
     /// Its value has expired.
     Expired,
+    /// It is replaced or expired, and stays for a download.
+    Leased,
 }
 
 impl Kind {
     pub(super) fn has_owner(self) -> bool {
-        !matches!(self, Self::Unfinished | Self::Overtaken)
+        !matches!(self, Self::Unfinished | Self::Superseded)
     }
 }
 

@@ -37,7 +37,7 @@ pub(crate) struct ChunkAudit {
     /// Whether damage has made the audit start over.
     has_started_over: bool,
     is_running: bool,
-    /// Missing chunks that no job is fetching yet: those that a client may wait for, and others.
+    /// Missing chunks that no job is fetching yet: the urgent ones, and those of Installs.
     fetch_queue: BTreeSet<(KeyspaceId, ChunkKey)>,
     repair_queue: BTreeSet<(KeyspaceId, ChunkKey)>,
 }
@@ -85,7 +85,7 @@ impl ChunkAudit {
         counts
     }
 
-    /// Notes that the replica lacks a chunk that a client may wait for.
+    /// Notes that the replica lacks a chunk of a stored value or of a client's write.
     pub(crate) fn miss(&mut self, keyspace: KeyspaceId, chunk: ChunkKey) {
         if self.fetch_queue.len() < MAX_MISSING {
             self.fetch_queue.insert((keyspace, chunk));
@@ -93,10 +93,19 @@ impl ChunkAudit {
         }
     }
 
-    /// Notes that the replica lacks a chunk that only a repair needs. Its fetch is throttled.
+    /// Notes that the replica lacks a chunk that only an Install needs. Its fetch is throttled.
     pub(crate) fn miss_for_repair(&mut self, keyspace: KeyspaceId, chunk: ChunkKey) {
         if self.repair_queue.len() < MAX_MISSING && !self.fetch_queue.contains(&(keyspace, chunk)) {
             self.repair_queue.insert((keyspace, chunk));
+        }
+    }
+
+    /// Stops fetching such chunks of an upload.
+    pub(in crate::core::replica) fn cancel_repair(&mut self, upload: &Upload) {
+        let last = ChunkKey::owner(upload.partition, upload.id);
+        let chunks = (upload.keyspace, ChunkKey { index: 0, ..last })..(upload.keyspace, last);
+        while let Some(&chunk) = self.repair_queue.range(chunks.clone()).next() {
+            self.repair_queue.remove(&chunk);
         }
     }
 
@@ -110,7 +119,7 @@ impl ChunkAudit {
         !self.fetch_queue.is_empty() || !self.repair_queue.is_empty()
     }
 
-    /// Takes the next chunk that a client may wait for, and the keyspace of its value.
+    /// Takes the next urgent chunk, and the keyspace of its value.
     pub(crate) fn next_missing(&mut self) -> Option<(KeyspaceId, ChunkKey)> {
         self.fetch_queue.pop_first()
     }
@@ -124,6 +133,9 @@ impl ChunkAudit {
         reads: &mut DiskQueue,
     ) {
         let engine = &store.engine;
+        if engine.is_disk_full() {
+            self.repair_queue.clear();
+        }
         if self.is_running {
             return;
         }
@@ -181,7 +193,7 @@ impl ChunkAudit {
                 tracing::warn!(keyspace, %key, count, "chunks are damaged or missing; fetching them");
             }
             for chunk in missing.into_iter().filter(|_| has_room) {
-                self.miss_for_repair(upload.keyspace, chunk);
+                self.miss(upload.keyspace, chunk);
             }
         }
     }
