@@ -70,7 +70,7 @@ def main() -> None:
             cluster = Cluster(options.program, folder, processes)
             sizes = ["--keys", options.keys, "--value-size", options.value_size]
             puts = cluster.ask("bench", "put", *sizes, "--clients", 64, "--seconds", 3)
-            cluster.ask("bench", "load", *sizes)
+            cluster.ask("bench", "load", *sizes, "--auto-batch")
             print(f"{options.keys:,} keys, {puts['per_second']:,.0f} puts a second", flush=True)
             keys = join(cluster, options.rest) / (KEY_BYTES + options.value_size)
             print(f"  {keys:,.0f} keys a second, {keys / puts['per_second']:.1f} times the puts")
