@@ -228,9 +228,10 @@ fn a_token_that_only_a_dead_replica_knows_is_resumed_with_a_reset() {
         let mut resets = 0;
         for node in 1..=3 {
             let (admin, name) = (net.client().await?, format!("new{node}"));
-            admin.create_keyspace(&name, &[]).await?;
+            let own_rule = [dunlin_protocol::Setting::Replicas(3 + node as u8)];
+            admin.create_keyspace(&name, &own_rule).await?;
             let (client, mut mirror) = (admin.in_keyspace(&name), Mirror::default());
-            // The replicas of a new keyspace have no cursors for each other yet.
+            // The replicas of a new assignment have no cursors for each other yet.
             let token = client.watch("k0").await?.token();
             net.crash(node);
             put_some(&net, &client, 0..1, "new").await;
