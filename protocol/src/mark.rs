@@ -139,7 +139,7 @@ marks! {
     PagesCompared,
     /// Catch-up asked for the changes of several keyspaces in one request.
     KeyspacesListedTogether,
-    /// The cursors of several keyspaces became those of their group.
+    /// A group merged the cursors of its keyspaces.
     CursorsMerged,
     /// A replica had a key settled whose pending was abandoned.
     PendingSettled,

@@ -219,7 +219,7 @@ impl Holdings {
         &self.stale
     }
 
-    /// Returns the same with those of the engine's pairs noted as stale that are of another
+    /// Returns the same with all the engine's pairs noted as stale that are of another
     /// generation or a dropped keyspace, or `None` if all are noted.
     pub(crate) fn with_leftovers(
         &self,

@@ -65,7 +65,7 @@ pub enum RepairReply {
     /// A page for each of the first units, at least one. Only the last may have a next page.
     ManyChanges(Vec<Changes>),
     /// The partitions that the replica answers for, as far as they fit. Each has its keyspaces in
-    /// order, including those for chunks, and perhaps those of other assignments.
+    /// order, including chunk keyspaces, and perhaps some from other assignments.
     Occupied(Vec<(PartitionId, Vec<KeyspaceId>)>),
     /// What the replica says of each key, in the order of the request.
     Survey(Vec<Survey>),

@@ -1,6 +1,6 @@
 //! [`LoadPoll`]: tells the throttle whether the cluster is idle.
 //!
-//! A node cannot see that by itself, because reads avoid a replica that lacks data. So while its
+//! A node cannot see that locally, because reads avoid a replica that lacks data. So while its
 //! jobs have much to do, it asks all live members once a second. A missing answer counts as load.
 
 use std::collections::BTreeMap;

@@ -34,7 +34,7 @@ impl List {
         true
     }
 
-    /// Returns the request for the next page. The first page of a keyspace comes with those of the
+    /// Returns the request for the next page. The first page of a keyspace comes with pages of the
     /// following keyspaces, as far as they fit.
     pub(super) fn page_request(&self) -> RepairRequest {
         let ask = |keyspace| AskChanges {

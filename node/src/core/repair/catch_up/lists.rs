@@ -400,7 +400,7 @@ impl CatchUp {
             bytes += page.byte_len();
             list.step = match (&page.next, until.take()) {
                 (None, _) => Step::Ended,
-                // A peer that does not go on would be asked for ever.
+                // A peer that makes no progress would be asked for ever.
                 _ if page.next <= list.after => {
                     list.has_failed = true;
                     Step::Ended

@@ -37,7 +37,7 @@ pub(crate) struct ChunkAudit {
     /// Whether damage has made the audit start over.
     has_started_over: bool,
     is_running: bool,
-    /// Missing chunks that no job is fetching yet: the urgent ones, and those of Installs.
+    /// Missing chunks that no job is fetching yet: urgent ones, and ones that Installs need.
     fetch_queue: BTreeSet<(KeyspaceId, ChunkKey)>,
     repair_queue: BTreeSet<(KeyspaceId, ChunkKey)>,
 }
