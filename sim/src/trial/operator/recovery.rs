@@ -326,13 +326,15 @@ impl Operator {
                     .any(|node| !replicas.meets_every_quorum(is_left) || is_off && lacks_half(node))
         };
         let is_keeper = |node: NodeId| {
-            !self.is_lost(node) && {
-                let machine = self.world().machine(node.0 as usize);
-                !machine.has_flipped()
-                    || machine
-                        .engine()
-                        .is_none_or(|it| it.suspect_partitions().is_empty())
-            }
+            !self.is_lost(node)
+                && !self.is_rotten(node, KeyspaceId::TOPOLOGY, topology.own_partition())
+                && {
+                    let machine = self.world().machine(node.0 as usize);
+                    !machine.has_flipped()
+                        || machine
+                            .engine()
+                            .is_none_or(|it| it.suspect_partitions().is_empty())
+                }
         };
         let mut ids = topology.live_keyspaces().map(|it| it.id);
         let mut dropping = topology.dropping_keyspaces();
