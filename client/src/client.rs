@@ -57,6 +57,7 @@ pub struct Client {
     keyspace: Arc<str>,
     pub(crate) pin: Option<Arc<KeyspacePin>>,
     pub(crate) history: Arc<Mutex<History>>,
+    pub(crate) is_background: bool,
 }
 
 /// The state of a cluster, as one of its nodes sees it.
@@ -165,6 +166,7 @@ impl Client {
                 keyspace,
                 pin: None,
                 history: Arc::default(),
+                is_background: false,
             })
         })
     }

@@ -100,7 +100,8 @@ impl Client {
     /// ```
     ///
     /// This is a scan with one delete per key, so it is not atomic: a key that is written meanwhile
-    /// may or may not be deleted. The work is [pinned](Self::pinned) to one keyspace.
+    /// may or may not be deleted. The work is [pinned](Self::pinned) to one keyspace, and runs in
+    /// the [background](Self::background).
     ///
     /// A key gets up to five attempts if its error is transient or a disk is full. The deletion
     /// stops when a key still fails, or when the future is dropped. Deletes that are in flight may
@@ -120,7 +121,7 @@ impl Client {
         consistency: Option<Consistency>,
         hooks: &mut impl DeleteHooks,
     ) -> DeleteReport {
-        let mut deletion = Deletion::new(self, consistency);
+        let mut deletion = Deletion::new(&self.background(), consistency);
         deletion.report.is_complete = deletion.start(keys, hooks).await == keys.len();
         deletion.drain_to(0, hooks).await;
         deletion.report
@@ -145,6 +146,7 @@ impl DeletePrefix {
     /// Deletes all keys in any order, also for an empty prefix.
     #[doc(hidden)]
     pub async fn run(mut self, hooks: &mut impl DeleteHooks) -> DeleteReport {
+        self.deletion.client.is_background = true;
         let scanned = async {
             let mut pages = self.keys()?;
             while let Some(entries) = pages.next_with_retries().await? {
@@ -279,7 +281,7 @@ impl Deletion {
         let (window, batches) = self
             .deadline
             .map_or((WINDOW, BATCHES), |_| (SLICE_WINDOW, 1));
-        let step = batches * Batch::MAX_KEYS;
+        let step = (batches * Batch::MAX_KEYS).min(self.client.step_keys() as usize);
         for (first, part) in (0..).step_by(step).zip(keys.chunks(step)) {
             if self.must_stop(hooks) {
                 return first;

@@ -142,6 +142,7 @@
 //! | `load` | no | The load generator of `dunlin bench` |
 
 mod attempts;
+mod background;
 mod backoff;
 mod changes;
 mod chunks;

@@ -15,6 +15,7 @@ use futures_core::Stream;
 use tokio::time::Instant;
 
 use crate::Boxed;
+use crate::background::bytes_of;
 use crate::client::Client;
 use crate::core::Core;
 use crate::count::Count;
@@ -87,6 +88,8 @@ pub struct Pages {
     /// Whether a page has come from the keyspace that the request names.
     known: bool,
     ended: bool,
+    /// The keys and bytes of the last page, by which a background scan is paced.
+    last_page: (usize, usize),
     mistake: Option<Error>,
 }
 
@@ -143,6 +146,7 @@ impl Scan {
             has_own_timeout: false,
             known: false,
             ended: false,
+            last_page: (0, 0),
             mistake: None,
         };
         Self {
@@ -352,6 +356,9 @@ impl Pages {
         if let Some(mistake) = &self.mistake {
             return Err(mistake.clone());
         }
+        if !self.is_over() {
+            self.client.pace(self.last_page.0, self.last_page.1).await;
+        }
         let (deadline, mut has_advanced) = (end_of(self.timeout), false);
         while !self.is_over() {
             // A node that gets too little time to answer would be taken for a silent one.
@@ -376,6 +383,7 @@ impl Pages {
                 tokio::time::sleep(PAUSE).await;
                 continue;
             }
+            self.last_page = (page.entries.len(), bytes_of(&page.entries));
             let mut entries: Vec<_> = page.entries.into_iter().map(Entry::from).collect();
             entries.truncate(usize::try_from(self.left).unwrap_or(usize::MAX));
             self.left -= entries.len() as u64;
@@ -499,7 +507,10 @@ impl Pages {
             let attempt_timeout = Core::attempt_timeout(timeout, nodes.len());
             self.request.timeout_millis =
                 u32::try_from(attempt_timeout.as_millis()).unwrap_or(u32::MAX);
-            let limit = u32::try_from(self.left).unwrap_or(u32::MAX);
+            let mut limit = u32::try_from(self.left).unwrap_or(u32::MAX);
+            if matches!(self.kind, Kind::Unsorted) {
+                limit = limit.min(self.client.step_keys());
+            }
             let request = ScanRequest {
                 limit: self.request.limit.min(limit),
                 ..self.request.clone()

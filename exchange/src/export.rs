@@ -72,7 +72,7 @@ pub async fn export<W: Write + Send + 'static>(
     // A pipe that nobody reads must not hold up the connections.
     let thread = std::thread::Builder::new().name("dunlin-export".to_owned());
     thread.spawn(move || drop(done.send(write(writer, queue))))?;
-    let read = read(&client.pinned(), options, &jobs, &mut progress).await;
+    let read = read(&client.pinned().background(), options, &jobs, &mut progress).await;
     let last = match &read {
         Ok(_) => Job::Finish,
         Err(error) => Job::Fail(error.status(), error.to_string()),

@@ -47,6 +47,8 @@ marks! {
     ScanReadsKey,
     /// A batch left a key untouched, for a single operation.
     BatchSkipsKey,
+    /// A client delayed bulk work to keep to the rate that a node had granted.
+    BulkWorkPaced,
     /// A client sent concurrent single operations as a batch.
     AutoBatch,
     /// A client continued a write of a batch under the same id.

@@ -46,8 +46,10 @@ impl Version {
     pub const FAST_ROUND: Self = Self(3);
     /// The version that brought [batches](crate::message::Batch).
     pub const BATCHES: Self = Self(3);
-    /// The first version that moves records in blocks, and in which nodes report their load.
+    /// The first version that moves records in blocks.
     pub const BLOCKS: Self = Self(3);
+    /// The first version that paces background work by the delay of clients.
+    pub const SCHEDULER: Self = Self(3);
     /// The version that brought sorted scans and counts.
     pub const GATHER: Self = Self(2);
     /// The version that brought quorums that [rely on

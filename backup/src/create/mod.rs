@@ -121,7 +121,7 @@ impl Backup {
         options.segment_bytes = options.segment_bytes.min(1 << 30);
         options.merged_layers = options.merged_layers.max(2);
         Self {
-            client: client.clone(),
+            client: client.background(),
             store: store.clone(),
             progress: Progress::default(),
             throttle: Arc::new(Throttle::new(options.bytes_per_second)),

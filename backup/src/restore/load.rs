@@ -147,6 +147,16 @@ impl Load {
         Ok(())
     }
 
+    /// Returns the client for writes. If they follow a check for present keys, only that check is
+    /// paced: a pause between the two would let more concurrent writes be replaced.
+    fn writer(&self) -> Client {
+        if self.keeps_present {
+            self.client.clone()
+        } else {
+            self.client.background()
+        }
+    }
+
     /// Writes the small values as a batch, and then singly what is left.
     async fn write_all(&self, values: Vec<(Key, Value)>) -> Result<(), Error> {
         let now = self.client.cluster_time().unwrap_or_default();
@@ -163,6 +173,7 @@ impl Load {
             let keys = Vec::from_iter(plain.iter().map(|((key, _), _)| key.to_bytes()));
             let mut found = self
                 .client
+                .background()
                 .read_batch(&keys, Level::Quorum.into(), None)
                 .await
                 .into_iter();
@@ -174,10 +185,11 @@ impl Load {
                 }
             });
         }
+        let writer = self.writer();
         let writes = plain
             .iter()
             .map(|((key, value), bytes)| {
-                complete(self.client.put(key.to_bytes(), Bytes::clone(bytes)), value)
+                complete(writer.put(key.to_bytes(), Bytes::clone(bytes)), value)
             })
             .collect();
         let (mut keys, mut len) = (0, 0);
@@ -205,7 +217,7 @@ impl Load {
                 .note("locks in the backup are left out".to_owned());
             return Ok(());
         }
-        let (client, key) = (&self.client, key.to_bytes());
+        let (client, key) = (&self.writer(), key.to_bytes());
         // A conditional write would leave no gap, but would make every key serial.
         let is_kept = || async {
             let look = || {

@@ -12,12 +12,15 @@ use tokio::time::{Instant, timeout_at};
 use super::feed::{Feed, FeedEvent, Mode};
 use super::groups::Origin;
 use super::token::ChangeToken;
+use crate::background::bytes_of;
 use crate::client::Client;
 use crate::error::Error;
 use crate::ticks::end_of;
 
 /// The size in bytes at which a page is full.
 const PAGE_BYTES: u32 = 1 << 20;
+/// What a small entry counts towards that size.
+const ENTRY_BYTES: u32 = 256;
 
 /// One pass over the keys that have changed since an earlier one. Backups are made of these. To
 /// hear of changes as they happen, use a [`Watch`](crate::Watch).
@@ -33,6 +36,8 @@ pub struct Changes {
     timeout: Duration,
     feed: Option<Feed>,
     pages: VecDeque<ChangePage>,
+    /// The keys and bytes of the last reply, by which a background pass is paced.
+    last_page: (usize, usize),
 }
 
 /// Changes in one partition. The pages of a partition follow each other.
@@ -76,6 +81,7 @@ impl Client {
             timeout: Duration::from_secs(60),
             feed: None,
             pages: VecDeque::new(),
+            last_page: (0, 0),
         }
     }
 }
@@ -112,6 +118,10 @@ impl Changes {
     /// # Errors
     /// Fails if no replica answers in time, and without the right to read. Another call goes on.
     pub async fn next(&mut self) -> Result<Option<ChangePage>, Error> {
+        if self.pages.is_empty() {
+            let (keys, bytes) = std::mem::take(&mut self.last_page);
+            self.client.pace(keys, bytes).await;
+        }
         let deadline = end_of(self.timeout);
         let feed = match &mut self.feed {
             Some(feed) => feed,
@@ -121,8 +131,13 @@ impl Changes {
             }
         };
         while self.pages.is_empty() && !feed.groups.is_empty() {
+            feed.asked.limit_bytes =
+                PAGE_BYTES.min(self.client.step_keys().saturating_mul(ENTRY_BYTES));
             match timeout_at(deadline, poll_fn(|context| feed.poll_next(context))).await {
-                Ok(Ok(FeedEvent::Page(entries))) => self.pages = split(feed, entries),
+                Ok(Ok(FeedEvent::Page(entries))) => {
+                    self.last_page = (entries.len(), bytes_of(&entries));
+                    self.pages = split(feed, entries);
+                }
                 Ok(Ok(FeedEvent::Reset(partitions))) => feed.forget(&partitions),
                 Ok(Err(error)) => return Err(error),
                 Err(_) => {

@@ -72,6 +72,8 @@ pub(crate) struct Origin {
     pub(crate) key: Key,
     /// How long a chunk may take while no data moves.
     pub(crate) timeout: Duration,
+    /// Whether the chunks are paced.
+    pub(crate) is_background: bool,
     /// The trace of the read. Another task may take the chunks.
     pub(crate) trace: Option<dunlin_protocol::TraceParent>,
 }
@@ -334,6 +336,9 @@ impl Origin {
         index: u32,
         version: Stamp,
     ) -> Result<Bytes, Error> {
+        if let Some((_, len)) = manifest.chunk(index).filter(|_| self.is_background) {
+            self.core.pace(1, len as usize).await;
+        }
         loop {
             let topology = self.core.topology();
             if let Some(bytes) = self.ask_replicas(&topology, manifest, index).await? {

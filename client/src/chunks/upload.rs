@@ -19,6 +19,9 @@ use super::{Length, MIN_WINDOW, Source, operation_on, put_of, window_for};
 use crate::core::{Core, IfUnavailable};
 use crate::error::Error;
 
+/// An upload is background work after this many bytes.
+const UNPACED_BYTES: u64 = 8 << 20;
+
 /// Sends the chunks of one value, a few at the same time.
 #[derive(Clone)]
 pub(crate) struct Upload {
@@ -29,6 +32,8 @@ pub(crate) struct Upload {
     pub(crate) id: UploadId,
     /// Whether some chunks may be there already.
     pub(crate) is_resumed: bool,
+    /// Whether even the first chunks are paced.
+    pub(crate) is_background: bool,
     /// Maximum length of the value.
     pub(crate) max_len: u64,
     /// Consistency of the chunks: a quorum or above.
@@ -161,6 +166,9 @@ impl Upload {
                 hashes.push(hash);
                 let upload = self.clone();
                 window.chunks.push(Box::pin(async move {
+                    if upload.is_background || total > UNPACED_BYTES {
+                        upload.core.pace(1, piece.len()).await;
+                    }
                     let began = Instant::now();
                     upload.store(chunk, piece, if_unavailable).await?;
                     Ok(began.elapsed())

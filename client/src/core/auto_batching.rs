@@ -161,6 +161,7 @@ impl Core {
             floor: Stamp::ZERO,
             timeout: batch.deadline.since(began),
             is_observed: true,
+            is_background: false,
         };
         let attempts = if items.len() < 2 {
             vec![ItemAttempt::unsent_as(BatchResult::Skipped)]

@@ -34,6 +34,7 @@ pub(crate) struct BatchTerms {
     pub(crate) timeout: Duration,
     /// Whether the observer has already seen the operations begin.
     pub(crate) is_observed: bool,
+    pub(crate) is_background: bool,
 }
 
 /// One operation of a batch.
@@ -174,11 +175,12 @@ impl Core {
             (key.clone(), action)
         };
         let regional = terms.options.consistency.regional();
-        let batch = Batch::new(
+        let mut batch = Batch::new(
             &first,
             regional,
             group.items.iter().enumerate().map(item).collect(),
         );
+        batch.is_background = terms.is_background;
         let numbers = if terms.is_observed {
             Vec::new()
         } else {

@@ -11,6 +11,7 @@ mod flights;
 mod names;
 mod nearness;
 mod own;
+mod pacing;
 mod polling;
 mod ranking;
 mod rejection;
@@ -73,6 +74,7 @@ pub(crate) struct Core {
     session: Mutex<Session>,
     avoidance: Avoidance,
     auto_batches: AutoBatches,
+    pacer: Mutex<pacing::Pacer>,
     nearness: Mutex<nearness::Nearness>,
     ticks: Ticks,
     names: Mutex<Arc<Names>>,
@@ -165,6 +167,7 @@ impl Core {
             session: Mutex::new(session),
             avoidance: Avoidance::new(ticks),
             auto_batches: AutoBatches::default(),
+            pacer: Mutex::default(),
             nearness: Mutex::new(nearness::Nearness::new(&names.topology, contacted)),
             ticks,
             names: Mutex::new(Arc::new(names)),

@@ -32,6 +32,7 @@ impl Client {
             keyspace,
             key: key.clone(),
             timeout: self.core.timeout(),
+            is_background: self.is_background,
             trace: crate::trace::current_trace(),
         };
         Box::pin(origin.fetch(manifest, index, version)).await

@@ -208,6 +208,7 @@ impl Answer {
             keyspace: self.keyspace,
             key: self.key,
             timeout,
+            is_background: client.is_background,
             trace: crate::trace::current_trace(),
         };
         Download::of(origin, self.outcome)

@@ -153,6 +153,7 @@ impl Write {
             partition,
             id: id_for(&key, id),
             is_resumed,
+            is_background: self.draft.client.is_background,
             max_len: match limit(&topology) {
                 0 => u64::MAX,
                 limit => limit,
@@ -304,8 +305,14 @@ impl IntoFuture for Write {
         Box::pin(async move {
             self.check()?;
             let core = &self.draft.client.core;
+            if self.draft.client.is_background {
+                // Chunks are paced one by one.
+                Box::pin(core.pace(1, self.value_len().min(WHOLE_LEN))).await;
+            }
             if let Mutation::Put { value, .. } = &mut self.mutation
                 && !Upload::is_whole(value.len(), core.options().chunk_len)
+                // The cluster's own records cannot be chunked.
+                && self.draft.client.keyspace_id() != Some(KeyspaceId::SYSTEM)
             {
                 let (id, value) = (core.draw_upload_id(), std::mem::take(value));
                 let (len, is_named) = (value.len() as u64, self.draft.client.pin.is_none());

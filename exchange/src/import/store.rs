@@ -40,7 +40,7 @@ struct Parts {
 impl Store {
     pub(super) fn new(client: &Client, level: Option<Consistency>) -> Self {
         Self {
-            client: client.pinned(),
+            client: client.pinned().background(),
             level,
             successes: Arc::default(),
         }

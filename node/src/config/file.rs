@@ -209,6 +209,7 @@ impl ConfigFile {
         let (storage, scrub) = self.storage.check(nodes.len() as u64)?;
         let (mut coordinator, replica) = self.values.check()?;
         coordinator.copy_rate = self.network.copy_rate;
+        coordinator.min_background_rate = self.network.min_background_rate;
         let mut network = self.network.check(nodes.len())?;
         network.wan = self.wan.as_ref().map(WanSection::check).transpose()?;
         let own = founders.members.iter().find(|m| m.id == id);

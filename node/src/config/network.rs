@@ -121,11 +121,22 @@ pub struct NetworkSection {
     #[serde(deserialize_with = "field::millis")]
     pub shutdown_millis: u64,
     /// Throughput limit for rebalancing, catch-up and tombstone collection, in bytes per second,
-    /// from 65,536. Keys cost up to 2,000 extra bytes each for their CPU time, and the node slows
-    /// down further while clients keep its peers busy. Default: 0, which means 32,000,000 under
-    /// client load, and no limit while the cluster is idle.
+    /// from 65,536. Keys cost up to 2,000 extra bytes each for their CPU time. Default: 0, which
+    /// leaves the rate to the scheduler, or means 32,000,000 before cluster version 3.
     #[serde(deserialize_with = "field::rate", skip_serializing_if = "is_zero")]
     pub copy_rate: u64,
+    /// Throughput that background work keeps even if it delays clients, in bytes per second, from
+    /// 65,536. A lower `copy_rate` takes precedence. Default: 4,000,000.
+    #[serde(
+        deserialize_with = "field::rate",
+        skip_serializing_if = "is_default_floor"
+    )]
+    pub min_background_rate: u64,
+}
+
+/// Earlier releases refuse the setting.
+fn is_default_floor(rate: &u64) -> bool {
+    *rate == CoordinatorConfig::default().min_background_rate
 }
 
 /// Earlier releases refuse a `copy_rate` of 0.
@@ -149,6 +160,7 @@ impl Default for NetworkSection {
             stall_timeout_millis: millis(settings.patience),
             shutdown_millis: 2_000,
             copy_rate: CoordinatorConfig::default().copy_rate,
+            min_background_rate: CoordinatorConfig::default().min_background_rate,
         }
     }
 }
@@ -210,6 +222,12 @@ impl NetworkSection {
             600_000,
         )?;
         in_range("network.shutdown_millis", self.shutdown_millis, 0, 60_000)?;
+        in_range(
+            "network.min_background_rate",
+            self.min_background_rate,
+            64 << 10,
+            1 << 40,
+        )?;
         if self.copy_rate != 0 {
             in_range("network.copy_rate", self.copy_rate, 64 << 10, 1 << 40)?;
         }

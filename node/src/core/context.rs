@@ -10,6 +10,7 @@ use dunlin_storage::Found;
 
 use crate::core::avoidance::shape_of;
 use crate::core::counters::Counters;
+use crate::core::delays::Delays;
 use crate::core::dispatch::{Crossing, Dispatch, Owner, Reply, RequestId};
 use crate::core::distance::{Distance, are_apart};
 use crate::core::outbox::Outbox;
@@ -27,6 +28,7 @@ pub(crate) struct Context<'a> {
     pub(crate) replica: &'a mut Replica,
     pub(crate) peers: &'a mut Peers,
     pub(crate) counters: &'a mut Counters,
+    pub(crate) delays: &'a mut Delays,
     pub(crate) dispatch: &'a mut Dispatch,
     pub(crate) tracer: &'a mut Tracer,
     pub(crate) out: &'a mut dyn Outbox,

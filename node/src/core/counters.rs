@@ -48,6 +48,7 @@ impl RequestKind {
             | ClientRequest::RepairStatus
             | ClientRequest::Activity
             | ClientRequest::DiskSpace
+            | ClientRequest::Pace(_)
             | ClientRequest::Hot(_)
             | ClientRequest::ReplicaScan(_)
             | ClientRequest::Feed(_)

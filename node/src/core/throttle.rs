@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use dunlin_protocol::Tick;
-use dunlin_protocol::message::Blocks;
+use dunlin_protocol::message::{Blocks, Load};
 
 use crate::core::distance::Distance;
 
-/// The rate under client load in bytes per second, unless the operator has set one.
+/// The rate under client load in bytes per second, before version 3 and for estimates.
 const LOADED_RATE: u64 = 32_000_000;
 /// What each record in a block counts under client load, beside its bytes. It stands for CPU time.
-pub const BLOCK_KEY_BYTES: u64 = 500;
+pub const BLOCK_KEY_BYTES: u64 = Load::KEY_BYTES;
 /// How far replies may get ahead of the rate.
 const BURST: Duration = Duration::from_millis(100);
 /// Maximum rest after a late reply. One node that hangs should not hold all jobs up.
@@ -22,6 +22,8 @@ const SLACK: Duration = Duration::from_millis(1);
 pub(crate) struct Throttle {
     /// The operator's limit in bytes per second.
     ceiling: Option<u64>,
+    /// The scheduler's limit under client load, if the cluster version has one.
+    allowed: Option<u64>,
     /// Whether no member has client load. Only the ceiling applies then.
     pub(crate) is_idle: bool,
     /// What replies have counted since [`take_spent`](Self::take_spent).
@@ -41,6 +43,7 @@ impl Throttle {
     pub(crate) fn new(rate: u64, max_bytes: u64) -> Self {
         Self {
             ceiling: (rate > 0).then_some(rate),
+            allowed: None,
             is_idle: false,
             spent_bytes: 0,
             paid_at: Tick::default(),
@@ -51,16 +54,27 @@ impl Throttle {
         }
     }
 
-    /// The most bytes that pass in a second under client load.
-    pub(crate) fn rate(&self) -> u64 {
+    /// Sets the scheduler's limit.
+    pub(crate) fn allow(&mut self, rate: u64) {
+        self.allowed = Some(rate);
+    }
+
+    /// The bytes per second by which operators plan a transfer.
+    pub(crate) fn nominal_rate(&self) -> u64 {
         self.ceiling.unwrap_or(LOADED_RATE)
     }
 
+    /// The bytes per second by which jobs size their steps.
+    pub(crate) fn rate(&self) -> u64 {
+        self.nominal_rate().min(self.current_rate())
+    }
+
     fn current_rate(&self) -> u64 {
-        if self.is_idle {
-            self.ceiling.unwrap_or(u64::MAX)
-        } else {
-            self.rate()
+        let ceiling = self.ceiling.unwrap_or(u64::MAX);
+        match self.allowed {
+            _ if self.is_idle => ceiling,
+            Some(allowed) => allowed.min(ceiling),
+            None => self.nominal_rate(),
         }
     }
 

@@ -1,6 +1,7 @@
 //! [`Readers`]: the threads that carry out a node's deferred reads.
 //!
-//! Most of them read. One stages large records, and syncs all those together that have gathered.
+//! Most of them read for clients. Background work has its own queue and threads, so that no request
+//! waits behind it. One thread stages large records, and syncs all that have gathered together.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -13,11 +14,17 @@ use tokio::sync::Notify;
 
 use crate::core::{ColdRead, ReadDone};
 use crate::shell::log_writer::WriterPlace;
-use crate::shell::thread::start;
+use crate::shell::thread::{lower_priority, start};
 
 /// Number of reading threads. Each waits for one read at a time, so this and the disk's latency
 /// limit the rate of cold reads. Disks serve many reads at once.
 const THREADS: usize = 32;
+/// Number of threads for background work.
+const BACKGROUND_THREADS: usize = 8;
+
+/// The indexes of the two queues.
+const FOREGROUND: usize = 0;
+const BACKGROUND: usize = 1;
 
 /// Maximum number of results that wait for the node. No read starts beyond it, because each result
 /// may hold a large value.
@@ -35,18 +42,18 @@ pub(crate) struct Readers {
 struct Shared {
     state: Mutex<State>,
     /// Wakes a reading thread.
-    asked: Condvar,
+    asked: [Condvar; 2],
     /// Wakes the staging thread.
     staging: Condvar,
     /// Wakes the task that reads in simulations.
-    asked_task: Notify,
+    asked_task: [Notify; 2],
     /// Wakes the node's thread when there are results.
     done: Notify,
 }
 
 #[derive(Default)]
 struct State {
-    asked: VecDeque<ColdRead>,
+    asked: [VecDeque<ColdRead>; 2],
     /// Reads that stage a large record first.
     staging: Vec<ColdRead>,
     done: Vec<ReadDone>,
@@ -84,7 +91,15 @@ impl Readers {
                     readers.threads.get_mut().push(thread);
                     Ok::<_, std::io::Error>(())
                 };
-                (0..THREADS).try_for_each(|i| spawn(format!("dunlin-read-{i}"), run_reader))?;
+                (0..THREADS).try_for_each(|i| {
+                    spawn(format!("dunlin-read-{i}"), |it| run_reader(it, FOREGROUND))
+                })?;
+                (0..BACKGROUND_THREADS).try_for_each(|i| {
+                    spawn(format!("dunlin-job-{i}"), |it| {
+                        lower_priority();
+                        run_reader(it, BACKGROUND)
+                    })
+                })?;
                 spawn("dunlin-stage".to_owned(), run_stager)?;
             }
         }
@@ -97,9 +112,14 @@ impl Readers {
             self.shared.lock().staging.push(read);
             return self.shared.staging.notify_one();
         }
-        self.shared.lock().asked.push_back(read);
-        self.shared.asked.notify_one();
-        self.shared.asked_task.notify_one();
+        let queue = if read.is_background() {
+            BACKGROUND
+        } else {
+            FOREGROUND
+        };
+        self.shared.lock().asked[queue].push_back(read);
+        self.shared.asked[queue].notify_one();
+        self.shared.asked_task[queue].notify_one();
     }
 
     /// Waits for results and takes them.
@@ -107,27 +127,31 @@ impl Readers {
         self.shared.done.notified().await;
         let done = std::mem::take(&mut self.shared.lock().done);
         if done.len() >= MOST_DONE {
-            self.shared.asked.notify_all();
+            self.shared.asked.iter().for_each(Condvar::notify_all);
         }
         done
     }
 
     /// Carries out the reads if there are no threads. Never ends.
     pub(crate) async fn run_task(&self) {
+        tokio::join!(biased; self.run_queue(FOREGROUND), self.run_queue(BACKGROUND));
+    }
+
+    async fn run_queue(&self, queue: usize) {
         loop {
-            self.shared.asked_task.notified().await;
+            self.shared.asked_task[queue].notified().await;
             let Some(latency) = &self.latency else {
                 continue;
             };
-            while let Some(read) = self.next() {
+            while let Some(read) = self.next(queue) {
                 tokio::time::sleep(latency()).await;
                 self.shared.carry_out(read);
             }
         }
     }
 
-    fn next(&self) -> Option<ColdRead> {
-        self.shared.lock().asked.pop_front()
+    fn next(&self, queue: usize) -> Option<ColdRead> {
+        self.shared.lock().asked[queue].pop_front()
     }
 }
 
@@ -137,10 +161,10 @@ impl Drop for Readers {
     fn drop(&mut self) {
         let mut state = self.shared.lock();
         state.stop = true;
-        state.asked.clear();
+        state.asked = Default::default();
         state.staging.clear();
         drop(state);
-        self.shared.asked.notify_all();
+        self.shared.asked.iter().for_each(Condvar::notify_all);
         self.shared.staging.notify_all();
         for thread in self.threads.take() {
             if thread.join().is_err() {
@@ -168,15 +192,15 @@ fn run_stager(shared: &Shared) {
     }
 }
 
-fn run_reader(shared: &Shared) {
+fn run_reader(shared: &Shared, queue: usize) {
     loop {
         let idle = |state: &mut State| {
-            (state.asked.is_empty() || state.done.len() >= MOST_DONE) && !state.stop
+            (state.asked[queue].is_empty() || state.done.len() >= MOST_DONE) && !state.stop
         };
-        let waited = shared.asked.wait_while(shared.lock(), idle);
+        let waited = shared.asked[queue].wait_while(shared.lock(), idle);
         let read = waited
             .expect("no thread panics while it holds the reads")
-            .asked
+            .asked[queue]
             .pop_front();
         match read {
             Some(read) => shared.carry_out(read),

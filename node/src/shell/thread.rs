@@ -25,3 +25,12 @@ impl Drop for AbortOnDrop {
         self.0.abort();
     }
 }
+
+/// Gives this thread a third of the CPU time of other threads, when they compete.
+pub(super) fn lower_priority() {
+    // Only Linux has a priority for each thread.
+    #[cfg(target_os = "linux")]
+    if let Err(error) = rustix::process::nice(5) {
+        tracing::debug!(%error, "a background thread keeps its priority");
+    }
+}

@@ -35,6 +35,8 @@ pub struct Batch {
     pub epoch: Epoch,
     /// The keys. Either all are read, or all are written.
     pub items: Vec<(Key, BatchAction)>,
+    /// Whether the batch is part of bulk work that the client paces.
+    pub is_background: bool,
 }
 
 /// What a batch does with a key.
@@ -199,6 +201,7 @@ impl Batch {
             seen: first.seen,
             epoch: first.epoch,
             items,
+            is_background: false,
         }
     }
 

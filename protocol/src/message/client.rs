@@ -160,9 +160,21 @@ pub enum ClientRequest {
     ConfigureKeyspace(Change, ExtendedSettings, Epoch),
     /// Make the first attempt of many plain operations.
     Batch(Batch),
+    /// Note so many bytes of bulk work since the last report. The outcome's number is the client's
+    /// limit in bytes per second, if it has one.
+    Pace(u64),
 }
 
 impl ClientRequest {
+    /// Returns whether background work yields to the latency of this request.
+    pub fn is_interactive(&self) -> bool {
+        match self {
+            Self::Operate(it) | Self::OperateAt(it, _) => !it.keyspace.is_chunks(),
+            Self::Batch(batch) => !batch.is_background,
+            _ => false,
+        }
+    }
+
     /// Returns what a request of the change feed asks for.
     pub fn feed(&self) -> Option<&AskFeed> {
         match self {
@@ -192,7 +204,7 @@ impl ClientRequest {
             Self::Feed(asked) | Self::Follow(asked, _) => {
                 Some((asked.keyspace.owner(), Right::Read))
             }
-            Self::Upgrade(Upgrade::Show) | Self::Activity | Self::DiskSpace => None,
+            Self::Upgrade(Upgrade::Show) | Self::Activity | Self::DiskSpace | Self::Pace(_) => None,
             // The node checks each keyspace that it would show.
             Self::Hot(_) => None,
             Self::ConfigureKeyspace(change, extended, _) if extended.is_own() => {

@@ -47,8 +47,8 @@ pub use peer::{
     RegisterCall, Relay, ReplicaPage, ReplicaScan,
 };
 pub use repair::{
-    AskChanges, AskRoots, AskSurvey, Changes, Cut, KeyspaceRepair, RepairReply, RepairRequest,
-    RepairStatus, Roots, Unit,
+    AskChanges, AskRoots, AskSurvey, Changes, Cut, KeyspaceRepair, Load, RepairReply,
+    RepairRequest, RepairStatus, Roots, Unit,
 };
 pub use upgrade::{Upgrade, Versions};
 
@@ -99,6 +99,7 @@ pub enum Opcode {
     ClientCount = 0x51,
     ClientHot = 0x52,
     ClientBatch = 0x53,
+    ClientPace = 0x54,
     ClientAcceptClock = 0x56,
     ClientLearnTopology = 0x57,
     ClientFollow = 0x58,
@@ -108,7 +109,7 @@ pub enum Opcode {
 }
 
 impl Opcode {
-    const ALL: [Self; 45] = [
+    const ALL: [Self; 46] = [
         Self::Hello,
         Self::Welcome,
         Self::Trace,
@@ -140,6 +141,7 @@ impl Opcode {
         Self::ClientRepair,
         Self::ClientActivity,
         Self::ClientDiskSpace,
+        Self::ClientPace,
         Self::ClientConfigureKeyspace,
         Self::ClientReplicaScan,
         Self::ClientOperateAt,
@@ -201,6 +203,7 @@ impl Opcode {
             Self::PeerCommits => Version::FAST_ROUND,
             Self::ClientBatch | Self::PeerBatch => Version::BATCHES,
             Self::ClientDiskSpace => Version::DISK_SPACE,
+            Self::ClientPace => Version::SCHEDULER,
             Self::ClientConfigureKeyspace => Version::DEFAULT_LEVELS,
             Self::ClientFollow => Version::WITNESSES,
         }

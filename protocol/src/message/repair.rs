@@ -48,8 +48,9 @@ pub enum RepairRequest {
     Survey(AskSurvey),
     /// List records in blocks. From version 3.
     Blocks(AskBlocks),
-    /// Tell how busy clients keep the node. From version 3.
-    Load,
+    /// Tell how busy clients keep the node. The flag says whether the sender's background work
+    /// may be delaying them. From version 3.
+    Load(bool),
 }
 
 /// The reply to the [`RepairRequest`] of the same name.
@@ -71,11 +72,28 @@ pub enum RepairReply {
     Survey(Vec<Survey>),
     /// A page of blocks.
     Blocks(Box<Blocks>),
-    /// The number of client operations that the node has coordinated in the last second.
-    Load(u64),
+    /// What the node has coordinated in the last second.
+    Load(Load),
     /// What the node's own replica has stored of a page of blocks. It is never sent.
     #[serde(skip)]
     Ingested(Box<Ingested>),
+}
+
+/// The client load of one node in one second.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Load {
+    /// Operations of all kinds. Slow ones count several times.
+    pub operations: u64,
+    /// [Interactive](super::ClientRequest::is_interactive) requests.
+    pub requests: u64,
+    /// How many of these took much longer than they do without background work.
+    pub late: u64,
+}
+
+impl Load {
+    /// What the CPU time for one key of bulk work counts towards a rate, beside the key's bytes.
+    pub const KEY_BYTES: u64 = 500;
 }
 
 /// Asks for the roots of the units that two nodes share. Both number these from 0, in their order.

@@ -336,3 +336,17 @@ fn a_stalled_download_keeps_a_deleted_value_beyond_the_quota() {
         Ok(())
     });
 }
+
+#[test]
+fn records_of_the_cluster_may_be_longer_than_the_chunks_of_their_client() {
+    Cluster::new(1).seeds(0..1).run(async |net| {
+        let client = net
+            .client_with(|it| it.chunk_len = 1 << 10)
+            .await?
+            .in_keyspace("system");
+        let (key, record) = (dunlin_protocol::system::RESTORES, vec![0_u8; 3_000]);
+        client.put(key, record.clone()).await?;
+        assert_eq!(client.get(key).await?.expect("it was stored").value, record);
+        Ok(())
+    });
+}

@@ -1,5 +1,6 @@
 //! Tests of the simulator, written as an application's tests.
 
+mod background;
 mod batches;
 mod client;
 mod cluster;

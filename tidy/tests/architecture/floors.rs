@@ -52,7 +52,7 @@ const FLOORS: &[(&str, &[&str])] = &[
         "node/src/core",
         &[
             "node",
-            "repair topology",
+            "repair scheduler topology",
             "job",
             "coordinator gossip",
             "context",

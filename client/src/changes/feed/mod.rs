@@ -67,7 +67,7 @@ pub(super) struct Feed {
     core: Arc<Core>,
     mode: Mode,
     /// What all requests have in common.
-    asked: AskFeed,
+    pub(super) asked: AskFeed,
     partitions: PartitionSet,
     pub(super) holders: Holders,
     /// The partitions that are still to be read, and those that a pass has behind it.

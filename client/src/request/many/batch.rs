@@ -83,6 +83,7 @@ impl Client {
         };
         let items = |_| keys.iter().filter_map(item).collect();
         let count = keys.iter().filter(|key| is_valid(key)).count();
+        self.pace(count, 0).await;
         let mut attempted = shared.attempt(count, &items).await.into_iter();
         let result = |key: &Bytes| match is_valid(key).then(|| attempted.next()).flatten() {
             Some(Attempted::Read(found)) => Batched::Done(Ok(found)),
@@ -125,7 +126,10 @@ impl Client {
         let attempts = groups.iter().map(|group| {
             boxed(async move {
                 let items = |ttl| group.iter().map(|at| all[*at].item(ttl)).collect();
-                all[group[0]].draft.attempt(group.len(), &items).await
+                let bytes = group.iter().map(|at| all[*at].value_len()).sum();
+                let draft = &all[group[0]].draft;
+                draft.client.pace(group.len(), bytes).await;
+                draft.attempt(group.len(), &items).await
             })
         });
         let attempts = join_all(attempts.collect()).await;
@@ -158,6 +162,14 @@ impl Client {
 }
 
 impl Write {
+    /// The length of the value that a put carries.
+    pub(in crate::request) fn value_len(&self) -> usize {
+        match &self.mutation {
+            Mutation::Put { value, .. } => value.len(),
+            _ => 0,
+        }
+    }
+
     /// Whether a batch can carry the write, as far as the write itself tells.
     pub(super) fn is_plain(&self) -> bool {
         let draft = &self.draft;
@@ -203,6 +215,7 @@ impl Draft {
             && Arc::ptr_eq(&a.core, &b.core)
             && Arc::ptr_eq(&a.history, &b.history)
             && a.pin.as_ref().map(Arc::as_ptr) == b.pin.as_ref().map(Arc::as_ptr)
+            && a.is_background == b.is_background
             && a.keyspace() == b.keyspace()
     }
 
@@ -211,6 +224,8 @@ impl Draft {
             self.first = first.map(|it| Arc::new(Mutex::new(Some(it))));
             self.timeout = left;
             self.may_batch = false;
+            // The batch was paced.
+            self.client.is_background = false;
         }
     }
 
@@ -300,6 +315,7 @@ impl Draft {
             floor,
             timeout,
             is_observed: false,
+            is_background: self.client.is_background,
         })
     }
 

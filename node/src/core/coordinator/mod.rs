@@ -89,6 +89,8 @@ pub struct CoordinatorConfig {
     /// Maximum number of bytes in a second for transfers, catch-up and collection together.
     /// With 0, the rate follows the client load.
     pub copy_rate: u64,
+    /// The bytes per second that background work gets even if it delays clients.
+    pub min_background_rate: u64,
     /// Maximum size in bytes of the large values that are copied at the same time. A single larger
     /// one is let through.
     pub max_copy_bytes: u64,
@@ -110,6 +112,7 @@ impl Default for CoordinatorConfig {
             max_value_bytes: 1 << 20,
             max_chunked_bytes: 2 << 30,
             copy_rate: 0,
+            min_background_rate: 4_000_000,
             max_copy_bytes: 16 << 20,
         }
     }

@@ -22,6 +22,8 @@ pub(crate) struct Caller {
     pub(crate) since: Tick,
     /// As what the request is counted.
     pub(crate) kind: RequestKind,
+    /// Whether background work yields to its latency.
+    pub(crate) is_interactive: bool,
 }
 
 /// Sends an outcome to a client.
@@ -59,14 +61,19 @@ pub(super) fn send_body(caller: Caller, body: ReplyBody, cx: &mut Context<'_>) {
         ReplyBody::Outcome(outcome) | ReplyBody::Receipted(outcome, _) => outcome.status,
         _ => Status::Ok,
     };
+    let held_micros = u32::try_from(held.as_micros()).unwrap_or(u32::MAX);
+    let is_batch = matches!(body, ReplyBody::Batch(_));
+    if caller.is_interactive {
+        cx.delays.record(caller.kind, is_batch, held_micros);
+    }
     // A batch counts its keys.
-    if !matches!(body, ReplyBody::Batch(_)) {
+    if !is_batch {
         cx.counters.answered(caller.kind, status, held);
     }
     cx.tracer.answered(caller.to, status, cx.now.tick);
     let reply = ClientReply {
         now: cx.now.wall,
-        held_micros: u32::try_from(held.as_micros()).unwrap_or(u32::MAX),
+        held_micros,
         quorum_micros: cx.peers.quorum_micros(),
         epoch: cx.placement.epoch(),
         body,

@@ -9,9 +9,8 @@ use crate::core::context::Context;
 use crate::core::coordinator::{Coordinator, CoordinatorConfig};
 use crate::core::dispatch::{JobKind, Owner, Reply, RequestId};
 use crate::core::job::{Job, JobContext, JobStatus};
-use crate::core::repair::{
-    CatchUp, ChunkFetcher, LoadPoll, Relays, Settler, TombstoneCollector, Transfers,
-};
+use crate::core::repair::{CatchUp, ChunkFetcher, Relays, Settler, TombstoneCollector, Transfers};
+use crate::core::scheduler::Scheduler;
 use crate::core::throttle::Throttle;
 use crate::core::topology::Reconfigurer;
 
@@ -28,7 +27,7 @@ pub(super) struct Jobs {
     pub(super) topology: Reconfigurer,
     pub(super) transfers: Transfers,
     /// It moves no data, so operators are not shown it.
-    pub(super) load: LoadPoll,
+    pub(super) scheduler: Scheduler,
     pub(super) chunks: ChunkFetcher,
     pub(super) catch_up: CatchUp,
     pub(super) settling: Settler,
@@ -54,7 +53,7 @@ impl Jobs {
         match kind {
             JobKind::Topology => &mut self.topology,
             JobKind::Transfer => &mut self.transfers,
-            JobKind::Load => &mut self.load,
+            JobKind::Load => &mut self.scheduler,
             JobKind::Chunks => &mut self.chunks,
             JobKind::CatchUp => &mut self.catch_up,
             JobKind::Settling => &mut self.settling,
@@ -73,7 +72,10 @@ impl Machines {
     pub(super) fn new(me: NodeId, config: CoordinatorConfig, times: Times, seed: u64) -> Self {
         Self {
             coordinator: Coordinator::new(me, config, times, seed),
-            jobs: Jobs::default(),
+            jobs: Jobs {
+                scheduler: Scheduler::new(config.min_background_rate),
+                ..Jobs::default()
+            },
             throttle: Throttle::new(config.copy_rate, config.max_copy_bytes),
         }
     }
@@ -200,7 +202,7 @@ impl Machines {
         cx.peers.forget_resting();
         self.with_jobs(cx, |jobs, cx| {
             jobs.topology.begin_round(cx);
-            jobs.load.handle_round(cx);
+            jobs.scheduler.handle_round(cx);
             jobs.transfers.plan(cx);
             let copied = jobs.transfers.sync_or_report(cx);
             jobs.report(copied, cx);

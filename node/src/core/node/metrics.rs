@@ -7,10 +7,12 @@ use dunlin_protocol::system::Backups;
 use dunlin_protocol::{ClusterId, Epoch, KeyspaceId, Millis, NodeId, Now, PartitionId};
 
 use crate::core::counters::Counters;
+use crate::core::input::Input;
 use crate::core::job::JobStatus;
 use crate::core::tracer::TracerCounts;
 
 use super::Node;
+use super::time::is_routine;
 
 /// A node at one moment. What the storage engine counts is not included.
 #[derive(Clone, Debug)]
@@ -51,6 +53,12 @@ pub struct NodeMetrics {
     pub tracer: TracerCounts,
     /// What its background jobs are doing.
     pub jobs: Vec<JobStatus>,
+    /// The bytes per second that background work gets under client load.
+    pub background_rate: u64,
+    /// The longest time in the last minute for which one input has held the node's thread.
+    pub longest_step: Duration,
+    /// How many inputs have held it for more than a millisecond.
+    pub slow_steps: u64,
     /// How far it is with catch-up and collection.
     pub repair: RepairStatus,
     /// Where its engine has the record of the backups, if it is a replica of that.
@@ -71,6 +79,27 @@ pub struct PeerMetrics {
 }
 
 impl Node {
+    /// Names an input whose step is worth timing. Steps for single keys are too short and too many.
+    pub(crate) fn timed_step(input: &Input) -> Option<&'static str> {
+        (!is_routine(input)).then_some(match input {
+            Input::ClientRequest { .. } => "client request",
+            Input::PeerRequest { .. } => "peer request",
+            Input::PeerReply { .. } => "peer reply",
+            Input::Read(_) => "disk read",
+            Input::Durable => "log sync",
+            Input::Timeout => "timer",
+            Input::TopologyStored => "topology",
+            _ => "other",
+        })
+    }
+
+    /// Notes how long a step has held the node's thread.
+    pub(crate) fn note_step(&mut self, step: &str, took: Duration) {
+        if self.delays.record_step(took) {
+            tracing::debug!(step, ?took, "slow step");
+        }
+    }
+
     /// Lists what the background jobs are doing.
     pub fn jobs(&self) -> Vec<JobStatus> {
         let mut jobs = self.machines.jobs.statuses();
@@ -117,6 +146,9 @@ impl Node {
             avoidances: self.peers.avoidance.ejections(),
             tracer: self.tracer.counts(),
             jobs: self.jobs(),
+            background_rate: self.machines.jobs.scheduler.rate(),
+            longest_step: self.delays.longest_step(),
+            slow_steps: self.delays.slow_steps,
             repair: self.repair_status(now),
             backups_at: has_backups
                 .then(|| (self.stored(KeyspaceId::SYSTEM, partition), partition)),

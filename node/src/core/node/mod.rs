@@ -30,6 +30,7 @@ use dunlin_storage::Engine;
 use crate::core::context::Context;
 use crate::core::coordinator::{Coordinator, CoordinatorConfig};
 use crate::core::counters::Counters;
+use crate::core::delays::Delays;
 use crate::core::dispatch::{Dispatch, Owner, RequestId};
 use crate::core::gossip::Gossip;
 use crate::core::holdings::Standing;
@@ -105,6 +106,7 @@ pub struct Node {
     /// Whether the node was ready at the last input.
     was_ready: bool,
     counters: Counters,
+    delays: Delays,
     /// Bytes that the data directory occupies.
     disk_bytes: u64,
     /// The capacity of its file system, as last measured.
@@ -164,6 +166,7 @@ impl Node {
             moment: None,
             was_ready: false,
             counters: Counters::default(),
+            delays: Delays::default(),
             disk_bytes: 0,
             disk_space: None,
             directory_gone: false,
@@ -542,6 +545,7 @@ impl Node {
             replica: &mut self.replica,
             peers: &mut self.peers,
             counters: &mut self.counters,
+            delays: &mut self.delays,
             dispatch: &mut self.dispatch,
             tracer: &mut self.tracer,
             out,

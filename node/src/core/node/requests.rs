@@ -74,8 +74,11 @@ impl Node {
                 let own = PeerRequest::Register(relay.call);
                 return self.serve_peer(now, judging, from, to, own, out);
             }
-            PeerRequest::Repair(RepairRequest::Load) => {
-                Some((asker, self.machines.jobs.load.answer()))
+            PeerRequest::Repair(RepairRequest::Load(disturbs)) => {
+                if disturbs {
+                    self.delays.freeze_baseline();
+                }
+                Some((asker, self.machines.jobs.scheduler.answer()))
             }
             PeerRequest::Operate(operation) => {
                 return self.serve_handed(judging, from, to, operation, None, out);
@@ -225,7 +228,9 @@ impl Node {
         out: &mut dyn Outbox,
     ) {
         let kind = RequestKind::of(&request, self.gossip.placement().topology());
+        let is_interactive = request.is_interactive();
         let caller = || Caller {
+            is_interactive,
             to,
             since: now.tick,
             kind: kind.expect("requests for keys have a kind"),
@@ -305,6 +310,14 @@ impl Node {
             ClientRequest::Activity => {
                 let activity = ReplyBody::Activity(Box::new(self.activity(now)));
                 self.reply_client(now, to, self.visible_to(rights, activity), out);
+            }
+            ClientRequest::Pace(spent_bytes) => {
+                let rate = self.machines.jobs.scheduler.grant(to.stream, spent_bytes);
+                let outcome = Outcome {
+                    number: rate.map(u64::cast_signed),
+                    ..Outcome::of(Status::Ok)
+                };
+                self.reply_client(now, to, ReplyBody::Outcome(outcome), out);
             }
             ClientRequest::DiskSpace => {
                 self.reply_client(now, to, ReplyBody::DiskSpace(self.disk_space), out);

@@ -71,7 +71,7 @@ impl Node {
             keyspaces: own_sizes.into_iter().collect(),
             disk_bytes: self.disk_bytes(),
             suspect_partitions: self.suspect_partitions(),
-            copy_rate: self.machines.throttle.rate(),
+            copy_rate: self.machines.throttle.nominal_rate(),
             health,
             reason,
         }

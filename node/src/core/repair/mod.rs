@@ -8,7 +8,6 @@
 //! | [`Transfers`] | copies the partitions that this node gets when the members change |
 //! | [`ChunkFetcher`] | brings the chunks of large values that this node lacks |
 //! | [`Relays`] | sends a chunk to each other region once, where it is passed on |
-//! | [`LoadPoll`] | finds out whether the cluster is idle, so that the other jobs may speed up |
 //! | [`Healing`] | checks, reports and salvages damaged partitions, and frees the space of forgotten ones |
 //!
 //! Catch-up, transfers, sweeps and repairs of chunks share one
@@ -19,7 +18,6 @@ mod catch_up;
 mod chunks;
 mod fallbacks;
 mod healing;
-mod load;
 mod neighbours;
 mod rechecks;
 mod relay;
@@ -33,7 +31,7 @@ mod transfer;
 pub(crate) use catch_up::CatchUp;
 pub(crate) use chunks::ChunkFetcher;
 pub(crate) use healing::Healing;
-pub(crate) use load::LoadPoll;
+
 pub(crate) use relay::Relays;
 pub(crate) use settling::Settler;
 pub(crate) use tombstones::TombstoneCollector;

@@ -341,6 +341,24 @@ impl ColdRead {
         }
     }
 
+    /// Returns whether this is background work, for which no client waits.
+    pub(crate) fn is_background(&self) -> bool {
+        match &*self.work {
+            Work::Ingest(_)
+            | Work::Collect(_)
+            | Work::Expire(_)
+            | Work::Discard { .. }
+            | Work::List { .. }
+            | Work::ForJob { .. }
+            | Work::Inspect(_) => true,
+            Work::Page {
+                asker: Asker::Client(_),
+                ..
+            } => true,
+            _ => false,
+        }
+    }
+
     /// Does the work of all, and syncs their staged records once.
     pub(crate) fn carry_out_together(reads: Vec<Self>) -> Vec<ReadDone> {
         let mut done = Vec::with_capacity(reads.len());

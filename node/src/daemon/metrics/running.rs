@@ -39,6 +39,7 @@ pub(super) fn write(page: &mut Page, node: &NodeMetrics, transport: &TransportMe
     );
     page.gauge("dunlin_epoch", "Epoch of the topology", node.epoch.0 as f64);
     write_requests(page, node);
+    write_scheduler(page, node);
     write_peers(page, node);
     let regions = transport.region_bytes.iter();
     page.counters(
@@ -214,5 +215,23 @@ pub(super) fn write_keys(page: &mut Page, node: &NodeMetrics, values: &BTreeMap<
         "dunlin_chunks",
         "Chunks of large values that are stored here",
         count(KeyspaceId::chunks),
+    );
+}
+
+fn write_scheduler(page: &mut Page, node: &NodeMetrics) {
+    page.gauge(
+        "dunlin_background_rate_bytes",
+        "Bytes per second that background work may use under client load",
+        node.background_rate as f64,
+    );
+    page.gauge(
+        "dunlin_longest_step_seconds",
+        "Longest step of the request thread in the last minute, including preemption",
+        node.longest_step.as_secs_f64(),
+    );
+    page.counter(
+        "dunlin_slow_steps",
+        "Steps that held the request thread for more than a millisecond",
+        node.slow_steps,
     );
 }

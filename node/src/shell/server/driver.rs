@@ -169,7 +169,11 @@ impl Driver {
         let watch = |is_busy| self.watch.as_ref().map_or((), |watch| watch(is_busy));
         let mut node = self.node.borrow_mut();
         watch(true);
+        let timed = Node::timed_step(&input).map(|step| (step, Instant::now()));
         node.handle(now, input, &mut &*self);
+        if let Some((step, began)) = timed {
+            node.note_step(step, began.elapsed());
+        }
         watch(false);
         if let Some(hooks) = self.hooks.get() {
             (hooks.observe)(&mut node);

@@ -100,7 +100,7 @@ structs! {
     ClientReply { now, held_micros, quorum_micros, epoch, body }
     Commit[Commits::MAX_COUNT] { keyspace, partition, key, number, deadline, ballot, stamp }
     Commits { 0 }
-    Batch { keyspace, level, consistency, op_id, timeout_millis, seen, epoch, items }
+    Batch { keyspace, level, consistency, op_id, timeout_millis, seen, epoch, items, is_background }
     BatchReply { seen, results }
     BatchCall { keyspace, deadline, keys }
     KeyCall[Batch::MAX_KEYS] { partition, number, key, request }

@@ -1,8 +1,8 @@
 //! The bytes of the messages for bulk moves, which wire version 3 adds.
 
 use dunlin_protocol::message::{
-    AskBlocks, AskChanges, Block, BlockEntry, Blocks, PeerReply, PeerReplyBody, PeerRequest,
-    RepairReply, RepairRequest, Unit,
+    AskBlocks, AskChanges, Block, BlockEntry, Blocks, ClientRequest, Load, PeerReply,
+    PeerReplyBody, PeerRequest, RepairReply, RepairRequest, Unit,
 };
 use dunlin_protocol::{Epoch, Key, KeyspaceId, Millis, PartitionId};
 
@@ -28,7 +28,7 @@ fn requests_are_what_they_were() {
     };
     let requests = [
         RepairRequest::Blocks(AskBlocks::new(changes, 4)),
-        RepairRequest::Load,
+        RepairRequest::Load(true),
     ];
     check(
         (GOLDEN, "PeerBulk"),
@@ -48,7 +48,9 @@ fn replies_are_what_they_were() {
         epoch: Epoch(2),
         body: PeerReplyBody::Repair(reply),
     };
-    let replies = [RepairReply::Blocks(page.into()), RepairReply::Load(5)];
+    let mut load = Load::default();
+    (load.operations, load.requests, load.late) = (5, 6, 7);
+    let replies = [RepairReply::Blocks(page.into()), RepairReply::Load(load)];
     check(
         (GOLDEN, "BulkReply"),
         &replies.map(reply),
@@ -74,4 +76,14 @@ fn only_intact_sorted_and_bounded_blocks_unpack() {
         block.bytes = bytes.into();
         assert_eq!(block.unpack(), None);
     }
+}
+
+#[test]
+fn report_of_bulk_work_is_what_it_was() {
+    check(
+        (GOLDEN, "ClientPace"),
+        &[ClientRequest::Pace(5)],
+        ClientRequest::write,
+        ClientRequest::read,
+    );
 }

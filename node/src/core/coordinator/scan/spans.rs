@@ -28,7 +28,9 @@ impl ScanFlight {
 
     /// Logs the scan with this number, which ends now, if it took long.
     pub(super) fn log_if_slow(&self, number: u64, cx: &mut Context<'_>) {
-        let Caller { to, since, kind } = self.caller;
+        let Caller {
+            to, since, kind, ..
+        } = self.caller;
         if !cx.tracer.slow.is_due(since, cx.now.tick) {
             return;
         }

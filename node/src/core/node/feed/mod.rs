@@ -320,7 +320,7 @@ impl Node {
         out: &mut dyn Outbox,
     ) {
         self.feed.reading -= 1;
-        self.machines.jobs.load.feed_entries +=
+        self.machines.jobs.scheduler.feed_entries +=
             read.as_ref().map_or(0, |it| it.entries.len() as u64);
         let poll = self.feed.polls.get_mut(&id).expect("it is being read");
         let State::Reading(draft) = std::mem::replace(&mut poll.state, State::Queued) else {
