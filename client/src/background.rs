@@ -28,6 +28,12 @@ impl Client {
         client
     }
 
+    /// Returns when a background request that is made now would be sent.
+    #[doc(hidden)]
+    pub fn next_step_at(&self) -> tokio::time::Instant {
+        self.core.next_step_at()
+    }
+
     /// Waits for the turn of a step, if this is a background client.
     pub(crate) async fn pace(&self, keys: usize, bytes: usize) {
         if self.is_background {

@@ -25,6 +25,8 @@ const BATCHES: usize = 4;
 const WINDOW: usize = 64;
 /// The window of a slice, which shares its client with other HTTP requests.
 const SLICE_WINDOW: usize = 32;
+/// The shortest timeout of a slice whose margin has room for pacing.
+const PACED_SLICE: Duration = Duration::from_secs(5);
 /// How long a slice waits after a full disk has refused a delete.
 const WHILE_FULL: Duration = Duration::from_millis(250);
 
@@ -173,6 +175,7 @@ impl DeletePrefix {
         timeout: Duration,
         hooks: &mut impl DeleteHooks,
     ) -> DeleteReport {
+        self.deletion.client.is_background |= timeout >= PACED_SLICE;
         let scanned = async {
             let scan = narrow(self.scan()?).consistency(self.deletion.consistency);
             let pages = scan.sorted().timeout(timeout).pages();

@@ -114,7 +114,8 @@ impl Pass {
             if let Some(name) = self.work.chunks.find(hash).await? {
                 return Ok(Chunk { name, len });
             }
-            let (client, keyspace, asked) = (&self.client, self.keyspace, Instant::now());
+            let (client, keyspace, asked) =
+                (&self.client, self.keyspace, self.client.next_step_at());
             let bytes = Retries::within(self.timeout)
                 .run(|| client.chunk(keyspace, key, version, manifest, index))
                 .await?;

@@ -173,7 +173,7 @@ impl Pass {
         let mut changes = changes.fresh_since(self.started).timeout(self.timeout);
         let mut told = Instant::now();
         loop {
-            let asked = Instant::now();
+            let asked = self.client.next_step_at();
             let page = changes.next().await;
             if changes.has_found_loss() {
                 let _ = sender.send(LaneEvent::Loss).await;

@@ -46,8 +46,8 @@ pub(super) struct Shape {
     /// Whether a healthy node may hold it for long: in the queue of a busy key, or to pass over
     /// many keys.
     may_wait: bool,
-    /// The node to which a coordinator hands this serial write.
-    proposer: Option<NodeId>,
+    /// Whether a coordinator may hand it to a proposer, whose choice depends on its region.
+    has_proposer: bool,
 }
 
 impl Shape {
@@ -56,7 +56,7 @@ impl Shape {
         bytes: 0,
         needs_peers: true,
         may_wait: true,
-        proposer: None,
+        has_proposer: false,
     };
 
     pub(super) fn with_bytes(self, bytes: usize) -> Self {
@@ -68,10 +68,6 @@ impl Shape {
         let level = operation.level_in(topology.keyspace(operation.keyspace)?);
         let is_read = matches!(operation.action, Action::Read { .. });
         let may_wait = level == Level::Serial || operation.is_foreign;
-        let first_replica = || {
-            let partition = topology.partition_of(operation.keyspace, operation.key.as_bytes());
-            Some(topology.holders(operation.keyspace, partition)?.next()?.id)
-        };
         (level != Level::All).then(|| Self {
             traffic: if is_read {
                 Traffic::Read
@@ -81,7 +77,7 @@ impl Shape {
             bytes: operation.byte_len(),
             needs_peers: level != Level::One,
             may_wait,
-            proposer: (may_wait && !is_read).then(first_replica).flatten(),
+            has_proposer: may_wait && !is_read,
         })
     }
 }
@@ -138,7 +134,7 @@ impl Avoidance {
         if shape.needs_peers {
             allowance += state.quorum_time(node);
         }
-        if (shape.proposer).is_some_and(|it| it != node && state.outliers.is_ejected(it)) {
+        if shape.has_proposer && state.outliers.ejected().iter().any(|it| *it != node) {
             allowance += TAKEOVER;
         }
         state.newest_id += 1;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use dunlin_protocol::message::{ClientRequest, Load, ReplyBody};
 use dunlin_protocol::{Mark, Status, Tick, Version};
+use tokio::time::Instant;
 
 use super::Core;
 use crate::task::boxed;
@@ -73,6 +74,13 @@ impl Core {
             Mark::BulkWorkPaced.meet();
             Box::pin(tokio::time::sleep_until(self.ticks.instant(begins))).await;
         }
+    }
+
+    /// Returns when a step that is requested now would begin.
+    pub(crate) fn next_step_at(&self) -> Instant {
+        let now = self.ticks.now();
+        self.ticks
+            .instant(self.pacer().next_at.clamp(now, now + LONGEST_WAIT))
     }
 
     /// Returns how many small keys one step of bulk work should have at most.

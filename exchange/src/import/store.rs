@@ -40,9 +40,18 @@ struct Parts {
 impl Store {
     pub(super) fn new(client: &Client, level: Option<Consistency>) -> Self {
         Self {
-            client: client.pinned().background(),
+            client: client.pinned(),
             level,
             successes: Arc::default(),
+        }
+    }
+
+    /// Returns the client for a row. No pause may lie between the check for a lock and the write.
+    fn writer(&self, row: &Row) -> Client {
+        if Client::may_be_lock(row.key.as_bytes()) {
+            self.client.clone()
+        } else {
+            self.client.background()
         }
     }
 
@@ -54,8 +63,12 @@ impl Store {
     /// Sends plain rows as a batch. Returns whether each is stored. The other rows need
     /// [`whole`](Self::whole), which retries and explains.
     pub(super) async fn batch(&self, rows: Vec<&Row>) -> Vec<bool> {
-        let put =
-            |row: &Row| self.complete(self.client.put(row.key.to_bytes(), row.value.clone()), row);
+        let put = |row: &Row| {
+            self.complete(
+                self.writer(row).put(row.key.to_bytes(), row.value.clone()),
+                row,
+            )
+        };
         let writes = rows.into_iter().map(put).collect();
         let results = Client::write_batch(writes).await;
         let stored = Vec::from_iter(results.iter().map(|it| matches!(it, Batched::Done(Ok(_)))));
@@ -68,7 +81,7 @@ impl Store {
     pub(super) async fn whole(&self, row: &Row) -> Result<Stored, Error> {
         let put = || async {
             if row.value.len() <= WHOLE_LEN {
-                Ok(self.client.put(row.key.to_bytes(), row.value.clone()))
+                Ok(self.writer(row).put(row.key.to_bytes(), row.value.clone()))
             } else {
                 Box::pin(self.upload(row, &row.value[..])).await
             }
@@ -94,7 +107,7 @@ impl Store {
 
     /// Stores the chunks of a value, and returns the write that makes it visible.
     async fn upload(&self, row: &Row, source: impl AsyncRead + Send) -> Result<Write, Error> {
-        let put = self.client.put_stream(row.key.to_bytes(), source);
+        let put = self.writer(row).put_stream(row.key.to_bytes(), source);
         Ok(put
             .len(row.value_len)
             .consistency(self.level)

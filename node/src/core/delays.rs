@@ -28,6 +28,8 @@ pub(crate) struct Delays {
     immediate: u64,
     /// How long slow steps have kept requests in the socket in this round.
     stalled: Duration,
+    /// Its moving average without background work.
+    usual_stall: Duration,
     frozen_rounds: u8,
     /// The longest step of this round, and of each round before.
     longest_step: Duration,
@@ -88,7 +90,11 @@ impl Delays {
             .push_front(std::mem::take(&mut self.longest_step));
         self.longest_steps.truncate(STEP_ROUNDS);
         // A cached local read waits only before the node sees it.
-        let stalled_millis = std::mem::take(&mut self.stalled).as_millis().min(1_000) as u64;
+        let stalled = std::mem::take(&mut self.stalled).min(Duration::from_secs(1));
+        let stalled_millis = stalled.saturating_sub(2 * self.usual_stall).as_millis() as u64;
+        if self.frozen_rounds == 0 {
+            self.usual_stall = (7 * self.usual_stall + stalled) / 8;
+        }
         self.round.late += std::mem::take(&mut self.immediate) * stalled_millis / 1_000;
         std::mem::take(&mut self.round)
     }

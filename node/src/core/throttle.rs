@@ -7,7 +7,7 @@ use dunlin_protocol::message::{Blocks, Load};
 
 use crate::core::distance::Distance;
 
-/// The rate under client load in bytes per second, before version 3 and for estimates.
+/// The rate under client load in bytes per second, if neither operator nor scheduler sets one.
 const LOADED_RATE: u64 = 32_000_000;
 /// What each record in a block counts under client load, beside its bytes. It stands for CPU time.
 pub const BLOCK_KEY_BYTES: u64 = Load::KEY_BYTES;
@@ -22,7 +22,7 @@ const SLACK: Duration = Duration::from_millis(1);
 pub(crate) struct Throttle {
     /// The operator's limit in bytes per second.
     ceiling: Option<u64>,
-    /// The scheduler's limit under client load, if the cluster version has one.
+    /// The scheduler's limit under client load, if it can measure that load.
     allowed: Option<u64>,
     /// Whether no member has client load. Only the ceiling applies then.
     pub(crate) is_idle: bool,
@@ -55,8 +55,8 @@ impl Throttle {
     }
 
     /// Sets the scheduler's limit.
-    pub(crate) fn allow(&mut self, rate: u64) {
-        self.allowed = Some(rate);
+    pub(crate) fn allow(&mut self, rate: Option<u64>) {
+        self.allowed = rate;
     }
 
     /// The bytes per second by which operators plan a transfer.

@@ -1,7 +1,7 @@
 //! [`Readers`]: the threads that carry out a node's deferred reads.
 //!
-//! Most of them read for clients. Background work has its own queue and threads, so that no request
-//! waits behind it. One thread stages large records, and syncs all that have gathered together.
+//! Most of them read for clients. Jobs have their own queue and threads, so that no request waits
+//! behind a repair. One thread stages large records, and syncs all that have gathered together.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;

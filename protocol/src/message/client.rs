@@ -169,7 +169,9 @@ impl ClientRequest {
     /// Returns whether background work yields to the latency of this request.
     pub fn is_interactive(&self) -> bool {
         match self {
-            Self::Operate(it) | Self::OperateAt(it, _) => !it.keyspace.is_chunks(),
+            Self::Operate(it) | Self::OperateAt(it, _) => {
+                !it.keyspace.is_chunks() && it.byte_len() <= Batch::MAX_ITEM_BYTES
+            }
             Self::Batch(batch) => !batch.is_background,
             _ => false,
         }

@@ -104,12 +104,12 @@ impl Scheduler {
         if !cx.has_version(Version::SCHEDULER) {
             return;
         }
-        if spent_bytes >= POLL_FROM_BYTES || self.sharers > 0 {
+        if spent_bytes >= POLL_FROM_BYTES.min(self.rate() / 2) || self.sharers > 0 {
             return self.begin_poll(spent_bytes, cx);
         }
         self.has_clients &= !self.rate.rest();
         cx.throttle.is_idle = false;
-        cx.throttle.allow(self.rate());
+        cx.throttle.allow(Some(self.rate()));
     }
 
     fn measure(&mut self, cx: &mut JobContext<'_, '_>) {
@@ -171,7 +171,8 @@ impl Scheduler {
             "scheduled"
         );
         cx.throttle.is_idle = poll.is_idle && poll.awaited.is_empty();
-        cx.throttle.allow(self.rate());
+        // Without interactive requests, nothing shows how much the other clients suffer.
+        cx.throttle.allow(self.has_clients.then(|| self.rate()));
     }
 }
 
