@@ -86,7 +86,7 @@ const FLOORS: &[(&str, &[&str])] = &[
         "client/src",
         &[
             "deletion deprecated inspection load lock",
-            "changes client comparison count hot keyspaces pinning regions renewal repair request scan upgrade",
+            "background changes client comparison count hot keyspaces pinning regions renewal repair request scan upgrade",
             "chunks",
             "connecting",
             "core",
