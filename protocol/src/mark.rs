@@ -121,6 +121,8 @@ marks! {
     KeyCopied,
     /// A node stored a block for a copy.
     BlockCopied,
+    /// Catch-up stored a block.
+    BlockCaughtUp,
     /// A replica took over a promise from a block.
     BlockBringsPromise,
     /// A node copied a partition that it shall hold.

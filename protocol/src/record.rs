@@ -185,6 +185,19 @@ impl Record {
         }
     }
 
+    /// Puts a record together from its head and the parts that are stored apart from it.
+    pub fn from_parts(head: &RecordHead, lineage: Vec<Ancestor>, content: Content) -> Self {
+        Self {
+            stamp: head.stamp,
+            version: head.version,
+            op_id: head.op_id,
+            reach: head.reach,
+            expires_at: head.expires_at,
+            lineage,
+            content,
+        }
+    }
+
     /// The record without its lineage and content.
     #[inline]
     pub fn head(&self) -> RecordHead {

@@ -3,8 +3,9 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::id::KeyspaceId;
 use crate::key::Key;
-use crate::message::repair::{AskChanges, Changes};
+use crate::message::repair::{AskChanges, Changes, Unit};
 use crate::record::Record;
 use crate::time::Ballot;
 #[cfg(doc)]
@@ -18,6 +19,9 @@ pub struct AskBlocks {
     pub changes: AskChanges,
     /// The size in bytes at which the page is full.
     pub limit_bytes: u32,
+    /// More keyspaces to list from their first keys, while the page is not full. Fewer than
+    /// [`AskChanges::MAX_TOGETHER`].
+    pub following: Vec<KeyspaceId>,
 }
 
 impl AskBlocks {
@@ -26,7 +30,21 @@ impl AskBlocks {
         Self {
             changes,
             limit_bytes,
+            following: Vec::new(),
         }
+    }
+
+    /// Returns the request for each keyspace, in order.
+    pub fn all(&self) -> impl Iterator<Item = AskChanges> {
+        let following = self.following.iter().map(|&keyspace| AskChanges {
+            unit: Unit {
+                keyspace,
+                ..self.changes.unit
+            },
+            after: None,
+            ..self.changes
+        });
+        std::iter::once(self.changes.clone()).chain(following)
     }
 }
 

@@ -70,8 +70,8 @@ pub enum RepairReply {
     Occupied(Vec<(PartitionId, Vec<KeyspaceId>)>),
     /// What the replica says of each key, in the order of the request.
     Survey(Vec<Survey>),
-    /// A page of blocks.
-    Blocks(Box<Blocks>),
+    /// Like `ManyChanges`, in blocks.
+    Blocks(Vec<Blocks>),
     /// What the node has coordinated in the last second.
     Load(Load),
     /// What the node's own replica has stored of a page of blocks. It is never sent.

@@ -51,24 +51,8 @@ impl RecordView {
 
     /// Returns the whole record, or `None` if parts of it are missing.
     pub fn to_record(&self) -> Option<Record> {
-        let RecordHead {
-            stamp,
-            version,
-            op_id,
-            reach,
-            expires_at,
-            ..
-        } = self.head;
         let (lineage, content) = (self.lineage.clone()?, self.content.clone()?);
-        Some(Record {
-            stamp,
-            version,
-            op_id,
-            reach,
-            expires_at,
-            lineage,
-            content,
-        })
+        Some(Record::from_parts(&self.head, lineage, content))
     }
 }
 

@@ -18,7 +18,7 @@ const PAGE_KEYS: usize = 128;
 /// The size in bytes at which a page of changes is full.
 const PAGE_BYTES: usize = 128 << 10;
 /// Larger values are not part of a page, because the receiver may have them.
-const SMALL_VALUE: u32 = 4096;
+pub(crate) const SMALL_VALUE: u32 = 4096;
 /// Maximum number of keys that one read passes over.
 const MOST_SKIPPED: usize = 4096;
 
@@ -84,7 +84,7 @@ impl Reading<'_> {
     ) -> Result<(PeerReplyBody, Position), Unread> {
         let mut skips_left = MOST_SKIPPED;
         let reply = match request {
-            RepairRequest::Blocks(asked) => RepairReply::Blocks(Box::new(self.blocks(asked)?)),
+            RepairRequest::Blocks(asked) => RepairReply::Blocks(self.blocks(asked)?),
             RepairRequest::Changes(asked) => {
                 RepairReply::Changes(self.changes(asked, &mut skips_left)?)
             }

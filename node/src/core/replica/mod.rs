@@ -42,7 +42,7 @@ pub(crate) use cuts::MAX_SPANS;
 pub(crate) use damage::{CHUNKS, Inspected, Inspection, Rechecked, Restoration};
 pub(crate) use dropped::DROPPED;
 pub(crate) use feed::{FeedRead, FeedWork};
-pub(crate) use listing::{CURSORS, JobRead, JobWork, Nominated};
+pub(crate) use listing::{CURSORS, JobRead, JobWork, Nominated, SMALL_VALUE};
 pub(crate) use watchers::Interest;
 
 use std::collections::BTreeSet;

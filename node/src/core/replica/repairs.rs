@@ -106,7 +106,11 @@ impl Replica {
         request: &RepairRequest,
     ) -> Result<(), PeerReplyBody> {
         let (unit, number) = match request {
-            RepairRequest::Blocks(asked) => (asked.changes.unit, asked.changes.number),
+            RepairRequest::Blocks(asked) if asked.following.len() < AskChanges::MAX_TOGETHER => {
+                return asked
+                    .all()
+                    .try_for_each(|it| self.check_unit(placement, it.unit, it.number));
+            }
             RepairRequest::Changes(asked) => (asked.unit, asked.number),
             RepairRequest::ManyChanges(all)
                 if (1..=AskChanges::MAX_TOGETHER).contains(&all.len()) =>

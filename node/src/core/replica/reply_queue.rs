@@ -148,7 +148,9 @@ fn value_bytes(body: &PeerReplyBody) -> usize {
         PeerReplyBody::Page(page) => page.byte_len(),
         PeerReplyBody::Batch(replies) => replies.byte_len(),
         PeerReplyBody::Gathered(gathered) => gathered.byte_len(),
-        PeerReplyBody::Repair(RepairReply::Blocks(page)) => page.byte_len(),
+        PeerReplyBody::Repair(RepairReply::Blocks(pages)) => {
+            pages.iter().map(|page| page.byte_len()).sum()
+        }
         PeerReplyBody::Repair(RepairReply::Changes(page)) => page.byte_len(),
         PeerReplyBody::Repair(RepairReply::ManyChanges(pages)) => {
             pages.iter().map(|page| page.byte_len()).sum()

@@ -3,7 +3,10 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
-use dunlin_protocol::message::{PeerReplyBody, PeerRequest, RepairReply};
+use dunlin_node::Input;
+use dunlin_protocol::message::{
+    AskChanges, PeerReplyBody, PeerRequest, RepairReply, RepairRequest, Unit,
+};
 use dunlin_protocol::register::RegisterRequest;
 use dunlin_protocol::{Content, KeyspaceId, Level, Millis, Record, Stamp};
 
@@ -45,6 +48,16 @@ fn fill(net: &mut Net, nodes: &[usize], keys: &[String], len: usize) {
 fn is_blocks(message: &Message) -> bool {
     matches!(&message.body, Body::Reply(_, reply)
         if matches!(reply.body, PeerReplyBody::Repair(RepairReply::Blocks(_))))
+}
+
+fn damage_blocks(net: &mut Net) {
+    for message in &mut net.held {
+        if let Body::Reply(_, reply) = &mut message.body
+            && let PeerReplyBody::Repair(RepairReply::Blocks(pages)) = &mut reply.body
+        {
+            pages[0].blocks[0].checksum[0] ^= 1;
+        }
+    }
 }
 
 /// Counts the pages that are listed key by key, and holds catch-up back.
@@ -140,13 +153,7 @@ fn copy_does_without_a_damaged_or_lost_block() {
         fill(&mut net, &[0, 1, 2], &keys, 100);
         let new = join_until_blocks(&mut net);
         net.held.retain(|_| !is_lost);
-        for message in &mut net.held {
-            if let Body::Reply(_, reply) = &mut message.body
-                && let PeerReplyBody::Repair(RepairReply::Blocks(page)) = &mut reply.body
-            {
-                page.blocks[0].checksum[0] ^= 1;
-            }
-        }
+        damage_blocks(&mut net);
         net.let_go();
         net.settle(new);
         assert_same(&net, [0, new], &keys);
@@ -187,6 +194,94 @@ fn default_rate_applies_only_while_some_member_has_clients() {
     assert!(largest_page(0) > Some(250_000));
 }
 
+/// Lets the third node miss what `write` stores, and holds its pages of blocks back.
+fn return_until_blocks(net: &mut Net, write: impl FnOnce(&mut Net)) {
+    net.pass_seconds(3);
+    net.cut(&[2]);
+    write(net);
+    net.pass_seconds(20);
+    net.held.clear();
+    net.hold(is_blocks);
+    net.reconnect();
+    net.pass_seconds(3);
+    assert_eq!(net.held.len(), 1);
+}
+
+#[test]
+fn node_that_missed_a_partition_catches_up_in_blocks() {
+    let mut net = cluster(0);
+    let keys = keys(&net, 300);
+    return_until_blocks(&mut net, |net| {
+        fill(net, &[0, 1], &keys, 10);
+        fill(net, &[0, 1], &keys[..1], 70_000);
+        write(net, 0, delete(&keys[1], Level::Quorum));
+    });
+    net.deliver_held(is_blocks);
+    net.pass(200);
+    assert_same(&net, [0, 2], &keys);
+}
+
+#[test]
+fn catch_up_does_without_damaged_blocks() {
+    let mut net = cluster(0);
+    let keys = keys(&net, 4);
+    return_until_blocks(&mut net, |net| fill(net, &[0, 1], &keys, 10));
+    for _ in 0..25 {
+        damage_blocks(&mut net);
+        net.deliver_held(is_blocks);
+        net.pass_seconds(1);
+    }
+    assert_same(&net, [0, 2], &keys);
+}
+
+#[test]
+fn overloaded_replica_gets_a_page_only_once() {
+    const READS: usize = 32;
+    for joins in [false, true] {
+        let mut net = Net::with(3, |config| config.replica.max_reading = READS);
+        upgrade(&mut net);
+        let (keys, mut node) = (keys(&net, 4), 2);
+        if joins {
+            fill(&mut net, &[0, 1, 2], &keys, 10_000);
+            node = join_until_blocks(&mut net);
+        } else {
+            return_until_blocks(&mut net, |net| fill(net, &[0, 1], &keys, 10_000));
+        }
+        // Lists for a peer fill the queue of its disk.
+        net.paused[node] = Some(Vec::new());
+        let (keyspace, partition) = (KeyspaceId::DEFAULT, net.partition("k"));
+        let topology = net.nodes[node].placement().topology().clone();
+        let list = PeerRequest::Repair(RepairRequest::Changes(AskChanges {
+            unit: Unit {
+                keyspace,
+                partition,
+            },
+            number: topology
+                .replicas(keyspace, partition)
+                .expect("placed")
+                .number,
+            since: None,
+            after: None,
+        }));
+        for _ in 0..READS {
+            net.deliver(Message {
+                from: 0,
+                to: node,
+                body: Body::Request(0, list.clone()),
+            });
+        }
+        assert_eq!(net.paused[node].as_ref().map(Vec::len), Some(READS));
+        net.deliver_held(is_blocks);
+        net.pass(200);
+        for read in net.paused[node].take().expect("paused") {
+            net.input(node, Input::Read(read.carry_out()));
+        }
+        assert!(register(&net, node, &keys[3]).is_absent());
+        net.pass_seconds(1);
+        assert_same(&net, [0, node], &keys);
+    }
+}
+
 #[test]
 fn discards_are_batched_while_partitions_still_leave() {
     let mut net = cluster(0);
@@ -206,4 +301,24 @@ fn discards_are_batched_while_partitions_still_leave() {
     };
     assert_eq!(discards_after(15), 0);
     assert!(discards_after(25) > 0);
+}
+
+#[test]
+fn first_pages_that_arrive_together_open_few_keys() {
+    let mut net = cluster(0);
+    let names = (0..).map(|it| format!("k{it}"));
+    let keys = Vec::from_iter(names.filter(|it| net.partition(it).0 < 8).take(600));
+    net.pass_seconds(3);
+    fill(&mut net, &[0], &keys, 1);
+    net.hold(|it| {
+        matches!(&it.body, Body::Reply(_, reply)
+            if matches!(reply.body, PeerReplyBody::Repair(RepairReply::Changes(_))))
+    });
+    net.pass_seconds(6);
+    net.stalled[2] = true;
+    net.let_go();
+    let stored = keys.iter().filter(|it| !register(&net, 2, it).is_absent());
+    assert_eq!(stored.count(), 256);
+    net.resume(2);
+    assert_same(&net, [0, 2], &keys);
 }

@@ -73,7 +73,10 @@ fn is_commit(message: &Message) -> bool {
 fn is_list(message: &Message) -> bool {
     matches!(
         message.body,
-        Body::Request(_, PeerRequest::Repair(RepairRequest::Changes(_)))
+        Body::Request(
+            _,
+            PeerRequest::Repair(RepairRequest::Changes(_) | RepairRequest::Blocks(_))
+        )
     )
 }
 

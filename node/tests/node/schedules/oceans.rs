@@ -55,7 +55,8 @@ fn count(net: &mut Net, hold: impl Fn(&Message) -> bool + 'static) -> Rc<Cell<us
                 request.write(&mut out, *id)
             }
             Body::Reply(id, reply) => match reply.body {
-                PeerReplyBody::Register(_) | PeerReplyBody::Repair(RepairReply::Changes(_)) => {
+                PeerReplyBody::Register(_)
+                | PeerReplyBody::Repair(RepairReply::Changes(_) | RepairReply::Blocks(_)) => {
                     reply.write(&mut out, *id)
                 }
                 _ => Ok(()),
@@ -213,7 +214,10 @@ fn a_first_replica_that_is_stuck_holds_its_region_back_for_a_minute() {
     let is_list = |it: &Message| {
         matches!(
             it.body,
-            Body::Request(_, PeerRequest::Repair(RepairRequest::Changes(_)))
+            Body::Request(
+                _,
+                PeerRequest::Repair(RepairRequest::Changes(_) | RepairRequest::Blocks(_))
+            )
         )
     };
     net.hold(move |it| it.from == first && is_list(it));

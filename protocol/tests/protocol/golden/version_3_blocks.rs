@@ -26,10 +26,9 @@ fn requests_are_what_they_were() {
         since: None,
         after: Some(key()),
     };
-    let requests = [
-        RepairRequest::Blocks(AskBlocks::new(changes, 4)),
-        RepairRequest::Load(true),
-    ];
+    let mut asked = AskBlocks::new(changes, 4);
+    asked.following.push(KeyspaceId(5));
+    let requests = [RepairRequest::Blocks(asked), RepairRequest::Load(true)];
     check(
         (GOLDEN, "PeerBulk"),
         &requests.map(PeerRequest::Repair),
@@ -50,7 +49,7 @@ fn replies_are_what_they_were() {
     };
     let mut load = Load::default();
     (load.operations, load.requests, load.late) = (5, 6, 7);
-    let replies = [RepairReply::Blocks(page.into()), RepairReply::Load(load)];
+    let replies = [RepairReply::Blocks(vec![page]), RepairReply::Load(load)];
     check(
         (GOLDEN, "BulkReply"),
         &replies.map(reply),

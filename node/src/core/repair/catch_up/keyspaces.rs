@@ -3,12 +3,16 @@
 //! It first asks the peer for the root of each keyspace, and skips those that are equal. Keyspaces
 //! with few changes then share a request.
 
-use dunlin_protocol::message::{AskChanges, PeerRequest, RepairRequest, Unit};
-use dunlin_protocol::{KeyspaceId, Mark};
+use dunlin_protocol::message::{AskBlocks, AskChanges, PeerRequest, RepairRequest, Unit};
+use dunlin_protocol::{KeyspaceId, Mark, Version};
 
 use super::lists::{List, Reason, Step};
 use super::{CatchUp, Purpose};
 use crate::core::context::Context;
+use crate::core::job::JobContext;
+
+/// Maximum size in bytes of a first page of blocks. Many lists ask for theirs at once.
+const FIRST_PAGE_BYTES: u32 = 128 << 10;
 
 /// A keyspace that a list has yet to go through.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -26,6 +30,7 @@ impl List {
             return false;
         };
         (self.unit.keyspace, self.after) = (next.keyspace, None);
+        self.has_most = false;
         self.step = if next.is_compared {
             Step::Compare
         } else {
@@ -34,9 +39,20 @@ impl List {
         true
     }
 
+    /// Returns whether the next page comes in blocks. One refused record fails a whole block, so
+    /// retries and full disks go key by key.
+    pub(super) fn wants_blocks(&self, cx: &Context<'_>) -> bool {
+        let is_long = self.reason == Reason::Long || self.since.is_some() && self.after.is_some();
+        is_long
+            && !self.has_most
+            && !self.is_retry
+            && cx.has_version(Version::BLOCKS)
+            && !cx.replica.engine().is_disk_full()
+    }
+
     /// Returns the request for the next page. The first page of a keyspace comes with pages of the
     /// following keyspaces, as far as they fit.
-    pub(super) fn page_request(&self) -> RepairRequest {
+    pub(super) fn page_request(&self, cx: &JobContext<'_, '_>) -> RepairRequest {
         let ask = |keyspace| AskChanges {
             unit: Unit {
                 keyspace,
@@ -54,6 +70,18 @@ impl List {
         };
         let following = self.queued.iter().take(most - 1);
         let following = following.take_while(|it| !it.is_compared && self.after.is_none());
+        if self.wants_blocks(cx) {
+            let mut bytes = cx.throttle.page_bytes(cx.distance([self.peer]));
+            if self.after.is_none() {
+                bytes = bytes.min(FIRST_PAGE_BYTES);
+            }
+            let mut asked = AskBlocks::new(ask(self.unit.keyspace), bytes);
+            asked.following.extend(following.map(|it| it.keyspace));
+            if !asked.following.is_empty() {
+                Mark::KeyspacesListedTogether.meet();
+            }
+            return RepairRequest::Blocks(asked);
+        }
         let mut all = vec![ask(self.unit.keyspace)];
         all.extend(following.map(|it| ask(it.keyspace)));
         match <[_; 1]>::try_from(all) {

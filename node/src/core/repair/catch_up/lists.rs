@@ -7,13 +7,14 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use dunlin_protocol::message::{Changes, Cut, PeerRequest, ReplicaPage, ReplicaScan, Unit};
+use dunlin_protocol::message::{Cut, PeerRequest, ReplicaPage, ReplicaScan, Unit};
 use dunlin_protocol::register::Want;
-use dunlin_protocol::{Ballot, Canary, Epoch, Key, Mark, Millis, NodeId, Record, Tick, Version};
+use dunlin_protocol::{Canary, Epoch, Key, Mark, NodeId, Tick, Version};
 
 use super::cursors::Cover;
 use super::keys::{OpenKey, UnitKey};
 use super::keyspaces::Queued;
+use super::pages::{BLOCKS_KEYS, Backlog};
 use super::turns::Turn;
 use super::{CatchUp, Purpose};
 use crate::core::context::Context;
@@ -26,17 +27,14 @@ const MAX_LISTS: usize = 8;
 const MAX_FAR_LISTS: usize = 128;
 /// No list asks for its next page while so many keys are being installed or asked for. They wait
 /// for the same threads as the reads of clients.
-const MAX_OPEN_KEYS: usize = 256;
+pub(super) const MAX_OPEN_KEYS: usize = 256;
 /// How many keys a page that was asked for counts as, if the last one was full. One from another
 /// region counts as less, because it is on its way for most of the time.
 const EXPECTED_KEYS: usize = 128;
 /// The number of keys in a digest.
 const DIGEST_KEYS: u32 = 512;
 /// What each key counts for the rate, beside its bytes.
-const KEY_BYTES: usize = 100;
-/// The same for a listed key while clients are at work. They would wait for the threads that it
-/// takes.
-const BUSY_KEY_BYTES: usize = 1_500;
+pub(super) const KEY_BYTES: usize = 100;
 /// A list is long if its cursor has not moved for this long.
 const LONG_AFTER: Duration = Duration::from_secs(10);
 /// How long after a long list the unit's root is still withheld. Cuts from before its end have to
@@ -83,8 +81,11 @@ pub(super) struct List {
     pub(super) after: Option<Key>,
     pub(super) step: Step,
     /// How often in a row a replica had no room for its page, and when to ask again.
-    refusals: u32,
-    retry_at: Tick,
+    pub(super) refusals: u32,
+    pub(super) retry_at: Tick,
+    /// Whether this node had so much of the last blocks that the unit continues without them.
+    pub(super) has_most: bool,
+    pub(super) backlog: Backlog,
     pub(super) open: BTreeMap<UnitKey, OpenKey>,
     /// Whether a key was given up. The other keys are still installed.
     pub(super) has_failed: bool,
@@ -240,6 +241,8 @@ impl CatchUp {
                 step: since.map_or(Step::Compare, |_| Step::List { until: None }),
                 refusals: 0,
                 retry_at: Tick::default(),
+                has_most: false,
+                backlog: Backlog::default(),
                 open: BTreeMap::new(),
                 has_failed: false,
             };
@@ -256,11 +259,12 @@ impl CatchUp {
         for list in self.lists.values_mut() {
             list.next_keyspace();
         }
-        let is_over = |list: &List| list.open.is_empty() && matches!(list.step, Step::Ended);
+        let is_over = |list: &List| list.unfinished() == 0 && matches!(list.step, Step::Ended);
         while let Some((number, _)) = self.lists.iter().find(|(_, list)| is_over(list)) {
             self.end_list(*number, cx);
         }
         self.begin_lists(cx);
+        self.open_backlogs(cx);
         self.send_fetches(cx);
         let now = cx.now.tick;
         let pauses = self.lists.values().map(|list| list.retry_at);
@@ -269,14 +273,17 @@ impl CatchUp {
         }
         loop {
             let load = |list: &List| match list.step {
+                Step::Listing { .. } if list.after.is_some() && list.wants_blocks(cx) => {
+                    BLOCKS_KEYS
+                }
                 Step::Listing { .. } if list.after.is_some() => {
                     EXPECTED_KEYS / cx.distance([list.peer]).factor() as usize
                 }
-                _ => list.open.len(),
+                _ => list.unfinished(),
             };
             let is_ready = |list: &List| {
                 let is_next = matches!(list.step, Step::Select | Step::Compare | Step::List { .. });
-                is_next && list.open.is_empty() && list.retry_at <= now
+                is_next && list.unfinished() == 0 && list.retry_at <= now
             };
             // They take turns.
             let later = self.lists.range(self.asked_last + 1..);
@@ -299,7 +306,7 @@ impl CatchUp {
         }
     }
 
-    fn ask_page(&mut self, number: u64, cx: &mut Context<'_>) {
+    fn ask_page(&mut self, number: u64, cx: &mut JobContext<'_, '_>) {
         let Some(list) = self.lists.get_mut(&number) else {
             return;
         };
@@ -311,7 +318,7 @@ impl CatchUp {
             list.step = Step::Listing {
                 until: until.take(),
             };
-            let request = PeerRequest::Repair(list.page_request());
+            let request = PeerRequest::Repair(list.page_request(cx));
             return self
                 .requests
                 .send(list.peer, &request, Purpose::Page(number, deadline), cx);
@@ -375,72 +382,6 @@ impl CatchUp {
         bytes
     }
 
-    /// Takes a page of the list's unit, and perhaps of the next ones. Their records may be
-    /// installed until `deadline`, which counts from when they were asked for (condition 6 in
-    /// docs/protocol.md 1.10). Returns what they count for the rate.
-    pub(super) fn take_pages(
-        &mut self,
-        number: u64,
-        pages: Vec<Changes>,
-        deadline: Millis,
-        cx: &mut Context<'_>,
-    ) -> usize {
-        let Some(list) = self.lists.get_mut(&number) else {
-            return 0;
-        };
-        let Step::Listing { until } = &mut list.step else {
-            return 0;
-        };
-        let mut until = until.take();
-        let (mut records, mut heads, mut bytes) = (Vec::new(), Vec::new(), 0);
-        for (at, page) in pages.into_iter().enumerate() {
-            if at > 0 && !list.next_keyspace() {
-                break;
-            }
-            bytes += page.byte_len();
-            list.step = match (&page.next, until.take()) {
-                (None, _) => Step::Ended,
-                // A peer that makes no progress would be asked for ever.
-                _ if page.next <= list.after => {
-                    list.has_failed = true;
-                    Step::Ended
-                }
-                (Some(next), Some(until)) if *next >= until => Step::Compare,
-                (_, until) => Step::List { until },
-            };
-            (list.after, list.refusals) = (page.next, 0);
-            let plain = page
-                .plain
-                .into_iter()
-                .map(|(key, stamp, content, expires_at)| {
-                    (key, Ballot::ZERO, Record::plain(stamp, content, expires_at))
-                });
-            for (key, ballot, record) in plain.chain(page.whole) {
-                records.push(((list.unit, key), ballot, record));
-            }
-            for (key, ballot, head) in page.heads {
-                heads.push(((list.unit, key), ballot, head));
-            }
-        }
-        let keys = records.len() + heads.len();
-        cx.counters.listed_bytes += bytes as u64;
-        self.page_keys = (self.page_keys * 7 / 8).max(keys).max(bytes >> 10);
-        let records = records.into_iter();
-        if cx.replica.engine().is_disk_full() {
-            records.for_each(|(key, ballot, it)| self.look(number, key, ballot, it.head(), cx));
-        } else {
-            self.install_all(number, records, deadline, cx);
-        }
-        for (key, ballot, head) in heads {
-            self.look(number, key, ballot, head, cx);
-        }
-        if cx.replica.is_busy() {
-            bytes + keys * BUSY_KEY_BYTES
-        } else {
-            bytes + keys * KEY_BYTES
-        }
-    }
-
     /// Lets a list ask again for a page or digest for which a replica had no room. As a failure,
     /// that would hit the same lists in every round, and they would pause for ever longer.
     pub(super) fn ask_again(&mut self, number: u64, cx: &mut JobContext<'_, '_>) {
@@ -452,6 +393,14 @@ impl CatchUp {
             Step::Listing { until } => Step::List { until },
             Step::Comparing(None) => Step::Discarding,
             _ => Step::Compare,
+        };
+        self.back_off(number, cx);
+    }
+
+    /// Pauses a list for which a replica had no room, or ends it if that lasts.
+    pub(super) fn back_off(&mut self, number: u64, cx: &mut JobContext<'_, '_>) {
+        let Some(list) = self.lists.get_mut(&number) else {
+            return;
         };
         list.refusals += 1;
         list.retry_at = cx.now.tick + BUSY_BACKOFF;

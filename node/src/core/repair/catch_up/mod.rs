@@ -6,13 +6,14 @@
 //! [`turns`] with far peers. A rebalancing waits for the catch-up with its [`leavers`].
 //!
 //! All its state is by lead unit, which stands for a partition of a whole group of keyspaces. Only
-//! a list tells the [`keyspaces`] apart.
+//! a list tells the [`keyspaces`] apart. Its [`pages`] have single keys or blocks.
 
 mod cursors;
 mod keys;
 mod keyspaces;
 mod leavers;
 mod lists;
+mod pages;
 mod round;
 mod turns;
 mod watermarks;
@@ -20,7 +21,7 @@ mod watermarks;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use dunlin_protocol::message::{RepairReply, Unit};
+use dunlin_protocol::message::{Blocks, RepairReply, Unit};
 use dunlin_protocol::{Answer, Epoch, Millis, NodeId, Outcome, Status, Tick};
 use dunlin_storage::Position;
 
@@ -32,6 +33,7 @@ use crate::core::replica::{JobRead, JobWork};
 use cursors::{Cover, Cursors, Unsettled};
 use keys::{Listed, UnitKey};
 use lists::{List, Reason};
+use pages::without_blocks;
 use round::{Comparison, Rounds};
 
 /// The time between two stores of the cursors.
@@ -103,6 +105,8 @@ enum Purpose {
     Digest(u64),
     /// With the deadline of the Installs that follow from the page.
     Page(u64, Millis),
+    /// Stores blocks. An overloaded replica gets them again from here.
+    Ingest(u64, Unit, Box<Blocks>),
     /// Looks the keys of these records up, which are then installed until the deadline.
     Find(u64, Millis, Vec<Listed>),
     Key(u64, UnitKey),
@@ -369,12 +373,21 @@ impl Job for CatchUp {
             }
             (Purpose::Digest(number), Reply::Page(page)) => self.take_digest(number, node, page),
             (Purpose::Page(number, deadline), Reply::Repair(RepairReply::Changes(page))) => {
-                self.take_pages(number, vec![page], deadline, cx).max(1)
+                self.take_pages(number, [without_blocks(page)], deadline, cx)
             }
             (Purpose::Page(number, deadline), Reply::Repair(RepairReply::ManyChanges(pages)))
                 if !pages.is_empty() =>
             {
-                self.take_pages(number, pages, deadline, cx).max(1)
+                self.take_pages(number, pages.into_iter().map(without_blocks), deadline, cx)
+            }
+            (Purpose::Page(number, deadline), Reply::Repair(RepairReply::Blocks(pages)))
+                if !pages.is_empty() =>
+            {
+                self.take_pages(number, pages, deadline, cx)
+            }
+            (Purpose::Ingest(number, unit, page), reply) => {
+                self.take_ingested(number, unit, *page, reply, cx);
+                0
             }
             (Purpose::Keyspaces(number), Reply::Repair(RepairReply::KeyspaceRoots(roots))) => {
                 self.take_keyspaces(number, roots, cx);

@@ -1,7 +1,7 @@
 //! The bulk steps of one copy: a page of blocks comes from an old replica, and is ingested.
 
 use dunlin_protocol::message::{
-    AskBlocks, AskChanges, PeerRequest, RepairReply, RepairRequest, Unit,
+    AskBlocks, AskChanges, Blocks, PeerRequest, RepairReply, RepairRequest, Unit,
 };
 use dunlin_protocol::{Answer, Key, Mark, Status};
 use dunlin_quorum::{BlocksOutcome, CopyEffect};
@@ -18,6 +18,27 @@ impl Transfer {
             partition: self.moving.partition,
         }
     }
+
+    fn ingest(
+        &mut self,
+        number: u64,
+        effect: CopyEffect,
+        page: Blocks,
+        cx: &mut JobContext<'_, '_>,
+    ) {
+        let call = IngestCall {
+            unit: self.unit(),
+            number: self.moving.number,
+            // Nothing is collected under this number, so the page cannot be too old.
+            deadline: cx.now.wall + cx.times.op_lifetime,
+            with_promises: true,
+        };
+        if let CopyEffect::Blocks { after, .. } = &effect {
+            self.page = Some((after.clone(), page.clone()));
+        }
+        let id = self.ask(number, cx.me, cx.now.tick, effect);
+        cx.ingest(id, call, page);
+    }
 }
 
 impl Transfers {
@@ -31,6 +52,9 @@ impl Transfers {
         let Some(flight) = self.running.get_mut(&number) else {
             return;
         };
+        if let Some((_, page)) = flight.page.take().filter(|(it, _)| *it == after) {
+            return flight.ingest(number, CopyEffect::Blocks { replica, after }, page, cx);
+        }
         let node = flight.list.nodes[replica];
         let changes = AskChanges {
             unit: flight.unit(),
@@ -62,17 +86,9 @@ impl Transfers {
         };
         let is_own = asked.node == cx.me;
         let outcome = match reply {
-            Reply::Repair(RepairReply::Blocks(page)) => {
+            Reply::Repair(RepairReply::Blocks(mut pages)) if pages.len() == 1 => {
                 self.silent.remove(&asked.node);
-                let call = IngestCall {
-                    unit: flight.unit(),
-                    number: flight.moving.number,
-                    // Nothing is collected under this number, so the page cannot be too old.
-                    deadline: cx.now.wall + cx.times.op_lifetime,
-                    with_promises: true,
-                };
-                let id = flight.ask(number, cx.me, cx.now.tick, asked.effect);
-                return cx.ingest(id, call, *page);
+                return flight.ingest(number, asked.effect, pages.remove(0), cx);
             }
             _ if !is_own => BlocksOutcome::Failed,
             Reply::Repair(RepairReply::Ingested(report)) => {
@@ -97,6 +113,7 @@ impl Transfers {
             }
             _ => BlocksOutcome::Refused,
         };
+        flight.page = None;
         flight.copy.take_blocks(outcome);
     }
 }

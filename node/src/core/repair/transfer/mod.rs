@@ -14,6 +14,7 @@ mod steps;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use dunlin_protocol::message::Blocks;
 use dunlin_protocol::{
     Change, Key, KeyspaceId, Mark, Moving, NodeId, Outcome, PreferenceList, Quorums, Tick, Topology,
 };
@@ -82,6 +83,9 @@ struct Transfer {
     /// What was asked, by the slot of the request.
     asked: BTreeMap<u16, InFlight>,
     newest: u16,
+    /// The page that the own replica is storing, with the key that it follows. An overloaded
+    /// replica gets it again from here.
+    page: Option<(Option<Key>, Blocks)>,
     /// What was refused, and is tried again at the timer.
     paused: Vec<CopyEffect>,
     /// When to go on with what is paused, or to do without the replicas that do not answer.
@@ -327,6 +331,7 @@ impl Transfers {
                 paused: Vec::new(),
                 timer: cx.now.tick + REPLY_TIMEOUT,
                 busy_since: None,
+                page: None,
                 lacking_since: None,
                 settled: BTreeMap::new(),
             };

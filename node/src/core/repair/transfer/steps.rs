@@ -65,6 +65,7 @@ impl Transfers {
                 if let Some(mut flight) = self.running.remove(&number) {
                     flight.keyspaces.pop();
                     flight.asked.clear();
+                    flight.page = None;
                     self.queue.forget(number, cx.throttle);
                     self.begin_keyspace(&mut flight, cx);
                     self.running.insert(number, flight);
@@ -74,6 +75,7 @@ impl Transfers {
             CopyState::Failed => {
                 // It goes on after a pause. Pages from before would then leave keys out.
                 flight.asked.clear();
+                flight.page = None;
                 flight.paused.clear();
                 self.queue.forget(number, cx.throttle);
                 self.settling.retain(|_, (copy, _)| *copy != number);
@@ -283,7 +285,9 @@ impl Transfers {
                 None => page.byte_len() + page.entries.len() * LISTED_KEY_BYTES as usize,
             },
             Reply::Answer(Answer::Reply(RegisterReply::View(view))) => view.byte_len(),
-            Reply::Repair(RepairReply::Blocks(page)) => cx.throttle.cost_of(page),
+            Reply::Repair(RepairReply::Blocks(pages)) => {
+                pages.iter().map(|page| cx.throttle.cost_of(page)).sum()
+            }
             _ => 0,
         };
         if let Reply::Answer(Answer::Refused { status, .. }) = &reply

@@ -16,11 +16,12 @@ const MAX_HEADS: usize = 128;
 /// Maximum number of keys that one page scans without listing them.
 const MAX_SKIPPED: usize = 16_384;
 
-/// A page of blocks that is being built.
+/// A page of blocks that is being built. Its limits are shared by all keyspaces of a request.
 #[derive(Default)]
 struct Packer {
     page: Blocks,
-    page_bytes: usize,
+    bytes_left: usize,
+    heads_left: usize,
     /// The entries of the next block.
     entries: Vec<BlockEntry>,
     entries_bytes: usize,
@@ -31,7 +32,7 @@ impl Packer {
         let (key, register) = (valid_key(visited.key.to_vec())?, &visited.entry.register);
         let len = |it: &Record| it.content.byte_len() + size_of_val(&*it.lineage);
         let bytes = ENTRY_BYTES + visited.key.len() + record.as_ref().map_or(0, len);
-        self.page_bytes += bytes;
+        self.bytes_left = self.bytes_left.saturating_sub(bytes);
         if Canary::ListSkipsTombstones.is_planted() && register.head().tombstone {
             return Ok(());
         }
@@ -39,6 +40,7 @@ impl Packer {
             let head = register
                 .record
                 .map(|held| (key, register.ballot, held.head));
+            self.heads_left -= usize::from(head.is_some());
             self.page.rest.heads.extend(head);
             return Ok(());
         };
@@ -55,6 +57,10 @@ impl Packer {
         Ok(())
     }
 
+    fn is_full(&self) -> bool {
+        self.bytes_left == 0 || self.heads_left == 0
+    }
+
     fn end_block(&mut self) {
         if !self.entries.is_empty() {
             self.page.blocks.push(Block::pack(&self.entries));
@@ -66,16 +72,41 @@ impl Packer {
 }
 
 impl Reading<'_> {
-    /// Builds a page of blocks.
-    pub(in crate::core::replica) fn blocks(&self, asked: &AskBlocks) -> Result<Blocks, Unread> {
+    /// Packs one keyspace after the other, until they fill a page.
+    pub(in crate::core::replica) fn blocks(
+        &self,
+        asked: &AskBlocks,
+    ) -> Result<Vec<Blocks>, Unread> {
+        let mut packer = Packer {
+            bytes_left: (asked.limit_bytes as usize).clamp(1, PAGE_BYTES / 2),
+            heads_left: MAX_HEADS,
+            ..Packer::default()
+        };
+        let (mut pages, mut skips_left) = (Vec::new(), MAX_SKIPPED);
+        for changes in asked.all() {
+            self.pack(&changes, &mut packer, &mut skips_left)?;
+            let is_full = packer.page.rest.next.is_some() || packer.is_full();
+            pages.push(std::mem::take(&mut packer.page));
+            if is_full {
+                break;
+            }
+        }
+        Ok(pages)
+    }
+
+    fn pack(
+        &self,
+        asked: &AskChanges,
+        packer: &mut Packer,
+        skips_left: &mut usize,
+    ) -> Result<(), Unread> {
         let AskChanges {
             unit, since, after, ..
-        } = &asked.changes;
+        } = asked;
         let (engine, range) = (&self.store.engine, self.range(*unit, after.as_ref()));
-        let limit_bytes = (asked.limit_bytes as usize).clamp(1, PAGE_BYTES / 2);
-        let (mut packer, mut last, mut added) = (Packer::default(), Vec::new(), Ok(()));
+        let (mut last, mut added) = (Vec::new(), Ok(()));
         let visit = &mut |visited: &Visited<'_>| {
-            if packer.page_bytes >= limit_bytes || packer.page.rest.len() >= MAX_HEADS {
+            if packer.is_full() {
                 return false;
             }
             visited.key.clone_into(&mut last);
@@ -86,7 +117,7 @@ impl Reading<'_> {
         let listed = match since {
             Some(cut) => {
                 let since = (Position::new(cut.position), cut.stored_at);
-                engine.changes_within(range, since, usize::MAX, MAX_SKIPPED, visit)
+                engine.changes_counting(range, since, usize::MAX, skips_left, visit)
             }
             None => engine.scan_with(range, usize::MAX, visit).map(|is_over| {
                 if is_over {
@@ -103,7 +134,7 @@ impl Reading<'_> {
             Listed::Paused { after, .. } => Some(valid_key(after)?),
             _ => Some(valid_key(last)?),
         };
-        Ok(packer.page)
+        Ok(())
     }
 
     /// Returns a key's record, unless it is absent, large, a manifest, or was just replaced.
@@ -133,14 +164,10 @@ impl Reading<'_> {
                 }
             }
         };
-        Ok(Some(Record {
-            stamp: head.stamp,
-            version: head.version,
-            op_id: head.op_id,
-            reach: head.reach,
-            expires_at: head.expires_at,
-            lineage: stored.lineage,
-            content: stored.content,
-        }))
+        Ok(Some(Record::from_parts(
+            head,
+            stored.lineage,
+            stored.content,
+        )))
     }
 }

@@ -118,15 +118,7 @@ impl Reading<'_> {
             Err(error) => return Err(error.into()),
         };
         let head = register.head();
-        let record = Record {
-            stamp: head.stamp,
-            version: head.version,
-            op_id: head.op_id,
-            reach: head.reach,
-            expires_at: head.expires_at,
-            lineage: stored.lineage,
-            content: stored.content,
-        };
+        let record = Record::from_parts(&head, stored.lineage, stored.content);
         let install = RegisterRequest::Install {
             ballot: register.ballot,
             record: record.clone(),
