@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use dunlin_client::NodeId;
 use dunlin_membership::{name_keyspaces, next_topology, plan};
-use dunlin_protocol::{Change, DataId, Keyspace, Member, Replicas, Topology};
+use dunlin_protocol::{Change, DataId, Keyspace, Member, Replicas, Topology, Version};
 use serde::{Deserialize, Serialize};
 
 use super::regions::{dependencies, shortfalls};
 use super::{AdminError, Obstacles, Statuses};
-use crate::config::{BLOCK_KEY_BYTES, host_of};
+use crate::config::{BLOCK_KEY_BYTES, LISTED_KEY_BYTES, host_of};
 
 /// The share of a member that names none. It is the default of founders, too.
 const WEIGHT: u16 = 256;
@@ -115,7 +115,8 @@ impl Plan {
         let size = |replicas: u64| bytes.saturating_mul(replicas) / held.max(1);
         let most = got.values().copied().max().unwrap_or_default();
         let moved_keys = keys.saturating_mul(most) / held.max(1);
-        let work = size(most).saturating_add(moved_keys.saturating_mul(BLOCK_KEY_BYTES));
+        let work = size(most)
+            .saturating_add(moved_keys.saturating_mul(key_bytes(topology, statuses.version)));
         let seconds = work.div_ceil(rate.unwrap_or_default().max(1));
         let known = topology.members.iter();
         let known = known.filter(|m| next.member(m.id).is_none());
@@ -165,6 +166,19 @@ impl Plan {
         let keyspaces = self.next.live_keyspaces().filter(has);
         keyspaces.map(|keyspace| keyspace.name.clone()).collect()
     }
+}
+
+/// Returns what each moved key counts for the rate. Without blocks, a majority lists it.
+fn key_bytes(topology: &Topology, version: Version) -> u64 {
+    if version >= Version::BLOCKS {
+        return BLOCK_KEY_BYTES;
+    }
+    let firsts = topology
+        .assignments
+        .iter()
+        .filter_map(|it| it.partitions.first());
+    let majority = firsts.map(deciding).max().unwrap_or_default() as u64 / 2 + 1;
+    majority * LISTED_KEY_BYTES
 }
 
 fn notes(before: &Topology, after: &Topology) -> Vec<String> {

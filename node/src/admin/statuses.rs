@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use dunlin_client::boxed;
 use dunlin_client::{Client, ClusterStatus, Error, NodeId};
+use dunlin_protocol::Version;
 use tokio::task::JoinSet;
 
 use super::AdminError;
@@ -22,6 +23,8 @@ pub struct Statuses {
     pub seen: ClusterStatus,
     /// The answer of each member.
     pub answers: BTreeMap<NodeId, Result<ClusterStatus, Error>>,
+    /// The cluster version, as the client knows it.
+    pub(crate) version: Version,
 }
 
 impl Statuses {
@@ -46,7 +49,11 @@ impl Statuses {
             let (node, answer) = joined.map_err(AdminError::local)?;
             answers.insert(node, answer);
         }
-        Ok(Self { seen, answers })
+        Ok(Self {
+            seen,
+            answers,
+            version: client.cluster_version(),
+        })
     }
 
     /// Returns whether the node that was asked first reaches `node`.
