@@ -134,7 +134,7 @@ def line(load, results):
         both(lambda result: result["latency_micros"]["p50"] / 1000),
         both(lambda result: result["latency_micros"]["p99"] / 1000),
         both(cpu, "{:,.0f}"),
-        f"{1 / max(ratio(cpu), 0.001):.3g}",
+        f"{1 / max(ratio(cpu), 1e-6):.3g}",
         both(lambda result: result["cpu"]["client_micros_per_operation"], "{:,.0f}"),
     ]
     return "| " + " | ".join(map(str, cells)) + " |"
@@ -147,7 +147,7 @@ def main():
     parser.add_argument("program", help="the program `dunlin`")
     parser.add_argument("--quick", action="store_true")
     arguments = parser.parse_args()
-    turns, seconds = (1, 1) if arguments.quick else (3, 5)
+    turns, seconds = (1, 1) if arguments.quick else (3, 3)
     program = os.path.realpath(arguments.program)
     os.chdir(os.path.dirname(os.path.realpath(__file__)))
     subprocess.run(["cargo", "build", *DRIVER], check=True)

@@ -20,8 +20,9 @@ const EXPIRES_AFTER: Duration = Duration::from_secs(5);
 const LONGEST_WAIT: Duration = Duration::from_secs(1);
 /// A step takes the work of this much time, so that it delays few requests.
 const STEP: Duration = Duration::from_millis(10);
-/// Minimum number of keys in a step.
-const STEP_KEYS: u32 = 32;
+/// The keys in a near client's step. More would hold a node's thread for over a millisecond.
+const MIN_STEP_KEYS: u32 = 32;
+const MAX_STEP_KEYS: u32 = 256;
 
 #[derive(Debug, Default)]
 pub(super) struct Pacer {
@@ -87,8 +88,11 @@ impl Core {
     pub(crate) fn step_keys(&self) -> u32 {
         let rate = self.pacer().rate(self.ticks.now());
         rate.map_or(u32::MAX, |rate| {
-            let seconds = (STEP + 2 * self.distance()).as_secs_f64();
-            STEP_KEYS.max(((rate / Load::KEY_BYTES) as f64 * seconds) as u32)
+            let keys_in =
+                |time: Duration| ((rate / Load::KEY_BYTES) as f64 * time.as_secs_f64()) as u32;
+            keys_in(STEP)
+                .clamp(MIN_STEP_KEYS, MAX_STEP_KEYS)
+                .saturating_add(keys_in(2 * self.distance()))
         })
     }
 
