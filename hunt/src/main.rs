@@ -3,6 +3,7 @@
 mod latencies;
 mod pairs;
 mod plot;
+mod scale;
 mod summary;
 
 use std::cell::RefCell;
@@ -84,6 +85,8 @@ struct Arguments {
     /// Needs a build with debug assertions, such as --profile ci
     #[arg(long, value_name = "NAME", value_parser = canary_parser())]
     canary: Option<Option<Canary>>,
+    #[command(flatten)]
+    large: scale::Options,
 }
 
 /// Number of seeds within which a canary must be caught.
@@ -143,8 +146,12 @@ fn parse_range(text: &str) -> Result<Range<u64>, String> {
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    if let Some(folder) = &arguments.latencies {
-        let reported = latencies::report(arguments.seed.unwrap_or(0), folder);
+    if arguments.large.scale || arguments.latencies.is_some() {
+        let seed = arguments.seed.unwrap_or(0);
+        let reported = match &arguments.latencies {
+            Some(folder) => latencies::report(seed, folder),
+            None => scale::report(&arguments.large, seed, arguments.json),
+        };
         let reported = reported.inspect_err(|why| eprintln!("dunlin-hunt: {why}"));
         return reported.map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
     }

@@ -148,6 +148,8 @@ pub struct Counters {
     pub settled_keys: u64,
     /// Keys that this node has dropped from all their replicas.
     pub collected_keys: u64,
+    /// Requests, replies and datagrams that it has received from peers.
+    pub peer_messages: u64,
 }
 
 impl Counters {

@@ -27,7 +27,7 @@ use crate::machine::settings::Settings;
 use crate::network::regions::Regions;
 use crate::network::socket::Medium;
 use crate::random::Random;
-use crate::world::{Setup, address_of};
+use crate::world::{Setup, Shape, address_of};
 
 /// The error of a test. Any error converts into it with `?`.
 pub type Error = Box<dyn std::error::Error>;
@@ -69,6 +69,7 @@ pub struct Cluster {
     version: Version,
     replicas: Option<u8>,
     regions: Option<Regions>,
+    shape: Shape,
     /// The founder that has the weight 0.
     weightless: Option<usize>,
     is_steady: bool,
@@ -98,6 +99,7 @@ impl Cluster {
             version: Version::NEWEST,
             replicas: None,
             regions: None,
+            shape: Shape::default(),
             weightless: None,
             is_steady: false,
             seeds: 0..10,
@@ -205,6 +207,12 @@ impl Cluster {
         self
     }
 
+    /// Sets the partitions and zones, for Dunlin's own measurements.
+    pub(crate) fn shape(mut self, shape: Shape) -> Self {
+        self.shape = shape;
+        self
+    }
+
     /// Gives a founder the weight 0, for Dunlin's own trial.
     pub(crate) fn weightless(mut self, node: Option<usize>) -> Self {
         self.weightless = node;
@@ -233,6 +241,7 @@ impl Cluster {
             founders: self.nodes,
             settings,
             regions: self.regions.clone(),
+            shape: self.shape,
             weightless: self.weightless,
             is_steady: self.is_steady,
             medium: Medium::Own,

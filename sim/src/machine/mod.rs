@@ -15,6 +15,7 @@ pub(crate) mod power;
 mod process;
 mod records;
 pub(crate) mod settings;
+mod stopwatch;
 
 use std::cell::{Cell, RefCell, RefMut};
 use std::future::{Future, pending, poll_fn};
@@ -41,6 +42,7 @@ use self::member::Role;
 use self::power::{By, Power};
 use self::process::Process;
 use self::settings::Settings;
+use self::stopwatch::Stopwatch;
 use crate::clock::SimClock;
 use crate::network::SharedNetwork;
 use crate::network::socket::{Medium, SimulatedSocket};
@@ -108,6 +110,7 @@ pub(crate) struct Machine {
     /// Whether peers have refused the node's own volume after that.
     pub(crate) is_locked_out: Cell<bool>,
     earlier: RefCell<Earlier>,
+    pub(crate) stopwatch: Rc<Stopwatch>,
 }
 
 /// What happened in earlier lives of the node.
@@ -177,6 +180,7 @@ impl Machine {
             was_impersonated: Cell::new(false),
             is_locked_out: Cell::new(false),
             earlier: RefCell::default(),
+            stopwatch: Rc::default(),
         }
     }
 
@@ -329,7 +333,7 @@ impl Machine {
                     repair = None;
                 }
                 let running = process.get_or_insert_with(|| Process::start(self.clone()));
-                let was_met = Mark::watch(|| running.poll(context));
+                let was_met = Mark::watch(|| self.stopwatch.time(|| running.poll(context)));
                 if was_met(Mark::TopologyAdopted) {
                     self.remark_topology();
                 }
@@ -502,6 +506,7 @@ impl Machine {
         let machine = "a machine outlives what runs on it";
         let time = self.clock;
         let watched = self.hardware().mounted().clone();
+        let stopwatch = self.stopwatch.clone();
         let seed = self.hardware().random.next();
         let data = self.hardware().random.next();
         Environment {
@@ -519,7 +524,10 @@ impl Machine {
             writer: WriterPlace::Task {
                 latency: Rc::new(move || disk.upgrade().expect(machine).hardware().write_time()),
             },
-            watch: Some(Box::new(move |is_busy| watched.watch(is_busy))),
+            watch: Some(Box::new(move |is_busy| {
+                watched.watch(is_busy);
+                stopwatch.step(is_busy);
+            })),
         }
     }
 

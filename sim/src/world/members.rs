@@ -82,7 +82,7 @@ impl World {
             id: NodeId(0),
             data,
             region: self.region_of(node),
-            zone: format!("z{node}"),
+            zone: self.shape.zone_of(node),
             ..founders_at(&[self.addresses[node - 1]]).members.remove(0)
         }
     }

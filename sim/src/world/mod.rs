@@ -49,6 +49,29 @@ pub(crate) fn address_of(node: usize) -> SocketAddr {
     SocketAddr::new(IpAddr::V4(ip), NODE_PORT)
 }
 
+/// How a cluster divides its keys and its machines.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Shape {
+    pub(crate) partitioning: Partitioning,
+    /// The number of zones, which the machines take in turn.
+    pub(crate) zones: usize,
+}
+
+impl Default for Shape {
+    fn default() -> Self {
+        Self {
+            partitioning: Partitioning::new(6).expect("64 partitions are allowed"),
+            zones: usize::MAX,
+        }
+    }
+}
+
+impl Shape {
+    fn zone_of(self, node: usize) -> String {
+        format!("z{}", (node - 1) % self.zones + 1)
+    }
+}
+
 /// What a world is made of.
 pub(crate) struct Setup {
     /// The addresses of the nodes, and of the spare machines behind them.
@@ -58,6 +81,7 @@ pub(crate) struct Setup {
     /// The settings of each machine.
     pub(crate) settings: Vec<Settings>,
     pub(crate) regions: Option<Regions>,
+    pub(crate) shape: Shape,
     /// The founder that has the weight 0, and so only keeps the topology.
     pub(crate) weightless: Option<usize>,
     /// Whether the network and the disks always take their usual time.
@@ -79,6 +103,7 @@ pub(crate) struct World {
     pub(crate) founders: Founders,
     pub(crate) placement: Placement,
     pub(crate) witness: Arc<Witness>,
+    shape: Shape,
     medium: Medium,
     credentials: Credentials,
     certificates: Certificates,
@@ -114,6 +139,7 @@ impl World {
             founders: count,
             settings,
             regions,
+            shape,
             weightless,
             is_steady,
             medium,
@@ -121,7 +147,7 @@ impl World {
         } = setup;
         let random = Random::new(seed);
         let clock = SimClock::start();
-        let mut founders = founders(&addresses[..count], regions.as_ref());
+        let mut founders = founders(&addresses[..count], regions.as_ref(), shape);
         if let Some(node) = weightless {
             founders.members[node - 1].weight = 0;
         }
@@ -168,6 +194,7 @@ impl World {
             test_began: Cell::new(Tick(0)),
             ended_at: Cell::new(Tick(0)),
             witness: Arc::new(Witness::new(clock)),
+            shape,
             medium,
             credentials: certificates.of_clients().expect(sound),
             certificates,
@@ -284,17 +311,17 @@ impl World {
 
 /// Returns the founders of a cluster whose nodes listen at these addresses.
 pub(crate) fn founders_at(addresses: &[SocketAddr]) -> Founders {
-    founders(addresses, None)
+    founders(addresses, None, Shape::default())
 }
 
-fn founders(addresses: &[SocketAddr], regions: Option<&Regions>) -> Founders {
+fn founders(addresses: &[SocketAddr], regions: Option<&Regions>, shape: Shape) -> Founders {
     let member = |(i, address): (usize, &SocketAddr)| Member {
         id: NodeId(i as u64 + 1),
         address: address.to_string(),
         region: regions
             .map_or(ONLY_REGION, |regions| regions.name_of(i + 1))
             .to_owned(),
-        zone: format!("z{}", i + 1),
+        zone: shape.zone_of(i + 1),
         host: address.ip().to_string(),
         weight: 64,
         data: DataId::UNKNOWN,
@@ -303,6 +330,6 @@ fn founders(addresses: &[SocketAddr], regions: Option<&Regions>) -> Founders {
     Founders {
         name: "sim".to_owned(),
         members: addresses.iter().enumerate().map(member).collect(),
-        partitioning: Partitioning::new(6).expect("64 partitions are allowed"),
+        partitioning: shape.partitioning,
     }
 }

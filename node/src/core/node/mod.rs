@@ -357,6 +357,7 @@ impl Node {
         | Input::Datagram { from, .. } = &input
         {
             self.peers.hear(*from, now.tick);
+            self.counters.peer_messages += 1;
         }
         match input {
             Input::PeerRequest {
