@@ -71,6 +71,15 @@ def idle(cluster: Cluster) -> None:
     print(f"`status` takes {time.monotonic() - began:.2f} s.")
 
 
+def create(cluster: Cluster) -> None:
+    """Measures further keyspaces. Each is a new topology for all nodes."""
+    before, count = usage(cluster)[0], 10
+    for number in range(count):
+        cluster.ask("keyspace", "create", f"extra{number}", "--timeout", "60s")
+    millis = (usage(cluster)[0] - before) * 1000 / count
+    print(f"One more keyspace takes {millis:.0f} ms of CPU time, on all nodes together.")
+
+
 def catch_up(cluster: Cluster, keyspaces: range, keys: int) -> None:
     """Lets the third node miss keys, and times it until its watermarks cover them."""
     cluster.ask("repair", "--timeout", "10m")
@@ -156,6 +165,7 @@ def main() -> None:
             cluster.ask("keyspace", "create", f"k{number}", "--timeout", "60s")
         print(f"Creating {options.keyspaces:,} keyspaces takes {time.monotonic() - began:.0f} s.")
         if options.only in (None, "idle"):
+            create(cluster)
             idle(cluster)
         if options.only in (None, "away"):
             catch_up(cluster, range(1), options.keys)

@@ -99,6 +99,33 @@ fn pairs_that_have_never_met_fail_the_hunt() {
 }
 
 #[test]
+fn a_small_scale_run_loses_nothing_and_writes_its_tables() {
+    let page = concat!(env!("CARGO_TARGET_TMPDIR"), "/scale-page");
+    let run = |text: &str| {
+        std::fs::write(page, text).expect("writable");
+        let sizes = "--scale --nodes 9 --partition-bits 6 --keys 200 --seconds 1 --json --write";
+        let mut command = Command::new(env!("CARGO_BIN_EXE_dunlin-hunt"));
+        command
+            .args(sizes.split(' '))
+            .arg(page)
+            .output()
+            .expect("runs")
+    };
+    assert_eq!(run("no markers").status.code(), Some(1));
+    let output = run("a\n<!-- scale: written by dunlin-hunt -->\nstale\n<!-- end of scale -->\nz");
+    assert!(output.status.success(), "{output:?}");
+    let result: serde_json::Value = serde_json::from_slice(&output.stdout).expect("an object");
+    assert_eq!(result["zone"]["acknowledged"], 140, "{result}");
+    assert_eq!(result["join"]["moved_replicas"], 32, "{result}");
+    let text = std::fs::read_to_string(page).expect("readable");
+    assert!(text.starts_with('a') && text.ends_with('z'), "{text}");
+    assert!(
+        text.contains("| Packets/s |") && !text.contains("stale"),
+        "{text}"
+    );
+}
+
+#[test]
 fn wrong_arguments_are_refused() {
     for arguments in [
         &["--seeds", "5..5"][..],
@@ -113,6 +140,10 @@ fn wrong_arguments_are_refused() {
         &["--with", "cuckoo"],
         &["--with", "rot", "--without", "locks,rot"],
         &["--enough", "5"],
+        &["--scale", "--nodes", "8"],
+        &["--scale", "--keys", "0"],
+        &["--scale", "--cover"],
+        &["--nodes", "20"],
         &["--regions", "--days", "1"],
         &["--latencies", "docs", "--regions"],
     ] {

@@ -2,15 +2,18 @@
 
 use std::io::Read;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use dunlin_protocol::{
     Extended, Extension, InvalidTopology, NeedsFinish, Status, Topology, Version,
 };
 use rmp_serde::decode::ReadReader;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 /// Maximum size of an encoded topology in bytes. This is half of the largest frame.
 pub const MAX_TOPOLOGY_BYTES: usize = 2 << 20;
+/// A topology is five levels deep. The limit keeps garbage from exhausting the stack.
+const MAX_DEPTH: usize = 16;
 
 /// The error for bytes that are no valid topology.
 #[derive(Debug, thiserror::Error)]
@@ -94,11 +97,9 @@ pub fn encode_extended(topology: &Topology, extension: &Extension) -> Bytes {
 }
 
 fn encode(topology: &impl Serialize) -> Bytes {
-    let mut out = BytesMut::new();
     // Writing to memory cannot fail, and every topology can be serialized.
-    rmp_serde::encode::write_named(&mut (&mut out).writer(), topology)
-        .expect("memory takes every topology");
-    out.freeze()
+    let encoded = rmp_serde::to_vec_named(topology);
+    encoded.expect("memory takes every topology").into()
 }
 
 /// Decodes and validates a topology, and leaves its extension out. Nodes use [`decode_extended`].
@@ -115,14 +116,15 @@ pub fn decode_extended(bytes: &[u8]) -> Result<Extended, TopologyError> {
         return Err(TopologyError::TooLarge { len: bytes.len() });
     }
     // The version comes first, because a newer one explains every other error.
-    let tail = Tail::<AnyExtension>::deserialize(&mut reader(&mut &*bytes))?;
-    let extension = match tail.extension {
-        Some(AnyExtension { version }) if version > Version::NEWEST => {
-            return Err(TopologyError::Newer(version));
-        }
-        Some(_) => Tail::<Extension>::deserialize(&mut reader(&mut &*bytes))?.extension,
-        None => None,
+    let extension = tail::<Extension>(bytes);
+    let version = match &extension {
+        Ok(extension) => extension.as_ref().map(|it| it.version),
+        Err(_) => tail::<AnyExtension>(bytes)?.map(|it| it.version),
     };
+    if let Some(version) = version.filter(|it| *it > Version::NEWEST) {
+        return Err(TopologyError::Newer(version));
+    }
+    let extension = extension?;
     let (mut input, mut unknown) = (bytes, None);
     let topology: Topology = serde_ignored::deserialize(&mut reader(&mut input), |path| {
         let path = path.to_string();
@@ -148,10 +150,16 @@ pub fn decode_extended(bytes: &[u8]) -> Result<Extended, TopologyError> {
     Ok(whole)
 }
 
+/// Decodes only the extension.
+fn tail<T: DeserializeOwned>(bytes: &[u8]) -> Result<Option<T>, rmp_serde::decode::Error> {
+    let mut deserializer = rmp_serde::Deserializer::from_read_ref(bytes);
+    deserializer.set_max_depth(MAX_DEPTH);
+    Ok(Tail::deserialize(&mut deserializer)?.extension)
+}
+
 fn reader<R: Read>(input: R) -> rmp_serde::Deserializer<ReadReader<R>> {
     let mut deserializer = rmp_serde::Deserializer::new(input);
-    // A topology is five levels deep. The limit keeps garbage from exhausting the stack.
-    deserializer.set_max_depth(16);
+    deserializer.set_max_depth(MAX_DEPTH);
     deserializer
 }
 

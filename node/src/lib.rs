@@ -17,9 +17,9 @@ pub mod fuzzing;
 mod shell;
 
 pub use self::core::{
-    ColdRead, CollectorConfig, CoordinatorConfig, Counters, Durations, Input, JobStatus, Lives,
-    Node, NodeConfig, NodeMetrics, Outbox, PeerMetrics, ReadDone, ReplicaConfig, ReplyTo,
-    RequestCounts, RequestKind, Standing,
+    ColdRead, CollectorConfig, Computation, Computed, CoordinatorConfig, Counters, Durations,
+    Input, JobStatus, Lives, Node, NodeConfig, NodeMetrics, Outbox, PeerMetrics, ReadDone,
+    ReplicaConfig, ReplyTo, RequestCounts, RequestKind, Standing,
 };
 pub use self::core::{Ending, Span, SpanKind, Subject, TracerConfig, TracerCounts};
 pub use self::shell::{

@@ -145,6 +145,8 @@ marks! {
     KeyspacesListedTogether,
     /// A group merged the cursors of its keyspaces.
     CursorsMerged,
+    /// Catch-up left some watermarks to a later step.
+    WatermarksSliced,
     /// A replica had a key settled whose pending was abandoned.
     PendingSettled,
     /// A tombstone, a stub or a promise was dropped from all replicas.

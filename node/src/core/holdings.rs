@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use dunlin_membership::{TopologyError, decode_extended, encode_extended};
 use dunlin_protocol::Assignment;
 use dunlin_protocol::{
@@ -214,6 +214,13 @@ impl Holdings {
         }
     }
 
+    /// Like [`Standing::encode`], for a topology that is encoded already.
+    pub(crate) fn encode_with(&self, topology: &[u8]) -> Bytes {
+        let holdings = rmp_serde::to_vec_named(self).expect("memory takes all holdings");
+        let len = (holdings.len() as u32).to_le_bytes();
+        [&len[..], &holdings, topology].concat().into()
+    }
+
     /// What the node has forgotten, as the engine names it.
     pub(crate) fn stale(&self) -> &[(PartitionId, KeyspaceId)] {
         &self.stale
@@ -357,15 +364,8 @@ impl Standing {
     /// Encodes it for the disk: the length of the holdings (4 bytes, little-endian), these as
     /// MessagePack, and the topology.
     pub fn encode(&self) -> Bytes {
-        let mut out = BytesMut::new();
-        out.put_u32_le(0);
-        // Writing to memory cannot fail, and all holdings can be serialized.
-        rmp_serde::encode::write_named(&mut (&mut out).writer(), &*self.holdings)
-            .expect("memory takes all holdings");
-        let len = (out.len() - 4) as u32;
-        out[..4].copy_from_slice(&len.to_le_bytes());
-        out.extend_from_slice(&encode_extended(&self.topology, &self.extension));
-        out.freeze()
+        self.holdings
+            .encode_with(&encode_extended(&self.topology, &self.extension))
     }
 
     /// Decodes what [`encode`](Self::encode) returned.

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use dunlin_protocol::message::{ClientRequest, DiskSpace, Life, PeerReply, PeerRequest, ReplyBody};
 use dunlin_protocol::{Millis, NodeId, Rights, Status, TraceParent, Version};
 
+use crate::core::computation::Computed;
 use crate::core::replica::ReadDone;
 use crate::core::reply_to::ReplyTo;
 
@@ -93,6 +94,8 @@ pub enum Input {
     },
     /// The topology is durable, after [`Outbox::store_topology`](crate::Outbox::store_topology).
     TopologyStored,
+    /// The result of [`Outbox::compute`](crate::Outbox::compute).
+    Computed(Computed),
     /// The data directory is locked to programs that lack this version, after
     /// [`Outbox::store_format`](crate::Outbox::store_format).
     FormatStored(Version),

@@ -6,6 +6,7 @@
 
 mod ancestry;
 mod avoidance;
+mod computation;
 mod context;
 mod coordinator;
 mod counters;
@@ -32,6 +33,7 @@ mod timekeeper;
 mod topology;
 mod tracer;
 
+pub use computation::{Computation, Computed};
 pub use coordinator::CoordinatorConfig;
 pub use counters::{Counters, Durations, RequestCounts, RequestKind};
 pub use holdings::Standing;

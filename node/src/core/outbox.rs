@@ -4,6 +4,7 @@ use bytes::Bytes;
 use dunlin_protocol::message::{ClientReply, Joining, PeerReply, PeerRequest};
 use dunlin_protocol::{Member, Millis, NodeId, Status, TraceParent, Version};
 
+use crate::core::computation::{Computation, Computed};
 use crate::core::replica::ColdRead;
 use crate::core::reply_to::ReplyTo;
 use crate::core::tracer::Span;
@@ -71,6 +72,12 @@ pub trait Outbox {
     /// [Carries out](ColdRead::carry_out) a read on a thread that may wait for the disk. Answered
     /// by [`Input::Read`](crate::Input::Read); reads may overtake each other.
     fn read(&mut self, read: ColdRead);
+
+    /// Runs a computation on another thread, and returns `None`. Answered by
+    /// [`Input::Computed`](crate::Input::Computed). The default returns the result at once instead.
+    fn compute(&mut self, computation: Computation) -> Option<Computed> {
+        Some(computation.run())
+    }
 
     /// Lets a new machine join, whose reply goes to `to`. Answered by
     /// [`Input::Admitted`](crate::Input::Admitted). Returns `false` if this node cannot do it, as

@@ -43,6 +43,8 @@ pub(crate) struct Peers {
     behind: BTreeSet<NodeId>,
     /// How much keyspaces with a quota hold, in the partitions that each node counts.
     sizes: BTreeMap<NodeId, Vec<(KeyspaceId, Size)>>,
+    /// Their sums.
+    total_sizes: BTreeMap<KeyspaceId, Size>,
 }
 
 impl Peers {
@@ -62,6 +64,7 @@ impl Peers {
             resting: BTreeSet::new(),
             behind: BTreeSet::new(),
             sizes: BTreeMap::new(),
+            total_sizes: BTreeMap::new(),
         }
     }
 
@@ -85,19 +88,20 @@ impl Peers {
         sizes: Vec<(KeyspaceId, Size)>,
         topology: &Topology,
     ) {
+        let is_old = |it: &NodeId, _: &mut _| *it == node || topology.member(*it).is_none();
+        for (keyspace, size) in self.sizes.extract_if(.., is_old).flat_map(|(_, it)| it) {
+            *self.total_sizes.entry(keyspace).or_default() -= size;
+        }
+        for (keyspace, size) in &sizes {
+            *self.total_sizes.entry(*keyspace).or_default() += *size;
+        }
+        self.total_sizes.retain(|_, it| *it != Size::default());
         self.sizes.insert(node, sizes);
-        self.sizes
-            .retain(|node, _| topology.member(*node).is_some());
     }
 
     /// How much a keyspace holds, as the other members have counted.
     pub(crate) fn size_elsewhere(&self, keyspace: KeyspaceId) -> Size {
-        let sizes = self.sizes.values().flatten();
-        let mut sum = Size::default();
-        for (_, size) in sizes.filter(|(counted, _)| *counted == keyspace) {
-            sum += *size;
-        }
-        sum
+        self.total_sizes.get(&keyspace).copied().unwrap_or_default()
     }
 
     /// Notes a verdict of the failure detector.

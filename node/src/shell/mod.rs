@@ -13,6 +13,7 @@ mod server;
 mod thread;
 pub mod transport;
 mod wall_clock;
+mod worker;
 
 pub use certificate_files::{follow_certificates, install_authorities, install_certificate};
 pub use log_writer::WriterPlace;

@@ -150,7 +150,12 @@ impl Extension {
         let exists = |id: &KeyspaceId| topology.keyspace(*id).is_some();
         extension.clients.retain(|id, _| exists(id));
         // Until its drop ends, a quorum may still answer for a keyspace under a former name.
-        let is_listed = |id: &KeyspaceId| topology.keyspaces.iter().any(|it| it.id == *id);
+        let is_listed = |id: &KeyspaceId| {
+            topology
+                .keyspaces
+                .binary_search_by_key(id, |it| it.id)
+                .is_ok()
+        };
         extension.renamed.retain(|id, _| is_listed(id));
         extension.levels.retain(|id, _| exists(id));
         extension.keep_deleted.retain(|id, _| exists(id));

@@ -1,6 +1,6 @@
 //! `Keyspace`: a table of keys, with settings of its own.
 
-use std::ops::AddAssign;
+use std::ops::{AddAssign, SubAssign};
 
 use serde::{Deserialize, Serialize};
 
@@ -55,6 +55,13 @@ impl AddAssign for Size {
     fn add_assign(&mut self, other: Self) {
         self.keys = self.keys.saturating_add(other.keys);
         self.bytes = self.bytes.saturating_add(other.bytes);
+    }
+}
+
+impl SubAssign for Size {
+    fn sub_assign(&mut self, other: Self) {
+        self.keys = self.keys.saturating_sub(other.keys);
+        self.bytes = self.bytes.saturating_sub(other.bytes);
     }
 }
 

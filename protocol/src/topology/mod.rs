@@ -215,8 +215,8 @@ impl Topology {
             .into_iter()
             .flatten()
         {
-            let nodes: BTreeSet<_> = holders.iter().map(|h| h.node).collect();
-            if holders.is_empty() || nodes.len() != holders.len() {
+            let is_repeated = |at: usize| holders[..at].iter().any(|h| h.node == holders[at].node);
+            if holders.is_empty() || (1..holders.len()).any(is_repeated) {
                 return Some("a partition has no replica, or one twice");
             }
             if holders.iter().all(|h| h.is_follower) {
@@ -225,7 +225,7 @@ impl Topology {
             if holders.iter().any(|h| h.since > replicas.number) {
                 return Some("a replica is newer than the last change of its partition");
             }
-            if nodes.iter().any(|node| self.member(*node).is_none()) {
+            if holders.iter().any(|h| self.member(h.node).is_none()) {
                 return Some("a replica is not a member");
             }
         }

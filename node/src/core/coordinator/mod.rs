@@ -31,7 +31,6 @@ pub(crate) use admission::check_name;
 pub(crate) use decoding::Request;
 pub(crate) use flight::Requester;
 pub(crate) use own::{OwnOperation, Route};
-pub(crate) use quotas::own_sizes;
 pub(crate) use reply::{Caller, tell};
 
 use std::collections::BTreeMap;

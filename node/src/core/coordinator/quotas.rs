@@ -4,13 +4,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use dunlin_protocol::{
-    Action, ChunkKey, Edit, Keyspace, KeyspaceId, Mutation, NodeId, Operation, Outcome, Size,
-    Status, Tick, Topology,
+    Action, ChunkKey, Edit, Keyspace, KeyspaceId, Mutation, Operation, Outcome, Size, Status, Tick,
 };
 
 use super::reply::undecided;
 use super::{Context, Coordinator};
-use crate::core::replica::Store;
 
 /// A keyspace that was idle gets this much of its requests at once.
 const BURST: Duration = Duration::from_secs(1);
@@ -35,7 +33,7 @@ impl Coordinator {
     pub(super) fn check_quotas(
         &mut self,
         operation: &Operation,
-        cx: &Context<'_>,
+        cx: &mut Context<'_>,
     ) -> Result<(), Outcome> {
         // An earlier attempt may have been applied.
         let in_doubt = operation.tried && operation.action.is_write();
@@ -82,7 +80,7 @@ impl Coordinator {
     }
 
     /// How much the keyspaces with a quota for that hold, in the partitions that this node counts.
-    pub(crate) fn limited_sizes(&mut self, cx: &Context<'_>) -> Vec<(KeyspaceId, Size)> {
+    pub(crate) fn limited_sizes(&mut self, cx: &mut Context<'_>) -> Vec<(KeyspaceId, Size)> {
         let keyspaces = cx.placement.topology().keyspaces.iter();
         let mut limited = keyspaces.filter(|k| k.has_size_quota()).peekable();
         if limited.peek().is_none() {
@@ -93,15 +91,15 @@ impl Coordinator {
         limited.filter_map(size_of).collect()
     }
 
-    /// Returns what [`own_sizes`] has found at most a second ago.
-    fn count(&mut self, cx: &Context<'_>) -> &BTreeMap<KeyspaceId, Size> {
+    /// Returns the sizes that this node has counted at most a second ago.
+    fn count(&mut self, cx: &mut Context<'_>) -> &BTreeMap<KeyspaceId, Size> {
         let (until, counted) = &mut self.quotas.counted;
         if *until <= cx.now.tick {
             *until = cx.now.tick + COUNTED_FOR;
             // Nodes do not always agree on who is alive, and must not count anything twice. What a
             // silent one has counted stays.
-            let (topology, store) = (cx.placement.topology(), &cx.replica.store);
-            *counted = own_sizes(self.me, topology, store, |_| true);
+            cx.replica.take_inventory(cx.placement);
+            *counted = cx.replica.counted_sizes(cx.placement.topology(), |_| true);
         }
         counted
     }
@@ -112,7 +110,7 @@ impl Coordinator {
         &mut self,
         keyspace: &Keyspace,
         bytes: u64,
-        cx: &Context<'_>,
+        cx: &mut Context<'_>,
     ) -> Option<String> {
         if !keyspace.has_size_quota() {
             return None;
@@ -174,30 +172,6 @@ pub(super) fn least_value_len(operation: &Operation) -> Option<u64> {
     };
     let chunk = ChunkKey::from_bytes(operation.key.as_bytes())?;
     Some((u64::from(chunk.index) + 1) * value.len() as u64)
-}
-
-/// How much each keyspace holds in the partitions that this node counts: those in which it is the
-/// first replica that votes and `is_able` to count.
-pub(crate) fn own_sizes(
-    me: NodeId,
-    topology: &Topology,
-    store: &Store,
-    is_able: impl Fn(NodeId) -> bool,
-) -> BTreeMap<KeyspaceId, Size> {
-    let is_counted = |partition, stored: KeyspaceId| {
-        let keyspace = stored.without_generation();
-        let is_held = stored == store.holdings.stored(keyspace, partition);
-        let replicas = topology.replicas(keyspace, partition);
-        let mut voters = replicas.iter().flat_map(|replicas| replicas.voters());
-        let first = voters.find(|holder| is_able(holder.node));
-        !keyspace.is_chunks() && is_held && first.is_some_and(|holder| holder.node == me)
-    };
-    let counted = store.engine.sizes_of(is_counted).into_iter();
-    let mut sizes = BTreeMap::<_, Size>::new();
-    for (stored, size) in counted {
-        *sizes.entry(stored.without_generation()).or_default() += size;
-    }
-    sizes
 }
 
 /// The time in which one request refills, if `nodes` nodes share `most` requests a second.

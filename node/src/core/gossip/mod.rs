@@ -20,6 +20,7 @@ use dunlin_protocol::{DataId, Epoch, Extended, Keyspace, Millis, NodeId, Now, St
 
 use self::founding::Founding;
 use self::polls::Polls;
+use self::spreading::Received;
 use self::topology_store::TopologyStore;
 use crate::core::distance::Distance;
 use crate::core::holdings::{Holdings, Standing};
@@ -54,6 +55,10 @@ pub(crate) struct Gossip {
     pub(crate) polls: Polls,
     /// The highest epoch that any peer has reported.
     heard: Epoch,
+    /// The topology that is being decoded, with the epoch that this node had at the start.
+    decoding: Option<(Received, Epoch)>,
+    /// The latest topology that has arrived meanwhile.
+    undecoded: Option<Received>,
     /// A decided topology without this node, which no remaining member is known to have.
     removal: Option<Extended>,
     /// This node must stop, because of its data directory.
@@ -89,6 +94,8 @@ impl Gossip {
             topologies,
             polls: Polls::new(seed),
             heard: Epoch(0),
+            decoding: None,
+            undecoded: None,
             removal: None,
             is_disowned: false,
             lives,
@@ -160,12 +167,11 @@ impl Gossip {
     }
 
     pub(crate) fn holdings(&self) -> &Arc<Holdings> {
-        &self.topologies.holdings
+        &self.topologies.current.holdings
     }
 
-    /// Lets the outbox store a new topology, and what changed in the members' lives.
+    /// Lets the outbox store what changed in the members' lives.
     pub(crate) fn store(&mut self, now: Tick, out: &mut dyn Outbox) {
-        self.topologies.submit(out);
         if (self.is_founded() || self.lives.refusal().is_some())
             && let Some(lives) = self.lives.take_unkept(now)
         {
@@ -176,13 +182,13 @@ impl Gossip {
     /// Notes that the topology in the outbox is durable: adopts it, or continues the founding.
     /// Returns whether there is a new placement.
     pub(crate) fn stored(&mut self) -> bool {
-        let Some(standing) = self.topologies.take_submitted() else {
+        let Some(prepared) = self.topologies.take_submitted() else {
             return false;
         };
-        let is_founded = standing.topology.is_founded();
+        let is_founded = prepared.placement.topology().is_founded();
         if is_founded {
             self.founding = None;
-            self.topologies.adopt(standing);
+            self.topologies.adopt(prepared);
             self.swim.set_members(&members(self.placement()));
             self.swim.announce_epoch(self.placement().epoch());
             self.count_clocks();
@@ -226,7 +232,11 @@ impl Gossip {
     ) {
         self.lives.see(node, life);
         self.swim.join(&[node]);
-        self.ask(node, now, out);
+        if self.topologies.is_whole() || self.is_fetching(now.tick) {
+            self.ask(node, now, out);
+        } else {
+            self.fetch(node, self.placement().epoch(), now, peers, out);
+        }
         self.flush(now, peers, out);
     }
 
@@ -273,7 +283,7 @@ impl Gossip {
                 _ if !settled => others.len(),
                 true => FANOUT.min(others.len()),
                 // One is asked for a later topology already.
-                false if self.is_behind() && now.tick < self.polls.refetch_at => 0,
+                false if self.is_behind() && self.polls.has_just_fetched(now.tick) => 0,
                 false => 1.min(others.len()),
             };
             for _ in 0..count {
@@ -329,7 +339,6 @@ impl Gossip {
         reply: &PeerReply,
         now: Now,
         peers: &mut Peers,
-        out: &mut dyn Outbox,
     ) {
         let Some((node, sent_at)) = self.polls.in_flight.remove(&request_id) else {
             return;
@@ -343,7 +352,7 @@ impl Gossip {
         self.timekeeper.sample(from, reply.now, sent_at);
         if let PeerReplyBody::Topology { topology, sizes } = &reply.body {
             peers.set_sizes(from, sizes.clone(), self.placement().topology());
-            self.learn(from, reply.epoch, topology, out);
+            self.learn(from, reply.epoch, topology);
         }
     }
 
@@ -354,11 +363,9 @@ impl Gossip {
                 let (data, pledge) = founding.roll.call();
                 PeerRequest::Found { data, pledge }
             }
-            None => PeerRequest::Topology {
-                epoch: self.topologies.whole_epoch(),
-                topology: Bytes::new(),
-                mark: self.marks.0,
-            },
+            // Each reply would carry another copy of the topology.
+            None if self.is_fetching(now.tick) => PeerRequest::Ping,
+            None => self.topology_request(),
         };
         self.polls.send(node, &request, now.tick, out);
     }

@@ -3,13 +3,28 @@
 //! Only whole topologies do. A new member begins with one that came through a client, and may lack
 //! its extension. It passes nothing on until a peer has sent it a whole one.
 
-use bytes::Bytes;
-use dunlin_membership::{Exchange, decode_extended, exchange_extended};
-use dunlin_protocol::message::PeerReplyBody;
-use dunlin_protocol::{Epoch, Extended, KeyspaceId, NodeId, Now, Outcome, Size, Status};
+use std::time::Duration;
 
-use super::Gossip;
+use bytes::Bytes;
+use dunlin_membership::{Exchange, ExchangeError, decode_extended, exchange_extended};
+use dunlin_protocol::message::{PeerReplyBody, PeerRequest};
+use dunlin_protocol::{Epoch, Extended, KeyspaceId, NodeId, Now, Outcome, Size, Status, Tick};
+
+use super::{EAGER_ROUND, Gossip, ROUND};
+use crate::core::computation::{Computation, Product};
+use crate::core::distance::Distance;
 use crate::core::outbox::Outbox;
+use crate::core::peers::Peers;
+
+/// What an idle connection carries in its first round trip. Slow start doubles that in each one.
+const INITIAL_WINDOW_BYTES: usize = 12_000;
+
+/// A topology as a peer has sent it.
+pub(super) struct Received {
+    from: NodeId,
+    epoch: Epoch,
+    encoded: Bytes,
+}
 
 impl Gossip {
     /// Whether somebody has named a later epoch than this node knows.
@@ -23,14 +38,56 @@ impl Gossip {
         from: NodeId,
         epoch: Epoch,
         now: Now,
+        peers: &Peers,
         out: &mut dyn Outbox,
     ) {
         self.heard = self.heard.max(epoch);
         if epoch > self.topologies.latest()
             && self.is_founded()
-            && self.polls.begin_fetch(epoch, now.tick)
+            && self
+                .undecoded
+                .as_ref()
+                .or(self.decoding.as_ref().map(|(it, _)| it))
+                .is_none_or(|it| it.epoch < epoch)
+            && self
+                .polls
+                .is_fetch_due(epoch, self.fetch_timeout(from, peers), now.tick)
         {
-            self.ask(from, now, out);
+            self.fetch(from, epoch, now, peers, out);
+        }
+    }
+
+    /// Asks a peer for its topology. Other polls leave the topology out meanwhile.
+    pub(super) fn fetch(
+        &mut self,
+        from: NodeId,
+        epoch: Epoch,
+        now: Now,
+        peers: &Peers,
+        out: &mut dyn Outbox,
+    ) {
+        let (request, timeout) = (self.topology_request(), self.fetch_timeout(from, peers));
+        self.polls.send(from, &request, now.tick, out);
+        self.polls.note_fetch(epoch, timeout, now.tick);
+    }
+
+    /// Whether a topology is on its way to this node, or being decoded.
+    pub(super) fn is_fetching(&self, now: Tick) -> bool {
+        self.polls.is_fetching(now) || self.decoding.is_some()
+    }
+
+    fn fetch_timeout(&self, from: NodeId, peers: &Peers) -> Duration {
+        let Distance(round_trip) =
+            Distance::of([from], self.me, self.placement().topology(), peers);
+        let windows = self.topologies.current.encoded.len() / INITIAL_WINDOW_BYTES;
+        EAGER_ROUND + (round_trip * ((windows + 1).ilog2() + 1)).min(2 * ROUND)
+    }
+
+    pub(super) fn topology_request(&self) -> PeerRequest {
+        PeerRequest::Topology {
+            epoch: self.topologies.whole_epoch(),
+            topology: Bytes::new(),
+            mark: self.marks.0,
         }
     }
 
@@ -41,11 +98,8 @@ impl Gossip {
         epoch: Epoch,
         topology: &Bytes,
         sizes: Vec<(KeyspaceId, Size)>,
-        now: Now,
-        out: &mut dyn Outbox,
     ) -> PeerReplyBody {
-        self.learn(from, epoch, topology, out);
-        self.hear_epoch(from, epoch, now, out);
+        self.learn(from, epoch, topology);
         let topology = if self.placement().epoch() > epoch {
             self.topologies.for_peer()
         } else {
@@ -78,42 +132,90 @@ impl Gossip {
         Outcome::of(Status::Ok)
     }
 
-    /// Stores a peer's topology if it is a newer one of this cluster.
-    pub(super) fn learn(
+    /// Has a peer's topology decoded, unless this node has that epoch already.
+    pub(super) fn learn(&mut self, from: NodeId, epoch: Epoch, encoded: &Bytes) {
+        let is_whole = self.topologies.is_whole();
+        let has_any = self.is_founded() && (is_whole || self.topologies.is_storing());
+        if encoded.is_empty() || has_any && epoch <= self.topologies.latest() {
+            return;
+        }
+        let received = Received {
+            from,
+            epoch,
+            encoded: encoded.clone(),
+        };
+        if self.decoding.is_some() {
+            self.undecoded.take_if(|it| it.epoch <= epoch);
+            self.undecoded.get_or_insert(received);
+            return;
+        }
+        let (own, encoded) = (self.placement().topology().clone(), encoded.clone());
+        self.decoding = Some((received, own.epoch));
+        self.topologies
+            .computations
+            .push_back(Computation::new(move || {
+                Product::Received(exchange_extended(&own, epoch, &encoded).map(|it| match it {
+                    Exchange::Adopt(whole) => Some(*whole),
+                    Exchange::Nothing if !is_whole => decode_extended(&encoded).ok(),
+                    Exchange::Ask | Exchange::Answer | Exchange::Nothing => None,
+                }))
+            }));
+    }
+
+    /// Takes a decoded topology, and continues with the next one.
+    pub(crate) fn take_received(
         &mut self,
-        from: NodeId,
-        epoch: Epoch,
-        encoded: &Bytes,
+        decoded: Result<Option<Extended>, ExchangeError>,
         out: &mut dyn Outbox,
     ) {
+        let Some((
+            Received {
+                from,
+                epoch,
+                encoded,
+            },
+            own,
+        )) = self.decoding.take()
+        else {
+            return;
+        };
+        match decoded {
+            // It was checked against a topology that this node no longer has.
+            _ if own != self.placement().epoch() => self.learn(from, epoch, &encoded),
+            Ok(Some(whole)) => self.accept(from, whole, out),
+            Ok(None) => {}
+            Err(error) => tracing::warn!(%error, "a peer's topology was refused"),
+        }
+        if let Some(next) = self.undecoded.take() {
+            self.learn(next.from, next.epoch, &next.encoded);
+        }
+    }
+
+    /// Stores a topology that is newer than this node's, or completes it.
+    fn accept(&mut self, from: NodeId, whole: Extended, out: &mut dyn Outbox) {
         // This node does not know yet which programs the cluster has locked out. Another new member
         // may run one, and drop the extension.
-        let is_new = |whole: &Extended| whole.topology.newcomers.contains_key(&from);
         let is_whole = self.topologies.is_whole();
-        match exchange_extended(self.placement().topology(), epoch, encoded) {
-            Ok(Exchange::Nothing) if !is_whole && !self.topologies.is_storing() => {
-                if let Some(whole) = decode_extended(encoded).ok().filter(|whole| !is_new(whole)) {
-                    self.topologies.stage(whole);
-                }
+        if !is_whole && whole.topology.newcomers.contains_key(&from) {
+            return;
+        }
+        if whole.topology.epoch == self.placement().epoch() {
+            if !is_whole && !self.topologies.is_storing() {
+                self.topologies.stage(whole);
             }
-            Ok(Exchange::Adopt(whole)) if !is_whole && is_new(&whole) => {}
-            Ok(Exchange::Adopt(whole)) => {
-                // A node that is no member any more stops once it has stored that.
-                let known = whole.topology.member(self.me).map(|member| member.data);
-                if known.is_some_and(|data| data != self.data) {
-                    self.is_disowned = true;
-                    out.stop(
-                        Status::OldCopy,
-                        "the cluster knows the node by another data directory",
-                    );
-                }
-                if !self.is_disowned {
-                    self.topologies.learn_decided(*whole);
-                }
-            }
-            // For a later one, `hear_epoch` asks.
-            Ok(Exchange::Ask | Exchange::Answer | Exchange::Nothing) => {}
-            Err(error) => tracing::warn!(%error, "a peer's topology was refused"),
+            return;
+        }
+        // A node that is no member any more stops once it has stored that.
+        let known = whole.topology.member(self.me).map(|member| member.data);
+        if known.is_some_and(|data| data != self.data) {
+            self.is_disowned = true;
+            out.stop(
+                Status::OldCopy,
+                "the cluster knows the node by another data directory",
+            );
+        }
+        if !self.is_disowned {
+            self.topologies.learn_decided(whole);
         }
     }
 }

@@ -12,10 +12,10 @@ use crate::core::replica::Inspected;
 impl Node {
     /// Takes the next step with damaged and forgotten partitions.
     pub(super) fn heal(&mut self, now: Now, out: &mut dyn Outbox) {
-        // This comes first, because the leftovers may be fallbacks.
-        self.gossip
-            .topologies
-            .find_leftovers(|| self.replica.engine().occupied());
+        if !self.machines.jobs.topology.stranded.is_empty() {
+            // The leftovers may be fallbacks, so a recovery cannot wait for the search.
+            self.gossip.topologies.find_leftovers(self.replica.engine());
+        }
         let accepted = std::mem::take(&mut self.machines.jobs.topology.accepted);
         self.healing.accept(&accepted, &self.gossip);
         let stranded = std::mem::take(&mut self.machines.jobs.topology.stranded);
@@ -25,6 +25,9 @@ impl Node {
         let damaged = self
             .healing
             .step(now.tick, free_bytes, &mut self.gossip, &mut self.replica);
+        self.gossip
+            .topologies
+            .search_leftovers(&self.replica.store.engine);
         if !damaged.is_empty() {
             self.with_jobs(now, out, |jobs, cx| {
                 jobs.topology.report_damage(damaged, cx)

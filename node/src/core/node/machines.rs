@@ -200,6 +200,7 @@ impl Machines {
     /// Does what the jobs do once a second.
     pub(super) fn handle_round(&mut self, cx: &mut Context<'_>) {
         cx.peers.forget_resting();
+        cx.replica.take_inventory(cx.placement);
         self.with_jobs(cx, |jobs, cx| {
             jobs.topology.begin_round(cx);
             jobs.scheduler.handle_round(cx);

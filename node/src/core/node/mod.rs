@@ -1,6 +1,7 @@
 //! [`Node`]: a node without its disk, its network and its clocks.
 
 mod activity;
+mod computations;
 mod damage;
 mod feed;
 mod hot;
@@ -293,9 +294,7 @@ impl Node {
                 jobs.chunks.fetch_next(cx)
             }) {}
         }
-        if let Some(topology) = self.machines.jobs.topology.take_decided() {
-            self.gossip.take_decided(topology);
-        }
+        self.start_computations(moment.cluster, out);
         if let Some(until) = self.next_reserve(self.time(now)) {
             out.store_reserve(until);
         }
@@ -418,6 +417,7 @@ impl Node {
                 self.replica.engine().give_up(&cause);
             }
             Input::Read(done) => self.read_done(judging, done, out),
+            Input::Computed(computed) => self.take_computed(judging, computed, out),
             Input::Reserved { until } => {
                 self.clock.set_reserve(until);
                 self.gossip.reserved(until);
@@ -446,7 +446,7 @@ impl Node {
         let epoch = reply.epoch;
         if id.owner() == Owner::Gossip {
             self.gossip
-                .handle_reply(from, id.0, &reply, now, &mut self.peers, out);
+                .handle_reply(from, id.0, &reply, now, &mut self.peers);
             self.confirm_clock(now);
         } else {
             if self.gossip.timekeeper.check_reply(from, reply.now) {
@@ -458,7 +458,7 @@ impl Node {
             });
         }
         // If the reply has brought the topology, there is no need to ask for it.
-        self.gossip.hear_epoch(from, epoch, now, out);
+        self.gossip.hear_epoch(from, epoch, now, &self.peers, out);
         self.hear_epoch(judging, from, epoch, out);
     }
 

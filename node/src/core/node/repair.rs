@@ -15,6 +15,9 @@ impl Node {
             jobs.tombstones
                 .held_back_by(unit, nodes, |node| self.peers.is_alive(node))
         };
+        let mut members = placement.topology().members.iter();
+        let is_any_held =
+            jobs.tombstones.is_held_back() || members.any(|it| !self.peers.is_alive(it.id));
         let down = jobs.topology.soundness().down();
         let listed = self.jobs().into_iter();
         let mut status = RepairStatus::default();
@@ -27,7 +30,7 @@ impl Node {
             self.id,
             &self.replica,
             placement,
-            holds_back,
+            is_any_held.then_some(holds_back),
         );
         status.down = down
             .map(|(node, at)| (node, now.tick.since(at).as_millis() as u64))

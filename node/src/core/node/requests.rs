@@ -62,7 +62,7 @@ impl Node {
         };
         if number > placement.epoch() && self.gossip.is_founded() {
             // The peer knows of a change that this node has to learn first.
-            self.gossip.hear_epoch(from, number, now, out);
+            self.gossip.hear_epoch(from, number, now, &self.peers, out);
             if let Some(refusal) = self.parked.park(from, to, request) {
                 self.reply_peer(now, to, refusal, out);
             }
@@ -117,7 +117,8 @@ impl Node {
                 tracing::trace!(%from, %epoch, "push-pull");
                 let sizes = self.with_coordinator(judging, out, |c, cx| c.limited_sizes(cx));
                 self.gossip.hear_mark(from, mark);
-                let answer = self.gossip.answer(from, epoch, &topology, sizes, now, out);
+                let answer = self.gossip.answer(from, epoch, &topology, sizes);
+                self.gossip.hear_epoch(from, epoch, now, &self.peers, out);
                 self.hear_epoch(judging, from, epoch, out);
                 Some((asker, answer))
             }
@@ -304,6 +305,7 @@ impl Node {
             }
             ClientRequest::Drain(is_drained) => self.set_drained(now, to, is_drained, out),
             ClientRequest::Status => {
+                self.replica.take_inventory(self.gossip.placement());
                 let status = self.visible_to(rights, self.status(now));
                 self.reply_client(now, to, status, out);
             }

@@ -10,7 +10,6 @@ use dunlin_protocol::{KeyspaceId, Moving, NodeList, Now, Replicas, Tick};
 
 use super::Node;
 use super::time::explain;
-use crate::core::coordinator::own_sizes;
 use crate::core::repair::Healing;
 use crate::core::timekeeper::Deviation;
 use crate::core::topology::Prospect;
@@ -42,7 +41,7 @@ impl Backlog {
 }
 
 impl Node {
-    /// Builds the reply to a client that asks for the node's status.
+    /// Builds the reply to a client that asks for the node's status. The sizes may be a second old.
     pub fn status(&self, now: Now) -> ReplyBody {
         let topology = self.gossip.placement().topology();
         let summary = |member: &dunlin_protocol::Member| NodeSummary {
@@ -60,9 +59,9 @@ impl Node {
                 .unwrap_or(u32::MAX),
         };
         let (health, reason) = self.health(now);
-        let own_sizes = own_sizes(self.id, topology, &self.replica.store, |node| {
-            self.peers.is_alive(node)
-        });
+        let own_sizes = self
+            .replica
+            .counted_sizes(topology, |node| self.peers.is_alive(node));
         ReplyBody::Status {
             cluster: topology.cluster,
             node: self.id,
@@ -79,15 +78,9 @@ impl Node {
 
     /// The number of keys that users have stored here. The chunks of large values do not count.
     fn keys(&self) -> u64 {
-        let sizes = self.replica.engine().sizes().into_iter();
-        let topology = self.gossip.placement().topology();
-        let of_users = sizes.filter(|(stored, _)| {
-            let keyspace = stored.without_generation();
-            !keyspace.is_chunks()
-                && keyspace != KeyspaceId::SYSTEM
-                && topology.keyspace(keyspace).is_some()
-        });
-        of_users.map(|(_, size)| size.keys).sum()
+        let totals = self.replica.inventory.totals.iter();
+        let of_users = totals.filter(|(keyspace, _)| **keyspace != KeyspaceId::SYSTEM);
+        of_users.map(|(_, it)| it.keys).sum()
     }
 
     /// The size of the data directory on the disk.

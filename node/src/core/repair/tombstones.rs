@@ -126,6 +126,11 @@ impl TombstoneCollector {
         }
     }
 
+    /// Whether a replica has failed to take part in the last sweep of any unit.
+    pub(crate) fn is_held_back(&self) -> bool {
+        !self.held_back.is_empty()
+    }
+
     /// Returns a replica that keeps the tombstones of a unit from being collected.
     pub(crate) fn held_back_by(
         &self,

@@ -58,9 +58,18 @@ impl Groups {
         Some(Unit { keyspace, ..unit })
     }
 
-    /// Returns whether keyspaces were only added since `before`.
-    pub(super) fn extends(&self, before: &Self) -> bool {
-        self.leads.starts_with(&before.leads)
+    /// Returns the keyspaces that were dropped since `before`, each with its lead. Returns `None`
+    /// if any other keyspace has changed its group.
+    pub(super) fn dropped_since(&self, before: &Self) -> Option<Vec<(KeyspaceId, KeyspaceId)>> {
+        let (mut present, mut dropped) = (self.iter().peekable(), Vec::new());
+        for old in before.iter() {
+            match present.next_if(|(id, _)| *id <= old.0) {
+                None => dropped.push(old),
+                Some(new) if new == old => {}
+                Some(_) => return None,
+            }
+        }
+        Some(dropped)
     }
 
     /// Returns for each lead the earlier groups that its keyspaces come from. Only what held for

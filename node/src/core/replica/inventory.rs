@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use dunlin_membership::Placement;
 use dunlin_protocol::message::Unit;
-use dunlin_protocol::{Epoch, KeyspaceId, NodeId, Version};
+use dunlin_protocol::{Epoch, KeyspaceId, NodeId, PartitionId, Size, Topology, Version};
 use dunlin_storage::{Digest, Occupancy, Suspects};
 
 use super::groups::Groups;
@@ -32,8 +32,27 @@ pub(crate) struct Inventory {
     shared: BTreeMap<NodeId, Arc<[Unit]>>,
     /// By lead unit.
     contents: BTreeMap<Unit, Contents>,
-    /// The number of tombstones and stubs of each unit that has any.
-    pub(crate) tombstones: BTreeMap<Unit, u64>,
+    pub(crate) totals: BTreeMap<KeyspaceId, Totals>,
+}
+
+/// What the replica holds of a keyspace.
+#[derive(Default)]
+pub(crate) struct Totals {
+    /// The number of keys with a value.
+    pub(crate) keys: u64,
+    /// The size of the partitions whose first voter is this node.
+    as_first: Size,
+    /// The number of tombstones and stubs, and the partitions that have any.
+    pub(crate) tombstones: u64,
+    pub(crate) with_tombstones: BTreeSet<PartitionId>,
+}
+
+/// What a unit holds.
+#[derive(Clone, Copy)]
+struct Held {
+    root: Digest,
+    size: Size,
+    tombstones: u64,
 }
 
 /// What one partition holds of a group.
@@ -41,7 +60,9 @@ pub(crate) struct Inventory {
 struct Contents {
     /// The exclusive or of the [`term`] of each root.
     root: u128,
-    roots: BTreeMap<KeyspaceId, Digest>,
+    held: BTreeMap<KeyspaceId, Held>,
+    /// Whether this node is the first voter.
+    is_first: bool,
     latest_second: u64,
     /// The keyspaces that changed shortly before that second, each with its own latest second.
     recent: BTreeMap<KeyspaceId, u64>,
@@ -52,6 +73,42 @@ struct Contents {
 fn term(lead: Unit, keyspace: KeyspaceId, root: Digest) -> u128 {
     let factor = u128::from(keyspace.0 - lead.keyspace.0).wrapping_mul(SPREAD) | 1;
     u128::from_le_bytes(root.to_bytes()).wrapping_mul(factor)
+}
+
+/// Returns the first voter of a unit that passes a test.
+fn first_voter(
+    unit: Unit,
+    topology: &Topology,
+    is_able: impl Fn(NodeId) -> bool,
+) -> Option<NodeId> {
+    let voters = topology.replicas(unit.keyspace, unit.partition)?.voters();
+    voters.map(|it| it.node).find(|it| is_able(*it))
+}
+
+impl Contents {
+    /// Replaces what a keyspace holds here, also in its totals.
+    fn set(&mut self, lead: Unit, keyspace: KeyspaceId, new: Option<Held>, totals: &mut Totals) {
+        let old = match new {
+            Some(new) => self.held.insert(keyspace, new),
+            None => self.held.remove(&keyspace),
+        };
+        for held in old.iter().chain(&new) {
+            self.root ^= term(lead, keyspace, held.root);
+        }
+        let counts = |it: Option<Held>| it.map(|it| (it.size, it.tombstones)).unwrap_or_default();
+        let [(old_size, old_tombstones), (size, tombstones)] = [old, new].map(counts);
+        totals.keys = totals.keys - old_size.keys + size.keys;
+        totals.tombstones = totals.tombstones - old_tombstones + tombstones;
+        if self.is_first {
+            totals.as_first -= old_size;
+            totals.as_first += size;
+        }
+        if tombstones > 0 {
+            totals.with_tombstones.insert(lead.partition);
+        } else if old_tombstones > 0 {
+            totals.with_tombstones.remove(&lead.partition);
+        }
+    }
 }
 
 impl Inventory {
@@ -65,30 +122,34 @@ impl Inventory {
         {
             return;
         }
-        let groups = Groups::of(placement);
+        let (groups, topology) = (Groups::of(placement), placement.topology());
         let had_strays = !self.strays.is_empty();
         let strays = groups
             .iter()
             .filter(|(id, lead)| holdings.share_of(*id) != holdings.share_of(*lead));
         self.strays = strays.map(|(id, lead)| (lead, id)).collect();
         if let Some((.., old)) = before
-            && groups.extends(&self.groups)
+            && let Some(dropped) = groups.dropped_since(&self.groups)
             && !had_strays
             && self.strays.is_empty()
         {
-            // A new generation begins empty.
-            let stays = |unit: &Unit| {
-                let stored = |it: &Holdings| it.stored(unit.keyspace, unit.partition);
-                stored(&old) == stored(holdings)
-            };
-            self.contents.retain(|lead, _| stays(lead));
-            self.tombstones.retain(|unit, _| stays(unit));
+            for (keyspace, lead) in dropped {
+                let mut totals = self.totals.remove(&keyspace).unwrap_or_default();
+                for (unit, contents) in self
+                    .contents
+                    .iter_mut()
+                    .filter(|(it, _)| it.keyspace == lead)
+                {
+                    contents.set(*unit, keyspace, None, &mut totals);
+                    contents.recent.remove(&keyspace);
+                }
+            }
+            self.follow_partitions(me, topology, &old, holdings);
         } else {
             self.contents.clear();
-            self.tombstones.clear();
+            self.totals.clear();
             store.engine.track_occupancy();
         }
-        let topology = placement.topology();
         let leads = BTreeSet::from_iter(groups.iter().map(|(_, lead)| lead));
         let mut shared = BTreeMap::<NodeId, Vec<Unit>>::new();
         for lead in leads.into_iter().filter_map(|id| topology.keyspace(id)) {
@@ -111,7 +172,43 @@ impl Inventory {
         self.groups = groups.into();
     }
 
-    fn note(&mut self, found: Occupancy, holdings: &Holdings) {
+    /// Updates the partitions that have a new generation, or another first voter.
+    fn follow_partitions(
+        &mut self,
+        me: NodeId,
+        topology: &Topology,
+        old: &Holdings,
+        new: &Holdings,
+    ) {
+        self.contents.retain(|lead, contents| {
+            let stored = |it: &Holdings| it.stored(lead.keyspace, lead.partition);
+            if stored(old) != stored(new) {
+                // A new generation begins empty.
+                while let Some((&keyspace, _)) = contents.held.first_key_value() {
+                    contents.set(
+                        *lead,
+                        keyspace,
+                        None,
+                        self.totals.entry(keyspace).or_default(),
+                    );
+                }
+            }
+            let is_first = first_voter(*lead, topology, |_| true) == Some(me);
+            if std::mem::replace(&mut contents.is_first, is_first) != is_first {
+                for (keyspace, held) in &contents.held {
+                    let totals = self.totals.entry(*keyspace).or_default();
+                    if is_first {
+                        totals.as_first += held.size;
+                    } else {
+                        totals.as_first -= held.size;
+                    }
+                }
+            }
+            !contents.held.is_empty()
+        });
+    }
+
+    fn note(&mut self, found: Occupancy, me: NodeId, topology: &Topology, holdings: &Holdings) {
         let (keyspace, partition) = (found.keyspace.without_generation(), found.partition);
         let unit = Unit {
             keyspace,
@@ -121,18 +218,21 @@ impl Inventory {
         let Some(lead) = self.groups.lead_unit(unit).filter(|_| is_held) else {
             return;
         };
-        match found.tombstones {
-            0 => self.tombstones.remove(&unit),
-            count => self.tombstones.insert(unit, count),
-        };
-        let contents = self.contents.entry(lead).or_default();
-        let before = match found.root {
-            Some(root) => contents.roots.insert(keyspace, root),
-            None => contents.roots.remove(&keyspace),
-        };
-        for root in before.into_iter().chain(found.root) {
-            contents.root ^= term(lead, keyspace, root);
-        }
+        let contents = self.contents.entry(lead).or_insert_with(|| Contents {
+            is_first: first_voter(lead, topology, |_| true) == Some(me),
+            ..Contents::default()
+        });
+        let held = found.root.map(|root| Held {
+            root,
+            size: found.size,
+            tombstones: found.tombstones,
+        });
+        contents.set(
+            lead,
+            keyspace,
+            held,
+            self.totals.entry(keyspace).or_default(),
+        );
         let latest = contents.latest_second.max(found.latest_second);
         let is_recent = |second: u64| second > 0 && latest - second < RECENT_SECONDS;
         if std::mem::replace(&mut contents.latest_second, latest) < latest {
@@ -141,7 +241,7 @@ impl Inventory {
         if is_recent(found.latest_second) {
             contents.recent.insert(keyspace, found.latest_second);
         }
-        if contents.roots.is_empty() {
+        if contents.held.is_empty() {
             self.contents.remove(&lead);
         }
     }
@@ -156,7 +256,11 @@ impl Inventory {
             for (keyspace, _) in contents.recent.iter().filter(|(_, it)| **it > second) {
                 let stored = store.holdings.stored(*keyspace, lead.partition);
                 let (then, _) = store.engine.root_as_of(stored, lead.partition, second);
-                let noted = contents.roots.get(keyspace).copied().unwrap_or_default();
+                let noted = contents
+                    .held
+                    .get(keyspace)
+                    .map(|it| it.root)
+                    .unwrap_or_default();
                 root ^= term(lead, *keyspace, noted) ^ term(lead, *keyspace, then);
             }
         }
@@ -165,12 +269,8 @@ impl Inventory {
 
     /// Returns the keyspaces of a lead unit's group that hold anything there, with their roots.
     pub(super) fn roots(&self, lead: Unit) -> impl Iterator<Item = (KeyspaceId, Digest)> {
-        let roots = self
-            .contents
-            .get(&lead)
-            .into_iter()
-            .flat_map(|it| &it.roots);
-        roots.map(|(keyspace, root)| (*keyspace, *root))
+        let roots = self.contents.get(&lead).into_iter().flat_map(|it| &it.held);
+        roots.map(|(keyspace, held)| (*keyspace, held.root))
     }
 }
 
@@ -179,8 +279,31 @@ impl Replica {
     pub(crate) fn take_inventory(&mut self, placement: &Placement) {
         self.inventory.follow(self.me, placement, &self.store);
         for found in self.store.engine.take_occupancy() {
-            self.inventory.note(found, &self.store.holdings);
+            self.inventory
+                .note(found, self.me, placement.topology(), &self.store.holdings);
         }
+    }
+
+    /// Returns how much each keyspace holds in the partitions that this node counts: those in which
+    /// it is the first voter that `is_able` to count.
+    pub(crate) fn counted_sizes(
+        &self,
+        topology: &Topology,
+        is_able: impl Fn(NodeId) -> bool,
+    ) -> BTreeMap<KeyspaceId, Size> {
+        let totals = self.inventory.totals.iter();
+        let mut sizes = BTreeMap::from_iter(totals.map(|(keyspace, it)| (*keyspace, it.as_first)));
+        if topology.members.iter().all(|it| is_able(it.id)) {
+            return sizes;
+        }
+        for (lead, contents) in &self.inventory.contents {
+            if !contents.is_first && first_voter(*lead, topology, &is_able) == Some(self.me) {
+                for (keyspace, held) in &contents.held {
+                    *sizes.entry(*keyspace).or_default() += held.size;
+                }
+            }
+        }
+        sizes
     }
 
     /// Returns the lead units of which both this node and `peer` are replicas, in order. It takes

@@ -9,6 +9,7 @@ mod drops;
 mod extending;
 mod lost;
 mod newcomers;
+mod planning;
 mod recovery;
 mod renames;
 mod rounds;
@@ -18,7 +19,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem::discriminant;
 use std::time::Duration;
 
-use dunlin_membership::{Chore, Losses, decode_extended, is_void, next_topology_with};
+use bytes::Bytes;
+use dunlin_membership::{Chore, TopologyError, decode_extended, is_void};
 use dunlin_protocol::{
     Action, Attributes, Change, Condition, Content, Epoch, Extended, Key, KeyspaceId, Mark, Moving,
     Mutation, NodeId, OpId, Outcome, Status, Tick, Topology, Version,
@@ -26,8 +28,10 @@ use dunlin_protocol::{
 use dunlin_protocol::{ExtendedSettings, KeyspaceEdit};
 
 use self::drops::DropWaiter;
+use self::planning::Plan;
 use self::recovery::refuse_recovery;
 pub(crate) use self::soundness::{Prospect, Soundness};
+use crate::core::computation::{Computation, Product};
 use crate::core::coordinator::{OwnOperation, Route, tell};
 use crate::core::dispatch::{JobKind, Owner, RequestId};
 use crate::core::job::{Job, JobContext, JobStatus};
@@ -47,6 +51,7 @@ struct Wanted {
 }
 
 /// What makes the next topology.
+#[derive(Clone)]
 enum Task {
     Change(Change, ExtendedSettings),
     Rename(KeyspaceId, String),
@@ -102,6 +107,8 @@ pub(crate) struct Reconfigurer {
     imposed: Option<Epoch>,
     /// A topology that was decided, and that the node should adopt.
     decided: Option<Extended>,
+    /// What another thread should compute.
+    pub(crate) computation: Option<Computation>,
 }
 
 /// A topology that was proposed.
@@ -116,6 +123,8 @@ enum Step {
     Idle,
     /// Reads the present topology.
     Reading,
+    /// Waits for a computation that began in this epoch. The condition is for the proposal.
+    Computing(Epoch, Condition),
     /// Waits until this node has adopted a newer topology that it read.
     Learning,
     /// Proposes a topology.
@@ -331,54 +340,86 @@ impl Reconfigurer {
             }
             Step::Asking(_) => self.end_change(Outcome::of(Status::OutcomeUnknown), cx),
             Step::Writing(_) => self.end_change(outcome, cx),
-            step @ (Step::Idle | Step::Learning | Step::Doubting(_)) => self.step = step,
+            step @ (Step::Idle | Step::Computing(..) | Step::Learning | Step::Doubting(_)) => {
+                self.step = step
+            }
         }
     }
 
     /// Looks at the topology that was read, before the first change is made.
     fn change(&mut self, read: Outcome, cx: &mut JobContext<'_, '_>) {
+        if let Err(refusal) = extending::own_extension(cx.placement) {
+            return self.end_change(refusal, cx);
+        }
         let own = cx.placement.topology();
-        let whole = match extending::own_extension(cx.placement) {
-            Ok(extension) => || extension.extend(Topology::clone(own)),
-            Err(refusal) => return self.end_change(refusal, cx),
-        };
-        let (present, condition) = match (read.status, &read.content) {
+        match (read.status, &read.content) {
             // Nothing has changed since the founding, or since a topology was imposed.
             (Status::NotFound, _) if own.keepers.began_in(own.epoch) => {
-                (whole(), Condition::Absent)
+                self.plan_own(Condition::Absent, cx)
             }
-            (Status::Ok, Some(Content::Value(value, _))) => match decode_extended(value) {
-                Ok(stored) if is_void(stored.topology.epoch, own.epoch) => {
-                    (whole(), Condition::Version(read.version))
-                }
-                Ok(topology) => (topology, Condition::Version(read.version)),
-                Err(error) => {
-                    let message = format!("the stored topology: {error}");
-                    return self.end_change(Outcome::because(error.status(), message), cx);
-                }
-            },
+            (Status::Ok, Some(Content::Value(value, _))) => {
+                let value = value.clone();
+                self.step = Step::Computing(own.epoch, Condition::Version(read.version));
+                self.computation = Some(Computation::new(move || {
+                    Product::Stored(decode_extended(&value))
+                }));
+            }
             (Status::NotFound, _) => {
                 let message = "the members that keep the topology have lost it";
-                return self.end_change(Outcome::because(Status::Corruption, message), cx);
+                self.end_change(Outcome::because(Status::Corruption, message), cx);
             }
-            _ => return self.end_change(read, cx),
-        };
-        if present.topology.epoch > own.epoch {
-            // Its keepers may be others, and only they may decide what follows it.
-            self.decided = Some(present);
-            self.step = Step::Learning;
-            return;
+            _ => self.end_change(read, cx),
         }
-        self.propose_next(&present, condition, cx);
     }
 
-    /// Proposes what the first change makes of the present topology.
-    fn propose_next(
+    /// Returns the condition for the proposal. If the node has adopted another topology during the
+    /// computation, the keepers may be others, so the change begins again.
+    fn end_computing(&mut self, cx: &mut JobContext<'_, '_>) -> Option<Condition> {
+        match std::mem::take(&mut self.step) {
+            Step::Computing(epoch, condition) if epoch == cx.placement.epoch() => Some(condition),
+            _ => {
+                self.next_change(cx);
+                None
+            }
+        }
+    }
+
+    /// Continues with the decoded topology of the keepers.
+    pub(crate) fn take_stored(
         &mut self,
-        whole: &Extended,
-        condition: Condition,
+        stored: Result<Extended, TopologyError>,
         cx: &mut JobContext<'_, '_>,
     ) {
+        let Some(condition) = self.end_computing(cx) else {
+            return;
+        };
+        let own = cx.placement.epoch();
+        match stored {
+            Ok(stored) if is_void(stored.topology.epoch, own) => self.plan_own(condition, cx),
+            Ok(stored) if stored.topology.epoch > own => {
+                // Its keepers may be others, and only they may decide what follows it.
+                self.decided = Some(stored);
+                self.step = Step::Learning;
+            }
+            Ok(stored) => self.plan(stored, condition, cx),
+            Err(error) => {
+                let message = format!("the stored topology: {error}");
+                self.end_change(Outcome::because(error.status(), message), cx);
+            }
+        }
+    }
+
+    /// Plans from the node's own topology, because the keepers store no valid one.
+    fn plan_own(&mut self, condition: Condition, cx: &mut JobContext<'_, '_>) {
+        let own = Topology::clone(cx.placement.topology());
+        match extending::own_extension(cx.placement) {
+            Ok(extension) => self.plan(extension.extend(own), condition, cx),
+            Err(refusal) => self.end_change(refusal, cx),
+        }
+    }
+
+    /// Checks the first change, and has the topology computed that it makes of the present one.
+    fn plan(&mut self, whole: Extended, condition: Condition, cx: &mut JobContext<'_, '_>) {
         let present = &whole.topology;
         let Some(wanted) = self.wanted.front() else {
             return;
@@ -404,65 +445,43 @@ impl Reconfigurer {
             let outcome = Outcome::because(Status::PreconditionFailed, wait.unwrap_or_else(soon));
             return self.end_change(outcome, cx);
         }
-        if let Some(refusal) = renames::refuse_name(&wanted.task, whole, cx) {
+        if let Some(refusal) = renames::refuse_name(&wanted.task, &whole, cx) {
             return self.end_change(refusal, cx);
         }
-        let is_alter = matches!(wanted.task, Task::Change(Change::AlterKeyspace { .. }, _));
-        let epoch = wanted.to.and_then(|waiter| waiter.epoch);
-        let peers = &*cx.peers;
-        let missing = |topology: &Topology| {
-            Losses::with_only(topology, |node| peers.is_alive(node)).missing_quorums()
+        let plan = Plan::new(whole, wanted, cx);
+        self.step = Step::Computing(cx.placement.epoch(), condition);
+        self.computation = Some(Computation::new(|| Product::Planned(plan.compute())));
+    }
+
+    /// Proposes the computed topology.
+    pub(crate) fn propose(
+        &mut self,
+        plan: Result<(Extended, Bytes), Outcome>,
+        cx: &mut JobContext<'_, '_>,
+    ) {
+        let Some(condition) = self.end_computing(cx) else {
+            return;
         };
-        let raise = wanted.to.and_then(|waiter| waiter.raise);
-        let extend = |next| extending::extend(whole, next, raise);
-        let next = match &wanted.task {
-            Task::Change(change, extended) => {
-                next_topology_with(present, change, &extended.regions)
-                    .and_then(|next| extending::configure(whole, extend(next), change, extended))
-            }
-            Task::Rename(keyspace, name) => extending::rename(whole, *keyspace, name),
-            Task::Chore(chore) => chore.next_topology(present).map(extend),
-            Task::FreeNames => Ok(renames::free_names(whole, cx)),
+        let (next, value) = match plan {
+            Ok(plan) => plan,
+            Err(outcome) => return self.end_change(outcome, cx),
         };
-        let next = next.map(|next| next.map(|next| renames::record(present, next, cx.now.wall)));
-        match next {
-            Ok(None) => self.end_change(Outcome::because(Status::Ok, "nothing changes"), cx),
-            Err(error) => {
-                let outcome = Outcome::because(error.status(), error.to_string());
-                self.end_change(outcome, cx);
-            }
-            Ok(Some(_)) if epoch.is_some_and(|epoch| epoch != present.epoch) => {
-                let message = "the topology has changed meanwhile: try again";
-                self.end_change(Outcome::because(Status::StaleEpoch, message), cx);
-            }
-            Ok(Some(next)) if is_alter && missing(&next.topology) > missing(present) => {
-                let message = "partitions would have no quorum, because nodes are down: start or replace those first";
-                self.end_change(Outcome::because(Status::Unavailable, message), cx);
-            }
-            Ok(Some(mut next)) => {
-                lost::note_losses(present, &mut next, |node| cx.peers.is_alive(node));
-                let value = match extending::encode(&next) {
-                    Ok(value) => value,
-                    Err(refusal) => return self.end_change(refusal, cx),
-                };
-                let mutation = Mutation::Put {
-                    value,
-                    attributes: Attributes::default(),
-                    ttl_millis: 0,
-                };
-                let Some(op_id) = self.draw_for_topology(cx) else {
-                    return;
-                };
-                Mark::ProposesTopology.meet();
-                self.step = Step::Writing(Box::new(Proposal { next, op_id }));
-                let conditions = vec![condition];
-                let action = Action::Write {
-                    conditions,
-                    mutation,
-                };
-                self.operate_on_topology(op_id, action, cx);
-            }
-        }
+        let mutation = Mutation::Put {
+            value,
+            attributes: Attributes::default(),
+            ttl_millis: 0,
+        };
+        let Some(op_id) = self.draw_for_topology(cx) else {
+            return;
+        };
+        Mark::ProposesTopology.meet();
+        self.step = Step::Writing(Box::new(Proposal { next, op_id }));
+        let conditions = vec![condition];
+        let action = Action::Write {
+            conditions,
+            mutation,
+        };
+        self.operate_on_topology(op_id, action, cx);
     }
 
     /// Answers whoever wanted the first change, and goes on with the next one.

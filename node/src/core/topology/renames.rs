@@ -135,7 +135,10 @@ pub(super) fn record(present: &Topology, mut next: Extended, now: Millis) -> Ext
         return next;
     }
     let (topology, names) = (&next.topology, &mut next.extension.former_names);
-    let later = |id| topology.keyspaces.iter().find(|it| it.id == id);
+    let later = |id| {
+        let at = topology.keyspaces.binary_search_by_key(&id, |it| it.id);
+        Some(&topology.keyspaces[at.ok()?])
+    };
     let oldest_id = now.minus(Times::default().op_lifetime);
     names.retain(|it| match later(it.keyspace) {
         Some(keyspace) => keyspace.name != it.name && it.may_cover(now.minus(REMEMBERED)),
@@ -151,15 +154,15 @@ pub(super) fn record(present: &Topology, mut next: Extended, now: Millis) -> Ext
     next
 }
 
-/// Returns the topology in which all names are free that can be, or `None` if nothing changes.
-pub(super) fn free_names(present: &Extended, cx: &Context<'_>) -> Option<Extended> {
+/// Returns the topology in which these renames reserve no name, or `None` if nothing changes.
+pub(super) fn free_names(present: &Extended, fenced: &[Rename], now: Millis) -> Option<Extended> {
     let mut next = present.clone();
     next.topology.epoch.0 += 1;
     for name in &mut next.extension.former_names {
         if let Some(epoch) = name.reserved_since
-            && awaited(&present.topology, (name.keyspace, epoch), cx).is_empty()
+            && fenced.contains(&(name.keyspace, epoch))
         {
-            (name.reserved_since, name.until) = (None, name.until.max(cx.now.wall));
+            (name.reserved_since, name.until) = (None, name.until.max(now));
         }
     }
     (next.extension != present.extension).then_some(next)

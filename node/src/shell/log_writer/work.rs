@@ -201,6 +201,12 @@ impl Work {
 /// Stores the file TOPOLOGY, and what follows from it for the directory's identity. Returns the
 /// format that the directory has at least.
 fn store_standing(disk: &dyn Disk, encoded: &[u8]) -> Result<Version, FileError> {
+    let is_final = |it: Identity| it.cluster.is_some() && it.format == u32::from(Version::NEWEST.0);
+    if Identity::load(disk)?.is_some_and(is_final) {
+        // Writes would wait for the decoding.
+        store_blob(disk, TOPOLOGY, encoded)?;
+        return Ok(Version::NEWEST);
+    }
     let standing = Standing::decode(encoded).ok();
     // This comes first: an older program would read the topology, and drop its extension.
     let format = standing

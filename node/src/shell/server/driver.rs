@@ -17,11 +17,12 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use super::joining::Waiting;
 use super::meter::{Meter, Questions};
-use crate::core::{ColdRead, Input, Node, Outbox, ReplyTo, Span};
+use crate::core::{ColdRead, Computation, Computed, Input, Node, Outbox, ReplyTo, Span};
 use crate::shell::log_writer::{LogWriter, Progress};
 use crate::shell::readers::Readers;
 use crate::shell::thread::{AbortOnDrop, spawn_local};
 use crate::shell::transport::{Membership, Receiver, Transport};
+use crate::shell::worker::Worker;
 
 /// How long a stopping node waits until its clients have their last replies.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -56,6 +57,7 @@ pub(super) struct Driver {
     pub(super) adopted: Rc<Notify>,
     pub(super) writer: LogWriter,
     pub(super) readers: Readers,
+    pub(super) worker: Worker,
     pub(super) wall: Box<dyn Fn() -> Millis>,
     pub(super) suspended: fn() -> Duration,
     /// What `suspended` returned last.
@@ -195,6 +197,7 @@ impl Driver {
             biased;
             () = self.fire_timeouts() => {}
             () = self.report_reads() => {}
+            () = self.worker.report(|it| self.receive(Input::Computed(it))) => {}
             () = self.release_pledge() => {}
             () = self.answer_meters() => {}
             () = self.readers.run_task() => {}
@@ -398,6 +401,11 @@ impl Outbox for &Driver {
 
     fn read(&mut self, read: ColdRead) {
         self.readers.read(read);
+    }
+
+    fn compute(&mut self, computation: Computation) -> Option<Computed> {
+        self.worker.compute(computation);
+        None
     }
 
     fn admit(&mut self, to: ReplyTo, joining: Joining) -> bool {

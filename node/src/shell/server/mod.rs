@@ -45,6 +45,7 @@ use crate::core::{Input, Node, NodeConfig, ReplyTo, Span};
 use crate::shell::log_writer::LogWriter;
 use crate::shell::readers::Readers;
 use crate::shell::transport::{Local, Receiver, Transport};
+use crate::shell::worker::Worker;
 use driver::{Driver, Hooks};
 use opened::Opened;
 
@@ -120,6 +121,7 @@ impl Server {
         }
         let transport = Transport::open(socket, &tls, local, config.network.clone())
             .map_err(ServeError::System)?;
+        let worker = Worker::start(&writer).map_err(ServeError::System)?;
         let readers = Readers::start(&writer).map_err(ServeError::System)?;
         let writer = LogWriter::start(
             writer,
@@ -143,6 +145,7 @@ impl Server {
             adopted: Rc::default(),
             writer,
             readers,
+            worker,
             wall,
             suspended,
             was_suspended: Cell::new(suspended()),

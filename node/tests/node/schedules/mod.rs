@@ -43,6 +43,7 @@ mod scans;
 mod sharing;
 mod slow;
 mod sorted;
+mod spreading;
 mod survivors;
 mod traces;
 mod unstorable;

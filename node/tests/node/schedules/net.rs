@@ -14,7 +14,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use dunlin_membership::{Founders, Placement};
-use dunlin_node::{ColdRead, Input, Lives, Node, NodeConfig, Outbox, ReplyTo, Standing};
+use dunlin_node::{
+    ColdRead, Computation, Computed, Input, Lives, Node, NodeConfig, Outbox, ReplyTo, Standing,
+};
 use dunlin_protocol::message::{ClientReply, ClientRequest, PeerReply, PeerRequest, ReplyBody};
 use dunlin_protocol::register::RegisterRequest;
 use dunlin_protocol::{
@@ -59,6 +61,7 @@ struct Out {
     /// What was stored, as inputs for the node.
     stored: Vec<Input>,
     reads: Vec<ColdRead>,
+    computations: Vec<Computation>,
     standing: Option<Standing>,
     lives: Option<Lives>,
     is_stopped: bool,
@@ -111,6 +114,11 @@ impl Outbox for Out {
         self.reads.push(read);
     }
 
+    fn compute(&mut self, computation: Computation) -> Option<Computed> {
+        self.computations.push(computation);
+        None
+    }
+
     fn stop(&mut self, status: Status, why: &str) {
         assert_eq!(status, Status::LeftCluster, "a node is told to stop: {why}");
         self.is_stopped = true;
@@ -137,6 +145,8 @@ pub(crate) struct Net {
     pub(crate) unreadable: Vec<bool>,
     /// Nodes whose reads wait until the test carries them out, with these reads.
     pub(crate) paused: Vec<Option<Vec<ColdRead>>>,
+    /// If set, computations wait here with their nodes until the test runs them.
+    pub(crate) computing: Option<Vec<(usize, Computation)>>,
     pub(crate) replies: Vec<(u64, ClientReply)>,
     /// Nodes that were told to stop, because they have left the cluster.
     pub(crate) stopped: BTreeSet<usize>,
@@ -236,6 +246,7 @@ impl Net {
             disks,
             unreadable: vec![false; count],
             paused: (0..count).map(|_| None).collect(),
+            computing: None,
             replies: Vec::new(),
             stopped: BTreeSet::new(),
             millis: 0,
@@ -358,6 +369,12 @@ impl Net {
         for input in &inputs {
             if let Input::Reserved { until } = input {
                 self.configs[node].reserve = *until;
+            }
+        }
+        for computation in out.computations.drain(..) {
+            match &mut self.computing {
+                Some(waiting) => waiting.push((node, computation)),
+                None => inputs.push(Input::Computed(computation.run())),
             }
         }
         for read in std::mem::take(&mut out.reads) {

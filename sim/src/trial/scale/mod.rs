@@ -25,6 +25,7 @@ const KEYSPACE: &str = "data";
 const ZONES: usize = 3;
 /// The resolution of the measured durations.
 const LOOK: Duration = Duration::from_millis(100);
+const LOOKS_PER_REPORT: u32 = 30;
 /// How long the nodes get to finish one phase's work before the next one.
 const SETTLING: Duration = Duration::from_secs(3);
 /// How long any awaited state may take.
@@ -165,6 +166,7 @@ impl Run {
         holds: impl Fn(&Probe) -> bool,
     ) -> Result<Duration> {
         let began = self.net.elapsed();
+        let mut looks = 0;
         while let Some(&node) = nodes.last() {
             if self
                 .net
@@ -178,9 +180,21 @@ impl Run {
                 return Err(format!("node {node} does not {goal} within {TIMEOUT:?}").into());
             } else {
                 self.net.sleep(LOOK).await;
+                looks += 1;
+                if looks % LOOKS_PER_REPORT == 0 {
+                    self.report_wait(node, goal);
+                }
             }
         }
         Ok(self.net.elapsed() - began)
+    }
+
+    fn report_wait(&self, node: usize, goal: &str) {
+        let topology = self.net.world().last_topology();
+        let moving = partitions(&topology).iter().filter(|it| it.new.is_some());
+        let moving = moving.count();
+        let text = format!("waiting for node {node} to {goal}; {moving} partitions are moving");
+        (self.progress)(self.net.elapsed(), &text);
     }
 
     /// Waits until these nodes hold all earlier writes, by their watermarks.

@@ -1,7 +1,7 @@
 //! [`Occupancy`]: lets a caller track which partitions of which keyspaces hold anything, without
 //! asking for each of them.
 
-use dunlin_protocol::{KeyspaceId, PartitionId};
+use dunlin_protocol::{KeyspaceId, PartitionId, Size};
 
 use crate::engine::Engine;
 use crate::index::digest::Digest;
@@ -21,6 +21,8 @@ pub struct Occupancy {
     pub latest_second: u64,
     /// The number of tombstones and stubs.
     pub tombstones: u64,
+    /// The number and length of the values.
+    pub size: Size,
 }
 
 impl Engine {
@@ -50,6 +52,7 @@ impl Engine {
                     root: (!summary.is_empty()).then_some(summary.root),
                     latest_second,
                     tombstones: summary.records.saturating_sub(summary.values),
+                    size: summary.size(),
                 });
             });
         });

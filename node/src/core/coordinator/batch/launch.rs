@@ -157,7 +157,7 @@ impl Coordinator {
         keyspace: &Keyspace,
         key: &Key,
         action: &BatchAction,
-        cx: &Context<'_>,
+        cx: &mut Context<'_>,
     ) -> bool {
         if let BatchAction::Write {
             value: Some((value, attributes)),

@@ -135,7 +135,7 @@ impl Cursors {
         self.units.get(&self.groups.lead_unit(unit)?)
     }
 
-    /// Goes on with the units of a new topology. A cursor belongs to a pair of replicas, and ends
+    /// Takes the sorted units of a new topology. A cursor belongs to a pair of replicas, and ends
     /// with either. The time of a cover ends with the number: an old quorum may hold what the new
     /// replicas had not copied by then.
     pub(super) fn follow(
@@ -145,13 +145,16 @@ impl Cursors {
         topology: &Topology,
         now: Option<Tick>,
     ) {
-        let mut before = std::mem::take(&mut self.units);
+        let mut before = std::mem::take(&mut self.units).into_iter().peekable();
+        let mut after = Vec::with_capacity(units.len());
         for unit in units {
             let replicas = topology.replicas(unit.keyspace, unit.partition);
             let Some((replicas, since)) = replicas.and_then(|it| Some((it, it.since(me)?))) else {
                 continue;
             };
-            let known = before.remove(unit).filter(|known| known.since == since);
+            while before.next_if(|(it, _)| it < unit).is_some() {}
+            let known = before.next_if(|(it, _)| it == unit).map(|(_, it)| it);
+            let known = known.filter(|known| known.since == since);
             let mut state = known.unwrap_or(UnitState {
                 number: Epoch(0),
                 since,
@@ -181,8 +184,9 @@ impl Cursors {
                 };
                 state.peers = others.filter_map(cursor).collect();
             }
-            self.units.insert(*unit, state);
+            after.push((*unit, state));
         }
+        self.units = after.into_iter().collect();
     }
 
     /// Returns the cursor for a peer, unless the unit's replicas have changed after this epoch.

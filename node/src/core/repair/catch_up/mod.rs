@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use dunlin_protocol::message::{Blocks, RepairReply, Unit};
-use dunlin_protocol::{Answer, Epoch, Millis, NodeId, Outcome, Status, Tick};
+use dunlin_protocol::{Answer, Epoch, Mark, Millis, NodeId, Outcome, Status, Tick};
 use dunlin_storage::Position;
 
 use super::requests::Requests;
@@ -42,6 +42,11 @@ const STORE_EVERY: Duration = Duration::from_secs(10);
 const CHECK_EVERY_HOURS: u64 = 7 * 24;
 /// With more units than this, a node leaves rounds out, so that they take the same share of it.
 const UNITS_IN_A_SECOND: usize = 20_000;
+/// Work on all units is split into this many steps, so that requests get their turn in between.
+const SLICES: usize = 16;
+/// Minimum number of units in such a step.
+const MIN_SLICE: usize = 128;
+const SLICE_PAUSE: Duration = Duration::from_millis(1);
 
 /// The catch-up of this node with all its peers.
 pub(crate) struct CatchUp {
@@ -76,6 +81,9 @@ pub(crate) struct CatchUp {
     own: (Unsettled, Option<Tick>),
     /// The units in which this node is catching up.
     behind: BTreeSet<Unit>,
+    /// How many units wait for their watermarks to be raised, and the next one.
+    unraised: usize,
+    raise_from: Option<Unit>,
     /// Whether the disk was full a second ago.
     was_full: bool,
     /// When waiting for another replica of the region last spared this node a list.
@@ -134,6 +142,8 @@ impl Default for CatchUp {
             granted: VecDeque::new(),
             own: (Unsettled::default(), None),
             behind: BTreeSet::new(),
+            unraised: 0,
+            raise_from: None,
             was_full: false,
             spared_at: Tick::default(),
         }
@@ -158,6 +168,7 @@ impl CatchUp {
         }
         let now = before.map(|_| cx.now.tick);
         self.cursors.follow(me, &units, placement.topology(), now);
+        self.behind.retain(|it| self.cursors.units.contains_key(it));
         self.rounds
             .retain(|node, _| placement.topology().member(*node).is_some());
         self.connected_at
@@ -319,15 +330,33 @@ impl CatchUp {
     /// Goes on after the log has become durable further.
     pub(crate) fn handle_durable(&mut self, cx: &mut Context<'_>) {
         let (durable, now) = (cx.replica.engine().durable_upto(), cx.now.tick);
-        while let Some((_, grant)) = self.granted.pop_front_if(|(at, _)| *at <= durable) {
+        let mut left = self.slice();
+        while let Some((position, grant)) = self.granted.pop_front_if(|(at, _)| *at <= durable) {
             match grant {
                 Grant::Own(unsettled, upto) => self.own = (unsettled, upto),
-                Grant::Peers(all) => {
-                    all.iter().for_each(|it| self.cursors.advance(*it, now));
-                    self.raise_watermarks_of(all.iter().map(|it| it.unit), cx);
+                Grant::Peers(mut all) => {
+                    let slice = all.split_off(all.len().saturating_sub(left));
+                    left -= slice.len();
+                    slice.iter().for_each(|it| self.cursors.advance(*it, now));
+                    self.raise_watermarks_of(slice.iter().map(|it| it.unit), cx);
+                    if !all.is_empty() {
+                        self.granted.push_front((position, Grant::Peers(all)));
+                        return self.pause(cx);
+                    }
                 }
             }
         }
+    }
+
+    /// The number of units that one step takes.
+    fn slice(&self) -> usize {
+        MIN_SLICE.max(self.cursors.units.len().div_ceil(SLICES))
+    }
+
+    /// Leaves the remaining units to a later step.
+    fn pause(&mut self, cx: &mut Context<'_>) {
+        Mark::WatermarksSliced.meet();
+        self.wake_at(cx.now.tick + SLICE_PAUSE, cx);
     }
 
     /// Has the lists go on at this time, or earlier.
@@ -437,6 +466,10 @@ impl Job for CatchUp {
 
     fn handle_timeout(&mut self, _: u64, cx: &mut JobContext<'_, '_>) {
         self.timer = None;
+        self.handle_durable(cx);
+        if self.unraised > 0 {
+            self.raise_slice(cx);
+        }
         self.pump(cx);
     }
 

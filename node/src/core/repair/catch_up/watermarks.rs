@@ -6,7 +6,7 @@ use std::time::Duration;
 use dunlin_membership::Placement;
 use dunlin_protocol::message::{Cut, KeyspaceRepair, Unit};
 use dunlin_protocol::{Canary, Epoch, NodeId, ReplicaSet, Tick};
-use dunlin_protocol::{PreferenceList, Quorums};
+use dunlin_protocol::{MAX_REPLICAS, PreferenceList, Quorums};
 
 use super::CatchUp;
 use super::cursors::UnitState;
@@ -32,13 +32,22 @@ impl UnitState {
             }
         };
         let quorums = vouching(unit, list, cx);
+        let mut all = [None; MAX_REPLICAS];
+        for (time, node) in all.iter_mut().zip(&list.nodes) {
+            *time = covered(*node);
+        }
         let is_fresh = |time: &Tick| {
-            let replicas = (0..list.nodes.len()).filter(|r| covered(list.nodes[*r]) >= Some(*time));
+            let replicas = (0..list.nodes.len()).filter(|r| all[*r] >= Some(*time));
             quorums.is_quorum(replicas.collect::<ReplicaSet>())
                 || Canary::FreshWithoutQuorum.is_planted()
         };
         let times = || self.peers.iter().map(|it| it.covered).chain([own]);
-        let fresh = times().flatten().filter(is_fresh).max();
+        let later = |best: Option<Tick>, time| {
+            Some(time)
+                .filter(|it| Some(*it) > best && is_fresh(it))
+                .or(best)
+        };
+        let fresh = times().flatten().fold(None, later);
         // Without a quorum that has kept its data, nothing is known.
         let complete = times().min().flatten().min(fresh);
         (self.fresh, self.complete) = (self.fresh.max(fresh), self.complete.max(complete));
@@ -75,14 +84,32 @@ fn vouching(unit: Unit, list: &PreferenceList, cx: &Context<'_>) -> Quorums {
 }
 
 impl CatchUp {
-    /// Raises all watermarks, and notes whether this node is behind.
+    /// Raises all watermarks, a slice at a time, and notes whether this node is behind.
     pub(crate) fn raise_watermarks(&mut self, cx: &mut Context<'_>) {
         cx.replica.take_inventory(cx.placement);
-        self.behind.clear();
-        self.raise_watermarks_of(Vec::from_iter(self.cursors.units.keys().copied()), cx);
+        self.unraised = self.cursors.units.len();
+        self.raise_slice(cx);
     }
 
-    /// The same for some units.
+    /// Continues round-robin, so that no unit starves if the passes overlap.
+    pub(super) fn raise_slice(&mut self, cx: &mut Context<'_>) {
+        let all = &self.cursors.units;
+        let count = self.unraised.min(self.slice());
+        let rest = self
+            .raise_from
+            .into_iter()
+            .flat_map(|from| all.range(from..));
+        let mut units = rest.chain(all).map(|(unit, _)| *unit);
+        let slice = Vec::from_iter(units.by_ref().take(count));
+        self.raise_from = units.next();
+        self.unraised -= count;
+        self.raise_watermarks_of(slice, cx);
+        if self.unraised > 0 {
+            self.pause(cx);
+        }
+    }
+
+    /// Raises the watermarks of some units.
     pub(super) fn raise_watermarks_of(
         &mut self,
         units: impl IntoIterator<Item = Unit>,
@@ -93,6 +120,7 @@ impl CatchUp {
         let (unsettled, settled_upto) = &self.own;
         let (suspects, slack) = (cx.replica.engine().suspect_partitions(), self.slack());
         for unit in units {
+            self.behind.remove(&unit);
             let Some(state) = self.cursors.units.get_mut(&unit) else {
                 continue;
             };
@@ -108,10 +136,8 @@ impl CatchUp {
             let own = settled_upto.filter(|_| !unsettled.has(unit, &self.cursors.groups));
             state.raise(unit, own, cx);
             if state.is_behind(unit, slack, cx) {
-                self.behind.insert(unit)
-            } else {
-                self.behind.remove(&unit)
-            };
+                self.behind.insert(unit);
+            }
         }
         let is_behind = !self.behind.is_empty();
         if cx.peers.set_behind(cx.me, is_behind) {
@@ -136,7 +162,7 @@ impl CatchUp {
     }
 
     /// Returns how far each keyspace is. `holds_back` names the replica that keeps a unit's
-    /// tombstones from being collected.
+    /// tombstones from being collected, and is `None` if no replica does.
     pub(crate) fn keyspaces(
         &self,
         now: Tick,
@@ -144,7 +170,7 @@ impl CatchUp {
         me: NodeId,
         replica: &Replica,
         placement: &Placement,
-        holds_back: impl Fn(Unit, &[NodeId]) -> Option<NodeId>,
+        holds_back: Option<impl Fn(Unit, &[NodeId]) -> Option<NodeId>>,
     ) -> Vec<KeyspaceRepair> {
         let units: Vec<_> = self.cursors.units.iter().collect();
         let lag = |time: Option<Tick>| {
@@ -164,21 +190,22 @@ impl CatchUp {
         };
         let groups = units.chunk_by(|(a, _), (b, _)| a.keyspace == b.keyspace);
         let groups: BTreeMap<_, _> = groups.filter_map(of_group).collect();
-        let mut tombstones = replica.inventory.tombstones.iter().peekable();
         let of_keyspace = |(keyspace, lead)| {
             let mut repair = groups.get(&lead)?.clone();
             repair.keyspace = keyspace;
-            while tombstones
-                .next_if(|(unit, _)| unit.keyspace < keyspace)
-                .is_some()
-            {}
-            while let Some((unit, count)) = tombstones.next_if(|(it, _)| it.keyspace == keyspace) {
-                repair.tombstones += count;
-                repair.collection_held_back_by = repair.collection_held_back_by.or_else(|| {
-                    holds_back(
-                        *unit,
-                        &placement.preference_list(keyspace, unit.partition)?.nodes,
-                    )
+            if let Some(totals) = replica.inventory.totals.get(&keyspace) {
+                repair.tombstones = totals.tombstones;
+                repair.collection_held_back_by = holds_back.as_ref().and_then(|holds_back| {
+                    totals.with_tombstones.iter().find_map(|&partition| {
+                        let list = placement.preference_list(keyspace, partition)?;
+                        holds_back(
+                            Unit {
+                                keyspace,
+                                partition,
+                            },
+                            &list.nodes,
+                        )
+                    })
                 });
             }
             Some(repair)

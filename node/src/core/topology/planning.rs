@@ -1,0 +1,73 @@
+//! [`Plan`]: computes the next topology. It owns its inputs, so that another thread can do that.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use dunlin_membership::{Losses, next_topology_with};
+use dunlin_protocol::{Change, Extended, Millis, NodeId, Outcome, Status, Topology};
+
+use super::{Task, Waiter, Wanted, extending, lost, renames};
+use crate::core::context::Context;
+
+pub(super) struct Plan {
+    present: Extended,
+    task: Task,
+    waiter: Option<Waiter>,
+    alive: BTreeSet<NodeId>,
+    /// The renames that no quorum can be unaware of.
+    fenced: Vec<renames::Rename>,
+    now: Millis,
+}
+
+impl Plan {
+    pub(super) fn new(present: Extended, wanted: &Wanted, cx: &Context<'_>) -> Self {
+        let members = present.topology.members.iter().map(|it| it.id);
+        let is_fenced = |rename: &renames::Rename| {
+            matches!(wanted.task, Task::FreeNames)
+                && renames::awaited(&present.topology, *rename, cx).is_empty()
+        };
+        let open = renames::reserving(&present.extension).map(|(_, rename)| rename);
+        Self {
+            task: wanted.task.clone(),
+            waiter: wanted.to,
+            alive: members.filter(|it| cx.peers.is_alive(*it)).collect(),
+            fenced: open.filter(is_fenced).collect(),
+            now: cx.now.wall,
+            present,
+        }
+    }
+
+    /// Returns the topology to propose with its encoding, or how the change ends without one.
+    pub(super) fn compute(self) -> Result<(Extended, Bytes), Outcome> {
+        let (whole, present) = (&self.present, &self.present.topology);
+        let raise = self.waiter.and_then(|waiter| waiter.raise);
+        let extend = |next| extending::extend(whole, next, raise);
+        let next = match &self.task {
+            Task::Change(change, extended) => {
+                next_topology_with(present, change, &extended.regions)
+                    .and_then(|next| extending::configure(whole, extend(next), change, extended))
+            }
+            Task::Rename(keyspace, name) => extending::rename(whole, *keyspace, name),
+            Task::Chore(chore) => chore.next_topology(present).map(extend),
+            Task::FreeNames => Ok(renames::free_names(whole, &self.fenced, self.now)),
+        };
+        let next = next.map_err(|error| Outcome::because(error.status(), error.to_string()))?;
+        let next = next.ok_or_else(|| Outcome::because(Status::Ok, "nothing changes"))?;
+        let epoch = self.waiter.and_then(|waiter| waiter.epoch);
+        if epoch.is_some_and(|epoch| epoch != present.epoch) {
+            let message = "the topology has changed meanwhile: try again";
+            return Err(Outcome::because(Status::StaleEpoch, message));
+        }
+        let is_alive = |node| self.alive.contains(&node);
+        let missing = |it: &Topology| Losses::with_only(it, is_alive).missing_quorums();
+        let is_alter = matches!(self.task, Task::Change(Change::AlterKeyspace { .. }, _));
+        if is_alter && missing(&next.topology) > missing(present) {
+            let message = "partitions would have no quorum, because nodes are down: start or replace those first";
+            return Err(Outcome::because(Status::Unavailable, message));
+        }
+        let mut next = renames::record(present, next, self.now);
+        lost::note_losses(present, &mut next, is_alive);
+        let encoded = extending::encode(&next)?;
+        Ok((next, encoded))
+    }
+}
