@@ -9,6 +9,8 @@
 //! a list tells the [`keyspaces`] apart. Its [`pages`] have single keys or blocks.
 
 mod cursors;
+#[cfg(test)]
+mod explore;
 mod keys;
 mod keyspaces;
 mod leavers;
