@@ -73,13 +73,17 @@ impl Core {
     ) -> Boxed<'_, Result<Arc<Topology>, Error>> {
         Box::pin(async move {
             let deadline = self.ticks.now() + timeout;
-            let Ok(_fetching) = tokio::time::timeout(timeout, self.fetching.lock()).await else {
+            let earlier = self.refreshes.load(Ordering::SeqCst);
+            let Ok(mut confirmed) = tokio::time::timeout(timeout, self.fetching.lock()).await
+            else {
                 return Ok(self.topology());
             };
             let present = self.topology();
-            if present.epoch > epoch {
+            // A refresh that began after this call answers it, too.
+            if present.epoch > epoch || *confirmed > earlier {
                 return Ok(present);
             }
+            let number = self.refreshes.fetch_add(1, Ordering::SeqCst) + 1;
             let request = ClientRequest::Topology {
                 epoch: present.epoch,
             };
@@ -100,6 +104,7 @@ impl Core {
                     let left = left.min(ANSWER_TIMEOUT + 4 * self.distance());
                     // It needs a majority if the node lags. The next refresh tries again.
                     let _ = tokio::time::timeout(left, self.compare_after_reconnect()).await;
+                    *confirmed = number;
                     Ok(self.topology())
                 }
                 ReplyBody::Topology(bytes) => {

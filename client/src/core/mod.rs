@@ -84,8 +84,10 @@ pub(crate) struct Core {
     contact_turn: AtomicU64,
     /// The pool's number of reconnects when the topology was last compared with a node's.
     compared_at: AtomicU64,
-    /// Held while the topology is being fetched.
-    fetching: tokio::sync::Mutex<()>,
+    /// Locked during a refresh. Holds the number of the last one that found nothing newer.
+    fetching: tokio::sync::Mutex<u64>,
+    /// The number of refreshes that have begun.
+    refreshes: AtomicU64,
     /// Whether a task is fetching a newer topology.
     following: AtomicBool,
     /// Whether a task is looking for a member that answers.
@@ -175,6 +177,7 @@ impl Core {
             contact_turn: AtomicU64::new(0),
             compared_at: AtomicU64::new(0),
             fetching: tokio::sync::Mutex::default(),
+            refreshes: AtomicU64::new(0),
             following: AtomicBool::new(false),
             searching: AtomicBool::new(false),
             bytes,
