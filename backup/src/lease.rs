@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use dunlin_client::boxed;
 use dunlin_protocol::Stamp;
 use object_store::path::Path;
 use tokio::sync::Mutex;
@@ -14,7 +15,8 @@ use tokio::time::sleep;
 use crate::error::Error;
 use crate::format::seal::Sealed;
 use crate::format::{Claim, LeaseName, Name};
-use crate::store::Store;
+use crate::pace::concurrently;
+use crate::store::{READS, Store};
 
 /// How often long work shows that it is alive.
 const RENEWAL: Duration = Duration::from_secs(3_600);
@@ -42,11 +44,10 @@ impl Lease {
             name,
             claim: Mutex::new(claim),
         };
-        for source in sources {
-            if let Err(error) = require(store, source).await {
-                lease.release().await;
-                return Err(error);
-            }
+        let checks = sources.iter().map(|it| boxed(require(store, it))).collect();
+        if let Err(error) = concurrently(READS, checks).await {
+            lease.release().await;
+            return Err(error);
         }
         Ok(lease)
     }

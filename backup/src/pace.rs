@@ -5,6 +5,8 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use dunlin_client::{Error, Retries};
+use futures_util::future::BoxFuture;
+use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::task::JoinError;
 use tokio::time::{Instant, sleep_until};
 
@@ -56,6 +58,14 @@ where
     R: IntoFuture<Output = Result<T, Error>>,
 {
     Retries::within(RETRY_TIMEOUT).run(request)
+}
+
+/// Runs up to `width` requests at a time, and returns their results in order.
+pub(crate) fn concurrently<'a, T: Send + 'a, E: Send + 'a>(
+    width: usize,
+    requests: Vec<BoxFuture<'a, Result<T, E>>>,
+) -> BoxFuture<'a, Result<Vec<T>, E>> {
+    Box::pin(stream::iter(requests).buffered(width).try_collect())
 }
 
 /// Returns the result of a task, and passes its panic on.

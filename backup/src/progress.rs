@@ -71,6 +71,14 @@ impl Progress {
         counts.bytes += bytes;
     }
 
+    /// Adds the counts and notes of a part of the work.
+    pub(crate) fn add(&self, part: &Self) {
+        let counts = part.counts();
+        self.step(counts.done);
+        self.count(counts.keys, counts.bytes);
+        part.take_notes().into_iter().for_each(|it| self.note(it));
+    }
+
     pub(crate) fn note(&self, note: String) {
         let notes = &mut self.lock().notes;
         if !notes.contains(&note) {

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_protocol::Stamp;
+use futures_util::future::try_join_all;
 use futures_util::{StreamExt, stream};
 
 use crate::catalog::{Catalog, manifests};
@@ -10,6 +11,9 @@ use crate::error::{Damage, Error};
 use crate::format::{Block, ChunkName, Extent, Index, Name, Records};
 use crate::progress::Progress;
 use crate::store::{READS, Store};
+
+/// Maximum number of layers that are checked concurrently.
+const LAYERS: usize = 8;
 
 /// What [`verify`] has found.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -61,9 +65,10 @@ pub async fn verify(store: &Store, most: usize, progress: &Progress) -> Result<V
                 for skipped in manifest.skipped.iter().filter(|_| verified.runs == 0) {
                     progress.note(format!("the newest run has skipped `{}`, so a restore also needs an earlier run, which `--last` may leave unchecked", skipped.name));
                 }
-                for layer in manifest.keyspaces.iter().flat_map(|saved| &saved.layers) {
-                    found.extend_from_slice(checker.layer(layer.head).await?);
-                }
+                let layers = manifest.keyspaces.iter().flat_map(|saved| &saved.layers);
+                let heads = Vec::from_iter(layers.map(|layer| layer.head));
+                checker.check(heads.clone()).await?;
+                found.extend(heads.iter().flat_map(|it| checker.layers[it].clone()));
             }
             Err(damage) => found.push(damage),
         }
@@ -92,22 +97,34 @@ fn sort_out<T>(result: Result<T, Error>) -> Result<Result<T, Damage>, Error> {
 }
 
 impl Checker<'_> {
-    async fn layer(&mut self, head: Extent) -> Result<&[Damage], Error> {
-        if !self.layers.contains_key(&head) {
-            let (mut found, mut extents) = (Vec::new(), vec![head]);
-            while let Some(extent) = extents.pop() {
-                match sort_out(self.store.index(extent).await)? {
-                    Ok(index) => {
-                        extents.extend(index.earlier.iter().filter(|_| extent == head));
-                        found.extend(sort_out(self.segment(extent, &index).await)?.err());
-                        self.chunks(&index.chunks, &mut found).await?;
-                    }
-                    Err(damage) => found.push(damage),
-                }
+    /// Checks the layers that are not known yet.
+    async fn check(&mut self, mut heads: Vec<Extent>) -> Result<(), Error> {
+        heads.retain(|it| !self.layers.contains_key(it));
+        for heads in heads.chunks(LAYERS) {
+            let reads = Vec::from_iter(heads.iter().map(|it| self.layer(*it)));
+            let layers = try_join_all(reads).await?;
+            for (head, (mut found, chunks)) in heads.iter().zip(layers) {
+                self.chunks(&Vec::from_iter(chunks), &mut found).await?;
+                self.layers.insert(*head, found);
             }
-            self.layers.insert(head, found);
         }
-        Ok(&self.layers[&head])
+        Ok(())
+    }
+
+    /// Returns the damage in a layer's segments, and the chunks that they name.
+    async fn layer(&self, head: Extent) -> Result<(Vec<Damage>, BTreeSet<ChunkName>), Error> {
+        let (mut found, mut chunks, mut extents) = (Vec::new(), BTreeSet::new(), vec![head]);
+        while let Some(extent) = extents.pop() {
+            match sort_out(self.store.index(extent).await)? {
+                Ok(index) => {
+                    extents.extend(index.earlier.iter().filter(|_| extent == head));
+                    found.extend(sort_out(self.segment(extent, &index).await)?.err());
+                    chunks.extend(index.chunks);
+                }
+                Err(damage) => found.push(damage),
+            }
+        }
+        Ok((found, chunks))
     }
 
     async fn segment(&self, extent: Extent, index: &Index) -> Result<(), Error> {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use dunlin_client::{Key, Level, Retries, Stamp, Status};
+use dunlin_client::{Key, Level, Retries, Stamp, Status, boxed};
 use dunlin_protocol::{Manifest, WHOLE_LEN};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::sync::OnceCell;
@@ -15,6 +15,8 @@ use crate::error::Error;
 use crate::format::seal::{Kind, seal};
 use crate::format::{Body, Chunk, ChunkName, Extent, Layer, Value, hash};
 use crate::layer::{Segments, chunks_of};
+use crate::pace::concurrently;
+use crate::store::READS;
 
 /// Maximum number of chunks that a lane copies at the same time.
 const AHEAD: usize = 2;
@@ -74,17 +76,27 @@ impl Chunks {
         Ok(is_own.then_some(ChunkName { hash, owner }))
     }
 
+    async fn list_of(&self, head: Extent) -> Result<List, Error> {
+        let cached = lock(&self.cache.0).get(&head).cloned();
+        let list = match cached {
+            Some(list) => list,
+            None => chunks_of(&self.segments.store, head)
+                .await?
+                .into_iter()
+                .collect(),
+        };
+        lock(&self.cache.0).insert(head, list.clone());
+        Ok(list)
+    }
+
     async fn inherit(&self) -> Result<Vec<List>, Error> {
-        let (store, mut lists) = (&self.segments.store, Vec::new());
-        for head in &self.heads {
-            let cached = lock(&self.cache.0).get(head).cloned();
-            let list = match cached {
-                Some(list) => list,
-                None => chunks_of(store, *head).await?.into_iter().collect(),
-            };
-            lock(&self.cache.0).insert(*head, list.clone());
-            lists.push(list);
-        }
+        let store = &self.segments.store;
+        let reads = self
+            .heads
+            .iter()
+            .map(|it| boxed(self.list_of(*it)))
+            .collect();
+        let mut lists = concurrently(READS, reads).await?;
         for owner in &self.owners {
             let listed = store.chunks_of(*owner).await?;
             lists.push(listed.iter().map(|file| file.name).collect());

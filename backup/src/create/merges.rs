@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use dunlin_client::boxed;
+use dunlin_client::{boxed, join_all};
 use dunlin_protocol::{KeyspaceId, Millis, Stamp};
 use object_store::path::Path;
 use tokio::task::JoinSet;
@@ -18,6 +18,7 @@ use crate::format::{Claim, Layer, Saved};
 use crate::layer::{Segments, Writer, merge};
 use crate::lease::Lease;
 use crate::pace::joined;
+use crate::store::READS;
 
 /// Maximum number of merges at the same time. Small ones go on beside a large one.
 const MOST_MERGES: usize = 3;
@@ -130,8 +131,9 @@ impl Merges {
     }
 
     pub(super) async fn release_adopted(&mut self) {
-        for lease in std::mem::take(&mut self.adopted) {
-            lease.release().await;
+        for leases in std::mem::take(&mut self.adopted).chunks(READS) {
+            let releases = leases.iter().map(|it| boxed(it.release())).collect();
+            join_all(releases).await;
         }
     }
 }

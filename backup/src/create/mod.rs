@@ -7,6 +7,7 @@
 
 mod base;
 mod chunks;
+mod keyspaces;
 mod merges;
 mod pass;
 mod record;

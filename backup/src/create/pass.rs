@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use dunlin_client::boxed;
 use dunlin_client::{ChangeToken, Changed, Client, Content, Key, KeyspaceId, Status};
-use dunlin_protocol::PartitionId;
+use dunlin_protocol::{PartitionId, PartitionSet};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -17,11 +17,14 @@ use super::trickle::Trickle;
 use crate::error::Error;
 use crate::format::{Body, Layer, Record, Saved, Value};
 use crate::layer::Writer;
+use crate::lease::Lease;
 use crate::pace::{Throttle, joined};
 use crate::progress::Progress;
 
 /// The number of large values that a lane copies at the same time from a far cluster.
 const FAR_VALUES: usize = 4;
+/// The size of a short pass's pages. All of them together hold as much as one full pass.
+const SHORT_PAGE_BYTES: u32 = 32 << 10;
 
 /// One pass over a keyspace. Each **lane** reads a range of partitions, and one writer takes the
 /// pages of all, so that a small run has one file.
@@ -38,6 +41,32 @@ pub(super) struct Pass {
     /// How long the cluster may fail to deliver a page or a chunk.
     pub(super) timeout: Duration,
     pub(super) trickle: Arc<Trickle>,
+    /// Set for a short pass, which gives up beyond this many bytes, and at a large value.
+    pub(super) limit_bytes: Option<u64>,
+    /// Whether the keyspace has earlier layers, which a reset must hide.
+    pub(super) has_layers: bool,
+}
+
+/// The outcome of a pass.
+pub(super) struct Passed {
+    /// The keyspace, or `None` if a short pass has given up.
+    pub(super) result: Result<Option<Saved>, Error>,
+    pub(super) has_found_loss: bool,
+}
+
+/// What a run has reached, and when it last stored that.
+pub(super) struct Checkpoints<'a> {
+    pub(super) keyspaces: &'a mut BTreeMap<KeyspaceId, Saved>,
+    pub(super) stored_at: &'a mut Instant,
+}
+
+impl Checkpoints<'_> {
+    pub(super) async fn store(&mut self, lease: &Lease) -> Result<(), Error> {
+        let reached = self.keyspaces.values().cloned().collect();
+        lease.renew(|it| it.reached = reached).await?;
+        *self.stored_at = Instant::now();
+        Ok(())
+    }
 }
 
 /// What a lane tells the writer.
@@ -47,6 +76,8 @@ enum LaneEvent {
     Cursor(usize, ChangeToken),
     /// The cluster may have lost or undone writes.
     Loss,
+    /// A short pass has found too much.
+    TooLarge,
     Failed(Error),
 }
 
@@ -71,16 +102,23 @@ struct Written {
 }
 
 impl Pass {
-    /// Brings `saved` up to date, and puts it into `keyspaces`. It does the same at each
-    /// checkpoint, and notes when that was. It sets `has_found_loss` even if it fails later.
-    pub(super) async fn run(
-        self,
-        saved: Saved,
-        keyspaces: &mut BTreeMap<KeyspaceId, Saved>,
-        checkpointed: &mut Instant,
+    /// Brings `saved` up to date.
+    pub(super) async fn run(self, saved: Saved, checkpoints: Option<Checkpoints<'_>>) -> Passed {
+        let mut has_found_loss = false;
+        let result = self.write(saved, checkpoints, &mut has_found_loss).await;
+        Passed {
+            result,
+            has_found_loss,
+        }
+    }
+
+    async fn write(
+        &self,
+        mut saved: Saved,
+        mut checkpoints: Option<Checkpoints<'_>>,
         has_found_loss: &mut bool,
-    ) -> Result<(), Error> {
-        let was_whole = keyspaces.get(&saved.id).is_some_and(|it| it.is_whole);
+    ) -> Result<Option<Saved>, Error> {
+        let was_whole = std::mem::take(&mut saved.is_whole);
         let (sender, mut receiver) = mpsc::channel(saved.cursors.len());
         let mut lanes = JoinSet::new();
         let width = self.client.topology().partitioning.count() as usize / saved.cursors.len();
@@ -116,6 +154,7 @@ impl Pass {
                         .retain(|it| usize::from(*it) / width != lane);
                 }
                 LaneEvent::Loss => *has_found_loss = true,
+                LaneEvent::TooLarge => return Ok(None),
                 LaneEvent::Failed(error) => {
                     if error.status() == Status::UnknownKeyspace {
                         self.client.refresh_topology().await?;
@@ -124,12 +163,14 @@ impl Pass {
                     return Err(error);
                 }
             }
-            if checkpointed.elapsed() >= self.checkpoint_period {
+            if let Some(checkpoints) = &mut checkpoints
+                && checkpoints.stored_at.elapsed() >= self.checkpoint_period
+            {
                 self.check_name()?;
-                keyspaces.insert(self.keyspace, written.so_far().await?);
-                let reached = keyspaces.values().cloned().collect();
-                self.work.lease.renew(|it| it.reached = reached).await?;
-                *checkpointed = Instant::now();
+                checkpoints
+                    .keyspaces
+                    .insert(self.keyspace, written.so_far().await?);
+                checkpoints.store(&self.work.lease).await?;
             }
         }
         while let Some(lane) = lanes.join_next().await {
@@ -146,8 +187,7 @@ impl Pass {
             ));
         }
         let is_whole = true;
-        keyspaces.insert(self.keyspace, Saved { is_whole, ..saved });
-        Ok(())
+        Ok(Some(Saved { is_whole, ..saved }))
     }
 
     /// Fails if the name, by which the client asks, no longer means this keyspace.
@@ -171,7 +211,11 @@ impl Pass {
         let partitions = (lane * width..(lane + 1) * width).map(|it| PartitionId(it as u16));
         let changes = self.client.changes().partitions(partitions).since(since);
         let mut changes = changes.fresh_since(self.started).timeout(self.timeout);
+        if self.limit_bytes.is_some() {
+            changes = changes.page_bytes(SHORT_PAGE_BYTES);
+        }
         let mut told = Instant::now();
+        let mut written = PartitionSet::default();
         loop {
             let asked = self.client.next_step_at();
             let page = changes.next().await;
@@ -182,10 +226,27 @@ impl Pass {
                 break;
             };
             self.trickle.count(asked)?;
+            let hides = page.is_reset && self.has_layers;
+            if page.changes.is_empty()
+                && page.is_last
+                && !hides
+                && !written.contains(page.partition)
+            {
+                self.progress.step(1);
+                continue;
+            }
+            written.insert(page.partition);
             let mut bytes = 0;
             for changed in &page.changes {
                 let carried = changed.content.as_ref().map_or(0, Content::byte_len);
                 bytes += (changed.key.as_bytes().len() + carried) as u64;
+            }
+            if let Some(limit) = self.limit_bytes
+                && (self.progress.counts().bytes + bytes > limit
+                    || page.changes.iter().any(is_large))
+            {
+                let _ = sender.send(LaneEvent::TooLarge).await;
+                return Ok(());
             }
             let records = self.records_of(page.changes).await?;
             self.progress.count(records.len() as u64, bytes);
@@ -208,7 +269,6 @@ impl Pass {
     }
 
     async fn records_of(&self, changes: Vec<Changed>) -> Result<Vec<Record>, Error> {
-        let is_large = |it: &Changed| matches!(it.content, Some(Content::Chunked(..)));
         if changes.iter().any(is_large) && !self.client.distance().is_zero() {
             let copies = stream::iter(changes).map(|it| self.record_of(it));
             let mut records: Vec<Record> =
@@ -249,6 +309,10 @@ impl Pass {
         };
         Ok(Record { key, value })
     }
+}
+
+fn is_large(changed: &Changed) -> bool {
+    matches!(changed.content, Some(Content::Chunked(..)))
 }
 
 impl Written {

@@ -1,32 +1,20 @@
 //! The steps of a run.
 
-use std::collections::VecDeque;
 use std::sync::{Arc, PoisonError};
-use std::time::Duration;
 
-use dunlin_client::{Millis, Stamp, Status};
+use dunlin_client::{Millis, Stamp};
 
 use super::base::Base;
 use super::chunks::Chunks;
 use super::merges::Outcome;
-use super::pass::Pass;
-use super::retries::{Failed, STALL};
 use super::survey::Survey;
-use super::trickle::Trickle;
 use super::{Backup, Work};
 use crate::error::Error;
 use crate::format::seal::Sealed;
-use crate::format::{Choice, Claim, Manifest, Name, RunName, Saved, Settings};
+use crate::format::{Choice, Claim, Manifest, Name, RunName};
 use crate::layer::Segments;
 use crate::lease::Lease;
-use crate::pace::RETRY_TIMEOUT;
 use crate::run::Run;
-
-/// The number of passes that share the partitions of a keyspace, and run at the same time.
-const LANES: usize = 8;
-
-/// Each stall halves [`STALL`] for the rest of the run, down to this minimum.
-const MIN_STALL: Duration = Duration::from_secs(1);
 
 impl Backup {
     /// Tries to make a run, which may be partial. Fails if it can save no keyspace.
@@ -75,112 +63,6 @@ impl Backup {
             .iter()
             .find(|it| it.error.status().is_transient());
         transient.unwrap_or(&survey.failed[0]).error.clone()
-    }
-
-    /// Brings the base up to date, and adds the keyspaces that fail to the survey.
-    async fn read_keyspaces(
-        &mut self,
-        id: Stamp,
-        work: &Arc<Work>,
-        survey: &mut Survey,
-        is_last: bool,
-    ) -> Result<(), Error> {
-        let Survey {
-            topology,
-            keyspaces,
-            failed,
-            ..
-        } = survey;
-        let (started, partitions) = (survey.started, u64::from(topology.partitioning.count()));
-        let steps = partitions * keyspaces.len() as u64;
-        self.progress.begin(steps);
-        let base = self.base.as_mut().expect("the work has one");
-        base.keyspaces
-            .retain(|id, _| keyspaces.iter().any(|it| it.id == *id));
-        let mut stall = (self.defers && keyspaces.len() > 1).then_some(STALL);
-        let mut checkpointed = started;
-        // A tenant that uses up its quota must not shorten the timeout of keyspaces without one.
-        keyspaces.sort_by_key(|it| it.max_requests > 0);
-        let (mut due, mut is_repeated) = (VecDeque::from_iter(keyspaces.iter()), false);
-        while let Some(keyspace) = due.pop_front() {
-            if failed.iter().any(|it| it.skipped.id == Some(keyspace.id)) {
-                continue;
-            }
-            if let Some(error) = self.retries.error_of(keyspace.id) {
-                failed.push(Failed::new(Some(keyspace.id), &keyspace.name, error));
-                continue;
-            }
-            let before = base.keyspaces.get(&keyspace.id);
-            let kept = self.kept.1.get(&keyspace.id).copied().unwrap_or(0);
-            let saved = Saved {
-                id: keyspace.id,
-                name: keyspace.name.clone(),
-                settings: Settings::of(
-                    topology,
-                    keyspace,
-                    self.client.default_levels(keyspace.id),
-                    kept,
-                ),
-                origin: before.filter(|_| !base.is_full).map_or(id, |it| it.origin),
-                run: id,
-                is_whole: false,
-                cursors: before.map_or(vec![None; LANES], |it| it.cursors.clone()),
-                layers: before.map_or(Vec::new(), |it| it.layers.clone()),
-            };
-            let pass = Pass {
-                client: self
-                    .client
-                    .in_keyspace(&keyspace.name)
-                    .pinned_to(keyspace.id),
-                keyspace: keyspace.id,
-                work: work.clone(),
-                throttle: self.throttle.clone(),
-                progress: self.progress.clone(),
-                started,
-                checkpoint_period: self.options.checkpoint_period,
-                trickle: Arc::new(Trickle::new(stall.filter(|_| keyspace.max_requests > 0))),
-                timeout: stall.map_or(RETRY_TIMEOUT, |it| it + 4 * self.client.distance()),
-            };
-            let mut has_found_loss = false;
-            let passing = pass.run(
-                saved,
-                &mut base.keyspaces,
-                &mut checkpointed,
-                &mut has_found_loss,
-            );
-            match work.lease.during(Box::pin(passing)).await {
-                Ok(()) => {}
-                // A tenant that drops or renames keyspaces all the time must not prevent a run.
-                Err(error @ Error::Overtaken(_)) if is_last => {
-                    let is_dropped = self.client.topology().keyspace(keyspace.id).is_none();
-                    if is_dropped && self.options.keyspaces.is_empty() {
-                        drop(base.keyspaces.remove(&keyspace.id))
-                    } else {
-                        failed.push(Failed::new(Some(keyspace.id), &keyspace.name, error))
-                    }
-                }
-                Err(error @ (Error::Cluster(_) | Error::LargeValue { .. })) => {
-                    // The survey has reached the cluster, so the addresses are not at fault.
-                    let error = match error.status() {
-                        Status::Connect if !self.lacks_system => no_replica(),
-                        _ => error,
-                    };
-                    if error.status().is_transient() {
-                        stall = stall.map(|it| MIN_STALL.max(it / 2));
-                    }
-                    failed.push(Failed::new(Some(keyspace.id), &keyspace.name, error));
-                }
-                Err(error) => return Err(error),
-            }
-            if has_found_loss && !is_repeated {
-                // Finished partitions may hold lost writes, and only another pass resets them. One
-                // repetition is the limit, so that a series of losses cannot prevent a backup.
-                due.extend(keyspaces.iter());
-                self.progress.add_steps(steps);
-                is_repeated = true;
-            }
-        }
-        Ok(())
     }
 
     fn manifest(&self, id: Stamp, work: &Work, survey: &Survey) -> Manifest {
@@ -331,13 +213,4 @@ impl Backup {
     pub(super) async fn adopt(&mut self, merged: Outcome) -> Result<(), Error> {
         self.merges.adopt(merged, self.base.as_mut()).await
     }
-}
-
-fn no_replica() -> Error {
-    Error::Cluster(dunlin_client::Error::Refused {
-        status: Status::Unavailable,
-        message: "replicas of the keyspace cannot be reached: `dunlin status` names the nodes"
-            .to_owned(),
-        counts: Default::default(),
-    })
 }

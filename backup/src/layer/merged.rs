@@ -2,12 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use futures_util::FutureExt;
 use futures_util::future::try_join_all;
 
 use super::reader::Reader;
 use crate::error::Error;
 use crate::format::{Layer, Record};
-use crate::store::Store;
+use crate::pace::concurrently;
+use crate::store::{READS, Store};
 
 /// Several layers, of which each key has its latest record. It holds a few blocks of each.
 #[derive(Debug)]
@@ -20,10 +22,11 @@ pub(crate) struct Merged {
 
 impl Merged {
     pub(crate) async fn open(store: &Store, layers: &[Layer]) -> Result<Self, Error> {
-        let mut readers = Vec::new();
-        for layer in layers {
-            readers.push(Reader::open(store, layer).await?);
-        }
+        let opening = layers
+            .iter()
+            .map(|it| Reader::open(store, it).boxed())
+            .collect();
+        let readers = concurrently(READS, opening).await?;
         Ok(Self { readers, first: 0 })
     }
 

@@ -3,16 +3,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use bytes::Bytes;
 use dunlin_protocol::Key;
 use futures_util::TryStreamExt;
+use futures_util::future::join_all;
 
 use super::indexes;
 use crate::error::Error;
 use crate::format::{Layer, Name, Record, Records, SegmentName};
-use crate::store::Store;
+use crate::store::{READS, Store};
 
 /// Maximum length of the blocks that are kept for later partitions. Others are read again.
 const MOST_SHARED_BYTES: usize = 16 << 20;
+/// No further block is fetched ahead once those before it have this compressed length.
+const AHEAD_BYTES: u64 = 2 << 20;
 
 /// Reads a layer. Its partitions must be entered in ascending order.
 #[derive(Debug)]
@@ -26,6 +30,8 @@ pub(super) struct Reader {
     /// The rest of the blocks that later partitions share.
     shared: BTreeMap<u32, Records>,
     shared_bytes: usize,
+    /// Compressed blocks that were fetched ahead. An error counts only if its block is needed.
+    ahead: BTreeMap<u32, Result<Bytes, Error>>,
     partition: u16,
     /// The entries of the partition that were not opened yet.
     unopened: Range<usize>,
@@ -75,6 +81,7 @@ impl Reader {
             resets: firsts.into_keys().filter(counts).collect(),
             shared: BTreeMap::new(),
             shared_bytes: 0,
+            ahead: BTreeMap::new(),
             partition: 0,
             unopened: 0..0,
             open: None,
@@ -132,6 +139,29 @@ impl Reader {
         }
     }
 
+    /// Returns the block of an entry. If it has to ask the store, it also asks for the next blocks.
+    async fn fetch(&mut self, entry: usize) -> Result<Bytes, Error> {
+        let (_, needed) = self.entries[entry];
+        if !self.ahead.contains_key(&needed) {
+            let (store, mut bytes) = (&self.store, 0);
+            let (mut blocks, mut reads) = (Vec::new(), Vec::new());
+            for (_, block) in &self.entries[entry..] {
+                if blocks.len() == READS || bytes >= AHEAD_BYTES {
+                    break;
+                }
+                if !blocks.contains(block) && !self.shared.contains_key(block) {
+                    let Place { segment, range, .. } = &self.places[*block as usize];
+                    bytes += range.end - range.start;
+                    blocks.push(*block);
+                    reads.push(async move { store.range(&segment.path(), range.clone()).await });
+                }
+            }
+            let frames = join_all(reads).await;
+            self.ahead = blocks.into_iter().zip(frames).collect();
+        }
+        self.ahead.remove(&needed).expect("it was fetched first")
+    }
+
     async fn read(&mut self) -> Result<Option<Record>, Error> {
         loop {
             if let Some((block, records)) = &mut self.open {
@@ -158,9 +188,10 @@ impl Reader {
                     rest
                 }
                 None => {
+                    let frame = self.fetch(entry).await?;
                     let place = &mut self.places[block as usize];
-                    let (path, range) = (place.segment.path(), place.range.clone());
-                    let records = self.store.block(&path, range, &place.hash).await?;
+                    let records = Records::open(&frame, &place.hash, place.range.start)
+                        .map_err(|flaw| flaw.of(place.segment.path()))?;
                     place.held = records.byte_len();
                     records
                 }

@@ -94,15 +94,17 @@ pub(super) async fn claim(client: &Client, keyspaces: &[Planned]) -> Result<(), 
     .await
 }
 
-/// Replaces an entry, unless another restore has taken it.
-pub(super) async fn write(client: &Client, name: &str, entry: &Entry) -> Result<(), Error> {
+/// Replaces entries, unless another restore has taken any.
+pub(super) async fn write(client: &Client, entries: &[(&str, &Entry)]) -> Result<(), Error> {
     change(client, |journal, written| {
-        let own = journal.get_mut(name);
-        let own = own.filter(|it| it.attempt.id == entry.attempt.id);
-        *own.ok_or_else(|| overtaken(name))? = Entry {
-            written,
-            ..entry.clone()
-        };
+        for &(name, entry) in entries {
+            let own = journal.get_mut(name);
+            let own = own.filter(|it| it.attempt.id == entry.attempt.id);
+            *own.ok_or_else(|| overtaken(name))? = Entry {
+                written,
+                ..entry.clone()
+            };
+        }
         Ok(())
     })
     .await

@@ -98,7 +98,7 @@ impl Load {
                 let next = u32::from(in_flight.lowest()?.unwrap_or(unsent));
                 if next > entry.next && checkpointed.elapsed() >= checkpoint_period {
                     entry.next = next;
-                    journal::write(&self.client, &planned.name, entry).await?;
+                    journal::write(&self.client, &[(&*planned.name, &*entry)]).await?;
                     checkpointed = Instant::now();
                 }
             }

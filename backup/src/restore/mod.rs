@@ -10,6 +10,7 @@ mod load;
 mod plan;
 mod sources;
 mod steps;
+mod wave;
 
 use std::time::Duration;
 

@@ -1,6 +1,7 @@
 //! How a restore chooses its runs, and finds out what stands in its way.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry::Vacant;
 
 use dunlin_client::{Client, Keyspace, KeyspaceId, Level, Topology};
 use dunlin_protocol::{Millis, Tokens};
@@ -108,17 +109,19 @@ utc(ended)
             if !is_same || !has_left(entry, name, self.is_free(name, topology).await?, topology) {
                 continue;
             }
-            let mut sources = Vec::new();
+            let (mut sources, mut read) = (Vec::new(), BTreeMap::new());
             for (name, entry) in journal.iter().filter(|(_, it)| it.attempt.id == attempt.id) {
-                let manifest = self.store.manifest(entry.run).await?;
-                sources.extend(manifest.and_then(|manifest| {
+                if let Vacant(place) = read.entry(entry.run) {
+                    place.insert(self.store.manifest(entry.run).await?);
+                }
+                sources.extend(read[&entry.run].as_ref().and_then(|manifest| {
                     let saved = manifest
                         .keyspaces
                         .iter()
                         .find(|it| it.name == entry.source)?;
                     Some(Source {
                         skipped_by: entry.skipped_by,
-                        ..Source::new(&manifest, saved, name)
+                        ..Source::new(manifest, saved, name)
                     })
                 }));
             }

@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use dunlin_client::{Client, KeyspaceId, Stamp, Status};
+use dunlin_client::{Stamp, Status};
 use dunlin_protocol::Tokens;
 
 use super::load::Load;
-use super::{Planned, Restore, Start, journal};
+use super::wave::waves;
+use super::{Restore, Start, journal};
 use crate::error::Error;
 use crate::format::{Claim, Name};
 use crate::lease::Lease;
@@ -75,93 +76,15 @@ impl Restore {
         }
         // The journal names each keyspace before it exists, so that no crash leaves it unnoticed.
         journal::claim(client, &self.keyspaces).await?;
-        let open = || self.keyspaces.iter().filter(|it| it.start != Start::Done);
-        self.progress.begin(open().count() as u64 * Load::STEPS);
+        let open = Vec::from_iter(self.keyspaces.iter().filter(|it| it.start != Start::Done));
+        self.progress.begin(open.len() as u64 * Load::STEPS);
         let throttle = Arc::new(Throttle::new(self.options.bytes_per_second));
-        for planned in open() {
-            match Box::pin(self.restore(planned, &throttle)).await {
-                Err(Error::Cluster(error)) if error.is_keyspace_changed() => {
-                    return Err(displaced(planned));
-                }
-                restored => restored?,
-            }
+        for wave in waves(&open) {
+            Box::pin(self.restore_wave(wave, &throttle)).await?;
         }
         self.restore_tokens().await?;
         journal::remove(client, self.attempt.id).await?;
         Ok(self.progress.counts())
-    }
-
-    async fn restore(&self, planned: &Planned, throttle: &Arc<Throttle>) -> Result<(), Error> {
-        let (client, name, fitted) = (&self.client, &planned.name, &planned.fitted);
-        let mut entry = planned.entry.clone();
-        let holder = if planned.is_in_place {
-            name.clone()
-        } else {
-            entry.temporary(name)
-        };
-        // The question and the other keyspaces may have taken hours since the plan.
-        journal::write(client, name, &entry).await?;
-        if planned.is_in_place && planned.start == Start::Anew && !self.is_empty(name).await? {
-            return Err(Error::Exists(vec![name.clone()]));
-        }
-        let client = &Box::pin(self.prepare(planned, &holder)).await?;
-        let id = client.keyspace_id();
-        if id != entry.keyspace {
-            (entry.keyspace, entry.next) = (id, 0);
-            journal::write(client, name, &entry).await?;
-        }
-        let load = Load {
-            client: client.clone(),
-            store: self.store.clone(),
-            progress: self.progress.clone(),
-            throttle: throttle.clone(),
-            keeps_present: planned.is_in_place,
-        };
-        Box::pin(load.run(planned, &mut entry, self.options.checkpoint_period)).await?;
-        retry(|| client.alter_keyspace_with(&holder, &fitted.last)).await?;
-        entry.is_partial = false;
-        journal::write(client, name, &entry).await?;
-        if !planned.is_in_place
-            && let Err(error) = retry(|| client.rename_keyspace(&holder, name)).await
-        {
-            // An attempt whose answer was lost may have renamed it.
-            match self.id_of(name).await? {
-                found if found == id => {}
-                Some(_) => return Err(Error::Exists(vec![name.clone()])),
-                None => return Err(error.into()),
-            }
-        }
-        entry.is_done = true;
-        journal::write(client, name, &entry).await
-    }
-
-    /// Creates or alters the keyspace that gets the keys. Returns a client that is pinned to it, so
-    /// that no later step reaches another keyspace that takes its name.
-    async fn prepare(&self, planned: &Planned, holder: &str) -> Result<Client, Error> {
-        let first = &planned.fitted.first;
-        let mut topology = retry(|| self.client.refresh_topology()).await?;
-        let (client, mut entry) = (self.client.in_keyspace(holder), planned.entry.clone());
-        let is_new = topology.keyspace_named(holder).is_none();
-        if is_new {
-            retry(|| client.create_keyspace_with(holder, first)).await?;
-            topology = retry(|| client.refresh_topology()).await?;
-            entry.keyspace = None;
-        }
-        let client = match topology.keyspace_named(holder) {
-            Some(it) if planned.is_in_place || self.is_own(it, &entry).await? => {
-                client.pinned_to(it.id)
-            }
-            _ => return Err(displaced(planned)),
-        };
-        if !is_new {
-            retry(|| client.alter_keyspace_with(holder, first)).await?;
-        }
-        Ok(client)
-    }
-
-    async fn id_of(&self, keyspace: &str) -> Result<Option<KeyspaceId>, Error> {
-        let topology = retry(|| self.client.refresh_topology()).await?;
-        Ok(topology.keyspace_named(keyspace).map(|it| it.id))
     }
 
     async fn restore_tokens(&self) -> Result<(), Error> {
@@ -185,11 +108,4 @@ impl Restore {
         retry(|| system.update(Tokens::KEY, add)).await?;
         Ok(())
     }
-}
-
-fn displaced(planned: &Planned) -> Error {
-    let holder = planned.entry.temporary(&planned.name);
-    Error::Overtaken(format!(
-        "the keyspace `{holder}` was dropped or renamed meanwhile"
-    ))
 }

@@ -1,6 +1,7 @@
 //! Backups and restores of simulated clusters, with their files in memory.
 
 mod damage;
+mod distance;
 mod fixture;
 mod following;
 mod full_disks;

@@ -1,5 +1,6 @@
 //! Backups of a cluster that returns to a snapshot of its disks.
 
+use dunlin_client::Setting;
 use dunlin_sim::Net;
 
 use crate::interruptions::interrupt;
@@ -18,7 +19,10 @@ async fn roll_back(net: &Net, files: &[(String, Vec<u8>)]) {
 fn a_run_that_finds_a_rollback_reads_its_finished_partitions_again() {
     cluster(1).run(async |net| {
         let (client, shelf) = (connect(&net).await?, Shelf::new());
-        client.create_keyspace("later", &[]).await?;
+        // With a quota it is read last, and so its pass finds the rollback.
+        client
+            .create_keyspace("later", &[Setting::MaxRequests(1_000)])
+            .await?;
         fill(&client, 0..5, "old").await?;
         net.sleep(5 * SECOND).await;
         let (snapshot, old) = (net.files(1), contents(&client, "default").await?);

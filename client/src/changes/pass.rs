@@ -34,6 +34,7 @@ pub struct Changes {
     since: Option<ChangeToken>,
     fresh_since: Option<Instant>,
     timeout: Duration,
+    page_bytes: u32,
     feed: Option<Feed>,
     pages: VecDeque<ChangePage>,
     /// The keys and bytes of the last reply, by which a background pass is paced.
@@ -79,6 +80,7 @@ impl Client {
             since: None,
             fresh_since: None,
             timeout: Duration::from_secs(60),
+            page_bytes: PAGE_BYTES,
             feed: None,
             pages: VecDeque::new(),
             last_page: (0, 0),
@@ -113,6 +115,12 @@ impl Changes {
         self
     }
 
+    /// Sets the size at which a replica's reply is full, up to the default of 1 MiB.
+    pub fn page_bytes(mut self, bytes: u32) -> Self {
+        self.page_bytes = bytes.clamp(1, PAGE_BYTES);
+        self
+    }
+
     /// Returns the next page, or `None` at the end.
     ///
     /// # Errors
@@ -131,8 +139,9 @@ impl Changes {
             }
         };
         while self.pages.is_empty() && !feed.groups.is_empty() {
-            feed.asked.limit_bytes =
-                PAGE_BYTES.min(self.client.step_keys().saturating_mul(ENTRY_BYTES));
+            feed.asked.limit_bytes = self
+                .page_bytes
+                .min(self.client.step_keys().saturating_mul(ENTRY_BYTES));
             match timeout_at(deadline, poll_fn(|context| feed.poll_next(context))).await {
                 Ok(Ok(FeedEvent::Page(entries))) => {
                     self.last_page = (entries.len(), bytes_of(&entries));
@@ -194,7 +203,6 @@ impl Changes {
         async move {
             let mut asked = AskFeed::default();
             asked.keyspace = client.keyspace_now(timeout).await?;
-            asked.limit_bytes = PAGE_BYTES;
             let all: PartitionSet = client.topology().partitioning.all().collect();
             let partitions = partitions.unwrap_or_else(|| all.clone()).take(&all);
             let mut feed = Feed::new(client.core.clone(), Mode::Pass(mode), asked, partitions);
