@@ -171,6 +171,7 @@ mod net;
 mod observer;
 mod options;
 mod pinning;
+mod read_ahead;
 mod regions;
 mod renewal;
 mod repair;
@@ -224,6 +225,8 @@ pub use moves::Moves;
 pub use net::tls::{Credentials, CredentialsError};
 pub use observer::Observer;
 pub use options::Options;
+#[doc(hidden)]
+pub use read_ahead::ReadAhead;
 pub use repair::RepairProgress;
 pub use request::{
     Get, GetMany, GetStream, OutcomeQuery, PutStream, Refusal, ResponseFuture, Settled, Update,

@@ -3,8 +3,8 @@
 use std::io::{self, Write};
 
 use bytes::Bytes;
-use dunlin_client::{Client, Consistency, Download, Entry, Error, retry};
-use dunlin_protocol::{Key, Status};
+use dunlin_client::{Client, Consistency, Download, Entry, Error, ReadAhead, retry};
+use dunlin_protocol::Status;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::row::{Expiry, Row};
@@ -110,6 +110,8 @@ async fn read(
     while !jobs.is_closed()
         && let Some(entries) = pages.next_with_retries().await?
     {
+        let mut large = entries.iter();
+        let mut downloads = ReadAhead::default();
         // The keys keep their order, which counts in a keyspace that is partitioned by a prefix.
         for run in entries.chunk_by(|a, b| a.has_value() && b.has_value()) {
             if run[0].has_value() {
@@ -125,12 +127,24 @@ async fn read(
                 progress(exported);
                 continue;
             }
-            let Some(mut download) = find(client, &run[0].key, options.level).await? else {
+            while downloads.has_capacity()
+                && let Some(entry) = large.find(|it| !it.has_value())
+            {
+                downloads.push(
+                    entry.value_len,
+                    open(client.clone(), entry.clone(), options.level),
+                );
+            }
+            let opened = downloads.next().await.expect("each large value has one");
+            let Some((first, mut download)) = opened? else {
                 // The key was deleted after it was listed.
                 continue;
             };
             exported.keys += 1;
-            let first = download.next().await.transpose()?.unwrap_or_default();
+            let first = match first {
+                Some(first) => first,
+                None => download.next().await.transpose()?.unwrap_or_default(),
+            };
             exported.bytes += first.len() as u64;
             let mut job = Job::Rows(vec![Row {
                 value_len: download.len,
@@ -155,12 +169,23 @@ async fn read(
     Ok(exported)
 }
 
-async fn find(
-    client: &Client,
-    key: &Key,
+/// Starts the download of a large value, and returns it with its first piece.
+async fn open(
+    client: Client,
+    entry: Entry,
     level: Option<Consistency>,
-) -> Result<Option<Download>, Error> {
-    retry(|| client.get_stream(key.to_bytes()).consistency(level)).await
+) -> Result<Option<(Option<Bytes>, Download)>, Error> {
+    let read = || client.get_stream(entry.key.to_bytes()).consistency(level);
+    let Some(mut download) = retry(read).await? else {
+        return Ok(None);
+    };
+    // Memory is reserved only for the listed length.
+    let first = if download.len <= entry.value_len {
+        download.next().await.transpose()?
+    } else {
+        None
+    };
+    Ok(Some((first, download)))
 }
 
 fn row_of(entry: &Entry) -> Row {
@@ -169,5 +194,49 @@ fn row_of(entry: &Entry) -> Row {
         expiry: Expiry::of_time(entry.expires_at),
         version: Some(entry.version),
         ..Row::new(entry.key.clone(), entry.value.clone())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use dunlin_sim::Cluster;
+
+    use super::*;
+
+    #[test]
+    fn large_values_from_afar_overlap_and_keep_their_order() {
+        let regions = ["sa-east-1", "ap-southeast-1"];
+        let cluster = Cluster::new(1).spares(1).regions(regions).seeds(0..1);
+        cluster.run(async |net| {
+            let near = net
+                .client_in_with(regions[0], |it| it.chunk_len = 1 << 10)
+                .await?;
+            for key in 0..40 {
+                near.put(vec![key], vec![key; if key % 4 == 0 { 1 } else { 1_500 }])
+                    .await?;
+            }
+            let far = net.client_in(regions[1]).await?;
+            let (jobs, mut queue) = mpsc::channel(100);
+            let start = net.elapsed();
+            let exported = read(&far, &ExportOptions::default(), &jobs, &mut |_| {}).await?;
+            let took = net.elapsed() - start;
+            assert!(took < Duration::from_secs(4), "{took:?}");
+            assert_eq!((exported.keys, exported.bytes), (40, 45_010));
+            let mut key = 0;
+            while let Ok(job) = queue.try_recv() {
+                match job {
+                    Job::Rows(rows) => {
+                        for row in rows {
+                            key = row.key.as_bytes()[0];
+                            assert_eq!(row.value[0], key);
+                        }
+                    }
+                    job => assert!(matches!(job, Job::Part(part) if part[0] == key)),
+                }
+            }
+            Ok(())
+        });
     }
 }

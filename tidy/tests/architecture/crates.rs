@@ -66,7 +66,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
 const NEVER_EVEN_IN_TESTS: &[(&str, &str)] = &[("quorum", "paxos"), ("paxos", "quorum")];
 
 /// Crates that run on a cluster, as applications do. So their tests may start one.
-const TESTED_ON_CLUSTERS: &[&str] = &["backup", "http"];
+const TESTED_ON_CLUSTERS: &[&str] = &["backup", "exchange", "http"];
 
 #[test]
 fn crates_use_only_what_is_below_them() {

@@ -92,7 +92,7 @@ const FLOORS: &[(&str, &[&str])] = &[
             "core",
             "attempts retries",
             "context error net observer options",
-            "backoff found",
+            "backoff found read_ahead",
             "value",
         ],
     ),

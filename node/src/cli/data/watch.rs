@@ -6,7 +6,7 @@ use std::io::{self, IsTerminal};
 use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStringExt;
 
-use dunlin_client::{ChangeToken, Client, Entry, Key, Level, Stamp, WatchEvent};
+use dunlin_client::{ChangeToken, Client, Entry, Key, Level, ReadAhead, Stamp, WatchEvent};
 use dunlin_protocol::forms::{is_unprintable, printable};
 use rustix::fs::{FileType, fstat};
 use serde_json::{Map, Value};
@@ -176,29 +176,54 @@ async fn print(
     // Writing to a pipe that is full must not hold up the connections.
     let mut stdout = File::from_std(io::stdout().as_fd().try_clone_to_owned()?.into());
     let (mut lines, mut changes) = (Lines::new(watch), 0);
-    while Some(changes) != watch.count
-        && let Some(event) = events.next().await
-    {
-        let Some(mut line) = lines.of(event?) else {
+    let mut texts = ReadAhead::<String>::default();
+    let mut ended = None;
+    loop {
+        let is_open = ended.is_none() && Some(changes) != watch.count && texts.has_capacity();
+        let event = tokio::select! {
+            biased;
+            Some(text) = texts.next() => {
+                stdout.write_all(text.as_bytes()).await?;
+                stdout.flush().await?;
+                continue;
+            }
+            event = events.next(), if is_open => event,
+            else => return Ok(ended.unwrap_or(Ok(()))?),
+        };
+        let event = match event.transpose() {
+            Ok(Some(event)) => event,
+            last => {
+                ended = Some(last.map(drop));
+                continue;
+            }
+        };
+        let Some(mut line) = lines.of(event) else {
             continue;
         };
-        match &mut line {
-            Line::Put(entry) if is_json && !watch.keys_only => {
-                complete(&events.client(), entry).await
-            }
-            Line::Reset(_) => say("note: changes were missed, and all live keys follow"),
-            _ => {}
-        }
-        changes += u64::from(!matches!(line, Line::Reset(_)));
-        let text = if is_json {
-            line.json(watch.keys_only, &events.token())
+        if matches!(line, Line::Reset(_)) {
+            say("note: changes were missed, and all live keys follow");
         } else {
-            line.text(watch.keys_only)
+            changes += 1;
+        }
+        let bytes = if let Line::Put(entry) = &line {
+            entry.value_len
+        } else {
+            0
         };
-        stdout.write_all(text.as_bytes()).await?;
-        stdout.flush().await?;
+        let keys_only = watch.keys_only;
+        let json = is_json.then(|| (events.client(), events.token()));
+        texts.push(bytes, async move {
+            let Some((client, token)) = json else {
+                return line.text(keys_only);
+            };
+            if let Line::Put(entry) = &mut line
+                && !keys_only
+            {
+                complete(&client, entry).await;
+            }
+            line.json(keys_only, &token)
+        });
     }
-    Ok(())
 }
 
 /// Turns events into lines.

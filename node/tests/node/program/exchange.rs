@@ -142,11 +142,12 @@ fn the_last_row_of_a_key_wins_and_bad_rows_are_counted() {
 fn an_export_and_an_import_fail_if_their_keyspace_is_swapped() {
     let home = Home::new();
     let dev = home.dev(1);
-    fs::write(home.path("chunked"), bytes(300_000, 1)).expect("written");
+    fs::write(home.path("chunked"), bytes(2_000_000, 1)).expect("written");
     for name in ["live", "restored"] {
         home.dunlin(&format!("keyspace create {name}")).expect(0);
     }
-    for key in 0..12 {
+    // More than an export reads ahead.
+    for key in 0..14 {
         home.dunlin(&format!("put {key} --file chunked --keyspace live"))
             .expect(0);
     }
