@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use dunlin_client::{Client, NodeId, RepairStatus};
+use dunlin_client::{Client, NodeId, RepairStatus, boxed, join_all};
 use dunlin_protocol::phrase::STOP_NODE;
 use dunlin_protocol::{Change, Epoch, Replicas, Status, Topology, Version};
 use tokio::time::{Instant, sleep};
@@ -96,21 +96,18 @@ pub async fn accept_loss(client: &Client, damage: &Damage) -> Result<(), AdminEr
     } else {
         give_up_nodes(client, damage, &damage.gone).await?.epoch
     };
-    let (mut current, mut old) = (Vec::new(), Vec::new());
-    for node in damage.damaged.keys().copied() {
-        if client.member_version(node).await?.newest >= Version::SURVIVORS.0 {
-            current.push(node)
-        } else {
-            old.push(node)
-        }
-    }
+    let damaged = BTreeSet::from_iter(damage.damaged.keys().copied());
+    let current = with_salvage(client, &damaged).await?;
+    let old = &damaged - &current;
+    // One after the other, because each may impose a topology.
     for node in &current {
         give_up_damage(client, *node, epoch).await?;
     }
     if !current.is_empty() {
-        for node in current.into_iter().chain(copying(damage)) {
-            await_salvage(client, node).await?;
-        }
+        on_each(&(&current | &copying(damage)), |node| {
+            await_salvage(client, node)
+        })
+        .await?;
         sleep(SPREAD).await;
         // Until then a quorum may miss a record that one replica has kept. The salvage has
         // succeeded even if a replica is away, or the catch-up takes longer.
@@ -145,19 +142,42 @@ async fn restore_fallbacks(
     damage: &Damage,
     gone: &BTreeSet<NodeId>,
 ) -> Result<(), AdminError> {
-    for node in copying(damage).difference(gone).copied() {
-        if client.member_version(node).await?.newest >= Version::SURVIVORS.0 {
-            let change = Change::Recover {
-                gone: gone.iter().copied().collect(),
-                epoch: Change::ANNOUNCED,
-            };
-            client
-                .change_members_by(node, change, CHANGE_TIMEOUT)
-                .await?;
-            await_salvage(client, node).await?;
-        }
-    }
-    Ok(())
+    let change = &Change::Recover {
+        gone: gone.iter().copied().collect(),
+        epoch: Change::ANNOUNCED,
+    };
+    let nodes = with_salvage(client, &(&copying(damage) - gone)).await?;
+    let restore = |node| async move {
+        client
+            .change_members_by(node, change.clone(), CHANGE_TIMEOUT)
+            .await?;
+        await_salvage(client, node).await
+    };
+    on_each(&nodes, restore).await.map(drop)
+}
+
+/// Takes a step on all these nodes concurrently.
+async fn on_each<T, F>(
+    nodes: &BTreeSet<NodeId>,
+    step: impl Fn(NodeId) -> F,
+) -> Result<Vec<T>, AdminError>
+where
+    F: Future<Output = Result<T, AdminError>> + Send,
+{
+    let steps = nodes.iter().map(|node| boxed(step(*node))).collect();
+    join_all(steps).await.into_iter().collect()
+}
+
+/// Returns the nodes whose release salvages damaged replicas.
+async fn with_salvage(
+    client: &Client,
+    nodes: &BTreeSet<NodeId>,
+) -> Result<BTreeSet<NodeId>, AdminError> {
+    let ask = |node| async move {
+        let newest = client.member_version(node).await?.newest;
+        Ok((newest >= Version::SURVIVORS.0).then_some(node))
+    };
+    Ok(on_each(nodes, ask).await?.into_iter().flatten().collect())
 }
 
 async fn await_salvage(client: &Client, node: NodeId) -> Result<(), AdminError> {
