@@ -138,6 +138,20 @@ impl Client {
         client.configure(name, change, settings).await
     }
 
+    /// Takes a region out of a keyspace, and of all that share its assignment. Needs version 3.
+    #[doc(hidden)]
+    pub async fn leave_region(&self, id: KeyspaceId, region: &str) -> Result<(), Error> {
+        let edit = KeyspaceEdit::LeaveRegion(region.to_owned());
+        let request = |epoch| ClientRequest::EditKeyspace(id, edit.clone(), epoch);
+        let asked = self.request_change(request, self.core.timeout()).await;
+        let is_made = |topology: &Topology| {
+            topology
+                .replication(id)
+                .is_none_or(|it| !it.regions.contains_key(region))
+        };
+        self.await_change(asked, is_made).await
+    }
+
     /// Gives a keyspace another name, and returns it. Succeeds once no quorum can answer under the
     /// old name any more, which is free then. Rights go by the name, so those for the new one hold.
     ///

@@ -3,6 +3,7 @@
 mod chore;
 mod invariants;
 mod recovery;
+mod region;
 
 use std::collections::BTreeSet;
 
@@ -24,6 +25,7 @@ pub use self::chore::{Chore, give_up_damaged};
 use self::invariants::debug_assert_follows;
 use self::recovery::give_up;
 pub use self::recovery::{impose, is_void};
+pub use self::region::{leave_region, without_region};
 
 /// Why the topology cannot change like this.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]

@@ -212,7 +212,7 @@ pub(crate) fn rename(next: &mut Topology, id: KeyspaceId, name: &str) -> Result<
 }
 
 /// Places partitions by a new rule. Without any, it places them for the first time.
-fn assign(
+pub(crate) fn assign(
     next: &Topology,
     (factor, replication): Rule,
     partitions: Vec<Replicas>,
@@ -324,21 +324,21 @@ pub(crate) fn clear_drops(next: &mut Topology) {
     }
 }
 
-fn rule_of(topology: &Topology, keyspace: &Keyspace) -> Rule {
+pub(crate) fn rule_of(topology: &Topology, keyspace: &Keyspace) -> Rule {
     let assignment = &topology.assignments[usize::from(keyspace.assignment)];
     (assignment.factor, assignment.replication.clone())
 }
 
 /// Checks that the topology is not too large. While partitions move, it has up to twice as many
 /// replicas.
-fn check_room(next: &Topology) -> Result<(), ChangeError> {
+pub(crate) fn check_room(next: &Topology) -> Result<(), ChangeError> {
     match encode_topology(next).len() {
         len if len > MAX_TOPOLOGY_BYTES / 2 => Err(KeyspaceError::NoRoom.into()),
         _ => Ok(()),
     }
 }
 
-fn check_levels(keyspace: &Keyspace, rule: &Rule) -> Result<(), KeyspaceError> {
+pub(crate) fn check_levels(keyspace: &Keyspace, rule: &Rule) -> Result<(), KeyspaceError> {
     let (replicas, levels) = (rule.0, [keyspace.read_level, keyspace.write_level]);
     if rule.1.serial == Serial::Off && levels.contains(&Level::Serial) {
         return Err(KeyspaceError::SerialOff);

@@ -4,10 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use dunlin_client::{Client, KeyspaceSettings, NodeId};
-use dunlin_membership::Losses;
-use dunlin_protocol::{
-    Keyspace, Level, NodeList, RegionSettings, Serial, Setting, Status, Topology,
-};
+use dunlin_membership::{Losses, without_region};
+use dunlin_protocol::{NodeList, RegionSettings, Setting, Status, Version};
 use tokio::time::{Instant, sleep};
 
 pub use super::loss::{KeyspaceLoss, Loss};
@@ -57,7 +55,7 @@ impl RegionLoss {
         let topology = &damage.topology;
         let gone = members_of(topology, region, |_| true);
         let keyspaces = KeyspaceLoss::all(damage, &gone).filter_map(|(keyspace, mut loss)| {
-            let Some((plain, regional)) = without(topology, keyspace, region) else {
+            let Some((plain, regional)) = without_region(topology, keyspace, region) else {
                 return (loss.loss != Loss::Nothing).then_some(loss);
             };
             loss.loses_home = regional.serial.is_some();
@@ -98,14 +96,18 @@ impl RegionLoss {
             sleep(POLL_INTERVAL).await;
         }
         let topology = client.refresh_topology().await?;
+        let mut done = BTreeSet::new();
         for keyspace in topology.live_keyspaces() {
-            if let Some((plain, regional)) = without(&topology, keyspace, &self.region) {
+            let Some((plain, regional)) = without_region(&topology, keyspace, &self.region) else {
+                continue;
+            };
+            if client.cluster_version() < Version::GROUPS {
+                let settings = KeyspaceSettings::new(&plain).regions(regional);
                 client
-                    .alter_keyspace_with(
-                        &keyspace.name,
-                        &KeyspaceSettings::new(&plain).regions(regional),
-                    )
+                    .alter_keyspace_with(&keyspace.name, &settings)
                     .await?;
+            } else if done.insert(keyspace.assignment) {
+                client.leave_region(keyspace.id, &self.region).await?;
             }
         }
         Ok(())
@@ -151,33 +153,7 @@ async fn look(client: &Client, region: &str, timeout: Duration) -> Result<Damage
     Ok(damage)
 }
 
-/// Returns the settings that take a region out of a keyspace, or `None` if it does not name it.
-fn without(
-    topology: &Topology,
-    keyspace: &Keyspace,
-    region: &str,
-) -> Option<(Vec<Setting>, RegionSettings)> {
-    let rule = topology.replication(keyspace.id)?;
-    let mut regions = rule.regions.clone();
-    let lost = regions.remove(region)?;
-    let (mut plain, mut regional) = (Vec::new(), RegionSettings::default());
-    if matches!(&rule.serial, Serial::Home(home) if home == region) {
-        regional.serial = Some(Serial::Global);
-    }
-    if regions.is_empty() {
-        plain.push(Setting::Replicas(lost));
-        return Some((plain, regional));
-    }
-    // A default level that names more replicas than are left would be refused.
-    let left = regions.values().map(|count| usize::from(*count)).sum();
-    let is_too_high = |level: Level| level.need(left) > left;
-    plain.extend(is_too_high(keyspace.read_level).then_some(Setting::ReadLevel(Level::All)));
-    plain.extend(is_too_high(keyspace.write_level).then_some(Setting::WriteLevel(Level::All)));
-    regional.regions = Some(regions);
-    Some((plain, regional))
-}
-
-/// Names the settings from [`without`] as options of `dunlin keyspace alter`.
+/// Names the settings from [`without_region`] as options of `dunlin keyspace alter`.
 fn options(plain: &[Setting], regional: &RegionSettings) -> Vec<String> {
     let serial = regional.serial.iter().map(|_| "--serial global".to_owned());
     let regions = regional.regions.iter().map(|regions| {

@@ -111,6 +111,8 @@ pub enum KeyspaceEdit {
     Rename(String),
     /// Its tombstones stay for at least this many milliseconds, or for `grace` if that is longer.
     KeepDeleted(u64),
+    /// It and all keyspaces with the same assignment no longer name this region. From version 3.
+    LeaveRegion(String),
 }
 
 /// The error for a name that no keyspace can have.

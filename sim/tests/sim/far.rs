@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use dunlin_client::Level;
+use dunlin_client::{KeyspaceSettings, Level, RegionSettings};
+use dunlin_node::admin::region_loss::RegionLoss;
 use dunlin_sim::{Cluster, Fault, Noise};
 
 #[test]
@@ -67,4 +68,41 @@ fn comparing_replicas_takes_no_round_trip_for_each_partition() {
                 Ok(())
             });
     }
+}
+
+#[test]
+fn removing_a_region_takes_no_round_trip_for_each_keyspace() {
+    let (kept, lost) = ("sa-east-1", "ap-southeast-1");
+    let cluster = Cluster::new(3).regions([kept, kept, lost]).seeds(0..1);
+    cluster.run(async |net| {
+        let (near, far) = (net.client_in(kept).await?, net.client_in(lost).await?);
+        let rule = RegionSettings::default()
+            .replicas_in(kept, 2)
+            .replicas_in(lost, 1);
+        let settings = KeyspaceSettings::default().regions(rule);
+        for name in (0..12).map(|it| it.to_string()) {
+            near.create_keyspace_with(&name, &settings).await?;
+            near.in_keyspace(&name).put("k", 1).await?;
+        }
+        net.crash_region(lost);
+        net.sleep(Duration::from_secs(30)).await;
+        let timeout = Duration::from_secs(5);
+        let loss = Box::pin(RegionLoss::assess(&far, lost, timeout)).await?;
+        let start = net.elapsed();
+        Box::pin(loss.accept(&far, timeout)).await?;
+        let took = net.elapsed() - start;
+        assert!(took < Duration::from_secs(15), "{took:?}");
+        let topology = near.refresh_topology().await?;
+        assert_eq!(topology.assignments.len(), 2);
+        for name in (0..12).map(|it| it.to_string()) {
+            let id = topology.keyspace_named(&name).ok_or("it is gone")?.id;
+            assert!(
+                topology
+                    .replication(id)
+                    .is_some_and(|it| it.regions.keys().eq([kept]))
+            );
+            assert!(near.in_keyspace(&name).get("k").await?.is_some());
+        }
+        Ok(())
+    });
 }

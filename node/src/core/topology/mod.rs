@@ -55,6 +55,7 @@ struct Wanted {
 enum Task {
     Change(Change, ExtendedSettings),
     Rename(KeyspaceId, String),
+    LeaveRegion(KeyspaceId, String),
     Chore(Chore),
     /// Frees the former names that no quorum goes by any more.
     FreeNames,
@@ -193,13 +194,18 @@ impl Reconfigurer {
         cx: &mut JobContext<'_, '_>,
     ) {
         let extension = cx.placement.extension();
-        let allowed = extension.map(|it| it.require(Version::FEED, "this change of a keyspace"));
+        let version = match edit {
+            KeyspaceEdit::LeaveRegion(_) => Version::GROUPS,
+            _ => Version::FEED,
+        };
+        let allowed = extension.map(|it| it.require(version, "this change of a keyspace"));
         if let Some(Err(error)) = allowed {
             let refusal = Outcome::because(Status::PreconditionFailed, error.to_string());
             return answer(Some(to), refusal, cx);
         }
         let task = match edit {
             KeyspaceEdit::Rename(name) => Task::Rename(keyspace, name),
+            KeyspaceEdit::LeaveRegion(region) => Task::LeaveRegion(keyspace, region),
             KeyspaceEdit::KeepDeleted(millis) => {
                 let mut extended = ExtendedSettings::default();
                 extended.keep_deleted_millis = Some(millis);

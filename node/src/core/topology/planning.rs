@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use dunlin_membership::{Losses, next_topology_with};
+use dunlin_membership::{Losses, leave_region, next_topology_with};
 use dunlin_protocol::{Change, Extended, Millis, NodeId, Outcome, Status, Topology};
 
 use super::{Task, Waiter, Wanted, extending, lost, renames};
@@ -48,6 +48,9 @@ impl Plan {
                     .and_then(|next| extending::configure(whole, extend(next), change, extended))
             }
             Task::Rename(keyspace, name) => extending::rename(whole, *keyspace, name),
+            Task::LeaveRegion(keyspace, region) => {
+                leave_region(present, *keyspace, region).map(extend)
+            }
             Task::Chore(chore) => chore.next_topology(present).map(extend),
             Task::FreeNames => Ok(renames::free_names(whole, &self.fenced, self.now)),
         };
@@ -60,7 +63,10 @@ impl Plan {
         }
         let is_alive = |node| self.alive.contains(&node);
         let missing = |it: &Topology| Losses::with_only(it, is_alive).missing_quorums();
-        let is_alter = matches!(self.task, Task::Change(Change::AlterKeyspace { .. }, _));
+        let is_alter = matches!(
+            self.task,
+            Task::Change(Change::AlterKeyspace { .. }, _) | Task::LeaveRegion(..)
+        );
         if is_alter && missing(&next.topology) > missing(present) {
             let message = "partitions would have no quorum, because nodes are down: start or replace those first";
             return Err(Outcome::because(Status::Unavailable, message));

@@ -250,6 +250,11 @@ fn of_request(request: &ClientRequest, name: &dyn Fn(KeyspaceId) -> String) -> O
             KeyspaceEdit::Rename(to) => {
                 Entry::new("keyspace.rename", name(*id), format!("to={to}"))
             }
+            KeyspaceEdit::LeaveRegion(region) => Entry::new(
+                "keyspace.alter",
+                name(*id),
+                format!("leave_region={region}"),
+            ),
             KeyspaceEdit::KeepDeleted(millis) => {
                 let details = format!("keep_deleted_millis={millis}");
                 Entry::new("keyspace.alter", name(*id), details)

@@ -1,10 +1,10 @@
 //! The bytes of the messages about groups of keyspaces, which wire version 3 adds.
 
 use dunlin_protocol::message::{
-    AskChanges, Changes, Partitions, PeerReply, PeerReplyBody, PeerRequest, RepairReply,
-    RepairRequest, Unit,
+    AskChanges, Changes, ClientRequest, Partitions, PeerReply, PeerReplyBody, PeerRequest,
+    RepairReply, RepairRequest, Unit,
 };
-use dunlin_protocol::{Epoch, KeyspaceId, Millis, PartitionId};
+use dunlin_protocol::{Epoch, KeyspaceEdit, KeyspaceId, Millis, PartitionId};
 
 use super::check;
 
@@ -58,5 +58,16 @@ fn replies_are_what_they_were() {
         &replies.map(reply),
         PeerReply::write,
         PeerReply::read,
+    );
+}
+
+#[test]
+fn edits_are_what_they_were() {
+    let edit = KeyspaceEdit::LeaveRegion("eu".into());
+    check(
+        (GOLDEN, "GroupEdit"),
+        &[ClientRequest::EditKeyspace(KeyspaceId(1), edit, Epoch(2))],
+        ClientRequest::write,
+        ClientRequest::read,
     );
 }
