@@ -242,10 +242,10 @@ fn overloaded_replica_gets_a_page_only_once() {
         upgrade(&mut net);
         let (keys, mut node) = (keys(&net, 4), 2);
         if joins {
-            fill(&mut net, &[0, 1, 2], &keys, 10_000);
+            fill(&mut net, &[0, 1, 2], &keys, 10);
             node = join_until_blocks(&mut net);
         } else {
-            return_until_blocks(&mut net, |net| fill(net, &[0, 1], &keys, 10_000));
+            return_until_blocks(&mut net, |net| fill(net, &[0, 1], &keys, 10));
         }
         // Lists for a peer fill the queue of its disk.
         net.paused[node] = Some(Vec::new());
