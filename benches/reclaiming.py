@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures whether expiry and collection keep up with writes, and the catch-up of large values.
 
-The part `full` mounts a file system, which needs root.
+The part `full` mounts a file system, which needs root, and `tombstones` needs a C compiler.
 """
 
 import argparse
@@ -10,6 +10,7 @@ import os
 import re
 import shutil
 import signal
+import subprocess
 import sys
 import tempfile
 import time
@@ -18,6 +19,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from pathlib import Path
+from unittest.mock import patch
 
 from catch_up import restart
 from dunlin_dev import Cluster, Processes, folder_on_disk
@@ -100,6 +102,26 @@ def serial(options: argparse.Namespace, stack: ExitStack) -> None:
     expiring(options, stack, "Serial values", "--level", "serial", "--clients", options.clients)
 
 
+def tombstones(options: argparse.Namespace, stack: ExitStack) -> None:
+    """Deletes what it has stored, and restarts the cluster with a clock past the grace period."""
+    wan = ["--regions", "a,b,c", "--wan", options.wan] if options.wan != "0" else []
+    folder = stack.enter_context(tempfile.TemporaryDirectory(dir=folder_on_disk()))
+    with Processes() as processes:
+        cluster = Cluster(options.program, folder, processes, wan)
+        cluster.ask("keyspace", "create", KEYSPACE)
+        words = f"bench put --keyspace {KEYSPACE} --keys {10**12} --seconds {options.seconds}"
+        stored = cluster.ask(*words.split(), "--batch", 100, "--clients", 64)["per_second"]
+        cluster.ask("delete", "--prefix", "", "--yes", "--keyspace", KEYSPACE)
+        cluster.ask("repair")
+    source, library = Path(__file__).with_name("later_clock.c"), f"{folder}/later_clock.so"
+    subprocess.run(["cc", "-O2", "-shared", "-fPIC", source, "-o", library], check=True)
+    with patch.dict(os.environ, LD_PRELOAD=library):
+        node = Node(Cluster(options.program, folder, stack.enter_context(Processes()), wan), 1)
+    wait(lambda: node.count("dunlin_tombstones") > 0)
+    total = node.count("dunlin_tombstones")
+    compare("Tombstones", stored, drain_rate(lambda: node.count("dunlin_tombstones"), total))
+
+
 def large(options: argparse.Namespace, stack: ExitStack) -> None:
     """Overwrites one key. A quota then makes all replaced values due together."""
     cluster = start(options.program, stack, "--nodes", "1")
@@ -155,11 +177,11 @@ def chunks(options: argparse.Namespace, stack: ExitStack) -> None:
 
 
 def main() -> None:
-    parts = {part.__name__: part for part in (plain, serial, large, full, chunks)}
+    parts = {part.__name__: part for part in (plain, serial, tombstones, large, full, chunks)}
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("program", help="the program dunlin, built with --release")
     parser.add_argument("--parts", nargs="+", choices=parts, default=list(parts))
-    parser.add_argument("--wan", default="50ms", help="round trip for plain and serial, or 0")
+    parser.add_argument("--wan", default="50ms", help="round trip in the first three parts, or 0")
     parser.add_argument("--seconds", type=int, default=10, help="duration of their load")
     parser.add_argument("--clients", type=int, default=64, help="clients that store serial values")
     parser.add_argument("--values", type=int, default=4000, help="overwrites of a large value")
