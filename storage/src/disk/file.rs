@@ -1,11 +1,11 @@
 //! `FileDisk`: a directory of the file system.
 
-use std::fs::{DirBuilder, File, OpenOptions, Permissions, TryLockError};
+use std::fs::{DirBuilder, File, Metadata, OpenOptions, Permissions, TryLockError};
 use std::io;
 #[cfg(target_os = "linux")]
 use std::io::IoSliceMut;
 use std::num::NonZeroU64;
-use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -20,6 +20,10 @@ use crate::place::{SEGMENTS_DIR, TABLES_DIR};
 
 /// A multiple of every page size. The kernel evicts only whole pages.
 const PAGES: u64 = 2 << 20;
+
+/// Bytes of a deleted file that are freed at once. With online discard (TRIM), freeing a whole
+/// table can block the device for tens of milliseconds, and a compaction deletes many in a row.
+const FREED_AT_ONCE: u64 = 2 << 20;
 
 /// A directory of the file system. While this value exists, it holds a lock (`flock`) on the file
 /// LOCK, unless it was opened only for reading.
@@ -85,7 +89,7 @@ impl FileDisk {
         Ok(disk)
     }
 
-    /// Opens a data directory only for reading, even if another process uses it. Nothing is locked,
+    /// Opens a data directory only for reading, even if another process uses it. Nothing is
     /// created or written, and every change fails with [`io::ErrorKind::ReadOnlyFilesystem`]. If
     /// the system supports it, reads do not push other data out of its cache.
     pub fn open_to_read(dir: impl AsRef<Path>) -> Self {
@@ -107,6 +111,18 @@ impl FileDisk {
     pub fn dir(&self) -> &Path {
         &self.dir
     }
+}
+
+/// Truncates an unlinked file in steps, unless it has another name or a read-only disk has it open.
+fn free_gradually(file: &File) -> io::Result<()> {
+    let metadata = file.metadata()?;
+    if metadata.nlink() > 0 || file.try_lock().is_err() {
+        return Ok(());
+    }
+    let steps = 0..metadata.len().div_ceil(FREED_AT_ONCE);
+    steps
+        .rev()
+        .try_for_each(|step| file.set_len(step * FREED_AT_ONCE))
 }
 
 fn make_private_dir(dir: &Path) -> io::Result<()> {
@@ -156,6 +172,10 @@ impl Disk for FileDisk {
         if !is_writable {
             // This is a hint. Not every file system and kernel takes it.
             let _ = rustix::fs::fadvise(&file, 0, None, Advice::NoReuse);
+            // This keeps the file whole if its owner deletes it.
+            if name != Self::LOCK {
+                let _ = file.try_lock_shared();
+            }
         }
         Ok(Arc::new(OpenFile::new(file)))
     }
@@ -173,7 +193,17 @@ impl Disk for FileDisk {
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        retry(|| std::fs::remove_file(self.writable()?.join(name)))
+        let path = self.writable()?.join(name);
+        // A snapshot has hard links to the files.
+        let is_gradual = |it: Metadata| it.is_file() && it.nlink() == 1 && it.len() > FREED_AT_ONCE;
+        let is_gradual = path.symlink_metadata().is_ok_and(is_gradual);
+        let file = is_gradual.then(|| OpenOptions::new().write(true).open(&path));
+        retry(|| std::fs::remove_file(&path))?;
+        if let Some(Ok(file)) = file {
+            // After an error, closing the file frees the rest.
+            let _ = free_gradually(&file);
+        }
+        Ok(())
     }
 
     fn list(&self, dir: &str) -> io::Result<Vec<String>> {
@@ -327,6 +357,29 @@ mod tests {
         assert_eq!(
             disk.open("a").err().map(|e| e.kind()),
             Some(io::ErrorKind::NotFound)
+        );
+    }
+
+    #[test]
+    fn a_large_file_is_truncated_only_if_nobody_else_needs_it() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let disk = FileDisk::open(dir.path()).expect("opens");
+        let (names, len) = (["unused", "linked", "read"], 3 * FREED_AT_ONCE);
+        let files = names.map(|name| disk.create(name).expect("creates"));
+        files
+            .iter()
+            .for_each(|file| file.truncate(len).expect("grows"));
+        disk.link("linked", "link").expect("links");
+        std::os::unix::fs::symlink("link", dir.path().join("symlink")).expect("links");
+        let _read = FileDisk::open_to_read(dir.path())
+            .open("read")
+            .expect("opens");
+        for name in names.into_iter().chain(["symlink"]) {
+            disk.remove(name).expect("removes");
+        }
+        assert_eq!(
+            files.map(|file| file.len().expect("is open")),
+            [0, len, len]
         );
     }
 

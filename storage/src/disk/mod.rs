@@ -40,7 +40,7 @@ pub trait Disk: Send + Sync {
     fn link(&self, from: &str, to: &str) -> io::Result<()>;
     /// Creates a directory and its parents, unless they exist.
     fn make_dir(&self, dir: &str) -> io::Result<()>;
-    /// Removes a file.
+    /// Removes a file. Its open handles on this disk may find it truncated.
     fn remove(&self, name: &str) -> io::Result<()>;
     /// Returns the names of the files in a directory, in order and without the directory's own
     /// name. The data directory itself has the empty name.
