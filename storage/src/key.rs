@@ -75,9 +75,11 @@ pub(crate) fn split_key(key: &[u8]) -> Option<KeyRef<'_>> {
 /// keys have the same order.
 #[inline]
 pub(crate) fn key_head(key: &[u8]) -> u128 {
+    if let Some(head) = key.first_chunk() {
+        return u128::from_be_bytes(*head);
+    }
     let mut head = [0; 16];
-    let len = key.len().min(head.len());
-    head[..len].copy_from_slice(&key[..len]);
+    head[..key.len()].copy_from_slice(key);
     u128::from_be_bytes(head)
 }
 

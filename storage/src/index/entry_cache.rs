@@ -177,7 +177,7 @@ impl EntryCache {
 
     /// See [`Shard::touch`](crate::index::shard::Shard::touch).
     #[inline]
-    pub(super) fn touch(&self, hash: u64, depth: usize) -> u32 {
+    pub(crate) fn touch(&self, hash: u64, depth: usize) -> u32 {
         match (self.buckets.get(self.bucket(hash as u32)), depth) {
             (Some(Bucket(slots)), 0) => slots[0].tag ^ slots[WAYS - 1].tag,
             (Some(Bucket(slots)), 1) => {

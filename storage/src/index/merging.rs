@@ -4,6 +4,7 @@ use std::cmp::Ordering;
 
 use crate::error::ReadError;
 use crate::index::frozen::FrozenCursor;
+use crate::key::key_head;
 use crate::place::Position;
 use crate::table::RunCursor;
 
@@ -50,55 +51,74 @@ impl Source {
     }
 }
 
+/// A source that is not at its end.
+struct Ranked {
+    /// The [head](key_head) of the current key, which decides most comparisons.
+    head: u128,
+    /// 0 for the newest source.
+    age: usize,
+    /// Boxed, because sources often change places.
+    source: Box<Source>,
+}
+
+impl Ranked {
+    #[inline]
+    fn compare_keys(&self, other: &Self) -> Ordering {
+        let by_head = self.head.cmp(&other.head);
+        by_head.then_with(|| self.source.key().cmp(&other.source.key()))
+    }
+
+    #[inline]
+    fn compare(&self, other: &Self) -> Ordering {
+        self.compare_keys(other).then(self.age.cmp(&other.age))
+    }
+}
+
 /// Merges several sources. Each key comes once, with its newest body.
 pub(crate) struct Merging {
-    /// The sources that are not at their end, each with its age, 0 being the newest. They are
-    /// ordered by key, and the newest comes first among those with the same key. They are boxed
-    /// because they often change places.
-    sources: Vec<(usize, Box<Source>)>,
+    /// Ordered by key. The newest comes first among those with the same key.
+    sources: Vec<Ranked>,
 }
 
 impl Merging {
     /// Makes a merge of these sources, the newest first.
     pub(crate) fn new(sources: Vec<Source>) -> Self {
-        let is_there = |(age, source): (usize, Source)| {
-            source.key().is_some().then(|| (age, Box::new(source)))
+        let rank = |(age, source): (usize, Source)| {
+            Some(Ranked {
+                head: key_head(source.key()?),
+                age,
+                source: Box::new(source),
+            })
         };
-        let mut sources: Vec<_> = sources
-            .into_iter()
-            .enumerate()
-            .filter_map(is_there)
-            .collect();
-        sources.sort_by(compare);
+        let mut sources: Vec<_> = sources.into_iter().enumerate().filter_map(rank).collect();
+        sources.sort_by(Ranked::compare);
         Self { sources }
     }
 
     /// The current key, or `None` at the end.
     pub(crate) fn key(&self) -> Option<&[u8]> {
-        self.sources.first().and_then(|(_, source)| source.key())
+        self.sources.first().and_then(|it| it.source.key())
     }
 
     pub(crate) fn body(&self) -> &[u8] {
-        self.sources
-            .first()
-            .map_or(&[], |(_, source)| source.body())
+        self.sources.first().map_or(&[], |it| it.source.body())
     }
 
     /// The position after the newest frame of the current key, or zero if it is in a table.
     pub(crate) fn position(&self) -> Position {
         self.sources
             .first()
-            .map_or(Position::ZERO, |(_, source)| source.position())
+            .map_or(Position::ZERO, |it| it.source.position())
     }
 
     /// Moves on to the next key, past older entries of this one.
     pub(crate) fn advance(&mut self) -> Result<(), ReadError> {
-        while self.sources.len() > 1 && self.sources[1].1.key() == self.sources[0].1.key() {
-            self.sources[1].1.advance()?;
+        while self.sources.len() > 1 && self.sources[1].compare_keys(&self.sources[0]).is_eq() {
+            self.sources[1].source.advance()?;
             self.settle(1);
         }
-        if let Some((_, first)) = self.sources.first_mut() {
-            first.advance()?;
+        if let Some(first) = self.sources.first_mut() {
+            first.source.advance()?;
             self.settle(0);
         }
         Ok(())
@@ -107,21 +127,17 @@ impl Merging {
     /// Restores the order after a source has moved on. Usually it stays where it is.
     #[inline]
     fn settle(&mut self, mut at: usize) {
-        if self.sources[at].1.key().is_none() {
+        let Some(key) = self.sources[at].source.key() else {
             self.sources.remove(at);
             return;
-        }
-        while at + 1 < self.sources.len()
-            && compare(&self.sources[at], &self.sources[at + 1]) == Ordering::Greater
+        };
+        self.sources[at].head = key_head(key);
+        while at + 1 < self.sources.len() && self.sources[at].compare(&self.sources[at + 1]).is_gt()
         {
             self.sources.swap(at, at + 1);
             at += 1;
         }
     }
-}
-
-fn compare((age_a, a): &(usize, Box<Source>), (age_b, b): &(usize, Box<Source>)) -> Ordering {
-    a.key().cmp(&b.key()).then(age_a.cmp(age_b))
 }
 
 #[cfg(test)]

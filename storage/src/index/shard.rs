@@ -28,6 +28,9 @@ const ENTRY_OVERHEAD: usize = size_of::<Slot>() + 12;
 /// each partition.
 const ORDERED_TOGETHER: u32 = 512;
 
+/// Maximum number of entries that are prefetched for a sort. They fit the processor's cache.
+const TOUCHED_BEFORE_SORT: usize = 1024;
+
 /// Slots are searched for expired values in groups of this size.
 const EXPIRY_GROUP: usize = 64;
 
@@ -217,6 +220,11 @@ impl Shard {
         let Some((first, others)) = slots.split_first() else {
             return;
         };
+        // The loops below branch on each key, so they would wait for one cache miss at a time.
+        let key_at = |slot: &u32| self.slots[*slot as usize].key_at as usize;
+        let touched = || slots.iter().take(TOUCHED_BEFORE_SORT).map(key_at);
+        std::hint::black_box(touched().fold(0, |read, at| read ^ at));
+        std::hint::black_box(touched().fold(0, |read, at| read ^ touch_lines(&self.arena[at..])));
         let first = self.key(*first);
         let shared = others.iter().fold(first.len(), |shared, slot| {
             let both = first[..shared].iter().zip(self.key(*slot));

@@ -15,6 +15,9 @@ use crate::key::{KeyRef, Prefix, hash_key, split_key};
 use crate::place::Position;
 use crate::table::{Block, BlockCache, BlockCursor, Located, PassedOver, Table, TableId};
 
+/// Maximum number of filters that are prefetched for a key.
+const TOUCHED_FILTERS: usize = 16;
+
 /// Frozen memtables and tables at one moment. A view never changes, but the engine replaces it by
 /// newer ones.
 #[derive(Clone, Default)]
@@ -58,6 +61,7 @@ impl View {
     /// Searches for a key without I/O.
     #[inline]
     pub(crate) fn probe(&self, key: &[u8], hash: u64) -> Probe<'_> {
+        std::hint::black_box(self.touch(key, hash));
         for frozen in &self.frozen {
             if let Some((body, position)) = frozen.get(hash, key) {
                 return Probe::Found(body, position);
@@ -91,10 +95,13 @@ impl View {
     /// computed from it. A caller that will search for many keys does this first for all of them,
     /// so that the processor waits for their memory at the same time.
     pub(crate) fn touch(&self, key: &[u8], hash: u64) -> u32 {
-        self.levels
-            .ranges(key)
-            .flatten()
-            .fold(0, |read, table| read ^ table.touch(hash))
+        // Cache misses overlap only if few instructions lie between them.
+        let (mut words, mut count) = ([&0; TOUCHED_FILTERS], 0);
+        self.levels.ranges(key).flatten().for_each(|table| {
+            words[count % TOUCHED_FILTERS] = table.filter_word(hash);
+            count += 1;
+        });
+        words.iter().fold(0, |read, word| read ^ **word)
     }
 
     /// Prefetches the block that a search for the key will read first, if there is one.

@@ -1,5 +1,5 @@
-//! Bloom filters: they pass every key that is in the table. Of other keys they pass about one in a
-//! hundred (a false positive), or one in two thousand above the lowest level.
+//! Bloom filters: they pass every key that is in the table. Of other keys they pass about one in
+//! 750 (a false positive), or one in two thousand above the lowest level.
 //!
 //! A filter is split into blocks of 32 bytes (Putze, Sanders, Singler 2007; the layout of Parquet),
 //! so that a lookup touches one cache line. The high 32 bits of the key's hash, times the number of
@@ -17,8 +17,9 @@ const SALTS: [u32; 8] = [
     0x9efc_4947,
     0x5c6b_fb31,
 ];
-/// For a table with nothing older below it. Most keys are usually there.
-pub(crate) const BITS_PER_KEY: usize = 10;
+/// For a table with nothing older below it. Most keys are usually there. Each put looks its key up
+/// first, so a false positive makes the put of a new key wait for the disk.
+pub(crate) const BITS_PER_KEY: usize = 16;
 /// For a table above that. An absent key is tested by one filter in each level, and by many if much
 /// was written recently. So the few keys of the upper levels cause most false positives, and more
 /// bits for them pay off (Monkey: Dayan, Athanassoulis, Idreos 2017).
@@ -51,19 +52,20 @@ impl Filter {
             return true;
         }
         let block = &self.blocks[self.block(hash)];
-        block
-            .iter()
-            .zip(SALTS)
-            .all(|(word, salt)| word & bit(hash, salt) != 0)
+        // A branch for each word would be unpredictable.
+        let has_half = |from: usize| {
+            let missing = |word: usize| !block[word] & bit(hash, SALTS[word]);
+            (from..from + 4).fold(0, |all, word| all | missing(word)) == 0
+        };
+        has_half(0) && has_half(4)
     }
 
-    /// Reads the memory that [`may_contain`](Self::may_contain) will need, so that it is in the
-    /// processor's cache by then.
+    /// Returns a word in the cache line that [`may_contain`](Self::may_contain) will read.
     #[inline]
-    pub(crate) fn touch(&self, hash: u64) -> u32 {
+    pub(crate) fn word(&self, hash: u64) -> &u32 {
         self.blocks
             .get(self.block(hash))
-            .map_or(0, |block| block[0])
+            .map_or(&0, |block| &block[0])
     }
 
     fn block(&self, hash: u64) -> usize {
@@ -124,7 +126,7 @@ mod tests {
         let filter = Filter::of(&hashes, BITS_PER_KEY);
         assert!(hashes.iter().all(|hash| filter.may_contain(*hash)));
         assert!(
-            (200..2_000).contains(&wrong(&filter)),
+            (50..250).contains(&wrong(&filter)),
             "{} of 100,000",
             wrong(&filter)
         );

@@ -200,6 +200,12 @@ impl Table {
         self.meta.id
     }
 
+    /// Roughly the file's length without compression.
+    pub(crate) fn expanded_len(&self) -> u64 {
+        let blocks = u64::from(self.meta.blocks) * super::BLOCK_LEN as u64;
+        self.meta.file_len.max(blocks)
+    }
+
     /// The memory that the table takes.
     pub(crate) fn len_in_memory(&self) -> usize {
         self.filter.len_bytes()
@@ -252,10 +258,10 @@ impl Table {
         self.filter.may_contain(hash) && *self.meta.smallest <= *key && *key <= *self.meta.largest
     }
 
-    /// See [`Filter::touch`].
+    /// See [`Filter::word`].
     #[inline]
-    pub(crate) fn touch(&self, hash: u64) -> u32 {
-        self.filter.touch(hash)
+    pub(crate) fn filter_word(&self, hash: u64) -> &u32 {
+        self.filter.word(hash)
     }
 
     /// Returns the body of a key's entry, and the block if its other entries are worth caching.

@@ -37,6 +37,7 @@ impl Engine {
         loop {
             let mut guard = self.memtable.lock(key.partition);
             let shard = &mut *guard;
+            std::hint::black_box(shard.cache.touch(full.hash, 0));
             let slot = shard.find(full.hash, full.bytes());
             let view;
             let (body, position) = if let Some(slot) = slot {
