@@ -203,7 +203,8 @@ def engine(plan: Plan) -> list[str]:
     cargo += ["--scale", 0.01 if plan.is_quick else 1, "--rows"]
     gets = output(*cargo, "get-10x").splitlines()
     # One load takes RocksDB half an hour.
-    load = output(*cargo, "load-100m,load-100m-slowest,load-100m-p99.9", "--runs", 1)
+    rows = "load-100m,load-100m-slowest,load-100m-p99.9,load-100m-written"
+    load = output(*cargo, rows, "--runs", 1)
     return gets + [line for line in load.splitlines() if line.startswith("| `load")]
 
 

@@ -27,6 +27,8 @@ marks! {
     TooManyAnswers,
     /// A replica refused a request because too many reads waited for its disk.
     TooManyReads,
+    /// The engine flushed a memtable while a compaction was in progress.
+    FlushDuringCompaction,
     /// A node refused a first attempt because its id was not near the node's time.
     IdNotNear,
     /// A node refused an operation because its id had expired.

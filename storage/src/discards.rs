@@ -119,7 +119,8 @@ impl Discards {
     /// of theirs, and damage of it counts.
     pub(crate) fn outlast(&mut self, known: &Self, next_table: u64) {
         for (pair, until) in &mut self.pairs {
-            if known.pairs.get(pair) != Some(until) {
+            // Comparing the moments would let concurrent jobs postpone each other's forever.
+            if !known.pairs.contains_key(pair) {
                 until.table = next_table;
             }
         }

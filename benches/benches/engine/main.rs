@@ -48,7 +48,8 @@ struct Arguments {
 const HELP: &str = "cargo bench -p dunlin-benches --bench engine [--features peers,rocksdb] -- [OPTIONS]
 
   --rows a,b     only these rows (see the first column of the table); also these, which take long:
-                 load-20m, scan-5m, get-10x, load-100m, load-100m-slowest, load-100m-p99.9
+                 load-20m, scan-5m, get-10x, load-100m, load-100m-slowest, load-100m-p99.9,
+                 load-100m-written
   --stores a,b   only these stores: ours, fjall, redb, lmdb, rocksdb
   --runs N       runs of each measurement; the table shows medians (3)
   --scale F      multiplies the numbers of keys (1.0)

@@ -1,10 +1,10 @@
-//! Dunlin's engine as a node runs it: a thread writes the log, another one does the upkeep, and
+//! Dunlin's engine as a node runs it: one thread each writes the log, flushes and compacts, and
 //! callers wait until the log is durable up to their write.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex};
-use std::thread::JoinHandle;
+use std::sync::{Arc, Condvar, Mutex, OnceLock};
+use std::thread::{JoinHandle, Thread};
 use std::time::Duration;
 
 use dunlin_protocol::register::Change;
@@ -18,6 +18,8 @@ use crate::store::{CACHE_BYTES, Store};
 
 /// About how many bytes one step of the upkeep moves, as in a node.
 const SLICE: u64 = 256 << 10;
+/// As in a node.
+const COMPACTION_NICENESS: i32 = 5;
 /// A caller that does not wait for its puts ends a turn after this many.
 const PUTS_IN_A_TURN: u64 = 64;
 
@@ -33,6 +35,7 @@ struct Shared {
     /// Notified when the log is durable up to a higher position.
     is_written: Condvar,
     written: Mutex<()>,
+    upkeep: OnceLock<Thread>,
 }
 
 fn partition(key: &Key) -> PartitionId {
@@ -58,12 +61,20 @@ impl Ours {
             stop: AtomicBool::new(false),
             is_written: Condvar::new(),
             written: Mutex::default(),
+            upkeep: OnceLock::new(),
         });
         let spawn = |work: fn(&Shared)| {
             let shared = shared.clone();
             std::thread::spawn(move || work(&shared))
         };
-        let threads = vec![spawn(write_log), spawn(tend)];
+        let upkeep = spawn(tend);
+        shared.upkeep.get_or_init(|| upkeep.thread().clone());
+        let compaction = spawn(compact);
+        let thread = compaction.thread().clone();
+        shared
+            .engine
+            .set_compaction_waker(Box::new(move || thread.unpark()));
+        let threads = vec![spawn(write_log), upkeep, compaction];
         // Above all stamps of an earlier process on the same directory.
         let stamps = AtomicU64::new(1_760_000_000_000 << 16);
         Self {
@@ -130,7 +141,17 @@ fn write_log(shared: &Shared) {
 fn tend(shared: &Shared) {
     while !shared.stop.load(Ordering::Relaxed) {
         if !shared.engine.maintain(SLICE).expect("a healthy disk") {
-            std::thread::sleep(Duration::from_millis(5));
+            std::thread::park_timeout(Duration::from_millis(5));
+        }
+    }
+}
+
+fn compact(shared: &Shared) {
+    rustix::process::nice(COMPACTION_NICENESS).expect("a lower priority");
+    while !shared.stop.load(Ordering::Relaxed) {
+        if !shared.engine.compact(SLICE) {
+            shared.upkeep.wait().unpark();
+            std::thread::park();
         }
     }
 }
@@ -195,7 +216,8 @@ impl Store for Ours {
     }
 
     fn settle(&self) {
-        while self.shared.engine.wants_upkeep() {
+        let engine = &self.shared.engine;
+        while engine.wants_upkeep() || engine.wants_compaction() {
             std::thread::sleep(Duration::from_millis(1));
         }
     }
@@ -212,6 +234,7 @@ impl Drop for Ours {
     fn drop(&mut self) {
         self.shared.stop.store(true, Ordering::Relaxed);
         for thread in self.threads.drain(..) {
+            thread.thread().unpark();
             thread.join().expect("it ends in order");
         }
     }

@@ -25,6 +25,7 @@ pub(crate) enum Row {
     LoadMost,
     SlowestSecond,
     SlowPuts,
+    LoadWritten,
 }
 
 /// What the table says about a row.
@@ -51,13 +52,14 @@ impl Row {
     ];
 
     /// Rows that take long. They are measured only if the command line names them.
-    const LONG: [Self; 6] = [
+    const LONG: [Self; 7] = [
         Self::LoadMany,
         Self::ScanMany,
         Self::GetBeyondCache,
         Self::LoadMost,
         Self::SlowestSecond,
         Self::SlowPuts,
+        Self::LoadWritten,
     ];
 
     fn about(self) -> About {
@@ -145,6 +147,10 @@ impl Row {
                 Unit::Millis,
                 Work::LoadMost,
             ),
+            Self::LoadWritten => {
+                let is_of = "bytes written for each logical byte";
+                about("load-100m-written", is_of, Unit::Factor, Work::LoadMost)
+            }
             Self::ScanMany => about(
                 "scan-5m",
                 "ordered scan with values, 5 M entries",

@@ -164,6 +164,10 @@ fn load_evenly(store: &dyn Store, keys: u64) -> Vec<Measured> {
         rate,
         Measured::of(Row::SlowestSecond, *slowest as f64),
         Measured::of(Row::SlowPuts, p999.unwrap_or(0) as f64 / 1e3),
+        Measured::of(
+            Row::LoadWritten,
+            meter.written() as f64 / (keys * ENTRY) as f64,
+        ),
     ]
 }
 

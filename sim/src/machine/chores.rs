@@ -1,6 +1,8 @@
 //! What a real node's maintenance and scrubber threads do by themselves. A simulated node has
 //! neither.
 
+use dunlin_storage::{Engine, WriteError};
+
 use super::Machine;
 
 /// Bytes of one step.
@@ -8,13 +10,18 @@ const SLICE_BYTES: u64 = 256 << 10;
 /// An engine that asks for more steps than this at rest never comes to rest.
 const MOST_STEPS: usize = 10_000;
 
+/// Takes a step of maintenance and one of compaction. Returns whether there is more to do.
+fn maintain(engine: &Engine) -> Result<bool, WriteError> {
+    Ok(engine.maintain(SLICE_BYTES)? | engine.compact(SLICE_BYTES))
+}
+
 impl Machine {
     /// Lets the engine give back the room that it does not need at rest.
     pub(crate) fn tidy(&self) {
         let Some(engine) = self.engine().filter(|_| !self.is_frozen()) else {
             return;
         };
-        let has_more = || match engine.maintain(SLICE_BYTES) {
+        let has_more = || match maintain(&engine) {
             Ok(false) => engine.rest(),
             other => other,
         };
@@ -39,7 +46,7 @@ impl Machine {
             let scrubbed = engine.scrub(SLICE_BYTES);
             if !scrubbed.as_ref().is_ok_and(|it| it.damaged.is_empty()) {
                 // The real scrubber wakes the maintenance thread.
-                (0..MOST_STEPS).all(|_| engine.maintain(SLICE_BYTES).unwrap_or(false));
+                (0..MOST_STEPS).all(|_| maintain(&engine).unwrap_or(false));
             }
             scrubbed.is_ok_and(|it| it.ended)
         };

@@ -132,10 +132,10 @@ impl OpenFiles {
         permanent
     }
 
-    /// Deletes removed files that are no longer held. An error names the file that could not be
-    /// deleted. It stays until the engine is opened again.
-    pub(crate) fn remove_gone(&self) -> Result<(), (String, io::Error)> {
-        loop {
+    /// Deletes removed files that are no longer held, until `yields`. An error names the file that
+    /// could not be deleted. It stays until the engine is opened again.
+    pub(crate) fn remove_gone(&self, yields: impl Fn() -> bool) -> Result<(), (String, io::Error)> {
+        while !yields() {
             let Some(name) = self.0.lock().gone.last().cloned() else {
                 return Ok(());
             };
@@ -143,6 +143,7 @@ impl OpenFiles {
             self.0.lock().gone.retain(|other| *other != name);
             removed.map_err(|error| (name, error))?;
         }
+        Ok(())
     }
 }
 

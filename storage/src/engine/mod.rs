@@ -31,6 +31,7 @@ use crate::engine::counters::Counters;
 use crate::engine::damage::rot::Rot;
 use crate::engine::expiry::search::SearchPlace;
 use crate::engine::maintenance::backlog::Backlog;
+use crate::engine::maintenance::compaction::handoff::Handoff;
 use crate::engine::maintenance::scrub_place::ScrubPlace;
 use crate::engine::maintenance::state::Maintenance;
 use crate::engine::suspicion::Suspicion;
@@ -77,7 +78,7 @@ use crate::table::BlockCache;
 /// - **Giving up data:** [`discard`](Self::discard) what nobody will read again. It is gone when
 ///   [`discarded`](Self::discarded) no longer names it.
 /// - **Maintenance:** another thread calls [`maintain`](Self::maintain) while there is something to
-///   do.
+///   do. A third one may [`compact`](Self::compact) concurrently.
 /// - **Trouble:** [`is_poisoned`](Self::is_poisoned),
 ///   [`suspect_partitions`](Self::suspect_partitions) and [`mark_suspect`](Self::mark_suspect).
 ///
@@ -124,6 +125,7 @@ pub struct Engine {
     /// Held across I/O by the search for expired values.
     search: Mutex<SearchPlace>,
 
+    handoff: Handoff,
     backlog: Backlog,
     suspicion: Suspicion,
     rot: Rot,
@@ -175,6 +177,7 @@ impl Engine {
             stage: Mutex::default(),
             scrub: Mutex::default(),
             search: Mutex::default(),
+            handoff: Handoff::default(),
             backlog: Backlog::new(manifest.position, manifest.discards.counted, forgotten),
             suspicion: Suspicion::new(manifest.suspects.clone()),
             counters: Counters::new(options.shards),

@@ -69,7 +69,13 @@ impl Engine {
             .store(self.longest_piece(levels), Ordering::Relaxed);
         let is_due = !changed.frozen.is_empty() || self.is_compaction_due(&changed);
         self.backlog.is_due.store(is_due, Ordering::Relaxed);
-        *view = Arc::new(changed);
+        self.backlog
+            .has_frozen
+            .store(!changed.frozen.is_empty(), Ordering::Relaxed);
+        let old = std::mem::replace(&mut *view, Arc::new(changed));
+        // Freeing tables takes time, so the lock is released first.
+        drop(view);
+        drop(old);
     }
 
     pub(super) fn key_count(&self) -> u64 {

@@ -93,6 +93,19 @@ impl Levels {
         self.level(level).iter().filter(overlaps).cloned().collect()
     }
 
+    /// Returns the table of a level whose compaction rewrites the least of the next level per byte
+    /// (RocksDB's `kMinOverlappingRatio`).
+    pub(crate) fn least_overlapping(&self, level: usize) -> Option<&Arc<Table>> {
+        let next = self.level(level + 1);
+        self.level(level).iter().min_by_key(|table| {
+            let meta = table.meta();
+            let first = next.partition_point(|it| it.meta().largest < meta.smallest);
+            let below = next[first..].iter().map(|it| it.meta());
+            let overlap = below.take_while(|it| it.smallest <= meta.largest);
+            overlap.map(|it| it.file_len).sum::<u64>() * 1024 / meta.file_len.max(1)
+        })
+    }
+
     /// Returns the tables of each level whose range may contain a key, the newest first.
     #[inline]
     pub(crate) fn ranges(&self, key: &[u8]) -> impl Iterator<Item = &[Arc<Table>]> {

@@ -193,6 +193,11 @@ impl Backpressure {
         }
     }
 
+    /// Whether a few more flushes without a compaction would stall writes.
+    pub(crate) fn is_level0_nearly_full(&self) -> bool {
+        self.level0_tables.load(Ordering::Relaxed) >= MOST_LEVEL0_TABLES - 2
+    }
+
     /// Refuses all writes from now on. The first cause is kept for
     /// [`first_failure`](Self::first_failure).
     pub(crate) fn poison(&self, cause: &dyn Error) {

@@ -20,8 +20,8 @@ use crate::table::marker::is_marker;
 /// About this many bytes are written at once.
 const WRITE_LEN: usize = 256 << 10;
 /// A long table is synced in pieces of this length while it is written, because the log's syncs
-/// have to wait for each of its syncs.
-const SYNC_LEN: u64 = 8 << 20;
+/// and cold reads queue behind each piece.
+const SYNC_LEN: u64 = 1 << 20;
 
 /// Writes a table. The file is no table until it is finished.
 ///

@@ -80,7 +80,7 @@ pub(crate) fn snapshot(disk: &MemoryDisk) -> MemoryDisk {
 }
 
 /// Upkeep flushes, merges, collects and makes a snapshot, beside a thread that updates, one that
-/// reads, and the writer thread.
+/// reads, the compaction thread, and the writer thread.
 fn upkeep(done: &Done) {
     let disk = MemoryDisk::new();
     let (engine, mut model) = filled(&disk);
@@ -91,6 +91,7 @@ fn upkeep(done: &Done) {
     let acknowledged = AtomicU64::new(0);
     let is_updated = AtomicBool::new(false);
     let mut made = None;
+    owner.engine.set_compaction_waker(Box::new(|| {}));
     thread::scope(|scope| {
         let (owner, acknowledged, is_updated) = (&owner, &acknowledged, &is_updated);
         scope.spawn(|| owner.write());
@@ -167,6 +168,13 @@ fn upkeep(done: &Done) {
                 }
             }
         });
+        scope.spawn(move || {
+            while !is_updated.load(Ordering::Acquire) {
+                if !owner.engine.compact(100) {
+                    thread::yield_now();
+                }
+            }
+        });
         let kept = scope.spawn(move || {
             let (mut steps, mut asked, mut is_made) = (0, None, None);
             while steps < 12 || !is_updated.load(Ordering::Acquire) {
@@ -180,7 +188,8 @@ fn upkeep(done: &Done) {
                         is_made = Some((at_least, acknowledged.load(Relaxed)));
                     }
                 }
-                if !more {
+                // A salvage merges like this, concurrently with the compaction thread.
+                if !more && (steps < 6 || !owner.engine.compact(u64::MAX)) {
                     thread::yield_now();
                 }
                 steps += 1;
@@ -214,7 +223,7 @@ fn upkeep(done: &Done) {
     };
     while engine.write_pending().unwrap() {}
     check(&engine, &model);
-    while engine.maintain(u64::MAX).unwrap() {}
+    while engine.maintain(u64::MAX).unwrap() || engine.compact(u64::MAX) {}
     check(&engine, &model);
     drop(engine);
     disk.crash(shuttle::rand::thread_rng().r#gen());

@@ -8,6 +8,7 @@ mod cache;
 mod changes;
 mod cold;
 mod collection;
+mod compaction;
 mod compression;
 mod crash;
 mod damage;

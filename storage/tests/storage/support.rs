@@ -108,7 +108,7 @@ pub(crate) fn value(engine: &Engine, key: KeyRef<'_>) -> Option<Vec<u8>> {
 
 /// Does all upkeep.
 pub(crate) fn maintain(engine: &Engine) {
-    while engine.maintain(1 << 20).expect("maintains") {}
+    while engine.maintain(1 << 20).expect("maintains") || engine.compact(1 << 20) {}
 }
 
 pub(crate) fn flush(engine: &Engine) {

@@ -15,6 +15,7 @@ use std::cell::RefCell;
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -25,7 +26,7 @@ use dunlin_storage::{Disk, Engine};
 use crate::config::ScrubSettings;
 use crate::data_directory::{ClockFile, keep_spare};
 use crate::shell::thread::start;
-use maintenance::Maintenance;
+use maintenance::{Maintenance, run_compaction};
 use orders::{Orders, Shared};
 use threads::{run_maintenance, run_scrubber, run_thread};
 use work::Work;
@@ -86,13 +87,25 @@ impl LogWriter {
         };
         let (mut threads, mut task, mut delay) = (Vec::new(), None, None);
         match place {
-            WriterPlace::Task { latency } => (task, delay) = (Some(work), Some(latency)),
+            WriterPlace::Task { latency } => {
+                engine.set_compaction_waker(Box::new(|| {}));
+                (task, delay) = (Some(work), Some(latency));
+            }
             WriterPlace::Thread => {
                 let theirs = shared.clone();
                 threads.push(start("dunlin-log", move || run_thread(work, &theirs))?);
                 let (theirs, maintained) = (shared.clone(), engine.clone());
                 let maintenance = move || run_maintenance(&maintained, &folder, &theirs);
-                threads.push(start("dunlin-upkeep", maintenance)?);
+                let maintenance = start("dunlin-upkeep", maintenance)?;
+                shared
+                    .maintenance
+                    .get_or_init(|| maintenance.thread().clone());
+                let (theirs, compacted) = (shared.clone(), engine.clone());
+                let compaction = move || run_compaction(&compacted, &theirs);
+                let compaction = start("dunlin-compact", compaction)?;
+                let thread = compaction.thread().clone();
+                engine.set_compaction_waker(Box::new(move || thread.unpark()));
+                threads.extend([maintenance, compaction]);
                 if scrub.period.is_some() {
                     let theirs = shared.clone();
                     let scrub = move || run_scrubber(scrub, &engine, &*disk, &theirs);
@@ -192,9 +205,10 @@ impl LogWriter {
     fn stop_threads(&self) {
         self.shared.lock().stop = true;
         self.shared.ordered.notify_one();
-        self.shared.maintenance.notify_one();
+        self.shared.stops_compaction.store(true, Ordering::Release);
         self.shared.scrub.notify_one();
         for thread in self.threads.take() {
+            thread.thread().unpark();
             if thread.join().is_err() {
                 tracing::error!("a thread of the log writer panicked");
             }

@@ -1,6 +1,8 @@
 //! [`Shared`]: what the node's thread and the writer's threads tell each other.
 
-use std::sync::{Arc, Condvar, Mutex, MutexGuard};
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock};
+use std::thread::Thread;
 
 use bytes::Bytes;
 use dunlin_protocol::message::DiskSpace;
@@ -45,8 +47,9 @@ pub(super) struct Shared {
     pub(super) state: Mutex<State>,
     /// Wakes the writer thread when there are orders.
     pub(super) ordered: Condvar,
-    /// Wakes the maintenance thread when there may be work.
-    pub(super) maintenance: Condvar,
+    /// The maintenance thread, which is unparked when there may be work.
+    pub(super) maintenance: OnceLock<Thread>,
+    pub(super) stops_compaction: AtomicBool,
     /// Wakes the scrubber thread when it has to stop.
     pub(super) scrub: Condvar,
     /// Wakes the task that writes in simulations.
@@ -58,7 +61,6 @@ pub(super) struct Shared {
 #[derive(Default)]
 pub(super) struct State {
     pub(super) orders: Orders,
-    pub(super) maintenance: bool,
     pub(super) stop: bool,
     pub(super) progress: Progress,
     /// When the writer thread began its present step. `None` between steps.
@@ -109,8 +111,9 @@ impl Shared {
     }
 
     pub(super) fn order_maintenance(&self) {
-        self.lock().maintenance = true;
-        self.maintenance.notify_one();
+        if let Some(thread) = self.maintenance.get() {
+            thread.unpark();
+        }
     }
 
     /// Adds to the progress and wakes the node's thread.

@@ -84,18 +84,13 @@ pub(super) fn run_maintenance(engine: &Engine, folder: &Path, shared: &Shared) {
                 Err(error) => tracing::debug!(%error, "the data directory cannot be measured"),
             }
         }
-        let idle = |state: &mut State| !state.maintenance && !state.stop;
-        let waited = shared
-            .maintenance
-            .wait_timeout_while(shared.lock(), REST_AFTER, idle);
-        let (mut state, waited) =
-            waited.expect("no thread panics while it holds the writer's orders");
-        if state.stop {
+        let rest_at = Instant::now() + REST_AFTER;
+        std::thread::park_timeout(REST_AFTER);
+        if shared.lock().stop {
             return;
         }
-        state.maintenance = false;
-        drop(state);
-        let is_at_rest = waited.timed_out() && end == Some(engine.end());
+        let is_at_rest =
+            Instant::now() >= rest_at && end == Some(engine.end()) && !engine.wants_compaction();
         end = Some(engine.end());
         if is_at_rest {
             maintenance.rest(engine);

@@ -74,7 +74,7 @@ impl Work {
         self.mark_when_idle(shared);
         self.log_disk_full();
         if self.does_maintenance {
-            self.maintenance.step(&self.engine);
+            self.maintenance.step_both(&self.engine);
         } else if self.engine.wants_upkeep() {
             shared.order_maintenance();
         }

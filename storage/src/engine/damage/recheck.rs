@@ -1,5 +1,6 @@
 //! Reading suspect partitions in full: to clear them, or to keep what is left of them.
 
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
@@ -22,6 +23,9 @@ use crate::suspects::Suspects;
 /// Bytes of one step of the maintenance that a salvage waits for.
 const SLICE_BYTES: u64 = 1 << 20;
 
+/// The digests that the writes had added up to when a view was frozen.
+type Claims = BTreeMap<Prefix, Summary>;
+
 impl Engine {
     /// The suspect partitions of which something was dropped. No [`recheck`](Self::recheck) clears
     /// them. This may wait for the disk.
@@ -38,7 +42,8 @@ impl Engine {
         let lost = self.lost_partitions();
         let (mut view, mut intact) = (None, Vec::new());
         for &partition in partitions.iter().filter(|it| !lost.contains(**it)) {
-            match self.is_intact(view.get_or_insert_with(|| self.frozen_view()), partition) {
+            let (view, claims) = view.get_or_insert_with(|| with_claims(self.frozen_view()));
+            match self.is_intact(view, claims, partition) {
                 Ok(true) => intact.push(partition),
                 Ok(false) | Err(ReadError::Damaged(_)) => {}
                 Err(error) => return Err(error.into()),
@@ -64,17 +69,22 @@ impl Engine {
     /// Reads all entries and records of partitions, except chunks. Damage makes them suspect, as in
     /// any other read. This waits for the disk.
     pub fn check_partitions(&self, partitions: &[PartitionId]) {
-        let view = self.frozen_view();
+        let (view, claims) = with_claims(self.frozen_view());
         for &partition in partitions {
-            if let Err(error) = self.is_intact(&view, partition) {
+            if let Err(error) = self.is_intact(&view, &claims, partition) {
                 self.note_read_error(&error);
             }
         }
     }
 
-    fn is_intact(&self, view: &View, partition: PartitionId) -> Result<bool, ReadError> {
+    fn is_intact(
+        &self,
+        view: &View,
+        claims: &Claims,
+        partition: PartitionId,
+    ) -> Result<bool, ReadError> {
         let pairs = prefix(KeyspaceId(0), partition)..=prefix(KeyspaceId(u32::MAX), partition);
-        let actual = self.walk(view, &pairs, |key, place| {
+        let (actual, _) = self.walk(view, &pairs, |key, place| {
             if self.is_expendable(key) {
                 Ok(())
             } else {
@@ -83,11 +93,11 @@ impl Engine {
             }
         })?;
         let essence = |it: Summary| (it.root, it.keys, it.unsettled);
-        let claimed: Vec<_> = claimed(view, &pairs).collect();
+        let claimed: Vec<_> = claims.range(pairs).collect();
         Ok(claimed.len() == actual.len()
             && claimed
                 .iter()
-                .all(|(pair, it)| actual.find(pair).map(essence) == Some(essence(*it))))
+                .all(|(pair, it)| actual.find(pair).map(essence) == Some(essence(**it))))
     }
 
     /// Drops the damaged records of these partitions and keyspaces, keeps all others, and corrects
@@ -102,11 +112,12 @@ impl Engine {
         if !self.maintain_until(|view| view.discards.partitions.is_empty())? {
             return Ok(false);
         }
-        let pairs: Vec<_> = pairs
+        let mut pairs: Vec<_> = pairs
             .iter()
             .map(|(partition, id)| prefix(*id, *partition))
             .collect();
-        let view = self.frozen_view();
+        pairs.sort_unstable();
+        let (view, claims) = with_claims(self.frozen_view());
         // The cache may have entries that the tables have lost.
         let mut uncached = Discards::default();
         uncached.add(
@@ -118,7 +129,12 @@ impl Engine {
             },
         );
         self.memtable.forget_cached(&uncached);
+        // Each walk ends at the next pair with entries, so empty pairs cost no read.
+        let mut occupied = Some(Prefix::default());
         for pair in pairs {
+            if occupied.is_none_or(|next| pair < next) && !claims.contains_key(&pair) {
+                continue;
+            }
             let mut damaged = Vec::new();
             let actual = self.walk(&view, &(pair..=pair), |key, place| {
                 match self.damage_at(key, place)? {
@@ -128,9 +144,10 @@ impl Engine {
                 }
                 Ok(())
             });
-            let actual = actual.inspect_err(|error| self.note_read_error(error))?;
+            let (actual, next) = actual.inspect_err(|error| self.note_read_error(error))?;
+            occupied = next;
             let actual = actual.find(&pair).unwrap_or_default();
-            let (_, claimed) = claimed(&view, &(pair..=pair)).next().unwrap_or_default();
+            let claimed = claims.get(&pair).copied().unwrap_or_default();
             self.memtable.correct_digest(pair, claimed, actual);
             count(&self.keys, actual.keys);
             subtract(&self.keys, claimed.keys);
@@ -152,7 +169,8 @@ impl Engine {
     }
 
     fn maintain_until(&self, is_done: impl Fn(&View) -> bool) -> Result<bool, WriteError> {
-        while !is_done(&self.view()) && self.maintain(SLICE_BYTES)? {}
+        while !is_done(&self.view()) && (self.maintain(SLICE_BYTES)? || self.compact(SLICE_BYTES)) {
+        }
         Ok(is_done(&self.view()))
     }
 
@@ -178,12 +196,13 @@ impl Engine {
     }
 
     /// Computes the digests of a part of the index, and visits its records that lie in segments.
+    /// Also returns the next pair that has entries.
     fn walk(
         &self,
         view: &View,
         pairs: &RangeInclusive<Prefix>,
         mut visit: impl FnMut(KeyRef<'_>, &Place) -> Result<(), ReadError>,
-    ) -> Result<Digests, ReadError> {
+    ) -> Result<(Digests, Option<Prefix>), ReadError> {
         let mut digests = Digests::default();
         let mut merging = view.sources(pairs.start(), None, Wait::Allowed)?;
         while let Some(full) = merging.key()
@@ -203,12 +222,17 @@ impl Engine {
             }
             merging.advance()?;
         }
-        Ok(digests)
+        Ok((
+            digests,
+            merging.key().and_then(|key| key.first_chunk().copied()),
+        ))
     }
 }
 
-/// The digests that the writes have added up to when a view was frozen.
-fn claimed(view: &View, pairs: &RangeInclusive<Prefix>) -> impl Iterator<Item = (Prefix, Summary)> {
+fn with_claims(view: Arc<View>) -> (Arc<View>, Claims) {
     let all = view.frozen[0].moment.digests.iter().copied();
-    all.filter(|(pair, _)| pairs.contains(pair) && !view.discards.has_key(pair))
+    let claims = all
+        .filter(|(pair, _)| !view.discards.has_key(pair))
+        .collect();
+    (view, claims)
 }

@@ -10,6 +10,8 @@ use crate::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 pub(crate) struct Backlog {
     /// A memtable waits to be flushed, or tables to be merged.
     pub(crate) is_due: AtomicBool,
+    /// A memtable waits to be flushed.
+    pub(crate) has_frozen: AtomicBool,
     /// A segment for large records was begun. Maintenance looks for garbage then, because neither
     /// the memtable nor the log tells how much was staged.
     pub(crate) has_new_stage: AtomicBool,
@@ -44,6 +46,7 @@ impl Backlog {
     pub(crate) fn new(covered: u64, counted: u64, forgotten: u64) -> Self {
         Self {
             is_due: AtomicBool::new(false),
+            has_frozen: AtomicBool::new(false),
             has_new_stage: AtomicBool::new(false),
             covered: AtomicU64::new(covered),
             piece_bytes: AtomicU64::new(0),

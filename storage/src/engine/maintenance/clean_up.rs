@@ -17,9 +17,14 @@ use crate::table::TableId;
 
 impl Engine {
     pub(super) fn new_table_id(&self) -> TableId {
+        self.new_table_ids(1)
+    }
+
+    /// Reserves consecutive ids, and returns the first.
+    pub(super) fn new_table_ids(&self, count: u64) -> TableId {
         let mut manifest = self.lock_manifest();
-        manifest.next_table += 1;
-        TableId(manifest.next_table - 1)
+        manifest.next_table += count;
+        TableId(manifest.next_table - count)
     }
 
     /// Makes the names of new tables durable.

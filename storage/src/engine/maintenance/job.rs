@@ -13,6 +13,9 @@ use crate::manifest::Manifest;
 use crate::table::marker::is_marker;
 use crate::table::{Table, TableId, TableWriter};
 
+/// A table ends at a boundary if it has at least this fraction (1 / 4) of its full length.
+const SHORTEST_PART: u64 = 4;
+
 /// Writes tables, a slice at a time. Until the manifest lists them, nothing refers to them.
 pub(crate) struct Job {
     merging: Merging,
@@ -31,6 +34,10 @@ pub(crate) struct Job {
     /// The log position that the tables cover.
     position: u64,
     table_bytes: u64,
+    /// Keys after which tables should end, the highest first.
+    boundaries: Vec<Vec<u8>>,
+    /// Maximum number of tables. The last one takes all remaining entries.
+    pub(crate) most_tables: Option<u64>,
     compresses: bool,
     /// Promises from before this time are left out where nothing needs them.
     promises_before: Millis,
@@ -58,6 +65,8 @@ impl Job {
             saved: 0,
             position,
             table_bytes,
+            boundaries: Vec::new(),
+            most_tables: None,
             compresses: false,
             promises_before: Millis(0),
             discards: Arc::default(),
@@ -67,6 +76,23 @@ impl Job {
     /// Sets whether blocks are compressed where that pays.
     pub(crate) fn compressing(self, compresses: bool) -> Self {
         Self { compresses, ..self }
+    }
+
+    /// Ends tables where those of the next level end. Otherwise each of those would be rewritten
+    /// for both tables that overlap it.
+    pub(crate) fn aligned_with(mut self, below: &[Arc<Table>]) -> Self {
+        self.boundaries = below
+            .iter()
+            .rev()
+            .map(|it| it.meta().largest.clone())
+            .collect();
+        self
+    }
+
+    /// Limits the number of tables to plenty for this input, so that their ids can be reserved.
+    pub(crate) fn limited_for(mut self, input_bytes: u64) -> Self {
+        self.most_tables = Some(input_bytes * SHORTEST_PART / self.table_bytes + 1);
+        self
     }
 
     /// Leaves out discarded data.
@@ -102,6 +128,14 @@ impl Job {
             if self.moved >= slice_end {
                 return Ok(false);
             }
+            if self
+                .boundaries
+                .pop_if(|last| key > last.as_slice())
+                .is_some()
+            {
+                self.split_from(self.table_bytes / SHORTEST_PART)?;
+                continue;
+            }
             let body = self.merging.body();
             self.moved += (key.len() + body.len()) as u64 + 8;
             let is_void = self.is_lowest && is_marker(body) || self.discards.has_key(key);
@@ -124,14 +158,25 @@ impl Job {
                 if let Some(since) = Indexed::aging_since(body) {
                     writer.note_age(since);
                 }
-                if writer.len() >= self.table_bytes {
-                    self.finish_table()?;
-                }
+                self.split_from(self.table_bytes)?;
             }
             self.merging.advance().map_err(JobError::Read)?;
         }
         self.finish_table()?;
         Ok(true)
+    }
+
+    /// Finishes the current table if it has this length, and if another one may follow.
+    #[inline]
+    fn split_from(&mut self, len: u64) -> Result<(), JobError> {
+        if self.writer.as_ref().is_some_and(|it| it.len() >= len)
+            && self
+                .most_tables
+                .is_none_or(|most| self.outputs.len() as u64 + 1 < most)
+        {
+            self.finish_table()?;
+        }
+        Ok(())
     }
 
     fn finish_table(&mut self) -> Result<(), JobError> {

@@ -22,17 +22,25 @@ impl Engine {
     pub fn maintain(&self, slice_bytes: u64) -> Result<bool, WriteError> {
         let maintenance = &mut *self.maintenance.lock().expect("maintenance does not panic");
         self.check_poison()?;
+        let flushes = self.counters.flushes.load(Ordering::Relaxed);
         let step = self.maintenance_step(maintenance, slice_bytes);
-        self.pace.set_merged(maintenance.compactions.merged_bytes());
-        // Removed files that nobody holds any more are deleted now.
+        self.pace.set_merged(self.handoff.merged_bytes());
+        // Removed files that nobody holds any more are deleted now. That is slow, so it yields to
+        // flushes and finished merges, except in the step that ends a flush.
+        let may_yield = step.is_ok()
+            && self.counters.flushes.load(Ordering::Relaxed) == flushes
+            && self.may_defer_deletions();
+        let is_needed =
+            || maintenance.flush.is_some() || self.is_flush_due() || self.handoff.has_ended();
         let removed = self
             .open_files
-            .remove_gone()
+            .remove_gone(|| may_yield && is_needed())
             .map_err(|(file, source)| WriteError::Io { file, source });
-        match step.and_then(|more| removed.map(|()| more)) {
+        let more = match step.and_then(|more| removed.map(|()| more)) {
             Err(WriteError::DiskFull) if self.lend_reserve()? => {
                 // A flush comes first, and what was merged so far takes room.
-                self.remove_tables(&maintenance.compactions.give_up());
+                let files = self.handoff.take().map(|it| it.compaction.job.files());
+                self.remove_tables(&files.unwrap_or_default());
                 Ok(true)
             }
             Ok(true) if self.is_at_work(maintenance) => Ok(true),
@@ -40,7 +48,9 @@ impl Engine {
                 self.end_lending()?;
                 done
             }
-        }
+        };
+        self.wake_compaction();
+        more.map(|more| more || self.handoff.is_begun() && !self.wants_compaction())
     }
 
     /// Lets new tables forget promises from before this time, where a register no longer needs them
@@ -53,8 +63,10 @@ impl Engine {
 
     /// Whether [`maintain`](Self::maintain) has something to do. Cheap.
     pub fn wants_upkeep(&self) -> bool {
+        let is_due = self.backlog.is_due.load(Ordering::Relaxed) || self.handoff.is_begun();
         self.is_flush_due()
-            || self.backlog.is_due.load(Ordering::Relaxed)
+            || self.backlog.has_frozen.load(Ordering::Relaxed)
+            || is_due && !self.wants_compaction()
             || self.backlog.has_new_stage.load(Ordering::Relaxed)
             || self.backlog.is_reclaim_due.load(Ordering::Relaxed)
             || self.backpressure.has_too_much_garbage()
@@ -63,7 +75,7 @@ impl Engine {
 
     fn is_at_work(&self, maintenance: &Maintenance) -> bool {
         maintenance.flush.is_some()
-            || maintenance.compactions.is_at_work()
+            || self.handoff.is_begun()
             || maintenance.collection.is_at_work()
             || !self.view().frozen.is_empty()
     }
@@ -98,6 +110,9 @@ impl Engine {
             self.freeze_even_empty();
         }
         if let Some(more) = self.flush_step(maintenance, slice_bytes)? {
+            if self.compacts_during_flush() && !maintenance.compactions.has_failed {
+                self.compaction_step(&mut maintenance.compactions, slice_bytes)?;
+            }
             return Ok(more);
         }
         let has_compacted = self.compaction_step(&mut maintenance.compactions, slice_bytes)?;
@@ -118,7 +133,7 @@ impl Engine {
             return Ok(true);
         }
         if has_compacted || collection.inventory.is_tidy {
-            return Ok(has_compacted);
+            return Ok(has_compacted && !self.wants_compaction());
         }
         // The next flush removes segments without live data. If there is nothing else to do, it
         // comes at once, even if the memtable is empty: staged records that nobody used become

@@ -25,6 +25,10 @@ const BYTES_PER_SECOND: f64 = 268_435_456.0;
 const DOUBLINGS_PER_ROUND: f64 = 2.0;
 /// Maximum number of doublings. About one megabyte a second gets through then.
 const MOST_DOUBLINGS: f64 = 8.0;
+/// From this many doublings on, writes count as nearly stalled.
+const STALLING_DOUBLINGS: f64 = 5.0;
+/// A flush is behind once the next memtable is half full. Writes are refused when that is full.
+const MEMTABLES_WITHOUT_PAUSE: f64 = 1.5;
 /// Shorter pauses add up until they are worth a sleep.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(1);
 /// The longest single pause. Writes beyond what it covers are refused.
@@ -71,7 +75,8 @@ impl Pace {
     /// Returns how many bytes memtables may take until the next step.
     pub(crate) fn add_pause(&self, grown: u64, unflushed: u64, memtable_bytes: u64) -> u64 {
         let compactions = self.rounds_behind() * DOUBLINGS_PER_ROUND;
-        let flushes = (unflushed as f64 / memtable_bytes as f64 - 1.0) * MOST_DOUBLINGS;
+        let excess = unflushed as f64 / memtable_bytes as f64 - MEMTABLES_WITHOUT_PAUSE;
+        let flushes = excess / (2.0 - MEMTABLES_WITHOUT_PAUSE) * MOST_DOUBLINGS;
         let doublings = compactions.max(flushes).clamp(0.0, MOST_DOUBLINGS);
         let seconds_per_byte = (doublings.exp2() - 1.0) / BYTES_PER_SECOND;
         let pause = grown as f64 * seconds_per_byte * 1e9;
@@ -92,6 +97,10 @@ impl Pace {
 
     pub(crate) fn is_behind(&self) -> bool {
         self.rounds_behind() > 0.0
+    }
+
+    pub(crate) fn is_far_behind(&self) -> bool {
+        self.rounds_behind() * DOUBLINGS_PER_ROUND >= STALLING_DOUBLINGS
     }
 
     /// How many rounds compactions are behind. One round is always in progress and does not count.

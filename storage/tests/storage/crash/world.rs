@@ -44,6 +44,8 @@ pub(crate) struct World {
     made: Option<(usize, usize)>,
     pub(crate) snapshots_checked: u64,
     has_failed: bool,
+    /// Whether merges take steps of their own, as on a compaction thread.
+    delegates: bool,
 }
 
 impl World {
@@ -80,6 +82,7 @@ impl World {
             made: None,
             snapshots_checked: 0,
             has_failed: false,
+            delegates: seed % 3 != 2,
         }
     }
 
@@ -101,6 +104,9 @@ impl World {
         let (engine, recovery) = Engine::open(Arc::new(self.disk.clone()), self.options).ok()?;
         if self.options.fills_cache {
             engine.allow_compression();
+        }
+        if self.delegates {
+            engine.set_compaction_waker(Box::new(|| {}));
         }
         self.engine = Some(engine);
         Some(recovery)
@@ -301,6 +307,7 @@ impl World {
         for _ in 0..1 + self.random.below(12) {
             let slice = 1 + self.random.below(600);
             let Some(engine) = &self.engine else { return };
+            engine.compact(slice);
             match engine.maintain(slice) {
                 Ok(true) => {
                     self.maintained += 1;
@@ -308,6 +315,7 @@ impl World {
                     self.collected = self.collected.max(stats.collected);
                     self.merged_pieces = self.merged_pieces.max(stats.merged_pieces);
                 }
+                Ok(false) if engine.wants_compaction() => {}
                 Ok(false) => break,
                 // The engine recovers by itself from all failures that do not concern the manifest.
                 Err(_) if !engine.is_poisoned() && !self.disk.is_stopped() => {

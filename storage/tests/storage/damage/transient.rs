@@ -214,6 +214,18 @@ fn salvage(engine: &Engine) {
 }
 
 #[test]
+fn a_salvage_reads_nothing_for_empty_keyspaces() {
+    let reads = |keyspaces: u32| {
+        let (disk, engine) = filled();
+        let pair = |n| (PARTITION, KeyspaceId(KeyspaceId::DEFAULT.0 + n));
+        let (pairs, before) = (Vec::from_iter((0..keyspaces).map(pair)), disk.reads());
+        assert!(engine.salvage(&pairs).expect("salvages"));
+        disk.reads() - before
+    };
+    assert_eq!(reads(2_000), reads(1));
+}
+
+#[test]
 fn a_salvage_drops_only_the_damaged_record() {
     let (disk, engine) = filled();
     let (file, at) = place(&engine, 3);

@@ -1,9 +1,10 @@
 //! Merging tables of one level into the next.
 //!
-//! Flushes add tables to level 0. As soon as there are four, all of them are merged into level 1.
-//! Level 1 and each deeper level is one run of tables without overlaps. A level that is longer than
-//! its target hands down one table after another, round and round. The target of each level is ten
-//! times that of the level above.
+//! Flushes add tables to level 0. As soon as there are four, or eight in a large and busy engine,
+//! all of them are merged into level 1. Level 1 and each deeper level is one run of tables without
+//! overlaps. A level that is longer than its target hands down the table that overlaps least with
+//! the next level. The target of each level is ten times that of the level above, but a large
+//! engine doubles level 1 along with level 0.
 //!
 //! If several levels are too long, the one that exceeds its target most goes first. If level 0
 //! always went first, level 1 would grow without bound under load, and each compaction into it
@@ -25,6 +26,7 @@ use std::sync::Arc;
 use crate::disk::Wait;
 use crate::engine::Engine;
 use crate::engine::counters::count;
+use crate::engine::maintenance::compaction::handoff::Merge;
 use crate::engine::maintenance::compaction::incremental::{Extent, IncrementalCompaction, Piece};
 use crate::engine::maintenance::compaction::state::{Compaction, CompactionState};
 use crate::engine::maintenance::job::{Job, JobError};
@@ -38,6 +40,8 @@ use crate::table::{PassedOver, RunCursor, Table};
 
 /// Level 0 is merged when it has this many tables.
 pub(crate) const COMPACT_AT: usize = 4;
+/// An engine is large if its levels below level 1 hold this many memtables.
+const LARGE_FROM: u64 = 16;
 /// The target length of a level, as a multiple of the level above.
 const GROWTH: u64 = 10;
 /// At rest, a few superseded entries are reason enough to merge all tables, if at least this
@@ -56,49 +60,77 @@ const EXPIRED_PART: u64 = 4;
 const FEW_ENTRIES: u64 = 64;
 
 impl Engine {
-    /// Does the next part of a compaction. Returns whether there is more to merge.
+    /// Does maintenance's next part of a compaction. Returns whether one is or was in progress.
     pub(crate) fn compaction_step(
         &self,
         compactions: &mut CompactionState,
         slice_bytes: u64,
     ) -> Result<bool, WriteError> {
-        if compactions.current.is_none() {
-            compactions.current = self.begin_next(compactions, &self.view())?;
-        }
-        let Some(compaction) = &mut compactions.current else {
+        let mut step = || {
+            if !self.handoff.is_begun() && !self.hand_off_next(compactions)? {
+                return Ok(false);
+            }
+            if !self.delegates() {
+                self.handoff.merge(&*self.disk, slice_bytes);
+            }
+            if self.handoff.has_ended()
+                && let Some(merge) = self.handoff.take()
+            {
+                self.pace.set_merged(0);
+                self.end_compaction(compactions, merge)?;
+                // The compaction thread need not wait until the inputs are deleted.
+                if self.may_defer_deletions() {
+                    self.hand_off_next(compactions)?;
+                }
+            }
+            Ok(true)
+        };
+        let stepped = step();
+        compactions.has_failed = stepped.is_err();
+        stepped
+    }
+
+    /// Returns `false` if no compaction is due.
+    fn hand_off_next(&self, compactions: &mut CompactionState) -> Result<bool, WriteError> {
+        let Some(compaction) = self.begin_next(compactions, &self.view())? else {
             return Ok(false);
         };
-        match compaction
-            .job
-            .run(&*self.disk, slice_bytes, || self.new_table_id())
-        {
-            Ok(false) => Ok(true),
-            Ok(true) => {
-                let Some(compaction) = compactions.current.take() else {
-                    return Ok(false);
-                };
-                let (files, piece) = (compaction.job.files(), compaction.piece.clone());
-                let installed = self
-                    .mark_lost(&compaction.lost)
-                    .and_then(|()| self.install_compaction(compaction));
-                installed.inspect_err(|_| self.remove_unlisted(&files))?;
-                if let (Some(incremental), Some(piece)) = (&mut compactions.incremental, piece) {
-                    incremental.note(piece.upto);
+        let first = self.new_table_ids(compaction.job.most_tables.unwrap_or(0));
+        self.handoff.begin(compaction, first);
+        self.wake_compaction();
+        Ok(true)
+    }
+
+    /// Installs the tables of a merge that has ended, or removes them if it has failed.
+    fn end_compaction(
+        &self,
+        compactions: &mut CompactionState,
+        merge: Merge,
+    ) -> Result<(), WriteError> {
+        let Merge {
+            compaction, error, ..
+        } = merge;
+        let (files, piece) = (compaction.job.files(), compaction.piece.clone());
+        if let Some(error) = error {
+            match &error {
+                JobError::Read(ReadError::Damaged(_)) => {
+                    compactions.damaged.extend(&compaction.inputs)
                 }
-                Ok(true)
+                JobError::Read(_) => {}
+                JobError::Write(_) => compactions.handed_down = Default::default(),
             }
-            Err(error) => {
-                match &error {
-                    JobError::Read(ReadError::Damaged(_)) => {
-                        compactions.damaged.extend(&compaction.inputs)
-                    }
-                    JobError::Read(_) => {}
-                    JobError::Write(_) => compactions.handed_down = Default::default(),
-                }
-                self.remove_tables(&compactions.give_up());
-                Err(self.job_failed(error))
-            }
+            drop(compaction);
+            self.remove_tables(&files);
+            return Err(self.job_failed(error));
         }
+        let installed = self
+            .mark_lost(&compaction.lost)
+            .and_then(|()| self.install_compaction(compaction));
+        installed.inspect_err(|_| self.remove_unlisted(&files))?;
+        if let (Some(incremental), Some(piece)) = (&mut compactions.incremental, piece) {
+            incremental.note(piece.upto);
+        }
+        Ok(())
     }
 
     /// Begins the most urgent compaction, if any is due.
@@ -125,8 +157,29 @@ impl Engine {
     }
 
     /// The target length of a level below level 0.
-    pub(crate) fn target_bytes(&self, level: usize) -> u64 {
+    pub(crate) fn target_bytes(&self, levels: &Levels, level: usize) -> u64 {
+        let is_doubled = level == 1 && self.has_much_data(levels);
+        self.base_bytes(level) << u32::from(is_doubled)
+    }
+
+    /// The target without doubling, which must not let a level grow further under overload.
+    fn base_bytes(&self, level: usize) -> u64 {
         self.options.memtable_bytes * COMPACT_AT as u64 * GROWTH.pow(level.saturating_sub(1) as u32)
+    }
+
+    fn has_much_data(&self, levels: &Levels) -> bool {
+        let deep: u64 = (2..MAX_LEVELS).map(|level| levels.bytes(level)).sum();
+        deep >= LARGE_FROM * self.options.memtable_bytes
+    }
+
+    /// The number of tables at which level 0 is merged. Larger batches cost reads a few more Bloom
+    /// filters, and save rewrites in the next two levels.
+    pub(crate) fn level0_trigger(&self, levels: &Levels) -> usize {
+        if self.has_much_data(levels) && !self.log.is_at_rest() {
+            2 * COMPACT_AT
+        } else {
+            COMPACT_AT
+        }
     }
 
     /// A level's length as a multiple of its target. Level 0 is measured in tables, because a read
@@ -136,15 +189,15 @@ impl Engine {
             return levels.level(0).len() as f64 / COMPACT_AT as f64;
         }
         let inherited = self.backlog.shortest_levels[level].load(Ordering::Relaxed);
-        let target = self.target_bytes(level).max(inherited / INHERITED_FULLNESS);
+        let target = self.base_bytes(level).max(inherited / INHERITED_FULLNESS);
         levels.bytes(level) as f64 / target as f64
     }
 
     /// Whether a level is too long.
     pub(crate) fn is_due(&self, levels: &Levels, level: usize) -> bool {
         match level {
-            0 => levels.level(0).len() >= COMPACT_AT,
-            _ => levels.bytes(level) > self.target_bytes(level),
+            0 => levels.level(0).len() >= self.level0_trigger(levels),
+            _ => levels.bytes(level) > self.target_bytes(levels, level),
         }
     }
 
@@ -231,6 +284,11 @@ impl Engine {
         let (watch, levels) = (Stopwatch::start(), &view.levels);
         let upper: Vec<Arc<Table>> = match level {
             0 => levels.level(0).to_vec(),
+            _ if self.is_due(levels, level) && !compactions.has_failed => {
+                Vec::from_iter(levels.least_overlapping(level).cloned())
+            }
+            // Superseded entries and markers may be in any table, and a failing one must not block
+            // the others.
             _ => {
                 let next = next_to_hand_down(levels.level(level), &compactions.handed_down[level]);
                 next.into_iter().cloned().collect()
@@ -390,6 +448,11 @@ impl Engine {
             .upto
             .as_ref()
             .map_or(largest, |upto| largest.min(upto));
+        let mut grandparents = levels.overlapping(level + 2, smallest, largest);
+        if self.is_disk_full() {
+            // Each further table takes space.
+            grandparents.clear();
+        }
         let nothing_below = (level + 2..levels.0.len())
             .all(|below| levels.overlapping(below, smallest, largest).is_empty());
         let lost = PassedOver::default();
@@ -424,6 +487,8 @@ impl Engine {
         // A full disk has no room for tables that grow.
         let must_compress = self.is_disk_full() && all().any(|table| table.meta().is_compressed);
         let job = job
+            .aligned_with(&grandparents)
+            .limited_for(all().map(|table| table.expanded_len()).sum())
             .compressing(self.compresses() || must_compress)
             .without_promises(self.backlog.promises_before())
             .without(view.discards.clone());

@@ -1,7 +1,6 @@
 //! Measuring how far compactions are behind.
 
 use crate::engine::Engine;
-use crate::engine::maintenance::compaction::compact::COMPACT_AT;
 use crate::index::levels::{Levels, MAX_LEVELS};
 
 impl Engine {
@@ -11,7 +10,7 @@ impl Engine {
         if !self.is_due(levels, 0) {
             bytes[0] = 0;
         }
-        self.compaction_work(bytes)
+        self.compaction_work(levels, bytes)
     }
 
     /// Works out how far compactions are behind, after the set of tables has changed.
@@ -19,11 +18,14 @@ impl Engine {
         let bytes = level_bytes(levels);
         let deepest = bytes.iter().rposition(|bytes| *bytes > 0).unwrap_or(0);
         let full = std::array::from_fn(|level| match level {
-            0 => self.options.memtable_bytes * COMPACT_AT as u64,
-            _ if level < deepest => self.target_bytes(level),
-            _ => bytes[level].min(self.target_bytes(level)),
+            0 => self.options.memtable_bytes * self.level0_trigger(levels) as u64,
+            _ if level < deepest => self.target_bytes(levels, level),
+            _ => bytes[level].min(self.target_bytes(levels, level)),
         });
-        self.set_compaction_work(self.compaction_work(bytes), self.compaction_work(full));
+        self.set_compaction_work(
+            self.compaction_work(levels, bytes),
+            self.compaction_work(levels, full),
+        );
     }
 
     /// Sets the bytes that compactions have to write, and those that one round of compactions
@@ -39,13 +41,13 @@ impl Engine {
     ///
     /// What a level hands down makes the next one longer, and is merged with the part of it that
     /// lies in the same range.
-    fn compaction_work(&self, level_bytes: [u64; MAX_LEVELS]) -> u64 {
+    fn compaction_work(&self, levels: &Levels, level_bytes: [u64; MAX_LEVELS]) -> u64 {
         let (mut work, mut handed_down) = (0, 0);
         for level in 0..MAX_LEVELS - 1 {
             let bytes = level_bytes[level] + handed_down;
             handed_down = match level {
                 0 => bytes,
-                _ => bytes.saturating_sub(self.target_bytes(level)),
+                _ => bytes.saturating_sub(self.target_bytes(levels, level)),
             };
             if handed_down > 0 {
                 let merged_with = u128::from(level_bytes[level + 1]) * u128::from(handed_down)

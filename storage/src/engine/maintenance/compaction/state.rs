@@ -1,4 +1,4 @@
-//! `CompactionState`: the compaction in progress, and what later ones need to know.
+//! `CompactionState`: what compactions need to know of earlier ones.
 
 use std::collections::BTreeSet;
 
@@ -8,10 +8,11 @@ use crate::index::levels::MAX_LEVELS;
 use crate::stopwatch::Stopwatch;
 use crate::table::{PassedOver, TableId};
 
-/// The compaction in progress, and what later ones need to know.
+/// What compactions need to know of earlier ones.
 #[derive(Default)]
 pub(crate) struct CompactionState {
-    pub(crate) current: Option<Compaction>,
+    /// The last step failed. Retries wait for flushes, which their errors would interrupt.
+    pub(crate) has_failed: bool,
     /// The table that goes down in pieces, on a full disk.
     pub(crate) incremental: Option<IncrementalCompaction>,
     /// The smallest key of the table that each level has handed down last.
@@ -33,24 +34,4 @@ pub(crate) struct Compaction {
     /// What damaged blocks of the inputs may have held.
     pub(crate) lost: PassedOver,
     pub(crate) watch: Stopwatch,
-}
-
-impl CompactionState {
-    pub(crate) fn is_at_work(&self) -> bool {
-        self.current.is_some()
-    }
-
-    /// Bytes that the current compaction has written.
-    pub(crate) fn merged_bytes(&self) -> u64 {
-        self.current
-            .as_ref()
-            .map_or(0, |compaction| compaction.job.moved_bytes())
-    }
-
-    /// Gives up the current compaction. Returns the files that it has made.
-    pub(crate) fn give_up(&mut self) -> Vec<TableId> {
-        self.current
-            .take()
-            .map_or_else(Vec::new, |compaction| compaction.job.files())
-    }
 }
