@@ -5,6 +5,7 @@
 //! gets a full pass, of which one runs at a time.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,6 +28,9 @@ const LANES: usize = 8;
 /// Maximum number of short passes in flight, and of the bytes that each reads.
 const SHORT_PASSES: usize = 32;
 const SHORT_BYTES: u64 = 512 << 10;
+/// No further short pass begins while this many full ones wait, or pacing is this far behind.
+const MAX_GIVEN_UP: usize = 8;
+const PACED_BACKLOG: Duration = Duration::from_millis(250);
 /// Each stall halves [`STALL`] for the later passes of the run, down to this minimum.
 const MIN_STALL: Duration = Duration::from_secs(1);
 
@@ -94,20 +98,28 @@ impl Reading<'_> {
         for has_quota in [false, true] {
             let mut due = Vec::from_iter(keyspaces);
             due.retain(|it| (it.max_requests > 0) == has_quota && !self.skips(it));
-            if due.len() > 1 {
-                due = self.read_short(&due).await?;
-            }
-            for keyspace in due {
-                let (pass, saved) = self.prepare(keyspace);
-                let passed = Box::pin(pass.run(saved, Some(self.checkpoints()))).await;
-                self.finish(keyspace, self.stall, passed)?;
+            let mut waiting = 0..due.len();
+            while !waiting.is_empty() {
+                let large = match due.len() {
+                    1 => waiting.by_ref().map(|at| due[at]).collect(),
+                    _ => self.read_short(&due, &mut waiting).await?,
+                };
+                for keyspace in large {
+                    let (pass, saved) = self.prepare(keyspace);
+                    let passed = Box::pin(pass.run(saved, Some(self.checkpoints()))).await;
+                    self.finish(keyspace, self.stall, passed)?;
+                }
             }
         }
         Ok(())
     }
 
-    /// Makes short passes, and returns the keyspaces that need a full one.
-    async fn read_short<'k>(&mut self, due: &[&'k Keyspace]) -> Result<Vec<&'k Keyspace>, Error> {
+    /// Makes short passes over waiting keyspaces, and returns those that need a full one.
+    async fn read_short<'k>(
+        &mut self,
+        due: &[&'k Keyspace],
+        waiting: &mut Range<usize>,
+    ) -> Result<Vec<&'k Keyspace>, Error> {
         let options = &self.backup.options;
         let period = options.checkpoint_period;
         // An interruption loses all that the passes in flight have read.
@@ -117,9 +129,17 @@ impl Reading<'_> {
                 SHORT_BYTES.min((rate as f64 * period.as_secs_f64()) as u64 / SHORT_PASSES as u64)
             }
         };
-        let (mut waiting, mut passes, mut large) = (0..due.len(), JoinSet::new(), Vec::new());
+        let (mut passes, mut large) = (JoinSet::new(), Vec::new());
         loop {
-            for at in waiting.by_ref().take(SHORT_PASSES - passes.len()) {
+            // Passes that give up save nothing, and more lanes would only exceed a granted rate.
+            let window = if large.len() >= MAX_GIVEN_UP {
+                0
+            } else if self.backup.client.next_step_at() > Instant::now() + PACED_BACKLOG {
+                1
+            } else {
+                SHORT_PASSES
+            };
+            for at in waiting.by_ref().take(window.saturating_sub(passes.len())) {
                 let (mut pass, saved) = self.prepare(due[at]);
                 let (progress, stall) = (Progress::default(), self.stall);
                 (pass.progress, pass.limit_bytes) = (progress.clone(), Some(limit_bytes));

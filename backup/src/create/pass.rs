@@ -233,6 +233,10 @@ impl Pass {
                 && !written.contains(page.partition)
             {
                 self.progress.step(1);
+                if told.elapsed() >= self.checkpoint_period / 8 {
+                    let _ = sender.send(LaneEvent::Cursor(lane, changes.token())).await;
+                    told = Instant::now();
+                }
                 continue;
             }
             written.insert(page.partition);
@@ -245,6 +249,7 @@ impl Pass {
                 && (self.progress.counts().bytes + bytes > limit
                     || page.changes.iter().any(is_large))
             {
+                self.throttle.pay(bytes).await;
                 let _ = sender.send(LaneEvent::TooLarge).await;
                 return Ok(());
             }

@@ -176,13 +176,16 @@ async fn print(
     // Writing to a pipe that is full must not hold up the connections.
     let mut stdout = File::from_std(io::stdout().as_fd().try_clone_to_owned()?.into());
     let (mut lines, mut changes) = (Lines::new(watch), 0);
-    let mut texts = ReadAhead::<String>::default();
+    let mut texts = ReadAhead::<(String, bool)>::default();
     let mut ended = None;
     loop {
         let is_open = ended.is_none() && Some(changes) != watch.count && texts.has_capacity();
         let event = tokio::select! {
             biased;
-            Some(text) = texts.next() => {
+            Some((text, is_reset)) = texts.next() => {
+                if is_reset {
+                    say("note: changes were missed, and all live keys follow");
+                }
                 stdout.write_all(text.as_bytes()).await?;
                 stdout.flush().await?;
                 continue;
@@ -200,9 +203,8 @@ async fn print(
         let Some(mut line) = lines.of(event) else {
             continue;
         };
-        if matches!(line, Line::Reset(_)) {
-            say("note: changes were missed, and all live keys follow");
-        } else {
+        let is_reset = matches!(line, Line::Reset(_));
+        if !is_reset {
             changes += 1;
         }
         let bytes = if let Line::Put(entry) = &line {
@@ -214,14 +216,14 @@ async fn print(
         let json = is_json.then(|| (events.client(), events.token()));
         texts.push(bytes, async move {
             let Some((client, token)) = json else {
-                return line.text(keys_only);
+                return (line.text(keys_only), is_reset);
             };
             if let Line::Put(entry) = &mut line
                 && !keys_only
             {
                 complete(&client, entry).await;
             }
-            line.json(keys_only, &token)
+            (line.json(keys_only, &token), is_reset)
         });
     }
 }
