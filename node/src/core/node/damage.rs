@@ -12,8 +12,9 @@ use crate::core::replica::Inspected;
 impl Node {
     /// Takes the next step with damaged and forgotten partitions.
     pub(super) fn heal(&mut self, now: Now, out: &mut dyn Outbox) {
-        if !self.machines.jobs.topology.stranded.is_empty() {
-            // The leftovers may be fallbacks, so a recovery cannot wait for the search.
+        let has_suspects = !self.replica.engine().suspect_partitions().is_empty();
+        if has_suspects || !self.machines.jobs.topology.stranded.is_empty() {
+            // The leftovers may hold the damage, or be fallbacks, so this cannot wait.
             self.gossip.topologies.find_leftovers(self.replica.engine());
         }
         let accepted = std::mem::take(&mut self.machines.jobs.topology.accepted);

@@ -142,7 +142,12 @@ impl Work {
                 let is_ok = match self {
                     Self::Get => {
                         let found = client.get(name).consistency(Consistency::LocalQuorum).await;
-                        matches!(found, Ok(Some(_)))
+                        if let Ok(found) = &found
+                            && found.as_ref().is_none_or(|it| it.value != value(name))
+                        {
+                            return Err(format!("a read misses the write of {name}").into());
+                        }
+                        found.is_ok()
                     }
                     Self::Put => client.put(name, value(name)).await.is_ok(),
                     Self::Cas => client.put(name, value(name)).if_absent().await.is_ok(),

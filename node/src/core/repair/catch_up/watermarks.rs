@@ -87,6 +87,13 @@ impl CatchUp {
     /// Raises all watermarks, a slice at a time, and notes whether this node is behind.
     pub(crate) fn raise_watermarks(&mut self, cx: &mut Context<'_>) {
         cx.replica.take_inventory(cx.placement);
+        let suspects = cx.replica.engine().suspect_partitions();
+        if !suspects.is_empty() {
+            // Damage clears watermarks, and that must not wait for a later slice.
+            let units = self.cursors.units.keys().copied();
+            let damaged = Vec::from_iter(units.filter(|it| suspects.contains(it.partition)));
+            self.raise_watermarks_of(damaged, cx);
+        }
         self.unraised = self.cursors.units.len();
         self.raise_slice(cx);
     }
