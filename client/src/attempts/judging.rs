@@ -128,6 +128,12 @@ impl Attempts {
                 self.refusal = Some(outcome);
                 self.advance(now);
             }
+            // No retry can resolve this call's own unanswered attempts either.
+            Status::OpExpired if self.kind == Kind::Write(IdSource::Caller) && self.counted > 0 => {
+                let why =
+                    "the operation id has expired, and an earlier attempt may have been applied";
+                self.done = Some(Outcome::because(Status::OutcomeUnknown, why));
+            }
             // Every node will give the same answer from now on, and it says nothing about earlier
             // attempts: the keyspace may have been altered since.
             Status::OpExpired | Status::Forbidden | Status::InvalidLevel

@@ -231,3 +231,13 @@ fn a_retry_with_an_id_from_before_a_pause_is_no_success() {
         assert!(matches!(run.poll(), Step::Done(it) if it.status == status));
     }
 }
+
+#[test]
+fn an_expired_id_is_not_reported_as_a_timeout_after_a_lost_attempt() {
+    let mut run = Run::with(put(), Stamp::new(Millis(START - 600), 0, 3), 5_000);
+    let (_, attempt, _) = run.sent();
+    run.report(attempt, Event::Lost);
+    let (_, attempt, _) = run.sent();
+    run.answer(attempt, Status::OpExpired);
+    assert_eq!(run.ending().status, Status::OutcomeUnknown);
+}
