@@ -20,7 +20,7 @@ use std::mem::discriminant;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dunlin_membership::{Chore, TopologyError, decode_extended, is_void};
+use dunlin_membership::{Chore, TopologyError, decode_extended};
 use dunlin_protocol::{
     Action, Attributes, Change, Condition, Content, Epoch, Extended, Key, KeyspaceId, Mark, Moving,
     Mutation, NodeId, OpId, Outcome, Status, Tick, Topology, Version,
@@ -29,6 +29,7 @@ use dunlin_protocol::{ExtendedSettings, KeyspaceEdit};
 
 use self::drops::DropWaiter;
 use self::planning::Plan;
+use self::recovery::is_superseded;
 use self::recovery::refuse_recovery;
 pub(crate) use self::soundness::{Prospect, Soundness};
 use crate::core::computation::{Computation, Product};
@@ -313,7 +314,7 @@ impl Reconfigurer {
             // It was decided under keepers that began after it.
             Step::Writing(proposal) | Step::Asking(proposal)
                 if outcome.status == Status::Ok
-                    && is_void(proposal.next.topology.epoch, cx.placement.epoch()) =>
+                    && is_superseded(proposal.next.topology.epoch, cx.placement.topology()) =>
             {
                 self.next_change(cx)
             }
@@ -401,7 +402,9 @@ impl Reconfigurer {
         };
         let own = cx.placement.epoch();
         match stored {
-            Ok(stored) if is_void(stored.topology.epoch, own) => self.plan_own(condition, cx),
+            Ok(stored) if is_superseded(stored.topology.epoch, cx.placement.topology()) => {
+                self.plan_own(condition, cx)
+            }
             Ok(stored) if stored.topology.epoch > own => {
                 // Its keepers may be others, and only they may decide what follows it.
                 self.decided = Some(stored);

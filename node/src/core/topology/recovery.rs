@@ -1,6 +1,6 @@
 //! Goes on after members were lost for good, and a majority with them (docs/protocol.md 2.5).
 
-use dunlin_membership::{Losses, impose};
+use dunlin_membership::{Losses, impose, is_void};
 use dunlin_protocol::message::PeerRequest;
 use dunlin_protocol::{Change, Epoch, NodeId, Outcome, Status, Topology};
 
@@ -24,6 +24,12 @@ pub(super) fn refuse_recovery(
         format!("node {alive} is alive")
     };
     Some(Outcome::because(Status::PreconditionFailed, message))
+}
+
+/// Whether a proposal does not count, because it precedes an imposed topology. Two survivors may
+/// each impose one in the same era. The higher one wins, also against what followed the other.
+pub(super) fn is_superseded(proposed: Epoch, own: &Topology) -> bool {
+    is_void(proposed, own.epoch) || proposed < own.epoch && own.keepers.began_in(own.epoch)
 }
 
 impl Reconfigurer {
