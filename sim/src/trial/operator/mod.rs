@@ -204,6 +204,13 @@ impl Operator {
                 .map(|(name, _)| Serial::Home((*name).to_owned())),
         );
         others.push(Serial::Global);
+        // No node may have adopted the removal of a lost home yet, if its proposer has crashed.
+        let is_lost = matches!(present, Serial::Home(_)) && !others.contains(&present);
+        let present = if is_lost && part == Part::Replicas {
+            Serial::Global
+        } else {
+            present
+        };
         others.retain(|it| *it != present);
         let serial = match part {
             Part::Homes if present == Serial::Off => return false,
