@@ -71,7 +71,7 @@ fn a_long_table_is_synced_while_it_is_written() {
     let failed = (0..200)
         .find(|n| add(*n).is_err())
         .expect("a piece is synced");
-    assert!((100..160).contains(&failed), "after {failed} entries");
+    assert!((15..25).contains(&failed), "after {failed} entries");
 }
 
 #[test]

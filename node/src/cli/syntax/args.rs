@@ -344,7 +344,8 @@ reachable from other hosts. To run several nodes, make `id` a list and put
   [network]  idle_timeout_millis, keep_alive_millis, connect_attempt_millis,
              max_mtu, max_clients, max_clients_per_address,
              client_memory_bytes, connection_memory_bytes,
-             stall_timeout_millis, shutdown_millis, copy_rate, min_background_rate
+             stall_timeout_millis, shutdown_millis, copy_rate,
+             min_background_rate
   [values]   max_bytes, replaced_grace_seconds, unfinished_grace_seconds
   [http]     listen, tls, open_to_everybody, max_connections,
              max_connections_per_address, max_watches, memory_bytes,

@@ -9,14 +9,14 @@
 //! a list tells the [`keyspaces`] apart. Its [`pages`] have single keys or blocks.
 
 mod cursors;
-#[cfg(test)]
-mod explore;
 mod keys;
 mod keyspaces;
 mod leavers;
 mod lists;
 mod pages;
 mod round;
+#[cfg(test)]
+mod tests;
 mod turns;
 mod watermarks;
 
