@@ -11,7 +11,7 @@ mod work;
 
 pub(crate) use orders::Progress;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -30,6 +30,10 @@ use maintenance::{Maintenance, run_compaction};
 use orders::{Orders, Shared};
 use threads::{run_maintenance, run_scrubber, run_thread};
 use work::Work;
+
+/// From this latency on, a simulated sync takes its batch halfway. Otherwise a write that arrives
+/// just before its end would not notice the slow disk.
+const SLOW_SYNC: Duration = Duration::from_millis(50);
 
 /// Where the work is done that waits for the disk: writes, and reads that the node defers.
 pub enum WriterPlace {
@@ -50,6 +54,8 @@ pub(crate) struct LogWriter {
     /// The work in a simulation, where [`run_task`](Self::run_task) does it.
     task: RefCell<Option<Work>>,
     latency: Option<Rc<dyn Fn() -> Duration>>,
+    /// Whether a simulated sync has taken its batch, and has not ended yet.
+    is_syncing: Cell<bool>,
 }
 
 impl LogWriter {
@@ -118,6 +124,7 @@ impl LogWriter {
             threads: threads.into(),
             task: task.into(),
             latency: delay,
+            is_syncing: Cell::new(false),
         })
     }
 
@@ -155,6 +162,9 @@ impl LogWriter {
     }
 
     pub(crate) fn take_progress(&self) -> Progress {
+        if self.is_syncing.get() {
+            return Progress::default();
+        }
         std::mem::take(&mut self.shared.lock().progress)
     }
 
@@ -163,6 +173,8 @@ impl LogWriter {
         if self.latency.is_none() {
             return std::future::pending().await;
         }
+        // A stopping node restarts this task.
+        self.end_sync();
         loop {
             let wake_at = self.task.borrow().as_ref().and_then(Work::wake_at);
             let ordered = self.shared.ordered_task.notified();
@@ -182,11 +194,27 @@ impl LogWriter {
                 .borrow()
                 .as_ref()
                 .map_or(Duration::ZERO, |work| work.engine.write_pause());
-            tokio::time::sleep(latency + pause).await;
+            let rest = if latency < SLOW_SYNC {
+                Duration::ZERO
+            } else {
+                latency / 2
+            };
+            tokio::time::sleep(latency - rest + pause).await;
             let orders = std::mem::take(&mut self.shared.lock().orders);
             if let Some(work) = &mut *self.task.borrow_mut() {
                 work.carry_out(orders, &self.shared);
             }
+            if !rest.is_zero() {
+                self.is_syncing.set(true);
+                tokio::time::sleep(rest).await;
+                self.end_sync();
+            }
+        }
+    }
+
+    fn end_sync(&self) {
+        if self.is_syncing.replace(false) {
+            self.shared.progressed.notify_one();
         }
     }
 
