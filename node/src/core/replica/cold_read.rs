@@ -343,20 +343,20 @@ impl ColdRead {
 
     /// Returns whether this is background work, for which no client waits.
     pub(crate) fn is_background(&self) -> bool {
-        match &*self.work {
+        matches!(
+            &*self.work,
             Work::Ingest(_)
-            | Work::Collect(_)
-            | Work::Expire(_)
-            | Work::Discard { .. }
-            | Work::List { .. }
-            | Work::ForJob { .. }
-            | Work::Inspect(_) => true,
-            Work::Page {
-                asker: Asker::Client(_),
-                ..
-            } => true,
-            _ => false,
-        }
+                | Work::Collect(_)
+                | Work::Expire(_)
+                | Work::Discard { .. }
+                | Work::List { .. }
+                | Work::ForJob { .. }
+                | Work::Inspect(_)
+                | Work::Page {
+                    asker: Asker::Client(_),
+                    ..
+                }
+        )
     }
 
     /// Does the work of all, and syncs their staged records once.

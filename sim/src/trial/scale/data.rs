@@ -84,7 +84,7 @@ pub(super) fn check_replicas(net: &Net, keys: &[String]) -> Result {
                         .ok()?
                         .1
                 });
-            if !stored.is_some_and(|it| it.content.bytes().is_some_and(|it| it[..] == value)) {
+            if stored.is_none_or(|it| it.content.bytes().is_none_or(|it| it[..] != value)) {
                 return Err(format!("node {} lacks the write of {key}", member.id).into());
             }
         }
