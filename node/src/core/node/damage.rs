@@ -62,7 +62,13 @@ impl Node {
         match found {
             Inspected::Rechecked(found) => self.healing.rechecked(&found),
             Inspected::SourcesChecked => self.healing.source_checks.finish(),
-            Inspected::Salvaged(units) => self.healing.salvage.take(units),
+            Inspected::Salvaged(units) => {
+                let end = self.replica.engine().end();
+                for unit in &units {
+                    self.replica.watchers.note_salvage(*unit, end);
+                }
+                self.healing.salvage.take(units);
+            }
             Inspected::Restored(state) => self.healing.fallbacks.take(state),
             Inspected::Audited(found) => {
                 self.replica.audit.resume(found, &self.replica.store.engine)

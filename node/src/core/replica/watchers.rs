@@ -34,10 +34,11 @@ pub(crate) struct Interest<'a> {
 impl Watchers {
     /// Notes that a key has got another record.
     pub(super) fn note(&mut self, unit: Unit, key: &Key, position: Position) {
-        let (watched, key) = (
-            self.keyspaces.entry(unit.keyspace).or_default(),
-            key.as_bytes(),
-        );
+        self.note_change(unit, key.as_bytes(), position);
+    }
+
+    fn note_change(&mut self, unit: Unit, key: &[u8], position: Position) {
+        let watched = self.keyspaces.entry(unit.keyspace).or_default();
         let at = usize::from(unit.partition.0);
         if watched.changed.len() <= at {
             watched.changed.resize(at + 1, Position::default());
@@ -51,6 +52,12 @@ impl Watchers {
                 }
             }
         }
+    }
+
+    /// Notes that keys may have vanished while the log ended here. Readers then look at the
+    /// partition again, and find that they have to reset.
+    pub(crate) fn note_salvage(&mut self, unit: Unit, end: Position) {
+        self.note_change(unit, &[], Position::new(end.get() + 1));
     }
 
     /// Returns those of the partitions that have changed behind a position of this life.
