@@ -58,6 +58,10 @@ impl Watchers {
     /// partition again, and find that they have to reset.
     pub(crate) fn note_salvage(&mut self, unit: Unit, end: Position) {
         self.note_change(unit, &[], Position::new(end.get() + 1));
+        let waiting = self.keyspaces[&unit.keyspace].waiting.values();
+        for (_, id) in waiting.flat_map(BTreeMap::values).flatten() {
+            self.woken.entry(*id).or_default().insert(unit.partition);
+        }
     }
 
     /// Returns those of the partitions that have changed behind a position of this life.
@@ -109,5 +113,35 @@ impl Watchers {
     /// Forgets the keyspaces that are gone.
     pub(crate) fn retain(&mut self, exists: impl Fn(KeyspaceId) -> bool) {
         self.keyspaces.retain(|id, _| exists(*id));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_salvage_wakes_the_watchers_of_any_key() {
+        let (mut watchers, keyspace, partition) =
+            (Watchers::default(), KeyspaceId::DEFAULT, PartitionId(3));
+        watchers.add(
+            7,
+            &Interest {
+                keyspace,
+                prefix: &"a/".into(),
+                is_exact: true,
+            },
+        );
+        watchers.note_salvage(
+            Unit {
+                keyspace,
+                partition,
+            },
+            Position::new(9),
+        );
+        assert_eq!(
+            watchers.pop_woken(),
+            Some((7, PartitionSet::from_iter([partition])))
+        );
     }
 }
