@@ -15,6 +15,7 @@ import sys
 import tempfile
 import textwrap
 import time
+import tomllib
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -29,6 +30,7 @@ import serial_puts
 from dunlin_dev import Cluster, Processes, folder_on_disk
 from growth import bench, url
 from peers import Garage, Valkey, output
+from s3_load import Bucket
 
 ROOT = Path(__file__).resolve().parent.parent
 PAGE = ROOT / "docs/BENCHMARKS.md"
@@ -148,20 +150,37 @@ def garage(plan: Plan) -> list[str]:
             output("curl", "-fsS", "-o", "/dev/null", *(["-T", file] if is_put else []), *words)
             return (mib << 20) / 1e6 / (time.monotonic() - began)
 
-        ours, theirs = [f"{url(cluster)}/v1/kv/default/large"], peer.curl_words("large")
-        lines = head(f"MB/s of {mib} MiB, by curl", "Dunlin", "Garage")
-        for name, is_put in [("store", True), ("read", False)]:
-            lines.append(plan.row(name, partial(move, is_put, ours), partial(move, is_put, theirs)))
-        for name, words in [("stored", ["-T", str(file)]), ("read", [])]:
+        config = tomllib.loads(Path(f"{cluster.data}/n1/config.toml").read_text())
+        token = cluster.ask("token", "create", "bench", "--write", "default", "--s3")
+        keys = token["access_key"], token["secret_key"]
+        s3 = Bucket(f"http://{config['s3']['listen']}/default", keys, folder)
+        both = [s3, Bucket(peer.url, peer.key, folder)]
+        lines = head("S3 requests to one node", "Dunlin", "Garage")
+        for bucket in both:
+            bucket.fill()
+        for method in ["PUT", "GET"]:
+            small_loads = (partial(it.small, method, plan.seconds) for it in both)
+            lines.append(plan.row(f"{method} of 4 KiB by 64 clients, per second", *small_loads))
+        for method in ["PUT", "GET"]:
+            moves = (partial(move, method == "PUT", [it.signed(method, "large")]) for it in both)
+            lines.append(plan.row(f"{method} of {mib} MiB, MB/s", *moves))
+        uploads = (partial(it.multipart, mib) for it in both)
+        lines.append(plan.row(f"Upload of {mib} MiB in parts of 8 MiB, MB/s", *uploads))
+        count = KEYS if plan.is_quick else 1_000_000
+        cluster.ask("bench", "load", "--keys", count)
+        starts = (f"bench:v:{random.randrange(count - 1_000):016}" for _ in range(15))
+        millis = median(map(s3.list_millis, starts))
+        lines.append(f"| List of 1,000 keys among {count:,}, ms | {millis:.0f} | | |")
+        for name, words in [("PUT", ["-T", str(file)]), ("GET", [])]:
             again = ["sh", "-c", 'while curl -fsS -o /dev/null "$@"; do :; done', "sh"]
-            stream = cluster.processes.start([*again, *words, *ours])
+            stream = cluster.processes.start([*again, *words, s3.signed(name, "large")])
             small = ["get", "--stored", "--rate", 1000, "--seconds", plan.seconds]
             p99 = median(bench(cluster, *small)["latency_micros"]["p99"] for _ in range(3)) / 1e3
             if stream.poll() is not None:
-                sys.exit(f"the large value cannot be {name}")
+                sys.exit(f"a large {name} has failed")
             os.killpg(stream.pid, 15)
             lines.append(
-                f"| p99 in ms of 1,000 small gets/s while it is {name} | {p99:.1f} | | |"
+                f"| p99 in ms of 1,000 small gets/s during a large {name} | {p99:.1f} | | |"
             )
         return lines
 

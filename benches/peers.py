@@ -111,8 +111,3 @@ class Garage:
         output(*first, "key", "import", "--yes", *self.key)
         output(*first, "bucket", "create", "bench")
         output(*first, "bucket", "allow", "--read", "--write", "bench", "--key", self.key[0])
-
-    def curl_words(self, name: str) -> list[str]:
-        """Returns what curl needs to reach an object. The body is not signed, which spares a hash."""
-        signed = ["--aws-sigv4", "aws:amz:garage:s3", "--user", ":".join(self.key)]
-        return [*signed, "-H", "x-amz-content-sha256: UNSIGNED-PAYLOAD", f"{self.url}/{name}"]

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use dunlin_protocol::message::{
     ClientRequest, Direction, ReplyBody, ScanCursor, ScanPage, ScanRequest,
 };
-use dunlin_protocol::{Action, Consistency};
+use dunlin_protocol::{Action, Consistency, Version};
 use dunlin_protocol::{Canary, Epoch, KeyspaceId, Level, Stamp, Status};
 use futures_core::Stream;
 use tokio::time::Instant;
@@ -74,6 +74,7 @@ pub struct Pages {
     client: Client,
     request: ScanRequest,
     kind: Kind,
+    attributes_only: bool,
     /// Whether the caller has chosen the size of a page.
     has_own_size: bool,
     /// Which node a sorted scan prefers.
@@ -138,6 +139,7 @@ impl Scan {
             client,
             request,
             kind: Kind::Unsorted,
+            attributes_only: false,
             has_own_size: false,
             turn: None,
             consistency: None,
@@ -232,6 +234,13 @@ impl Scan {
     /// Leaves out values and attributes.
     pub fn keys_only(mut self) -> Self {
         self.pages.request.keys_only = true;
+        self
+    }
+
+    /// Lets the nodes omit the values of a sorted scan, but not their attributes.
+    #[doc(hidden)]
+    pub fn attributes_only(mut self) -> Self {
+        self.pages.attributes_only = self.pages.client.cluster_version() >= Version::S3;
         self
     }
 
@@ -520,6 +529,9 @@ impl Pages {
             let request = match (self.kind, consistency.regional()) {
                 (Kind::Unsorted, Some(consistency)) => ClientRequest::ScanAt(request, consistency),
                 (Kind::Unsorted, None) => ClientRequest::Scan(request),
+                (Kind::Sorted(direction), at) if self.attributes_only => {
+                    ClientRequest::ScanAttributes(request, at, direction)
+                }
                 (Kind::Sorted(direction), at) => ClientRequest::ScanSorted(request, at, direction),
                 (Kind::Count(_), at) => ClientRequest::Count(request, at),
             };

@@ -5,25 +5,18 @@
 //! This crate knows HTTP, and nothing of storage or quorums.
 
 mod binary;
-mod body;
-mod budget;
 mod cursor;
 mod deadline;
 mod json;
 mod keyspace_id;
-mod link;
 mod metrics;
 mod problem;
-mod pulse;
 mod receipt;
 mod request;
 mod routes;
 mod server;
-mod settings;
-mod wire;
 
 pub use cursor::{Cursor, ParseCursorError};
-pub use link::Cluster;
+pub use dunlin_front::{Cluster, Settings};
 pub use routes::BatchItem;
 pub use server::Server;
-pub use settings::Settings;

@@ -1,70 +1,36 @@
 //! `Metrics`: what the interface counts, and what it shows of its node.
 
 use std::fmt;
-use std::pin::Pin;
-use std::sync::Arc;
 
 use axum::http::{Method, StatusCode};
-use prometheus_client::collector::Collector;
-use prometheus_client::encoding::prometheus_text::encode;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
-use prometheus_client::registry::Registry;
-
-/// Reads the metrics of the node.
-pub(crate) type ReadNode =
-    Arc<dyn Fn() -> Pin<Box<dyn Future<Output = Box<dyn Collector>> + Send>> + Send + Sync>;
 
 /// The method and the status of a request.
 type Labels = ([(&'static str, &'static str); 1], [(&'static str, u16); 1]);
 
-/// The metrics of the interface and of its node. Clones share them.
-#[derive(Clone)]
+/// The metrics of the interface and of its node.
+#[derive(Debug)]
 pub(crate) struct Metrics {
-    registry: Arc<Registry>,
+    listener: dunlin_front::Metrics,
     requests: Family<Labels, Counter>,
-    /// Open connections.
-    pub(crate) connections: Gauge,
-    /// Connections that found no slot.
-    pub(crate) refused: Counter,
-    memory: Gauge,
     watches: Gauge,
-    node: Option<ReadNode>,
 }
 
 impl Metrics {
-    pub(crate) fn new(node: Option<ReadNode>) -> Self {
-        let mut registry = Registry::with_prefix("dunlin_http");
-        let requests = Family::default();
-        let (connections, refused, memory) =
-            (Gauge::default(), Counter::default(), Gauge::default());
-        registry.register(
+    pub(crate) fn new(listener: dunlin_front::Metrics) -> Self {
+        let (requests, watches) = (Family::default(), Gauge::default());
+        listener.register(
             "requests",
             "HTTP requests that were answered",
             requests.clone(),
         );
-        registry.register("connections", "Open HTTP connections", connections.clone());
-        registry.register(
-            "refused_connections",
-            "HTTP connections refused at the connection limit",
-            refused.clone(),
-        );
-        registry.register(
-            "memory_bytes",
-            "Memory used by the values of HTTP requests",
-            memory.clone(),
-        );
-        let watches = Gauge::default();
-        registry.register("watches", "Open watches over HTTP", watches.clone());
+        listener.register("watches", "Open watches over HTTP", watches.clone());
         Self {
-            registry: Arc::new(registry),
+            listener,
             requests,
-            connections,
-            refused,
-            memory,
             watches,
-            node,
         }
     }
 
@@ -80,24 +46,9 @@ impl Metrics {
         self.requests.get_or_create(&labels).inc();
     }
 
-    /// Writes all metrics in the text format of Prometheus. `memory` is what the values of requests
-    /// take, in bytes.
-    pub(crate) async fn show(&self, memory: usize, watches: usize) -> Result<String, fmt::Error> {
+    /// Writes all metrics in the text format of Prometheus.
+    pub(crate) async fn show(&self, watches: usize) -> Result<String, fmt::Error> {
         self.watches.set(i64::try_from(watches).unwrap_or(i64::MAX));
-        self.memory.set(i64::try_from(memory).unwrap_or(i64::MAX));
-        let mut text = String::new();
-        if let Some(read) = &self.node {
-            let mut node = Registry::default();
-            node.register_collector(read().await);
-            encode(&mut text, &node)?;
-        }
-        encode(&mut text, &self.registry)?;
-        Ok(text)
-    }
-}
-
-impl fmt::Debug for Metrics {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Metrics").finish_non_exhaustive()
+        self.listener.show().await
     }
 }

@@ -1,9 +1,10 @@
 //! `Problem`: an error as HTTP shows it (RFC 9457).
 
-use axum::http::header::{CONTENT_TYPE, ETAG, RETRY_AFTER};
+use axum::http::header::{CONTENT_TYPE, ETAG, RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use dunlin_client::{Counts, Error, OpId, Refusal, Stamp, Status};
+use dunlin_front::web::BodyError;
 use dunlin_protocol::Forbidden;
 use dunlin_protocol::phrase::CLIENT_OVERLOADED;
 use serde::Serialize;
@@ -224,6 +225,9 @@ impl From<Error> for Problem {
         if [503, 429].contains(&status.http()) {
             headers.insert(RETRY_AFTER, RETRY_SECONDS);
         }
+        if status == Status::Unauthenticated {
+            headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
+        }
         let (mut counts, mut operation_id, mut shown) = (Counts::default(), None, None);
         match &error {
             Error::Precondition { current, found } if !current.is_zero() => {
@@ -261,6 +265,18 @@ impl From<Error> for Problem {
             keyspace_changed: error.is_keyspace_changed().then_some(true),
             headers,
         }
+    }
+}
+
+impl From<BodyError> for Problem {
+    fn from(error: BodyError) -> Self {
+        let status = match error {
+            BodyError::Refused(error) => return error.into(),
+            BodyError::Stalled => StatusCode::REQUEST_TIMEOUT,
+            BodyError::TooLarge { .. } => StatusCode::PAYLOAD_TOO_LARGE,
+            _ => StatusCode::BAD_REQUEST,
+        };
+        Self::http(status, error.to_string())
     }
 }
 

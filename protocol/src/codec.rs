@@ -342,6 +342,7 @@ impl ClientRequest {
             Self::OperateAt(..) => Opcode::ClientOperateAt,
             Self::ScanAt(..) => Opcode::ClientScanAt,
             Self::ScanSorted(..) => Opcode::ClientScanSorted,
+            Self::ScanAttributes(..) => Opcode::ClientScanAttributes,
             Self::Count(..) => Opcode::ClientCount,
             Self::ChangeRegions { .. } => Opcode::ClientChangeRegions,
             Self::Feed(_) => Opcode::ClientFeed,
@@ -373,7 +374,9 @@ impl ClientRequest {
             Self::ReplicaScan(scan) => encode_body(out, scan),
             Self::OperateAt(operation, terms) => encode_operation(out, operation, Some(terms)),
             Self::ScanAt(scan, consistency) => encode_body(out, &(scan, consistency)),
-            Self::ScanSorted(scan, at, direction) => encode_body(out, &(scan, at, direction)),
+            Self::ScanSorted(scan, at, direction) | Self::ScanAttributes(scan, at, direction) => {
+                encode_body(out, &(scan, at, direction))
+            }
             Self::Count(scan, at) => encode_body(out, &(scan, at)),
             Self::Feed(asked) => encode_body(out, asked),
             Self::Follow(asked, witness) => encode_body(out, &(asked, witness)),
@@ -424,6 +427,8 @@ impl ClientRequest {
             }),
             Opcode::ClientScanAt => decode_body(opcode, &frame.body)
                 .map(|(scan, consistency)| Self::ScanAt(scan, consistency)),
+            Opcode::ClientScanAttributes => decode_body(opcode, &frame.body)
+                .map(|(scan, at, direction)| Self::ScanAttributes(scan, at, direction)),
             Opcode::ClientScanSorted => decode_body(opcode, &frame.body)
                 .map(|(scan, at, direction)| Self::ScanSorted(scan, at, direction)),
             Opcode::ClientCount => {

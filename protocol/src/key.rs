@@ -30,6 +30,18 @@ impl Key {
     /// Maximum length of a key in bytes.
     pub const MAX_LEN: usize = 4096;
 
+    /// The prefix of *internal keys*, which hold multipart uploads. They share the replicas and
+    /// quotas of their keyspace. None of its bytes occurs in UTF-8, so it contains no delimiter.
+    #[doc(hidden)]
+    pub const INTERNAL: &[u8] = b"\xff\xf8\xfc\xf5\xfe\xf9\xf7\xfb\xf6\xfd\xfa\xf5\xf8\xfe\xf7\xfc";
+
+    /// Returns whether a scan, count or feed with this prefix skips a key. Only a prefix that is
+    /// internal itself finds internal keys.
+    #[doc(hidden)]
+    pub fn is_hidden(key: &[u8], prefix: &[u8]) -> bool {
+        key.starts_with(Self::INTERNAL) && !prefix.starts_with(Self::INTERNAL)
+    }
+
     /// Makes a key of these bytes.
     pub fn new(bytes: impl Into<Bytes>) -> Result<Self, KeyError> {
         let bytes = bytes.into();

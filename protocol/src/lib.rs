@@ -44,6 +44,7 @@ mod record;
 pub mod register;
 mod request_options;
 mod rights;
+mod s3_keys;
 mod shared;
 mod status;
 pub mod system;
@@ -79,6 +80,7 @@ pub use receipt::{Receipt, RegionAnswers, RegionalReceipt};
 pub use record::{Ancestor, Attributes, Content, Record, RecordHead};
 pub use request_options::RequestOptions;
 pub use rights::{Forbidden, Right, Rights};
+pub use s3_keys::{AccessKey, S3Key, S3Seed};
 pub use status::{Retry, Status, UnknownStatus};
 pub use time::{
     Ballot, ClockSkew, DrawError, HybridClock, Millis, Now, OpId, ParseKeyError, ParseStampError,

@@ -89,6 +89,14 @@ impl Content {
         }
     }
 
+    /// Empties the value, and keeps the attributes. The result must never be stored.
+    #[doc(hidden)]
+    pub fn strip_value(&mut self) {
+        if let Self::Value(_, attributes) | Self::Chunked(_, attributes) = self {
+            *self = Self::Value(Bytes::new(), std::mem::take(attributes));
+        }
+    }
+
     /// The manifest of a value in chunks.
     pub fn manifest(&self) -> Option<&Manifest> {
         match self {

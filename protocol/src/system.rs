@@ -19,10 +19,12 @@ pub const INVITATIONS: &[u8] = b"invitations";
 pub const WRITABLE: [&[u8]; 3] = [TOKENS, ISSUER, INVITATIONS];
 /// How far unfinished restores are.
 pub const RESTORES: &[u8] = b"restores";
+/// The seed of all S3 secret keys. Backups leave it out.
+pub const S3_SEED: &[u8] = b"s3-seed";
 
 /// Whether clients may write the record with this key.
 pub fn is_writable(key: &[u8]) -> bool {
-    WRITABLE.contains(&key) || [Backups::KEY, RESTORES].contains(&key)
+    WRITABLE.contains(&key) || [Backups::KEY, RESTORES, S3_SEED].contains(&key)
 }
 
 /// The record that has the last backup of each keyspace.

@@ -25,7 +25,7 @@ pub struct Tokens(pub BTreeMap<String, Token>);
 pub struct Token {
     /// The BLAKE3 of the text.
     #[serde(with = "serde_bytes")]
-    hash: [u8; 32],
+    pub(crate) hash: [u8; 32],
     /// What the client may do.
     pub rights: Rights,
     /// When the token was created.

@@ -50,6 +50,8 @@ impl Version {
     pub const BLOCKS: Self = Self(3);
     /// The first version that paces background work by the delay of clients.
     pub const SCHEDULER: Self = Self(3);
+    /// The first version with S3 keys, internal keys, and sorted scans of attributes.
+    pub const S3: Self = Self(3);
     /// The version that brought sorted scans and counts.
     pub const GATHER: Self = Self(2);
     /// The version that brought quorums that [rely on

@@ -65,7 +65,7 @@ impl Core {
             return first.await;
         }
         let least = match request {
-            ClientRequest::ScanSorted(..) => LEAST_SORTED_HEDGE,
+            ClientRequest::ScanSorted(..) | ClientRequest::ScanAttributes(..) => LEAST_SORTED_HEDGE,
             _ => LEAST_HEDGE,
         };
         let after = least.max(self.avoidance.page_late_after(order[0]));
@@ -108,6 +108,7 @@ impl Core {
                 ClientRequest::Scan(..)
                 | ClientRequest::ScanAt(..)
                 | ClientRequest::ScanSorted(..)
+                | ClientRequest::ScanAttributes(..)
                 | ClientRequest::Count(..) => Purpose::Scan,
                 _ => Purpose::Administration,
             };

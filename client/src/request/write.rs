@@ -453,6 +453,16 @@ impl Write {
         }
     }
 
+    /// Returns the length and BLAKE3 of the value of a put.
+    #[doc(hidden)]
+    pub fn value_digest(&self) -> Option<(u64, [u8; 32])> {
+        match &self.mutation {
+            Mutation::Put { value, .. } => Some((value.len() as u64, blake3::hash(value).into())),
+            Mutation::PutChunked { manifest, .. } => Some((manifest.value_len(), manifest.hash())),
+            Mutation::Delete | Mutation::Edit { .. } => None,
+        }
+    }
+
     pub(super) fn client(&self) -> &Client {
         &self.draft.client
     }

@@ -6,12 +6,10 @@ mod conditions;
 pub(crate) mod headers;
 pub(crate) mod operation_id;
 mod query;
-mod range;
 pub(crate) mod session;
 mod target;
 
 pub(crate) use accept::prefers;
 pub(crate) use conditions::{Conditions, Evaluation, allow_range};
 pub(crate) use query::Query;
-pub(crate) use range::{Selected, select};
 pub(crate) use target::Target;

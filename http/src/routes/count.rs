@@ -4,16 +4,15 @@ use axum::Extension;
 use axum::extract::{Request, State};
 use axum::response::Response;
 use dunlin_client::ScanCursor;
+use dunlin_front::{Deadline, Pass};
 use dunlin_protocol::{Right, Rights};
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::access::Pass;
 use super::bounds::{Bounds, Range};
 use super::openapi::{Choices, KeyspacePath, NoKeyspace, Refused};
 use super::{App, TIMEOUT, json_response};
 use crate::cursor::Cursor;
-use crate::deadline::Deadline;
 use crate::problem::Problem;
 use crate::request::{Query, Target};
 
@@ -60,7 +59,7 @@ pub(super) async fn count(
     let bounds = Bounds::of(&mut query)?;
     query.end()?;
     let deadline = Deadline::after(timeout.unwrap_or(TIMEOUT));
-    let client = app.link.keyspace(&target.keyspace, &rights, Right::Read);
+    let client = app.keyspace(&target.keyspace, &rights, Right::Read);
     let client = deadline.bound(client).await??;
     Pass::bind(request.extensions(), &client, Right::Read);
     bounds.check_keyspace(&client)?;

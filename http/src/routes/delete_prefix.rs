@@ -4,18 +4,16 @@ use axum::Extension;
 use axum::extract::{Request, State};
 use axum::response::Response;
 use dunlin_client::{DeleteHooks, DeleteReport, ScanCursor};
+use dunlin_front::{Budget, Deadline, Pass};
 use dunlin_protocol::message::Direction;
 use dunlin_protocol::{Right, Rights};
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::access::Pass;
 use super::bounds::{Bounds, Range};
 use super::openapi::{Choices, KeyspacePath, NotWritten, Refused, WithSession};
 use super::{App, TIMEOUT, json_response};
-use crate::budget::Budget;
 use crate::cursor::Cursor;
-use crate::deadline::Deadline;
 use crate::problem::Problem;
 use crate::request::{Query, Target, headers, operation_id, session};
 
@@ -84,16 +82,18 @@ pub(super) async fn delete_prefix(
     check(&bounds, is_confirmed, limit)?;
 
     let deadline = Deadline::after(timeout);
-    let client = app.link.keyspace(&target.keyspace, &rights, Right::Write);
+    let client = app.keyspace(&target.keyspace, &rights, Right::Write);
     let client = session::enter(&head.extensions, deadline.bound(client).await??);
     bounds.check_keyspace(&client)?;
     let _reserved = budget.until(deadline).reserve(PAGE_BYTES).await?;
-    let mut pass = Pass::bind(&head.extensions, &client, Right::Write);
+    let pass = Pass::bind(&head.extensions, &client, Right::Write);
     let deletion = client
         .delete_prefix(bounds.prefix.clone())
         .consistency(level);
     let narrow = |scan| bounds.narrow(scan).limit(limit.into());
-    let report = deletion.run_slice(narrow, deadline.left(), &mut pass).await;
+    let report = deletion
+        .run_slice(narrow, deadline.left(), &mut WhileAllowed(&pass))
+        .await;
     let text = |at: ScanCursor| Cursor::at(at, &client).to_string();
     // Once a key is deleted, an error status would wrongly say that nothing was done.
     if report.deleted == 0 {
@@ -128,8 +128,11 @@ fn check(bounds: &Bounds, is_confirmed: bool, limit: u32) -> Result<(), Problem>
     }))
 }
 
-impl DeleteHooks for Pass {
+/// Stops a deletion at its first failure, or when its client loses the right.
+struct WhileAllowed<'a>(&'a Pass);
+
+impl DeleteHooks for WhileAllowed<'_> {
     fn may_continue(&self, report: &DeleteReport) -> bool {
-        report.failed.is_empty() && self.check().is_ok()
+        report.failed.is_empty() && self.0.check().is_ok()
     }
 }

@@ -10,19 +10,17 @@ use axum::body::Body;
 use bytes::Bytes;
 use dunlin_client::boxed;
 use dunlin_client::{ChangeToken, Status, Watch, WatchEvent};
+use dunlin_front::{Budget, Closing, Pass, Reserved};
 use dunlin_protocol::WHOLE_LEN;
 use serde::Serialize;
 use tokio::sync::mpsc::{self, Permit, Sender};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::App;
-use super::access::Pass;
 use super::lines::Queue;
 use super::scan::Entry;
-use crate::budget::{Budget, Reserved};
 use crate::json;
 use crate::problem::{Problem, json_line};
-use crate::pulse::Closing;
 
 /// Longest silence of a stream. Proxies give up after a minute, and some after half of one.
 const HEARTBEAT: Duration = Duration::from_secs(15);
@@ -48,7 +46,7 @@ pub(super) struct Terms {
     /// Longest silence, if the client has asked for `heartbeat` events.
     pub(super) heartbeat: Option<Duration>,
     pub(super) pass: Pass,
-    /// The [generation](crate::link::Link::generation) of the watch's client.
+    /// The [generation](dunlin_front::Link::generation) of the watch's client.
     pub(super) generation: u64,
 }
 

@@ -7,10 +7,11 @@ use axum::extract::{Request, State};
 use axum::http::header::DATE;
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
+use dunlin_front::Pass;
 
-use super::access::Pass;
 use super::{App, access, session, unheeded};
 use crate::keyspace_id::Naming;
+use crate::problem::Problem;
 use crate::request::operation_id;
 
 /// Checks a request, gives it its rights and its session, and counts its answer.
@@ -42,7 +43,7 @@ pub(super) async fn pass(State(app): State<App>, mut request: Request, next: Nex
         // The handler only knows that the body of the request has failed.
         pass.abort()
     };
-    let mut response = refusal.map_or(response, IntoResponse::into_response);
+    let mut response = refusal.map_or(response, |it| Problem::from(it).into_response());
     if let Some(date) = operation_id::date(deviates.then(|| app.link.time()).flatten()) {
         response.headers_mut().insert(DATE, date);
     }

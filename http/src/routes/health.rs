@@ -19,6 +19,8 @@ use crate::problem::Problem;
     responses((status = 200, description = "The node runs"), Refused)
 )]
 pub(super) async fn alive(State(app): State<App>) -> Result<StatusCode, Problem> {
-    app.link.check_liveness()?;
+    app.link
+        .check_liveness()
+        .map_err(|why| Problem::stuck(&why))?;
     Ok(StatusCode::OK)
 }

@@ -153,7 +153,7 @@ pub(super) async fn show(
     query.end()?;
 
     let client = match &named {
-        Some(name) => read_within(timeout, app.link.keyspace(name, &rights, Right::Read)).await??,
+        Some(name) => read_within(timeout, app.keyspace(name, &rights, Right::Read)).await??,
         None => app.link.client()?,
     };
     let is_readable = |name: &str| name != "system" && rights.check(name, Right::Read).is_ok();

@@ -10,21 +10,19 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use dunlin_client::{Client, OpId, Refusal, Status, Write};
+use dunlin_front::web::{Failure, STREAM_BYTES, Source, announced_len, receive};
+use dunlin_front::{Budget, Deadline, Pass};
 use dunlin_protocol::{Right, Rights};
 use serde::Serialize;
 use tokio::io::AsyncReadExt;
 use utoipa::ToSchema;
 
-use super::access::Pass;
 use super::openapi::{
     Choices, Conditional, KeyPath, NotWritten, Refused, Retries, WithReceipt, WithSession,
 };
-use super::value::{self, STREAM_BYTES};
+use super::value;
 use super::write::Plan;
 use super::{App, TIMEOUT, json_response};
-use crate::body::{Failure, Source, announced_len, receive};
-use crate::budget::Budget;
-use crate::deadline::Deadline;
 use crate::problem::{Problem, etag};
 use crate::receipt;
 use crate::request::{
@@ -125,9 +123,7 @@ pub(super) async fn get(
     let deadline = Deadline::after(timeout);
     // Like the cluster itself, this takes a question for an outcome as a write.
     let needed = asked.map_or(Right::Read, |_| Right::Write);
-    let client = app
-        .link
-        .keyspace_for_keys(&target.keyspace, &rights, needed);
+    let client = app.keyspace_for_keys(&target.keyspace, &rights, needed);
     let client = session::enter(&head.extensions, deadline.bound(client).await??);
     Pass::bind(&head.extensions, &client, needed);
     if let Some(op_id) = asked {
@@ -207,9 +203,7 @@ pub(super) async fn put(
     let target = Target::of(head.uri.path())?;
     let mut plan = Plan::of(&app, target.key, &head, query)?;
     let attributes = attributes::of(&head.headers)?;
-    let client = app
-        .link
-        .keyspace_for_keys(&target.keyspace, &rights, Right::Write);
+    let client = app.keyspace_for_keys(&target.keyspace, &rights, Right::Write);
     let client = session::enter(&head.extensions, plan.deadline.bound(client).await??);
     let pass = Pass::bind(&head.extensions, &client, Right::Write);
     let len = announced_len(&head.headers);
@@ -305,9 +299,7 @@ pub(super) async fn delete(
     let (head, _) = request.into_parts();
     let target = Target::of(head.uri.path())?;
     let plan = Plan::of(&app, target.key, &head, Query::of(head.uri.query())?)?;
-    let client = app
-        .link
-        .keyspace_for_keys(&target.keyspace, &rights, Right::Write);
+    let client = app.keyspace_for_keys(&target.keyspace, &rights, Right::Write);
     let client = session::enter(&head.extensions, plan.deadline.bound(client).await??);
     let (write, mut receipt) = (client.delete(&plan.key), None);
     let done = plan.carry_out(&client, write, &mut receipt).await;

@@ -12,6 +12,7 @@ use axum::response::Response;
 use dunlin_client::{
     Consistency, KeyPrefix, KeyspaceSettings, KeyspaceStatus, RegionSettings, Serial, Setting,
 };
+use dunlin_front::Budget;
 use dunlin_protocol::availability::shortfalls;
 use dunlin_protocol::forms::field;
 use dunlin_protocol::forms::parse_duration_or_zero;
@@ -19,11 +20,10 @@ use dunlin_protocol::{Right, Rights, parse_ttl};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::audit::Entry;
+use super::audit;
 use super::openapi::{KeyspacePath, NoKeyspace, NotJson, Refused};
 use super::post::{parse, receive_json};
 use super::{App, json_response};
-use crate::budget::Budget;
 use crate::deadline::{change_within, read_within};
 use crate::keyspace_id;
 use crate::problem::Problem;
@@ -277,7 +277,7 @@ pub(super) async fn create(
     request: Request,
 ) -> Result<Response, Problem> {
     let (head, body) = request.into_parts();
-    let mut entry = Entry::begin("keyspace.create", &name, &app.access, &head);
+    let mut entry = audit::begin("keyspace.create", &name, &app.access, &head);
     let change = async {
         rights.check("*", Right::Admin)?;
         let limit = check_change(&app, &head)?;
@@ -287,7 +287,7 @@ pub(super) async fn create(
             let body = receive_json(&app, &budget, &head.headers, body, SETTINGS_LEN).await?;
             parse(&body).inspect(|_| entry.describe(&body))?
         };
-        let client = app.link.pinned(&name)?;
+        let client = app.pinned(&name)?;
         if keyspace_id::wanted().is_some() {
             read_within(limit, client.resolve_keyspace()).await??;
         }
@@ -296,7 +296,7 @@ pub(super) async fn create(
         Ok(())
     };
     let ended = Box::pin(change).await;
-    entry.end(ended).map(|it| with_warnings(&app, &name, it))
+    audit::end(entry, ended).map(|it| with_warnings(&app, &name, it))
 }
 
 /// Changes settings of a keyspace
@@ -331,7 +331,7 @@ pub(super) async fn alter(
     request: Request,
 ) -> Result<Response, Problem> {
     let (head, body) = request.into_parts();
-    let mut entry = Entry::begin("keyspace.alter", &name, &app.access, &head);
+    let mut entry = audit::begin("keyspace.alter", &name, &app.access, &head);
     let change = async {
         rights.check(&name, Right::Admin)?;
         let limit = check_change(&app, &head)?;
@@ -341,12 +341,12 @@ pub(super) async fn alter(
         if !settings.is_own() {
             rights.check("*", Right::Admin)?;
         }
-        let client = app.link.pinned(&name)?;
+        let client = app.pinned(&name)?;
         change_within(limit, client.alter_keyspace_with(&name, &settings)).await??;
         Ok(())
     };
     let ended = Box::pin(change).await;
-    entry.end(ended).map(|it| with_warnings(&app, &name, it))
+    audit::end(entry, ended).map(|it| with_warnings(&app, &name, it))
 }
 
 /// Drops a keyspace with all its keys
@@ -365,14 +365,14 @@ pub(super) async fn drop(
     Path(name): Path<String>,
     head: Parts,
 ) -> Result<Response, Problem> {
-    let entry = Entry::begin("keyspace.drop", &name, &app.access, &head);
+    let entry = audit::begin("keyspace.drop", &name, &app.access, &head);
     let change = async {
         rights.check(&name, Right::Admin)?;
         let limit = check_change(&app, &head)?;
         operation_id::refuse(&head.headers)?;
-        change_within(limit, app.link.pinned(&name)?.drop_keyspace(&name)).await??;
+        change_within(limit, app.pinned(&name)?.drop_keyspace(&name)).await??;
         Ok(())
     };
     let ended = Box::pin(change).await;
-    entry.end(ended)
+    audit::end(entry, ended)
 }

@@ -15,14 +15,13 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use dunlin_client::boxed;
 use dunlin_client::{Pages, Status};
+use dunlin_front::{Budget, Pass};
 use futures_core::Stream;
 use serde::Serialize;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
-use super::access::Pass;
 use super::scan::{Entry, cursor_of};
-use crate::budget::Budget;
 use crate::problem::{Problem, json_line};
 
 /// The type of a stream.
@@ -123,7 +122,7 @@ impl Lines {
                 let room = out.reserve().await.ok()?;
                 if let Err(problem) = self.pass.check() {
                     drop(room);
-                    return fail(&problem, out).await;
+                    return fail(&problem.into(), out).await;
                 }
                 room.send(Ok(line.into()));
                 (count, since) = (count + 1, Instant::now());

@@ -30,10 +30,7 @@ pub(super) async fn show(
     State(app): State<App>,
     Extension(rights): Extension<Rights>,
 ) -> Result<Response, Problem> {
-    let shown = app
-        .metrics
-        .show(app.budget.used(), app.budget.watches())
-        .await;
+    let shown = app.metrics.show(app.budget.watches()).await;
     let text = shown.map_err(|error| Problem::of(Status::Local, error.to_string()))?;
     let text: String = text
         .split_inclusive('\n')

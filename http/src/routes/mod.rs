@@ -4,6 +4,7 @@ mod access;
 mod audit;
 mod batch;
 mod bounds;
+mod clients;
 mod cluster;
 mod console;
 mod count;
@@ -23,7 +24,6 @@ mod post;
 mod readiness;
 mod scan;
 mod session;
-mod trace;
 mod unheeded;
 mod value;
 mod watch;
@@ -40,18 +40,15 @@ use axum::http::{HeaderValue, StatusCode};
 use axum::middleware::from_fn_with_state;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, put};
+use dunlin_front::{Budget, Front, Link};
 use serde::Serialize;
 
-use crate::budget::Budget;
-use crate::link::Link;
 use crate::metrics::Metrics;
 use crate::problem::{Problem, json_line};
-use crate::settings::Settings;
 
-pub(crate) use access::{Access, Certified, TokenCache, Verifier};
+use access::Access;
 pub(crate) use audit::Remote;
 pub use batch::BatchItem;
-pub(crate) use trace::traced;
 
 /// Default time limit of a request.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -82,18 +79,17 @@ pub(crate) struct Shared {
 }
 
 /// Returns the router of all requests.
-pub(crate) fn router(
-    settings: &Settings,
-    link: Link,
-    access: Access,
-    metrics: Metrics,
-    budget: Budget,
-) -> Router {
+pub(crate) fn router(front: Front) -> Router {
+    let settings = &front.settings;
     let app = App(Arc::new(Shared {
-        link,
-        access,
-        metrics,
-        budget,
+        link: front.link,
+        access: if settings.is_open {
+            Access::Open
+        } else {
+            Access::Checked(front.tokens)
+        },
+        metrics: Metrics::new(front.metrics),
+        budget: front.budget,
         peers: readiness::PeerReports::default(),
         stall_timeout: settings.stall_timeout,
         longest_timeout: settings.longest_timeout,

@@ -10,12 +10,13 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use bytes::Bytes;
 use dunlin_client::Refusal;
+use dunlin_front::web::receive;
+use dunlin_front::{Budget, Deadline, Pass};
 use dunlin_protocol::{Right, Rights};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use utoipa::ToSchema;
 
-use super::access::Pass;
 use super::batch::{self, Batch, Results, Terms};
 use super::item::{Item, Op};
 use super::openapi::{
@@ -23,9 +24,6 @@ use super::openapi::{
     WithSession,
 };
 use super::{App, TIMEOUT, json_response, unknown};
-use crate::body::receive;
-use crate::budget::Budget;
-use crate::deadline::Deadline;
 use crate::problem::Problem;
 use crate::receipt;
 use crate::request::{Query, Target, headers, operation_id, session};
@@ -114,7 +112,7 @@ pub(super) async fn batch(
     headers::refuse_conditions(&head.headers, IN_THE_BODY)?;
     let op_id = operation_id::of(&head.headers)?;
     let mut deadline = Deadline::after(timeout.unwrap_or(TIMEOUT));
-    let client = app.link.keyspace_for_keys(keyspace, rights, Right::Read);
+    let client = app.keyspace_for_keys(keyspace, rights, Right::Read);
     let client = session::enter(&head.extensions, deadline.bound(client).await??);
     let pass = Pass::bind(&head.extensions, &client, Right::Read);
     let bounded = budget.until(deadline);
@@ -198,7 +196,7 @@ pub(super) async fn write(
     query.end()?;
     headers::refuse_conditions(&head.headers, IN_THE_BODY)?;
     let mut deadline = Deadline::after(timeout);
-    let client = app.link.keyspace_for_keys(keyspace, rights, Right::Write);
+    let client = app.keyspace_for_keys(keyspace, rights, Right::Write);
     let client = session::enter(&head.extensions, deadline.bound(client).await??);
     Pass::bind(&head.extensions, &client, Right::Write);
     let bounded = budget.until(deadline);
@@ -248,7 +246,7 @@ pub(super) async fn receive_json(
         return Err(Problem::http(StatusCode::UNSUPPORTED_MEDIA_TYPE, message));
     }
     headers::refuse_encoding(headers)?;
-    receive(headers, body, max_len, budget, app.stall_timeout).await
+    Ok(receive(headers, body, max_len, budget, app.stall_timeout).await?)
 }
 
 pub(super) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, Problem> {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use axum::extract::{RawQuery, State};
 use axum::http::StatusCode;
 use dunlin_client::{Client, ClusterStatus, Consistency, KeyspaceId, Level, boxed};
+use dunlin_front::report;
 use dunlin_protocol::availability::{Access, Coverage, Reports};
 use dunlin_protocol::forms::unquote;
 use tokio::task::JoinSet;
@@ -14,7 +15,6 @@ use utoipa::IntoParams;
 
 use super::App;
 use super::openapi::Refused;
-use crate::link::report;
 use crate::problem::Problem;
 use crate::request::Query;
 
@@ -97,7 +97,7 @@ impl Probe {
 
     async fn check(&self, app: &App) -> Result<(), Problem> {
         let own = app.link.check().await;
-        let own = own.map_err(|it| Problem::unserved(it.detail().to_owned()))?;
+        let own = own.map_err(|it| Problem::unserved(it.to_string()))?;
         let client = app.link.client()?;
         if client.topology().epoch < own.epoch {
             // The topology of a moment ago is a better guide than a probe that times out.

@@ -9,18 +9,16 @@ use axum::http::HeaderValue;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use dunlin_client::Pages;
+use dunlin_front::{Budget, Deadline, Pass};
 use dunlin_protocol::{Right, Rights};
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::access::Pass;
 use super::bounds::{Bounds, Range};
 use super::lines::{self, LINES, Lines};
 use super::openapi::{Choices, KeyspacePath, NoKeyspace, Refused};
 use super::{App, TIMEOUT};
-use crate::budget::Budget;
 use crate::cursor::Cursor;
-use crate::deadline::Deadline;
 use crate::json::{self, Attribute};
 use crate::problem::{Problem, json_line};
 use crate::request::{Query, Target, prefers, session};
@@ -157,7 +155,7 @@ pub(super) async fn list(
     }
 
     let deadline = Deadline::after(timeout.unwrap_or(TIMEOUT));
-    let client = app.link.keyspace(&target.keyspace, &rights, Right::Read);
+    let client = app.keyspace(&target.keyspace, &rights, Right::Read);
     let client = deadline.bound(client).await??;
     let client = session::enter(request.extensions(), client);
     let pass = Pass::bind(request.extensions(), &client, Right::Read);

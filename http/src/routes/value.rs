@@ -1,39 +1,25 @@
 //! The response that brings a value, a part of it, or what is known about it.
 
-use std::ops::Range;
-
 use axum::body::Body;
 use axum::http::header::{
-    ACCEPT_RANGES, CACHE_CONTROL, CONTENT_LENGTH, CONTENT_RANGE, CONTENT_SECURITY_POLICY,
-    CONTENT_TYPE, ETAG, RANGE, X_CONTENT_TYPE_OPTIONS,
+    ACCEPT_RANGES, CACHE_CONTROL, CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, ETAG, RANGE,
 };
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use axum::response::{IntoResponse, Response};
-use bytes::Bytes;
 use dunlin_client::Download;
-use dunlin_protocol::CHUNK_LEN;
+use dunlin_front::web::{Selected, body_of, isolate, select};
+use dunlin_front::{Budget, Pass, Reserved};
 use serde::Serialize;
 
-use super::access::Pass;
 use super::json_response;
-use crate::body::send;
-use crate::budget::{Budget, Reserved};
 use crate::json;
 use crate::problem::{Problem, etag};
 use crate::request::session::Session;
-use crate::request::{Selected, allow_range, attributes, select};
+use crate::request::{allow_range, attributes};
 
-/// Memory for a large value on its way: four chunks that are stored or fetched, and one that is
-/// received or sent. Uploads to far regions hold more, which the client bounds for all together.
-pub(super) const STREAM_BYTES: usize = 5 * CHUNK_LEN as usize;
-/// Memory for a download that fetches one chunk at a time.
-const LEAN_BYTES: usize = 2 * CHUNK_LEN as usize;
 /// Says which pages may load a value, for example as a script of theirs.
 const RESOURCE_POLICY: HeaderName = HeaderName::from_static("cross-origin-resource-policy");
-/// A value may be a page or a script of anybody. Browsers must neither guess its type nor let it
-/// act as a page of this interface.
-const ISOLATED: HeaderValue = HeaderValue::from_static("default-src 'none'; sandbox");
 /// When the value expires. `Expires` would tell caches how long they may keep it.
 const EXPIRY: HeaderName = HeaderName::from_static("x-dunlin-expires-at-millis");
 /// Number of headers that the answer with a value has, unless it has attributes.
@@ -89,9 +75,8 @@ pub(super) async fn show(
     attributes::show(&found.attributes, is_proxied, &mut headers);
     let unknown = HeaderValue::from_static(attributes::NO_TYPE);
     headers.entry(CONTENT_TYPE).or_insert(unknown);
-    headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    isolate(&mut headers);
     headers.insert(RESOURCE_POLICY, HeaderValue::from_static("same-site"));
-    headers.insert(CONTENT_SECURITY_POLICY, ISOLATED);
     headers.insert(ACCEPT_RANGES, HeaderValue::from_static("bytes"));
     let (len, is_get) = (found.len, request.method == Method::GET);
     let range = request
@@ -127,33 +112,4 @@ pub(super) async fn show(
     let mut response = Response::new(Pass::of(&request.extensions).guard(body));
     (*response.status_mut(), *response.headers_mut()) = (status, headers);
     Ok(response)
-}
-
-/// Returns a part of a value as a body, which takes no more memory than that part needs.
-async fn body_of(
-    found: Download,
-    part: Range<u64>,
-    mut reserved: Reserved,
-    budget: &Budget,
-) -> Result<Body, Problem> {
-    let len = usize::try_from(found.len).unwrap_or(usize::MAX);
-    let is_short = part.end - part.start <= Budget::LITTLE as u64;
-    let found = found.range(part);
-    if len <= Budget::LITTLE {
-        reserved.shrink(len);
-        return send(found, reserved).await;
-    }
-    drop(reserved);
-    if is_short {
-        // The part is cut out of its chunks, which need not wait for a slow client.
-        let reserved = budget.reserve(len.min(LEAN_BYTES)).await?;
-        let part = Bytes::copy_from_slice(&found.into_bytes().await?);
-        return Ok(reserved.hold(part).into());
-    }
-    let (found, bytes) = if budget.is_ample() {
-        (found.read_ahead(4), STREAM_BYTES)
-    } else {
-        (found.read_ahead(1), LEAN_BYTES)
-    };
-    send(found, budget.reserve_for_transfer(len.min(bytes)).await?).await
 }

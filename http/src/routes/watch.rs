@@ -11,17 +11,14 @@ use axum::http::{HeaderMap, HeaderName, Method};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, body::Body};
 use dunlin_client::{ChangeToken, Error, Key};
+use dunlin_front::{Budget, Closing, Deadline, Endless, Pass};
 use dunlin_protocol::{Right, Rights};
 use utoipa::IntoParams;
 
-use super::access::Pass;
 use super::events::{Events, Terms};
 use super::openapi::{KeyPath, KeyspacePath, NoKeyspace, Refused};
 use super::{App, TIMEOUT};
-use crate::budget::Budget;
-use crate::deadline::Deadline;
 use crate::problem::Problem;
-use crate::pulse::{Closing, Endless};
 use crate::request::headers::LAST_EVENT_ID;
 use crate::request::{Query, Target};
 
@@ -163,7 +160,7 @@ async fn answer(
 
     let deadline = Deadline::after(timeout.unwrap_or(TIMEOUT));
     let generation = app.link.generation();
-    let client = app.link.keyspace(&keyspace, &rights, Right::Read);
+    let client = app.keyspace(&keyspace, &rights, Right::Read);
     let client = deadline.bound(client).await??;
     let pass = Pass::bind(request.extensions(), &client, Right::Read);
     let place = budget.reserve_watch()?;

@@ -8,9 +8,9 @@ use dunlin_client::{
     Client, Condition, Consistency, Error, Key, Level, OpId, Refusal, RegionalReceipt, Stamp,
     Status, Write,
 };
+use dunlin_front::Deadline;
 
 use super::{App, TIMEOUT};
-use crate::deadline::Deadline;
 use crate::problem::Problem;
 use crate::receipt;
 use crate::request::{Conditions, Evaluation, Query, operation_id};

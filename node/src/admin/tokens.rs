@@ -1,7 +1,7 @@
 //! The tokens with which clients of the HTTP interface prove who they are.
 
-use dunlin_client::Client;
-use dunlin_protocol::{Millis, Rights, Tokens};
+use dunlin_client::{Client, Error, Status};
+use dunlin_protocol::{Millis, Rights, S3Key, S3Seed, Tokens, Version};
 use rand::TryRng;
 use rand::rngs::SysRng;
 
@@ -20,14 +20,49 @@ pub async fn create(
     rights: &Rights,
     (now, ends_at): (Millis, Millis),
 ) -> Result<String, AdminError> {
-    let mut secret = [0; 32];
-    SysRng
-        .try_fill_bytes(&mut secret)
-        .map_err(|e| AdminError::Local(format!("the system has no random numbers: {e}")))?;
+    let secret = random()?;
     change(client, |tokens| {
         Ok(tokens.create(name, secret, rights.clone(), now, ends_at)?)
     })
     .await
+}
+
+/// Like [`create`], and also returns the token's S3 credentials.
+pub async fn create_with_s3_key(
+    client: &Client,
+    name: &str,
+    rights: &Rights,
+    now: Millis,
+    ends_at: Millis,
+) -> Result<(String, S3Key), AdminError> {
+    client.refresh_topology().await?;
+    if client.cluster_version() < Version::S3 {
+        return Err(Error::Refused {
+            status: Status::InvalidArgument,
+            message: "S3 keys need cluster version 3: run `dunlin upgrade finish`".to_owned(),
+            counts: Default::default(),
+        }
+        .into());
+    }
+    let (first, secret) = (S3Seed::new(random()?).to_bytes(), random()?);
+    let seed = record::change(client, S3Seed::KEY, |record| {
+        let record = record.unwrap_or(&first);
+        Ok((S3Seed::from_bytes(record)?, record.to_vec()))
+    })
+    .await?;
+    change(client, |tokens| {
+        let text = tokens.create(name, secret, rights.clone(), now, ends_at)?;
+        Ok((text, seed.key_of(name, &tokens.0[name])))
+    })
+    .await
+}
+
+fn random() -> Result<[u8; 32], AdminError> {
+    let mut secret = [0; 32];
+    SysRng
+        .try_fill_bytes(&mut secret)
+        .map_err(|e| AdminError::Local(format!("the system has no random numbers: {e}")))?;
+    Ok(secret)
 }
 
 /// Returns all stored tokens. Some of them may have ended.

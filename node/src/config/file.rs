@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     BootstrapSettings, Config, ConfigProblem, HttpSection, Ids, LogFormat, NetworkSection,
-    StorageSection, ValuesSection, WanSection, host_of, in_range, loopback,
+    S3Section, StorageSection, ValuesSection, WanSection, host_of, in_range, loopback,
 };
 use crate::config::TracingSection;
 use crate::config::ids::path_of;
@@ -64,6 +64,9 @@ pub struct ConfigFile {
     /// The HTTP interface. Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub http: Option<HttpSection>,
+    /// The S3 interface. Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub s3: Option<S3Section>,
     /// Traces, and the log of slow requests.
     #[serde(default, skip_serializing_if = "TracingSection::is_default")]
     pub tracing: TracingSection,
@@ -254,6 +257,11 @@ impl ConfigFile {
             scrub,
             network,
             http: self.http.clone().map(HttpSection::check).transpose()?,
+            s3: self
+                .s3
+                .clone()
+                .map(|it| it.check(self.http.as_ref()))
+                .transpose()?,
             tracing: self.tracing.check()?,
             shutdown: Duration::from_millis(self.network.shutdown_millis),
             coordinator,

@@ -123,17 +123,8 @@ impl HttpSection {
     }
 
     pub(super) fn check(self) -> Result<Self, ConfigProblem> {
-        let connections = self.max_connections as u64;
-        in_range("http.max_connections", connections, 1, 1 << 20)?;
-        let connections = self.max_connections_per_address as u64;
-        in_range("http.max_connections_per_address", connections, 1, 1 << 20)?;
+        super::listener::check_limits!("http", &self);
         in_range("http.max_watches", self.max_watches as u64, 1, 1 << 20)?;
-        let memory = self.memory_bytes as u64;
-        in_range("http.memory_bytes", memory, 16 << 20, 1 << 40)?;
-        let stall = self.stall_timeout_millis;
-        in_range("http.stall_timeout_millis", stall, 1_000, 600_000)?;
-        let idle = self.idle_timeout_millis;
-        in_range("http.idle_timeout_millis", idle, 1_000, 86_400_000)?;
         Ok(self)
     }
 }

@@ -10,9 +10,11 @@ mod error;
 mod file;
 mod http;
 mod ids;
+mod listener;
 mod log;
 mod memory;
 mod network;
+mod s3;
 mod storage;
 #[cfg(all(test, feature = "daemon"))]
 mod tests;
@@ -31,9 +33,11 @@ pub use error::{ConfigError, ConfigProblem};
 pub use file::{ClusterSection, ConfigFile, FounderSection, TlsSection};
 pub use http::HttpSection;
 pub use ids::Ids;
+pub use listener::FrontEnd;
 pub use log::LogFormat;
 pub use memory::{available_memory, machine_memory};
 pub use network::{ETHERNET_MTU, LARGEST_MTU, NetworkSection, TransportSettings};
+pub use s3::S3Section;
 pub use storage::{ScrubPeriod, ScrubSettings, StorageSection, SyncSection};
 pub use values::ValuesSection;
 pub use wan::{Loss, RoundTrips, Wan, WanSection};
@@ -77,6 +81,8 @@ pub struct Config {
     /// The HTTP interface, if there is one. The nodes of a process share it. Only the program
     /// `dunlin` serves it.
     pub http: Option<HttpSection>,
+    /// The S3 interface, likewise.
+    pub s3: Option<S3Section>,
     /// Traces, and the log of slow requests.
     pub tracing: Tracing,
     /// How long a stopping node waits for requests that are under way.

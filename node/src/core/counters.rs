@@ -39,9 +39,9 @@ impl RequestKind {
                 Some(Self::of_operation(operation, topology).at(terms.consistency))
             }
             ClientRequest::ScanAt(scan, at) => Some(Self::of_scan(scan, topology).at(Some(*at))),
-            ClientRequest::ScanSorted(scan, at, _) | ClientRequest::Count(scan, at) => {
-                Some(Self::of_scan(scan, topology).at(*at))
-            }
+            ClientRequest::ScanSorted(scan, at, _)
+            | ClientRequest::ScanAttributes(scan, at, _)
+            | ClientRequest::Count(scan, at) => Some(Self::of_scan(scan, topology).at(*at)),
             ClientRequest::ChangeRegions { .. }
             | ClientRequest::Topology { .. }
             | ClientRequest::Status

@@ -3,7 +3,7 @@
 use dunlin_storage::Options;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use crate::config::HttpSection;
+use crate::config::{FrontEnd, HttpSection};
 
 /// Descriptors that a node needs beside its segments and tables: sockets, small files, directories
 /// that it syncs, and files with unsynced writes.
@@ -36,8 +36,34 @@ pub(super) fn share<'a>(engines: impl ExactSizeIterator<Item = &'a mut Options>)
     left
 }
 
-/// Lowers the limits of HTTP, so that its connections never take a descriptor that an engine needs.
-pub(super) fn limit_http(http: &mut HttpSection, descriptors: usize) {
+/// Lowers the connection limits, so that connections never take a descriptor that an engine needs.
+/// If descriptors are scarce, each other front end gets an eighth, and HTTP the rest.
+pub(super) fn limit_listeners(listeners: &mut [(FrontEnd, HttpSection)], mut descriptors: usize) {
+    let (http, others): (Vec<_>, Vec<_>) = listeners
+        .iter_mut()
+        .partition(|(it, _)| *it == FrontEnd::Http);
+    let wanted = http
+        .first()
+        .map_or(0, |(_, it)| it.max_connections + it.max_watches);
+    let spare = descriptors.saturating_sub(wanted) / others.len().max(1);
+    let max_connections = spare.max(descriptors / 8).max(1);
+    for (front_end, section) in others {
+        if section.max_connections > max_connections {
+            tracing::warn!(
+                max_connections,
+                "the limit on open files allows fewer {} connections than configured: raise it with `ulimit -n` or LimitNOFILE",
+                front_end.name()
+            );
+            section.max_connections = max_connections;
+        }
+        descriptors = descriptors.saturating_sub(section.max_connections);
+    }
+    for (_, section) in http {
+        limit_http(section, descriptors);
+    }
+}
+
+fn limit_http(http: &mut HttpSection, descriptors: usize) {
     let wanted = (http.max_connections, http.max_watches);
     let (max_connections, max_watches) = fit(http.max_connections, http.max_watches, descriptors);
     if (max_connections, max_watches) != wanted {

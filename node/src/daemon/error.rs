@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use dunlin_protocol::Status;
 
 use crate::admin::AdminError;
+use crate::config::FrontEnd;
 use crate::shell::ServeError;
 
 /// Why the process cannot serve, or one of its tasks failed. The message has all causes.
@@ -26,6 +27,16 @@ pub enum DaemonError {
         /// The system's error.
         source: io::Error,
     },
+    /// Another front end cannot start.
+    #[error("cannot serve {} on {address} (tcp): {source}", front_end.name())]
+    FrontEnd {
+        /// Which one.
+        front_end: FrontEnd,
+        /// The address to listen on.
+        address: SocketAddr,
+        /// The system's error.
+        source: io::Error,
+    },
     /// The configuration file has become invalid since the process started.
     #[error("{0}")]
     Config(String),
@@ -40,11 +51,24 @@ impl DaemonError {
         match self {
             Self::Node(error) => error.status(),
             Self::Admin(error) => error.status(),
-            Self::Http { source, .. } if source.kind() == io::ErrorKind::AddrInUse => {
+            Self::Http { source, .. } | Self::FrontEnd { source, .. }
+                if source.kind() == io::ErrorKind::AddrInUse =>
+            {
                 Status::AddressInUse
             }
-            Self::Http { .. } | Self::Local(_) => Status::Local,
+            Self::Http { .. } | Self::FrontEnd { .. } | Self::Local(_) => Status::Local,
             Self::Config(_) => Status::InvalidConfig,
+        }
+    }
+
+    pub(super) fn listen(front_end: FrontEnd, address: SocketAddr, source: io::Error) -> Self {
+        match front_end {
+            FrontEnd::Http => Self::Http { address, source },
+            _ => Self::FrontEnd {
+                front_end,
+                address,
+                source,
+            },
         }
     }
 

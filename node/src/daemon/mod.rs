@@ -1,14 +1,14 @@
 //! The server process: its nodes, each on a thread of its own, and what they share.
 //!
 //! Beside each node, it renews the node's certificate and lets invited machines join. For all of
-//! them, it runs the HTTP interface with `/metrics`. It never parses arguments, sets up the log or
+//! them, it runs the front ends and `/metrics`. It never parses arguments, sets up the log or
 //! handles signals: the program around it does.
 
 mod cache;
 mod check;
 mod descriptors;
 mod error;
-mod http;
+mod front_ends;
 mod joining;
 mod marker;
 mod metrics;
@@ -22,6 +22,7 @@ mod traces;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use dunlin_client::{boxed, join_all};
 use tokio::sync::watch;
 
 use crate::config::{Config, check_public_address};
@@ -45,10 +46,10 @@ pub struct Reloader(watch::Sender<()>);
 
 /// A server process in which at least one node has started.
 pub struct Serving {
-    http: Option<dunlin_http::Server>,
+    listeners: Vec<dunlin_front::Listener>,
     nodes: Nodes,
     traces: Option<traces::Exporter>,
-    /// How long HTTP requests may take to end when the process stops.
+    /// How long requests may take to end when the process stops.
     drain_timeout: Duration,
 }
 
@@ -77,20 +78,18 @@ impl Daemon {
     }
 
     /// Raises the process's limit on open files, and starts all nodes. Returns once the first one
-    /// and the HTTP interface run, or `None` if all nodes have ended before that without an error.
+    /// and the front ends run, or `None` if all nodes have ended before that without an error.
     pub async fn start(self) -> Result<Option<Serving>, DaemonError> {
         let mut configs = self.configs;
         let Some(first) = configs.first() else {
             return Ok(None);
         };
-        let (mut http, drain_timeout) = (first.http.clone(), first.shutdown);
+        let (mut listeners, drain_timeout) = (first.listeners(), first.shutdown);
         for warning in address_warnings(&configs) {
             tracing::warn!("{warning}");
         }
         let left = descriptors::share(configs.iter_mut().map(|config| &mut config.storage));
-        if let Some(http) = &mut http {
-            descriptors::limit_http(http, left);
-        }
+        descriptors::limit_listeners(&mut listeners, left);
         let all: Vec<_> = configs
             .iter()
             .map(|config| (config.id, config.listen))
@@ -103,13 +102,8 @@ impl Daemon {
         };
         let metrics = metrics::Reader::new(running.clone(), self.dropped_log_lines);
         let doors = nodes.doors.clone();
-        let http = http.map(|section| http::start(&section, &running, &all, doors, metrics));
-        let http = http.transpose()?;
-        if let Some(http) = &http {
-            tracing::info!(address = %http.local_addr(), "serving HTTP");
-        }
         Ok(Some(Serving {
-            http,
+            listeners: front_ends::start(&listeners, &running, &all, doors, metrics)?,
             nodes,
             traces,
             drain_timeout,
@@ -138,10 +132,12 @@ impl Serving {
             ended = self.nodes.ended() => return ended,
             () = stop => {}
         }
-        // HTTP requests need the nodes, so they end first.
-        if let Some(http) = self.http {
-            http.drain(self.drain_timeout).await;
-        }
+        // The requests of front ends need the nodes, so they end first.
+        let drains = self
+            .listeners
+            .into_iter()
+            .map(|it| boxed(it.drain(self.drain_timeout)));
+        join_all(drains.collect()).await;
         self.nodes.stop();
         let ended = self.nodes.ended().await;
         if let Some(traces) = self.traces {

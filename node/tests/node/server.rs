@@ -127,6 +127,7 @@ impl Cluster {
                 ..Default::default()
             },
             http: None,
+            s3: None,
             tracing: Default::default(),
             wan: None,
         };

@@ -163,6 +163,8 @@ pub enum ClientRequest {
     /// Note so many bytes of bulk work since the last report. The outcome's number is the client's
     /// limit in bytes per second, if it has one.
     Pace(u64),
+    /// Like [`ScanSorted`](Self::ScanSorted), with attributes and empty values.
+    ScanAttributes(ScanRequest, Option<Consistency>, Direction),
 }
 
 impl ClientRequest {
@@ -202,6 +204,7 @@ impl ClientRequest {
             Self::Scan(scan)
             | Self::ScanAt(scan, _)
             | Self::ScanSorted(scan, ..)
+            | Self::ScanAttributes(scan, ..)
             | Self::Count(scan, _) => Some((scan.keyspace.owner(), Right::Read)),
             Self::Feed(asked) | Self::Follow(asked, _) => {
                 Some((asked.keyspace.owner(), Right::Read))

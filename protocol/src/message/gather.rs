@@ -97,6 +97,9 @@ pub enum GatherTask {
         limit: u32,
         /// Maximum number of bytes, approximately.
         limit_bytes: u32,
+        /// Whether only the attributes of values are wanted. Needs version 3.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        attributes_only: bool,
     },
     /// A tally of each partition, from the lowest one on.
     Tallies {

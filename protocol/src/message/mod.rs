@@ -100,6 +100,7 @@ pub enum Opcode {
     ClientHot = 0x52,
     ClientBatch = 0x53,
     ClientPace = 0x54,
+    ClientScanAttributes = 0x55,
     ClientAcceptClock = 0x56,
     ClientLearnTopology = 0x57,
     ClientFollow = 0x58,
@@ -109,7 +110,7 @@ pub enum Opcode {
 }
 
 impl Opcode {
-    const ALL: [Self; 46] = [
+    const ALL: [Self; 47] = [
         Self::Hello,
         Self::Welcome,
         Self::Trace,
@@ -142,6 +143,7 @@ impl Opcode {
         Self::ClientActivity,
         Self::ClientDiskSpace,
         Self::ClientPace,
+        Self::ClientScanAttributes,
         Self::ClientConfigureKeyspace,
         Self::ClientReplicaScan,
         Self::ClientOperateAt,
@@ -204,6 +206,7 @@ impl Opcode {
             Self::ClientBatch | Self::PeerBatch => Version::BATCHES,
             Self::ClientDiskSpace => Version::DISK_SPACE,
             Self::ClientPace => Version::SCHEDULER,
+            Self::ClientScanAttributes => Version::S3,
             Self::ClientConfigureKeyspace => Version::DEFAULT_LEVELS,
             Self::ClientFollow => Version::WITNESSES,
         }

@@ -67,6 +67,7 @@ impl Settings {
             scrub: ScrubSettings::default(),
             network: TransportSettings::default(),
             http: None,
+            s3: None,
             tracing: Default::default(),
             shutdown: Duration::ZERO,
             coordinator: self.coordinator,

@@ -37,6 +37,9 @@ pub(super) enum Invariant {
     ReadersFollow,
     /// A lock has one holder, and its tokens rise.
     LocksExclude,
+    /// An S3 object has one creator, and is whole.
+    #[cfg(feature = "s3")]
+    ObjectsAreAtomic,
     /// A name means its keyspace until a drop or a rename, and never after it.
     NamesHold,
     /// The quorums before and after a change intersect.
@@ -65,6 +68,8 @@ impl Invariant {
             Self::AllIsWell => "status and verify overlook a lack",
             Self::ReadersFollow => "a watch or a backup has a wrong state",
             Self::LocksExclude => "a lock has two holders, or its token falls",
+            #[cfg(feature = "s3")]
+            Self::ObjectsAreAtomic => "the creation of an S3 object is not atomic",
             Self::NamesHold => "a name means the wrong keyspace",
             Self::QuorumsMeet => "successive quorums do not intersect",
             Self::TimeHolds => "the cluster adopts a wrong time",

@@ -36,8 +36,8 @@ parts! {
     Ttls = "ttls",
     /// Scans.
     Scans = "scans",
-/// Reads and writes in batches.
-Batches = "batches",
+    /// Reads and writes in batches.
+    Batches = "batches",
     /// Sessions, which users pass to each other.
     Sessions = "sessions",
     /// Watches, some of which are often resumed.
@@ -46,6 +46,8 @@ Batches = "batches",
     Locks = "locks",
     /// Incremental backups, and their restores.
     Backups = "backups",
+    /// S3 clients that race to create objects, and whose multipart uploads are interrupted.
+    S3 = "s3",
     /// Members join, leave, are replaced, or get another weight.
     Members = "members",
     /// A region is lost and removed.

@@ -19,6 +19,8 @@ use super::settling::{await_equality, await_health, check_disks, verify, what_is
 #[cfg(feature = "backups")]
 use super::users::backups::Backups;
 use super::users::locks::Lockers;
+#[cfg(feature = "s3")]
+use super::users::s3::Creators;
 use super::users::tenant::Tenant;
 use super::users::user::User;
 use super::users::watcher::Watcher;
@@ -43,6 +45,8 @@ struct Cast {
     lockers: Option<Rc<Lockers>>,
     #[cfg(feature = "backups")]
     backups: Option<Rc<Backups>>,
+    #[cfg(feature = "s3")]
+    creators: Option<Rc<Creators>>,
     tenant: Option<Rc<Tenant>>,
 }
 
@@ -90,6 +94,8 @@ impl Cast {
             } else {
                 None
             },
+            #[cfg(feature = "s3")]
+            creators: Creators::connect(journal.clone()).await,
             tenant: if plan
                 .rounds
                 .iter()
@@ -190,6 +196,12 @@ impl Cast {
                 .clone()
                 .map(|it| spawn_local(it.work(random.fork("backups", 0)))),
         );
+        #[cfg(feature = "s3")]
+        tasks.extend(
+            self.creators
+                .clone()
+                .map(|it| spawn_local(it.work(random.fork("s3", 0)))),
+        );
         tasks
     }
 
@@ -227,6 +239,11 @@ impl Cast {
             }
         }
         self.demand(Phase::Final).await;
+        #[cfg(feature = "s3")]
+        if let Some(creators) = &self.creators {
+            self.expect("the check of S3 objects", Box::pin(creators.audit()))
+                .await?;
+        }
         if let Some(lockers) = &self.lockers {
             self.expect("a lease", Box::pin(lockers.audit())).await?;
         }

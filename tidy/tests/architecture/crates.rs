@@ -16,7 +16,9 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("client", &["protocol"]),
     ("backup", &["protocol", "client"]),
     ("exchange", &["protocol", "client"]),
-    ("http", &["protocol", "client"]),
+    ("front", &["protocol", "client"]),
+    ("http", &["protocol", "client", "front"]),
+    ("s3", &["protocol", "client", "front"]),
     (
         "node",
         &[
@@ -28,7 +30,9 @@ const MAY_USE: &[(&str, &[&str])] = &[
             "client",
             "backup",
             "exchange",
+            "front",
             "http",
+            "s3",
         ],
     ),
     (
@@ -42,6 +46,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
             "client",
             "node",
             "backup",
+            "s3",
         ],
     ),
     ("hunt", &["sim"]),
@@ -66,7 +71,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
 const NEVER_EVEN_IN_TESTS: &[(&str, &str)] = &[("quorum", "paxos"), ("paxos", "quorum")];
 
 /// Crates that run on a cluster, as applications do. So their tests may start one.
-const TESTED_ON_CLUSTERS: &[&str] = &["backup", "exchange", "http"];
+const TESTED_ON_CLUSTERS: &[&str] = &["backup", "exchange", "http", "s3"];
 
 #[test]
 fn crates_use_only_what_is_below_them() {

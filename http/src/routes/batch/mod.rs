@@ -13,16 +13,14 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use dunlin_client::boxed;
 use dunlin_client::{Client, Consistency, OpId, Status};
+use dunlin_front::{Deadline, Pass, Reserved};
 use http_body_util::channel::Channel;
 use serde::Deserialize;
 use utoipa::ToSchema;
 
 use self::run::Run;
-use super::access::Pass;
 use super::item::{Bounds, Item, ItemResult, Op, Task, VALUE_BYTES};
 use super::session::TokenInBody;
-use crate::budget::Reserved;
-use crate::deadline::Deadline;
 use crate::problem::Problem;
 
 /// Maximum number of items.

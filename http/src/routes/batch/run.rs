@@ -8,6 +8,7 @@ use bytes::Bytes;
 use dunlin_client::{
     Batched, Client, Error, Found, OpId, Started, Status, Written, boxed, current_trace, in_trace,
 };
+use dunlin_front::{Deadline, Pass};
 use dunlin_protocol::message::Batch;
 use http_body_util::channel::{SendError, Sender};
 use serde::Serialize;
@@ -15,10 +16,8 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use super::{MAX_IN_FLIGHT, Terms};
-use crate::deadline::Deadline;
 use crate::problem::{Problem, json_line};
 use crate::routes::TIMEOUT;
-use crate::routes::access::Pass;
 use crate::routes::item::{Bounds, ItemResult, Single, Task, VALUE_BYTES, refused};
 
 /// Results are sent once they have this many bytes, and before each wait for the cluster.
@@ -132,7 +131,7 @@ impl Run {
         let reading = self.client.read_batch(&keys, level, Some(timeout));
         let (written, read) = tokio::join!(biased; Client::start_batch(writes), reading);
         let elapsed = began.elapsed();
-        self.denial = self.pass.check().err();
+        self.denial = self.pass.check().err().map(Problem::from);
         let (mut written, mut read) = (written.into_iter(), read.into_iter());
         let slot = |(is_read, op_id)| {
             let slot = if is_read {
@@ -187,7 +186,7 @@ impl Run {
             }
             let (written, is_late) = retry.await;
             self.is_late |= is_late;
-            self.denial = self.pass.check().err();
+            self.denial = self.pass.check().err().map(Problem::from);
             slot = Slot::Written(written);
         }
         let line = match slot {
@@ -246,7 +245,7 @@ impl Run {
             .await
             .unwrap_or_else(|join| std::panic::resume_unwind(join.into_panic()));
         self.is_late |= has_timed_out;
-        self.denial = self.pass.check().err();
+        self.denial = self.pass.check().err().map(Problem::from);
         Ok(line)
     }
 
@@ -255,7 +254,7 @@ impl Run {
             self.out
                 .send_data(std::mem::take(&mut self.buffer).into())
                 .await?;
-            self.denial = self.pass.check().err();
+            self.denial = self.pass.check().err().map(Problem::from);
         }
         Ok(())
     }
@@ -275,7 +274,7 @@ async fn send(
     terms: Terms,
     timeout: Duration,
 ) -> Ended {
-    if let Err(problem) = pass.check() {
+    if let Err(problem) = pass.check().map_err(Problem::from) {
         return (json_line(&problem), false);
     }
     if timeout.is_zero() {

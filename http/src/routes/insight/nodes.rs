@@ -11,6 +11,7 @@ use dunlin_client::{
     Activity, Client, ClusterStatus, DiskSpace, Error, Member, Moves, NodeId, NodeSummary,
     RequestActivity, Timings, Topology,
 };
+use dunlin_front::{Deadline, report};
 use dunlin_protocol::availability::{self, Reports};
 use dunlin_protocol::{Right, Rights};
 use serde::Serialize;
@@ -19,8 +20,6 @@ use utoipa::ToSchema;
 
 use super::availability::Availability;
 use super::node_timeout;
-use crate::deadline::Deadline;
-use crate::link::report;
 use crate::problem::Problem;
 use crate::request::Query;
 use crate::routes::cluster::Lag;

@@ -7,12 +7,12 @@ use axum::extract::State;
 use axum::http::Uri;
 use axum::response::Response;
 use dunlin_client::{Holding, KeyReplica};
+use dunlin_front::Deadline;
 use dunlin_protocol::{Right, Rights};
 use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::node_timeout;
-use crate::deadline::Deadline;
 use crate::problem::Problem;
 use crate::request::{Query, Target};
 use crate::routes::openapi::{KeyPath, NoKeyspace, Refused};
@@ -116,7 +116,7 @@ pub(crate) async fn replicas(
     let limit = Query::of_cluster(uri.query(), app.longest_timeout)?;
     let target = Target::below("/v1/replicas/", uri.path())?;
     let deadline = Deadline::after(limit.unwrap_or(TIMEOUT));
-    let client = app.link.keyspace(&target.keyspace, &rights, Right::Read);
+    let client = app.keyspace(&target.keyspace, &rights, Right::Read);
     let client = deadline.bound(client).await??;
     let node_timeout = node_timeout(&client, Duration::ZERO, Some(deadline.left()));
     let found = client.replicas_of(target.key, node_timeout);

@@ -73,7 +73,7 @@ pub(crate) async fn ring(
 ) -> Result<Response, Problem> {
     let limit = Query::of_cluster(query.as_deref(), app.longest_timeout)?;
     rights.check(&name, Right::Read)?;
-    let client = app.link.pinned(&name)?;
+    let client = app.pinned(&name)?;
     read_within(limit, client.refresh_topology()).await??;
     let id = read_within(limit, client.resolve_keyspace()).await??;
     let topology = client.topology();

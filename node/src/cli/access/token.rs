@@ -14,7 +14,7 @@ use crate::cli::failure::Failure;
 use crate::cli::syntax::command::Common;
 use crate::cli::terminal::output::{Output, counted, done, say};
 
-/// Create, list and revoke the tokens of HTTP clients
+/// Create, list and revoke the tokens of HTTP, S3 and Redis clients
 ///
 /// An HTTP client sends its token with each request, in the header `Authorization: Bearer TOKEN`.
 /// All nodes accept it.
@@ -26,6 +26,7 @@ Examples:
   dunlin token create shop --write default
   dunlin token create report --read default --read logs --ttl 90d
   dunlin token create prometheus        Only for cluster status and metrics
+  dunlin token create etl --write lake --s3
   dunlin token list
   dunlin token revoke shop")]
 pub(crate) struct RawToken {
@@ -44,6 +45,9 @@ enum RawTask {
         /// Time until the token expires, such as 12h or 90d [default: never]
         #[arg(long, value_name = "TIME")]
         ttl: Option<String>,
+        /// Also print an S3 access key and secret key, with the same rights and expiry
+        #[arg(long)]
+        s3: bool,
     },
     /// List the tokens with their rights
     List,
@@ -60,6 +64,7 @@ pub(crate) enum Token {
         name: String,
         rights: Rights,
         ttl: Option<Duration>,
+        s3: bool,
     },
     List,
     Revoke {
@@ -72,10 +77,16 @@ impl TryFrom<RawToken> for Token {
 
     fn try_from(raw: RawToken) -> Result<Self, Failure> {
         Ok(match raw.task {
-            RawTask::Create { name, rights, ttl } => Self::Create {
+            RawTask::Create {
+                name,
+                rights,
+                ttl,
+                s3,
+            } => Self::Create {
                 name,
                 rights: rights.try_into()?,
                 ttl: crate::cli::syntax::command::ttl(ttl)?.filter(|ttl| !ttl.is_zero()),
+                s3,
             },
             RawTask::List => Self::List,
             RawTask::Revoke { name } => Self::Revoke { name },
@@ -87,9 +98,12 @@ pub(crate) async fn run(common: &Common, token: Token, output: &mut Output) -> R
     with_client(common, async |client| {
         let now = tokens::now(client).await?;
         match token {
-            Token::Create { name, rights, ttl } => {
-                create(client, &name, rights, now, ttl, output).await
-            }
+            Token::Create {
+                name,
+                rights,
+                ttl,
+                s3,
+            } => create(client, &name, rights, now, ttl, s3, output).await,
             Token::List => list(client, now, output).await,
             Token::Revoke { name } => revoke(client, &name, output).await,
         }
@@ -103,10 +117,19 @@ async fn create(
     rights: Rights,
     now: Millis,
     ttl: Option<Duration>,
+    has_s3_key: bool,
     output: &mut Output,
 ) -> Result<(), Failure> {
     let ends_at = ttl.map_or(Millis::NONE, |ttl| now + ttl);
-    let text = tokens::create(client, name, &rights, (now, ends_at)).await?;
+    let (text, key) = if has_s3_key {
+        let (text, key) = tokens::create_with_s3_key(client, name, &rights, now, ends_at).await?;
+        (text, Some(key))
+    } else {
+        (
+            tokens::create(client, name, &rights, (now, ends_at)).await?,
+            None,
+        )
+    };
     let topology = client.topology();
     for (keyspace, _) in rights.iter() {
         if keyspace != "*" && topology.keyspace_named(keyspace).is_none() {
@@ -118,10 +141,18 @@ async fn create(
     if output.is_json() {
         let mut object = done(&format!("created the token `{name}`"));
         object.insert("token".to_owned(), text.into());
+        if let Some(key) = key {
+            object.insert("access_key".to_owned(), key.access_key.to_string().into());
+            object.insert("secret_key".to_owned(), key.secret_key.into());
+        }
         object.extend(to_json(name, &rights, now, ends_at));
         return output.object(object);
     }
     output.line(text)?;
+    if let Some(key) = key {
+        output.line(format!("AWS_ACCESS_KEY_ID={}", key.access_key))?;
+        output.line(format!("AWS_SECRET_ACCESS_KEY={}", key.secret_key))?;
+    }
     say("note: save the token now, because it is not shown again");
     Ok(())
 }

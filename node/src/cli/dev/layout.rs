@@ -12,18 +12,17 @@
 //! | `n4/node.toml` | the configuration of a node that joined later |
 
 use std::fs::{self, File};
-use std::io::{self, Write};
+use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use dunlin_client::Context;
 use dunlin_node::config::{
-    ClusterSection, ConfigFile, FounderSection, HttpSection, Ids, NetworkSection, StorageSection,
-    TlsSection, ValuesSection, WanSection, host_of, ip_of,
+    ClusterSection, ConfigFile, FounderSection, HttpSection, Ids, NetworkSection, S3Section,
+    StorageSection, TlsSection, ValuesSection, WanSection, host_of, ip_of,
 };
 use dunlin_node::transport::LARGEST_MTU;
-use dunlin_node::transport::tls::{CertifiedKey, ClusterCa, TlsError, hosts_of};
+use dunlin_node::transport::tls::{ClusterCa, hosts_of};
 use dunlin_protocol::forms::{read_pem, read_text};
 use dunlin_protocol::{NodeId, Status};
 use rand::Rng;
@@ -31,6 +30,8 @@ use rand::rngs::StdRng;
 use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 
+use super::certificates::{authority, certify};
+use super::front_ends::FrontEnds;
 use super::joined::joined;
 use super::ports::{self, Probe};
 use super::wan;
@@ -52,6 +53,7 @@ pub(super) struct Layout {
     pub(super) founders: usize,
     pub(super) context: PathBuf,
     pub(super) has_wan: bool,
+    pub(super) front_ends: FrontEnds,
 }
 
 /// The files and the address of one node.
@@ -114,9 +116,10 @@ impl Layout {
             bootstrap: true,
             founders: founders.collect(),
         };
+        let front_ends = FrontEnds::choose(SocketAddr::new(begun.address, begun.port), &nodes);
         let mut id = None;
         for node in &nodes {
-            let config = node.prepare(&ca, &cluster, dev)?;
+            let config = node.prepare(&ca, &cluster, &front_ends, dev)?;
             let checked = config
                 .check(&node.folder)
                 .map_err(|e| Failure::new(Status::InvalidConfig, e.to_string()))?;
@@ -147,6 +150,7 @@ impl Layout {
             founders: begun.nodes.into(),
             context: file,
             has_wan: dev.wan.is_some(),
+            front_ends,
         })
     }
 }
@@ -285,6 +289,7 @@ impl Node {
         &self,
         ca: &ClusterCa,
         cluster: &ClusterSection,
+        front_ends: &FrontEnds,
         dev: &Dev,
     ) -> Result<ConfigFile, Failure> {
         fs::create_dir_all(&self.folder).map_err(|e| cannot("create", &self.folder, &e))?;
@@ -337,6 +342,7 @@ impl Node {
                 open_to_everybody: is_local,
                 ..HttpSection::new(listen)
             }),
+            s3: front_ends.s3(self.id).map(S3Section::new),
             tracing: super::traces::section(dev, Default::default()),
             wan: dev.wan.map(WanSection::from),
         };
@@ -358,47 +364,7 @@ fn loopback() -> IpAddr {
     Ipv4Addr::LOCALHOST.into()
 }
 
-/// Returns the cluster's authority. Creates one at the first start, and again when it expires soon.
-fn authority(root: &Path) -> Result<ClusterCa, Failure> {
-    let (cert, key) = (root.join("ca.pem"), root.join("ca-key.pem"));
-    if cert.exists() && key.exists() {
-        let read = |file: &Path| {
-            File::open(file)
-                .and_then(read_pem)
-                .map_err(|e| cannot("read", file, &e))
-        };
-        let ca = ClusterCa::load(&read(&cert)?, &read(&key)?)
-            .map_err(|e| Failure::new(Status::InvalidConfig, format!("{}: {e}", cert.display())))?;
-        if !ca.ends_soon() {
-            return Ok(ca);
-        }
-    }
-    let ca = ClusterCa::create().map_err(|e| Failure::local(e.to_string()))?;
-    store_secret(&key, &ca.key_pem())?;
-    store(&cert, ca.cert_pem().as_bytes())?;
-    Ok(ca)
-}
-
-/// Issues a certificate, unless there is one of this authority that does not expire soon.
-fn certify(
-    ca: &ClusterCa,
-    cert: &Path,
-    key: &Path,
-    issue: impl FnOnce() -> Result<CertifiedKey, TlsError>,
-) -> Result<(), Failure> {
-    if key.exists()
-        && File::open(cert)
-            .and_then(read_pem)
-            .is_ok_and(|text| ca.vouches_for(&text))
-    {
-        return Ok(());
-    }
-    let made = issue().map_err(|e| Failure::local(e.to_string()))?;
-    store_secret(key, &made.key_pem)?;
-    store(cert, made.cert_pem.as_bytes())
-}
-
-fn store(file: &Path, bytes: &[u8]) -> Result<(), Failure> {
+pub(super) fn store(file: &Path, bytes: &[u8]) -> Result<(), Failure> {
     // A file that does not change needs no room on a full disk.
     if fs::read(file).is_ok_and(|found| found == bytes) {
         return Ok(());
@@ -409,23 +375,6 @@ fn store(file: &Path, bytes: &[u8]) -> Result<(), Failure> {
 pub(super) fn store_toml<T: Serialize>(file: &Path, value: &T) -> Result<(), Failure> {
     let text = toml::to_string(value).map_err(|e| Failure::local(e.to_string()))?;
     store(file, text.as_bytes())
-}
-
-/// Writes a file that only its owner can read.
-fn store_secret(file: &Path, text: &str) -> Result<(), Failure> {
-    let write = || {
-        match fs::remove_file(file) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
-        fs::OpenOptions::new()
-            .write(true)
-            .create_new(true)
-            .mode(0o600)
-            .open(file)?
-            .write_all(text.as_bytes())
-    };
-    write().map_err(|e| cannot("write", file, &e))
 }
 
 pub(super) fn cannot(what: &str, file: &Path, error: &io::Error) -> Failure {

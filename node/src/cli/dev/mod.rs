@@ -1,5 +1,7 @@
 //! `dunlin dev`: runs a cluster on this machine, with a process for each node.
 
+mod certificates;
+mod front_ends;
 mod joined;
 mod layout;
 mod ports;
@@ -108,12 +110,14 @@ async fn serve(
     if output.is_json() {
         let mut object = done("ready");
         object.insert("console".to_owned(), console.into());
+        layout.front_ends.describe(&mut object);
         object.insert(
             "context".to_owned(),
             layout.context.display().to_string().into(),
         );
         let nodes = layout.nodes.iter().zip(processes.ids()).map(|(node, pid)| {
             json!({"node": node.id, "address": node.address, "http": node.http.map(|http| http.to_string()), "region": node.region, "zone": node.zone, "pid": pid,
+                   "s3": layout.front_ends.s3(node.id),
                    "folder": node.folder.display().to_string()})
         });
         object.insert("nodes".to_owned(), Value::from_iter(nodes));
@@ -128,6 +132,7 @@ async fn serve(
             }
             output.line(format!("try: echo hello | curl -T - {url}; curl {url}"))?;
         }
+        layout.front_ends.print(output)?;
         if let Some(console) = console {
             output.line(format!("console: {console}"))?;
         }

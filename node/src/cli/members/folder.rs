@@ -260,7 +260,7 @@ fn is_free(folder: &Path, key_file: &str) -> bool {
 /// and its ports are as far apart.
 fn settings(entered: &Enrolled) -> Result<ConfigFile, Failure> {
     let address = &entered.address;
-    let file: ConfigFile = toml::from_str(&entered.settings).map_err(|e| {
+    let mut file: ConfigFile = toml::from_str(&entered.settings).map_err(|e| {
         let message = format!("cannot use the configuration of the other node: {e}");
         Failure::new(Status::InvalidConfig, message)
     })?;
@@ -278,17 +278,20 @@ fn settings(entered: &Enrolled) -> Result<ConfigFile, Failure> {
         None if host_of(address).eq_ignore_ascii_case("localhost") => Ipv4Addr::LOCALHOST.into(),
         None => wildcard_for(address, like),
     };
-    let http = file.http.clone().map(|mut http| {
-        let distance = http.listen.port().wrapping_sub(like.listen.port());
-        if http.listen.port() != 0 {
-            http.listen.set_port(port.wrapping_add(distance));
+    let listeners = [
+        file.http.as_mut().map(|it| &mut it.listen),
+        file.s3.as_mut().map(|it| &mut it.listen),
+    ];
+    for listen in listeners.into_iter().flatten() {
+        let distance = listen.port().wrapping_sub(like.listen.port());
+        if listen.port() != 0 {
+            listen.set_port(port.wrapping_add(distance));
         }
         // Only programs on the same host can reach the other node there, and may need no token.
-        if !http.listen.ip().is_loopback() {
-            http.listen.set_ip(ip(http.listen.ip()));
+        if !listen.ip().is_loopback() {
+            listen.set_ip(ip(listen.ip()));
         }
-        http
-    });
+    }
     let nodes: Vec<_> = entered.nodes.iter().map(|(node, _)| *node).collect();
     let id = Ids::from(nodes.as_slice());
     Ok(ConfigFile {
@@ -301,7 +304,6 @@ fn settings(entered: &Enrolled) -> Result<ConfigFile, Failure> {
             key: id.own_path("key.pem"),
         },
         id,
-        http,
         ..file
     })
 }

@@ -350,6 +350,9 @@ reachable from other hosts. To run several nodes, make `id` a list and put
   [http]     listen, tls, open_to_everybody, max_connections,
              max_connections_per_address, max_watches, memory_bytes,
              stall_timeout_millis, idle_timeout_millis
+  [s3]       listen, tls, open_to_everybody, consistency, domain,
+             max_connections, max_connections_per_address, memory_bytes,
+             stall_timeout_millis, idle_timeout_millis
   [tracing]  endpoint, sample, follow_callers, show_keys, queue_bytes,
              slow_request_millis, slow_disk_millis
   [wan]      round_trips, loss

@@ -187,6 +187,7 @@ impl Node {
             | ClientRequest::Scan(_)
             | ClientRequest::ScanAt(..)
             | ClientRequest::ScanSorted(..)
+            | ClientRequest::ScanAttributes(..)
             | ClientRequest::Count(..)
             | ClientRequest::Feed(_)
             | ClientRequest::Follow(..)
@@ -257,6 +258,11 @@ impl Node {
             ClientRequest::ScanSorted(scan, at, direction) => {
                 self.with_coordinator(now, out, |c, cx| {
                     c.scan_sorted(caller(), scan, at, direction, cx)
+                })
+            }
+            ClientRequest::ScanAttributes(scan, at, direction) => {
+                self.with_coordinator(now, out, |c, cx| {
+                    c.scan_attributes(caller(), scan, at, direction, cx)
                 })
             }
             ClientRequest::Count(scan, at) => {

@@ -77,6 +77,7 @@ impl Node {
             ClientRequest::Scan(scan)
             | ClientRequest::ScanAt(scan, _)
             | ClientRequest::ScanSorted(scan, ..)
+            | ClientRequest::ScanAttributes(scan, ..)
             | ClientRequest::Count(scan, _) => scan.keyspace,
             ClientRequest::Batch(batch) => batch.keyspace,
             _ => return None,

@@ -129,6 +129,7 @@ impl Reading<'_> {
             visited.key.clone_into(&mut last);
             let skips_deleted = since.is_none() || Canary::FeedSkipsTombstones.is_planted();
             match visited.entry.register.record {
+                _ if Key::is_hidden(visited.key, &work.prefix) => *skipped += 1,
                 Some(held) if !(held.head.tombstone && skips_deleted) => {
                     let value = (!work.keys_only).then(|| held.place.frame_len() as usize);
                     read.bytes += visited.key.len() + value.unwrap_or(0).max(ENTRY_BYTES);

@@ -7,7 +7,7 @@ use dunlin_protocol::message::{
     Direction, Gather, GatherTask, Gathered, PageEntry, PeerReplyBody, Share, Tally,
 };
 use dunlin_protocol::register::{RecordView, View, Want};
-use dunlin_protocol::{Key, KeyspaceId, Millis, PartitionId, PartitionSet, Status};
+use dunlin_protocol::{Content, Key, KeyspaceId, Millis, PartitionId, PartitionSet, Status};
 use dunlin_storage::{Entry, KeyRef, Position, ScanRange, SortedRange, Visited};
 
 use super::carry_out::{Stop, check_deadline, other_number};
@@ -26,6 +26,8 @@ const MOST_WAITING: usize = 256;
 const PARTITION_KEYS: usize = 1 << 19;
 /// Finding a range in a partition on the disk takes about as long as tallying this many keys.
 const SEEK_IN_KEYS: usize = 256;
+/// A value that is read only for its attributes counts towards a page with one byte in this many.
+const STRIPPED_DISCOUNT: usize = 32;
 
 /// The gathers that a replica has taken on.
 pub(super) struct Gathers {
@@ -211,6 +213,7 @@ impl Reading<'_> {
                 with_values,
                 limit,
                 limit_bytes,
+                attributes_only,
             } => {
                 let holdings = &self.store.holdings;
                 let stored = |partition| (partition, holdings.stored(gather.keyspace, partition));
@@ -224,7 +227,13 @@ impl Reading<'_> {
                     start: &gather.start,
                     end: &gather.end,
                 };
-                self.first_keys(range, &decode(with_values)?, *limit, *limit_bytes)
+                self.first_keys(
+                    range,
+                    &decode(with_values)?,
+                    *attributes_only,
+                    *limit,
+                    *limit_bytes,
+                )
             }
             GatherTask::Tallies { wall } => self.tallies(gather, &checked, *wall),
         };
@@ -236,6 +245,7 @@ impl Reading<'_> {
         &self,
         range: SortedRange<'_>,
         with_values: &PartitionSet,
+        attributes_only: bool,
         limit: u32,
         limit_bytes: u32,
     ) -> Result<(Share, Position), Unread> {
@@ -245,7 +255,12 @@ impl Reading<'_> {
         let visit = &mut |visited: &Visited<'_>| {
             let has_value = with_values.contains(visited.partition);
             let want = if has_value { Want::VALUE } else { Want::HEAD };
-            bytes += visited.key.len() + 64 + frame_bytes(visited.entry, want);
+            let mut frames = frame_bytes(visited.entry, want);
+            if attributes_only && has_value {
+                let value_len = visited.entry.register.head().value_len as usize;
+                frames = frames.saturating_sub(value_len) + value_len / STRIPPED_DISCOUNT;
+            }
+            bytes += visited.key.len() + 64 + frames;
             if bytes > limit_bytes && !found.is_empty() {
                 return false;
             }
@@ -265,7 +280,7 @@ impl Reading<'_> {
                 keyspace: range.keyspace,
                 key: key.as_bytes(),
             };
-            let view = match inline.map_or_else(|| self.view(at, &entry, want), Ok) {
+            let mut view = match inline.map_or_else(|| self.view(at, &entry, want), Ok) {
                 Err(Unread::Superseded) => {
                     let (view, newer) = self.look(at, want)?;
                     position = position.max(newer);
@@ -273,6 +288,17 @@ impl Reading<'_> {
                 }
                 seen => seen?,
             };
+            if attributes_only {
+                let pending = view
+                    .pending
+                    .as_mut()
+                    .and_then(|it| it.record.content.as_mut());
+                view.record
+                    .content
+                    .iter_mut()
+                    .chain(pending)
+                    .for_each(Content::strip_value);
+            }
             entries.push(PageEntry {
                 partition,
                 key,
@@ -302,7 +328,7 @@ impl Reading<'_> {
             let mut sum = Sum::default();
             let visit = &mut |_: PartitionId, key: &[u8], entry: &Entry| {
                 position = position.max(entry.position);
-                sum.add(key, entry, wall)
+                Key::is_hidden(key, &gather.prefix) || sum.add(key, entry, wall)
             };
             let is_whole = self.store.scan(range, PARTITION_KEYS, self.wait, visit);
             let is_whole = is_whole.map_err(|error| self.unread(&error))?;

@@ -91,6 +91,7 @@ impl Tracer {
             ClientRequest::Scan(it)
             | ClientRequest::ScanAt(it, _)
             | ClientRequest::ScanSorted(it, ..)
+            | ClientRequest::ScanAttributes(it, ..)
             | ClientRequest::Count(it, _) => (it.keyspace, None),
             ClientRequest::Batch(it) => (it.keyspace, None),
             _ => return,

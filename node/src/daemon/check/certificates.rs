@@ -104,9 +104,9 @@ fn explain(error: &ServeError, config: &Config) -> Option<String> {
 /// Checks that clients of HTTP find the node's host in its certificate. Other clients and nodes do
 /// not look for it.
 fn names(config: &Config, cert_pem: &str, report: &mut Report) {
-    let is_public = |http: &&HttpSection| !http.listen.ip().is_loopback();
-    let http = config.http.as_ref().filter(is_public);
-    let (true, Ok(hosts)) = (http.is_some_and(|http| http.tls), hosts_of(cert_pem)) else {
+    let is_public = |it: &HttpSection| it.tls && !it.listen.ip().is_loopback();
+    let has_public = config.listeners().iter().any(|(_, it)| is_public(it));
+    let (true, Ok(hosts)) = (has_public, hosts_of(cert_pem)) else {
         return;
     };
     let names = hosts.join(", ");

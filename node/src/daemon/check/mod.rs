@@ -123,11 +123,12 @@ pub fn check(configs: &[Config], may_run: bool) -> Vec<Finding> {
         }
     }
     report.node = None;
-    if let Some(address) = first.http.as_ref().map(|http| http.listen) {
+    for (front_end, section) in first.listeners() {
+        let address = section.listen;
         match TcpListener::bind(address) {
             Ok(_) => report.pass("port", format!("{address} (TCP) is free")),
             Err(error) if any_runs && is_taken(&error) => report.pass("port", held(address, "TCP")),
-            Err(source) => report.fail("port", DaemonError::Http { address, source }),
+            Err(source) => report.fail("port", DaemonError::listen(front_end, address, source)),
         }
     }
     report.findings
@@ -164,20 +165,21 @@ fn settings(first: &Config, configs: &[Config], report: &mut Report) {
             "acknowledged writes may be lost in a power failure: `storage.sync` is relaxed";
         report.warn("settings", message);
     }
-    let Some(http) = first.http.as_ref() else {
-        return;
-    };
-    let address = http.listen;
-    if address.ip().is_loopback() {
-        return;
-    }
-    if http.open_to_everybody {
-        let message = format!(
-            "everybody who reaches {address} can read and change all keys: `open_to_everybody` is set"
-        );
-        report.warn("settings", message);
-    } else if !http.tls {
-        let message = format!("tokens and values reach {address} unencrypted: `http.tls` is off");
-        report.warn("settings", message);
+    for (front_end, section) in first.listeners() {
+        let address = section.listen;
+        if address.ip().is_loopback() {
+            continue;
+        }
+        if section.open_to_everybody {
+            let message = format!(
+                "everybody who reaches {address} can read and change all keys: `open_to_everybody` is set"
+            );
+            report.warn("settings", message);
+        } else if !section.tls {
+            let name = front_end.name().to_ascii_lowercase();
+            let message =
+                format!("tokens and values reach {address} unencrypted: `{name}.tls` is off");
+            report.warn("settings", message);
+        }
     }
 }

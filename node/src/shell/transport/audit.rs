@@ -161,6 +161,7 @@ impl Audit {
                 Some((entries, Record::Tokens(Some(value.clone()))))
             }
             (system::TOKENS, _) => Some((whole("tokens.write"), Record::Secret)),
+            (system::S3_SEED, _) => Some((whole("s3-seed.write"), Record::Secret)),
             (system::ISSUER, _) => Some((whole("issuer.write"), Record::Secret)),
             (system::INVITATIONS, _) => Some((whole("invitations.write"), Record::Secret)),
             _ => None,

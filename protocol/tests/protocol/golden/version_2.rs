@@ -420,6 +420,7 @@ fn sorted_scans_and_counts_are_what_they_were() {
 fn gathers_are_what_they_were() {
     let set = PartitionSet::from_iter([UNIT.partition]).encode();
     let keys = GatherTask::Keys {
+        attributes_only: false,
         direction: Direction::Descending,
         after: Some(key()),
         with_values: set.clone(),

@@ -6,12 +6,12 @@ pub(super) mod op_record;
 pub(super) mod value;
 
 use std::cell::{Cell, RefCell, RefMut};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_client::{Client, Options};
-use dunlin_protocol::{KeyspaceId, Replicas, Tick, Topology};
+use dunlin_protocol::{Key, KeyspaceId, Replicas, Tick, Topology};
 
 use self::facts::{Facts, KeyFacts};
 use self::observation::{Observation, observations_in};
@@ -47,6 +47,9 @@ pub(super) struct Journal {
     pub(super) blackout: Cell<Tick>,
     /// The number and the token of a session that waits for another user.
     pub(super) parked: RefCell<Option<(usize, String)>>,
+    /// The keys outside the plan that may hold large values, with their keyspace, and whether the
+    /// operator has given their value up.
+    pub(super) unplanned: RefCell<BTreeMap<(usize, Key), bool>>,
     topology: RefCell<Arc<Topology>>,
     last: Cell<Tick>,
 }
@@ -74,6 +77,7 @@ impl Journal {
             is_busy: Cell::default(),
             blackout: Cell::default(),
             parked: RefCell::default(),
+            unplanned: RefCell::default(),
             last: Cell::default(),
         }
     }

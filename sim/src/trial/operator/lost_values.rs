@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use dunlin_protocol::phrase::REWRITE_VALUES;
-use dunlin_protocol::{Action, Level, Mutation, OpId};
+use dunlin_protocol::{Action, Key, Level, Mutation, OpId};
 
 use super::Operator;
 use super::recovery::TIMEOUT;
@@ -12,7 +12,26 @@ use crate::trial::users::call::{Ended, call};
 
 impl Operator {
     pub(super) async fn delete_lost_values(self: &Rc<Self>) {
-        for key in (0..self.journal.plan.keys.len()).filter(|it| self.is_value_lost(*it)) {
+        let (journal, keys) = (&self.journal, &self.journal.plan.keys);
+        let unplanned = Vec::from_iter(journal.unplanned.borrow().keys().cloned());
+        for (space, key) in unplanned {
+            if self.is_value_lost(space, &key)
+                && let Ok(client) = self.start_command().await
+            {
+                journal
+                    .unplanned
+                    .borrow_mut()
+                    .insert((space, key.clone()), true);
+                let deleted = client
+                    .in_keyspace(&journal.name_of(space))
+                    .delete(&key)
+                    .consistency(Level::Quorum)
+                    .await;
+                self.say(format!("gives up {key}, which lacks a chunk: {deleted:?}"));
+            }
+        }
+        for key in (0..keys.len()).filter(|it| self.is_value_lost(keys[*it].space, &keys[*it].name))
+        {
             // The write must reach the journal even if the caller is aborted.
             let delete = tokio::task::spawn_local(self.clone().delete(key));
             delete.await.expect("a panic ends the run");
@@ -21,12 +40,9 @@ impl Operator {
 
     /// Whether a node on whose disk a bit has flipped complains of chunks, and its record of a key
     /// needs one that no member has.
-    fn is_value_lost(&self, key: usize) -> bool {
+    fn is_value_lost(&self, space: usize, name: &Key) -> bool {
         let (world, members) = (self.world(), self.world().members());
-        let (id, name) = (
-            self.journal.keyspace_of(key),
-            &self.journal.plan.keys[key].name,
-        );
+        let id = self.journal.ids.borrow()[space];
         let machines = || members.iter().map(|node| world.machine(*node));
         machines()
             .filter(|it| it.has_flipped())

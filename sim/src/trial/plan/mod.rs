@@ -87,6 +87,7 @@ impl Plan {
                 Part::Watches,
                 Part::Locks,
                 Part::Backups,
+                Part::S3,
                 Part::Rename,
             ]);
         let mut plan = Self {

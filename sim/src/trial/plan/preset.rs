@@ -78,6 +78,7 @@ impl Preset {
         let parts = self.with.with(drawn).without(self.without.iter());
         let parts = parts.without(REGIONAL.into_iter().filter(|_| !has_regions));
         let parts = parts.without((!cfg!(feature = "backups")).then_some(Part::Backups));
+        let parts = parts.without((!cfg!(feature = "s3")).then_some(Part::S3));
         match parts.has_any(&[Part::Plain, Part::Serial]) {
             true => parts,
             false if self.without.has(Part::Plain) => parts.with([Part::Serial]),

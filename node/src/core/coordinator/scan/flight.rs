@@ -36,10 +36,23 @@ pub(super) enum Kind {
         direction: Direction,
         /// Factor by which each node is asked for more than its share of a page.
         boost: usize,
+        attributes_only: bool,
     },
     /// The number of keys. It goes through the partitions like an unsorted scan, and passes those
     /// whose replicas agree on their tallies.
     Count(Count),
+}
+
+impl Kind {
+    pub(super) fn is_attributes_only(&self) -> bool {
+        matches!(
+            self,
+            Self::Sorted {
+                attributes_only: true,
+                ..
+            }
+        )
+    }
 }
 
 /// How far a count has got.
@@ -285,10 +298,23 @@ impl ScanFlight {
         self.stride = (self.stride * 4).clamp(LEAST_STRIDE, PAGE_ENTRIES);
     }
 
+    /// Returns as much of a value as the client has asked for.
+    pub(super) fn wanted_of(&self, content: Option<Content>) -> Option<Content> {
+        let mut content = content.filter(|_| !self.request.keys_only)?;
+        if self.kind.is_attributes_only() {
+            content.strip_value();
+        }
+        Some(content)
+    }
+
     /// Adds a row for each key that a machine has found.
     pub(super) fn take_items(&mut self, items: Vec<ScanItem>) {
         for item in items {
             let (mut partition, key) = item.place();
+            if Key::is_hidden(key.as_bytes(), &self.request.prefix) {
+                self.lengthen_stride();
+                continue;
+            }
             if let Kind::Sorted { direction, .. } = self.kind {
                 partition = direction.mark();
             }
@@ -306,7 +332,7 @@ impl ScanFlight {
                 version: record.head.version,
                 expires_at: record.head.expires_at,
                 value_len: record.head.full_len(),
-                content: record.content.filter(|_| !self.request.keys_only),
+                content: self.wanted_of(record.content),
             };
             self.page.fill(self.page.rows.len() - 1, entry);
         }

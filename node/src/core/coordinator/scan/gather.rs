@@ -73,7 +73,12 @@ impl Coordinator {
             return;
         };
         let task = match (round.machine.goal(), &scan.kind) {
-            (Goal::Keys { after, limit, .. }, Kind::Sorted { direction, boost }) => {
+            (
+                Goal::Keys { after, limit, .. },
+                Kind::Sorted {
+                    direction, boost, ..
+                },
+            ) => {
                 // The shares of all nodes together should not be much larger than the page.
                 let all = usize::from(scan.last.0 - scan.first.0) + 1;
                 let part = partitions.iter().count().saturating_mul(*boost).min(all);
@@ -86,6 +91,7 @@ impl Coordinator {
                     with_values: with_values.encode(),
                     limit: (keys as u32).min(PAGE_ENTRIES),
                     limit_bytes: bytes.min(PAGE_BYTES) as u32,
+                    attributes_only: scan.kind.is_attributes_only(),
                 }
             }
             _ => GatherTask::Tallies {
@@ -161,7 +167,12 @@ impl Coordinator {
         };
         scan.machine = ScanMachine::Idle;
         match (ending, &mut scan.kind) {
-            (GatherEnding::Keys { items, upto }, Kind::Sorted { direction, boost }) => {
+            (
+                GatherEnding::Keys { items, upto },
+                Kind::Sorted {
+                    direction, boost, ..
+                },
+            ) => {
                 scan.at = upto.map(|key| direction.cursor(Some(key)));
                 // If the page needs another round, there were keys without a value, or one node
                 // has more than its part.

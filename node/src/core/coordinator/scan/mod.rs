@@ -52,16 +52,29 @@ impl Coordinator {
         direction: Direction,
         cx: &mut Context<'_>,
     ) {
-        self.begin_scan(
-            caller,
-            request,
-            consistency,
-            Kind::Sorted {
-                direction,
-                boost: 1,
-            },
-            cx,
-        );
+        let kind = Kind::Sorted {
+            direction,
+            boost: 1,
+            attributes_only: false,
+        };
+        self.begin_scan(caller, request, consistency, kind, cx);
+    }
+
+    /// Like [`scan_sorted`](Self::scan_sorted), with attributes and empty values.
+    pub(crate) fn scan_attributes(
+        &mut self,
+        caller: Caller,
+        request: ScanRequest,
+        consistency: Option<Consistency>,
+        direction: Direction,
+        cx: &mut Context<'_>,
+    ) {
+        let kind = Kind::Sorted {
+            direction,
+            boost: 1,
+            attributes_only: true,
+        };
+        self.begin_scan(caller, request, consistency, kind, cx);
     }
 
     /// Checks a client's count and starts it.
@@ -277,7 +290,7 @@ impl Coordinator {
             Status::Ok => {
                 let key = scan.page.rows[row].key.clone();
                 let value_len = outcome.content.as_ref().map_or(0, Content::full_len);
-                let content = outcome.content.filter(|_| !scan.request.keys_only);
+                let content = scan.wanted_of(outcome.content);
                 let (version, expires_at) = (outcome.version, outcome.expires_at);
                 scan.page.fill(
                     row,
@@ -446,7 +459,11 @@ fn check_kind(
     }
     let extension = cx.placement.extension();
     let extension = extension.ok_or_else(|| Outcome::of(Status::NotReady))?;
-    let known = extension.require(Version::GATHER, "a sorted scan or a count");
+    let known = if kind.is_attributes_only() {
+        extension.require(Version::S3, "a scan of attributes")
+    } else {
+        extension.require(Version::GATHER, "a sorted scan or a count")
+    };
     known.map_err(|error| Outcome::because(Status::InvalidArgument, error.to_string()))
 }
 

@@ -26,11 +26,17 @@ cert = "node-1.pem"
 key = "node-1-key.pem"
 "#;
 
-/// The optional section that has a required setting.
-const HTTP: &str = "[http]\nlisten = \"0.0.0.0:7480\"";
+/// The optional sections that have a required setting.
+const LISTENERS: &str = "[http]\nlisten = '0.0.0.0:7480'\n[s3]\nlisten = '0.0.0.0:7615'";
 
 /// Settings whose default is a rule, and no value that could be typed.
-const DERIVED: [&str; 3] = ["listen", "cluster.founders.host", "storage.cache_bytes"];
+const DERIVED: &[&str] = &[
+    "s3.consistency",
+    "s3.domain",
+    "listen",
+    "cluster.founders.host",
+    "storage.cache_bytes",
+];
 
 /// A struct that a table of a file is read into.
 struct Section {
@@ -110,7 +116,7 @@ fn doc_of(attributes: &[Attribute]) -> String {
 
 /// Returns the minimal file after `edit` has changed the table at `path`.
 fn edited(path: &[&str], edit: impl FnOnce(&mut Table)) -> String {
-    let mut file: Table = format!("{MINIMAL}{HTTP}").parse().expect("TOML");
+    let mut file: Table = format!("{MINIMAL}{LISTENERS}").parse().expect("TOML");
     let mut table = &mut file;
     for name in path {
         let inner = match table.entry(*name).or_insert_with(|| Table::new().into()) {
@@ -156,7 +162,7 @@ fn check_default(path: &[&str], name: &str, default: Option<&str>) {
         return assert!(is_required, "{setting} needs `Default: ...` in its comment");
     };
     let unset = read(&without).unwrap_or_else(|e| panic!("{setting} has no default: {e}"));
-    if DERIVED.contains(&&*setting) {
+    if DERIVED.contains(&&*setting) || default.starts_with("as in `[http]`") {
         return;
     }
     let with = edited(path, |t| drop(t.insert(name.into(), value_of(default))));
@@ -245,7 +251,7 @@ fn the_page_has_every_setting_with_its_real_default() {
 #[test]
 fn the_help_of_serve_names_every_optional_setting() {
     let help = Home::new().dunlin("serve --help").expect(0);
-    for section in ["storage", "network", "values", "http", "tracing"] {
+    for section in ["storage", "network", "values", "http", "s3", "tracing"] {
         let (_, listed) = help
             .text()
             .split_once(&format!("  [{section}]"))

@@ -14,6 +14,10 @@ const LABELS: &[(&str, &str)] = &[
         "cause",
         "Why spans were [dropped](docs/tracing.md#when-the-collector-fails): `open`, `queue` or `collector`",
     ),
+    (
+        "call",
+        "S3 call, such as `PutObject`, or `other` if the request was refused before that was known",
+    ),
     ("cluster", "Id of the cluster"),
     (
         "code",
@@ -77,6 +81,7 @@ const GROUPS: &[(&str, &[&str])] = &[
         &["dunlin_spans_", "dunlin_slow_"],
     ),
     ("HTTP", &["dunlin_http_"]),
+    ("S3", &["dunlin_s3_"]),
     ("Peers", &["dunlin_peer_"]),
     ("Storage engine", &["dunlin_storage_"]),
     ("Process", &["process_", "dunlin_thread_", "dunlin_log_"]),

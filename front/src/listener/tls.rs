@@ -1,0 +1,291 @@
+//! `Tls`: the certificates of the interface, and the handshake with its clients.
+
+use std::io;
+use std::sync::Arc;
+
+use dunlin_client::Credentials;
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use rustls::{RootCertStore, ServerConfig, version};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::sync::watch;
+use tokio_rustls::TlsAcceptor;
+use tokio_rustls::server::TlsStream;
+
+use super::Protocol;
+use crate::access::{Certified, Verifier};
+use crate::wire::{Tap, Wire};
+
+/// How much of a plain request is read, so that the client gets to read the answer.
+const MAX_LEFTOVER: u64 = 64 << 10;
+
+/// The certificates for new connections. They may be replaced at any time.
+#[derive(Clone, Debug)]
+pub(crate) struct Tls {
+    protocol: &'static Protocol,
+    config: watch::Sender<Arc<ServerConfig>>,
+    /// The verifier of `config`, for the connections that are already open.
+    verifier: watch::Sender<Verifier>,
+}
+
+impl Tls {
+    /// # Errors
+    /// Fails if the certificates cannot be used.
+    pub(crate) fn new(protocol: &'static Protocol, credentials: &Credentials) -> io::Result<Self> {
+        let (config, verifier) = config(protocol, credentials)?;
+        Ok(Self {
+            protocol,
+            config: watch::Sender::new(Arc::new(config)),
+            verifier: watch::Sender::new(verifier),
+        })
+    }
+
+    /// Uses other certificates from now on. Keeps the present ones if those cannot be used.
+    pub(crate) fn renew(&self, credentials: &Credentials) {
+        match config(self.protocol, credentials) {
+            Ok((config, verifier)) => {
+                self.config.send_replace(Arc::new(config));
+                self.verifier.send_replace(verifier);
+            }
+            // The node itself warns about certificates that it cannot use.
+            Err(error) => tracing::debug!(%error, "the listener keeps using the old certificates"),
+        }
+    }
+
+    /// Returns a receiver that learns when other certificates are used.
+    pub(crate) fn renewed(&self) -> watch::Receiver<Arc<ServerConfig>> {
+        self.config.subscribe()
+    }
+
+    /// Agrees with a client on TLS. Returns the rights of the client's certificate, if it has one.
+    pub(crate) async fn accept(
+        &self,
+        mut stream: TcpStream,
+        tap: Tap,
+    ) -> io::Result<(TlsStream<Wire>, Option<Certified>)> {
+        let mut first = [0];
+        stream.peek(&mut first).await?;
+        // All our protocols begin with text, and a TLS handshake with the byte 22.
+        if first[0].is_ascii_graphic() {
+            stream.write_all(&(self.protocol.needs_tls)()).await?;
+            stream.shutdown().await?;
+            let mut rest = stream.take(MAX_LEFTOVER);
+            tokio::io::copy(&mut rest, &mut tokio::io::sink()).await?;
+            return Err(io::Error::other("the client does not speak TLS"));
+        }
+        // In this order, no renewal after the configuration was read goes unnoticed.
+        let verifier = self.verifier.subscribe();
+        let config = self.config.borrow().clone();
+        let stream = TlsAcceptor::from(config)
+            .accept(Wire::new(stream, tap))
+            .await?;
+        let shown = stream.get_ref().1.peer_certificates();
+        let certified = shown.and_then(|chain| Certified::of(chain, verifier));
+        Ok((stream, certified))
+    }
+}
+
+fn config(protocol: &Protocol, credentials: &Credentials) -> io::Result<(ServerConfig, Verifier)> {
+    let certificates = |pem: &str| -> io::Result<Vec<CertificateDer<'static>>> {
+        let read: Result<_, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
+        read.map_err(io::Error::other)
+    };
+    let mut roots = RootCertStore::empty();
+    for root in certificates(&credentials.ca_pem)? {
+        roots.add(root).map_err(io::Error::other)?;
+    }
+    let key = PrivateKeyDer::from_pem_slice(credentials.key_pem.as_bytes());
+    let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider())
+        // Clients may show a token instead.
+        .allow_unauthenticated()
+        .build()
+        .map_err(io::Error::other)?;
+    let mut config = ServerConfig::builder_with_provider(provider())
+        .with_protocol_versions(&[&version::TLS13])
+        .map_err(io::Error::other)?
+        .with_client_cert_verifier(verifier.clone())
+        .with_single_cert(
+            certificates(&credentials.cert_pem)?,
+            key.map_err(io::Error::other)?,
+        )
+        .map_err(io::Error::other)?;
+    config.alpn_protocols = protocol
+        .alpn
+        .iter()
+        .map(|it| it.as_bytes().to_vec())
+        .collect();
+    // A resumed connection would not check the client's certificate again.
+    config.session_storage = Arc::new(NoServerSessionStorage {});
+    config.send_tls13_tickets = 0;
+    Ok((config, verifier))
+}
+
+#[allow(
+    deprecated,
+    reason = "newer versions of rustls deprecate ring, which has no post-quantum algorithms"
+)]
+fn provider() -> Arc<CryptoProvider> {
+    Arc::new(rustls::crypto::ring::default_provider())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::listener::{Connection, connection_limits};
+    use crate::settings::Settings;
+    use crate::web;
+    use axum::{http::StatusCode, response::IntoResponse};
+    use tokio_rustls::TlsConnector;
+
+    const HTTP: Protocol = Protocol::new("HTTP", web::FULL, Vec::new);
+
+    async fn serve(stream: TcpStream, tls: &Tls, settings: &Settings) {
+        let slot = connection_limits::tests::limits(settings).take([127, 0, 0, 1].into());
+        let slot = slot.expect("it is the first");
+        let (_running, stopping) = watch::channel(false);
+        let opening = Connection::open(stream, Some(tls), settings.stall_timeout, slot, stopping);
+        if let Some(connection) = opening.await {
+            let respond: web::Respond =
+                Arc::new(|_, _| Box::pin(async { StatusCode::NOT_FOUND.into_response() }));
+            web::handler(settings.clone(), respond)(connection).await;
+        }
+    }
+
+    /// Returns a certificate that is its own authority.
+    fn credentials() -> Credentials {
+        let names = vec!["localhost".to_owned()];
+        let made = rcgen::generate_simple_self_signed(names).expect("it is made");
+        Credentials {
+            ca_pem: made.cert.pem(),
+            cert_pem: made.cert.pem(),
+            key_pem: made.signing_key.serialize_pem(),
+        }
+    }
+
+    /// Returns a client that only trusts these certificates.
+    fn client(expected: &Credentials) -> TlsConnector {
+        let mut roots = RootCertStore::empty();
+        let root = CertificateDer::from_pem_slice(expected.ca_pem.as_bytes());
+        roots.add(root.expect("a certificate")).expect("usable");
+        let config = rustls::ClientConfig::builder_with_provider(provider())
+            .with_protocol_versions(&[&version::TLS13])
+            .expect("TLS 1.3")
+            .with_root_certificates(roots)
+            .with_no_client_auth();
+        TlsConnector::from(Arc::new(config))
+    }
+
+    /// Returns both ends of a connection.
+    async fn connection() -> (TcpStream, TcpStream) {
+        let listener = tokio::net::TcpListener::bind(("127.0.0.1", 0)).await;
+        let listener = listener.expect("there is a port");
+        let address = listener.local_addr().expect("it is bound");
+        let (client, server) = tokio::join!(TcpStream::connect(address), listener.accept());
+        (client.expect("it listens"), server.expect("it comes").0)
+    }
+
+    async fn is_shown(tls: &Tls, expected: &Credentials) -> bool {
+        let (client_end, server_end) = connection().await;
+        let name = "localhost".try_into().expect("a name");
+        let connector = client(expected);
+        let (client, server) = tokio::join!(
+            connector.connect(name, client_end),
+            tls.accept(server_end, Tap::default())
+        );
+        client.is_ok() && server.is_ok()
+    }
+
+    #[tokio::test]
+    async fn renewed_certificates_serve_new_connections() {
+        let (first, second) = (credentials(), credentials());
+        let tls = Tls::new(&HTTP, &first).expect("they are usable");
+        assert!(is_shown(&tls, &first).await && !is_shown(&tls, &second).await);
+        // While the files are replaced, they may not fit together.
+        tls.renew(&Credentials {
+            key_pem: first.key_pem.clone(),
+            ..second.clone()
+        });
+        assert!(is_shown(&tls, &first).await);
+        tls.renew(&second);
+        assert!(is_shown(&tls, &second).await);
+    }
+
+    #[tokio::test]
+    async fn a_connection_ends_with_the_certificate_of_its_client() {
+        let mut params = rcgen::CertificateParams::default();
+        let end = rustls::pki_types::UnixTime::now().as_secs() + 2;
+        params.not_after = rcgen::date_time_ymd(1970, 1, 1) + std::time::Duration::from_secs(end);
+        let key = rcgen::KeyPair::generate().expect("made");
+        let own = params.self_signed(&key).expect("signed");
+        let server = Credentials {
+            ca_pem: own.pem(),
+            ..credentials()
+        };
+        let mut roots = RootCertStore::empty();
+        let root = CertificateDer::from_pem_slice(server.cert_pem.as_bytes());
+        roots.add(root.expect("a certificate")).expect("usable");
+        let key = PrivateKeyDer::Pkcs8(key.serialize_der().into());
+        let config = rustls::ClientConfig::builder_with_provider(provider())
+            .with_protocol_versions(&[&version::TLS13])
+            .expect("TLS 1.3")
+            .with_root_certificates(roots)
+            .with_client_auth_cert(vec![own.into()], key);
+        let connector = TlsConnector::from(Arc::new(config.expect("usable")));
+
+        let tls = Tls::new(&HTTP, &server).expect("they are usable");
+        let settings = Settings {
+            stall_timeout: std::time::Duration::from_secs(600),
+            ..Settings::new(([127, 0, 0, 1], 0).into())
+        };
+        let ask = async || {
+            let (client_end, server_end) = connection().await;
+            let serving = serve(server_end, &tls, &settings);
+            let asking = async {
+                let name = "localhost".try_into().expect("a name");
+                let mut stream = connector.connect(name, client_end).await?;
+                stream
+                    .write_all(b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n")
+                    .await?;
+                let mut answer = String::new();
+                stream.read_to_string(&mut answer).await.map(|_| answer)
+            };
+            let asking = tokio::time::timeout(std::time::Duration::from_secs(20), asking);
+            tokio::join!(serving, asking).1.expect("the server ends it")
+        };
+        assert!(
+            ask()
+                .await
+                .expect("it is valid")
+                .starts_with("HTTP/1.1 404")
+        );
+        // The client would resume its session if it could.
+        ask().await.expect_err("it has ended");
+    }
+
+    /// A new authority is the only way to shut out the owner of a certificate.
+    #[tokio::test]
+    async fn renewed_certificates_end_old_connections() {
+        let old = credentials();
+        let tls = Tls::new(&HTTP, &old).expect("they are usable");
+        let settings = Settings::new(([127, 0, 0, 1], 0).into());
+        let (client_end, server_end) = connection().await;
+        let serving = serve(server_end, &tls, &settings);
+        let asking = async {
+            let name = "localhost".try_into().expect("a name");
+            let connected = client(&old).connect(name, client_end).await;
+            let mut stream = connected.expect("it trusts the server");
+            let request = b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n";
+            stream.write_all(request).await.expect("it is open");
+            let mut answer = [0; 12];
+            stream.read_exact(&mut answer).await.expect("it answers");
+            assert_eq!(&answer, b"HTTP/1.1 404");
+            tls.renew(&credentials());
+            let mut rest = Vec::new();
+            stream.read_to_end(&mut rest).await.expect("it ends");
+        };
+        tokio::join!(serving, asking);
+    }
+}

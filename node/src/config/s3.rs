@@ -1,0 +1,79 @@
+//! The settings of the S3 interface.
+
+use std::net::SocketAddr;
+
+use dunlin_protocol::Consistency;
+use dunlin_protocol::forms::field;
+use serde::{Deserialize, Serialize};
+
+use super::listener::{consistency, optional_boolean, optional_millis};
+use super::{ConfigProblem, HttpSection};
+
+/// The S3 interface. Without this section, the node serves no S3.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct S3Section {
+    /// IP address or name, and TCP port to listen on.
+    #[serde(deserialize_with = "super::address::read_listen")]
+    pub listen: SocketAddr,
+    /// Whether to serve HTTPS. Default: as in `[http]` if `listen` is loopback or has the same IP
+    /// address, and otherwise true.
+    #[serde(default, deserialize_with = "optional_boolean")]
+    pub tls: Option<bool>,
+    /// Whether to accept unsigned requests and made-up keys, with all rights. Default: as in
+    /// `[http]` if `listen` is loopback or has the same IP address, and otherwise false.
+    #[serde(default, deserialize_with = "optional_boolean")]
+    pub open_to_everybody: Option<bool>,
+    /// Consistency level of reads and unconditional writes. Default: `quorum` for reads, and
+    /// `serial` for writes.
+    #[serde(default, with = "consistency")]
+    pub consistency: Option<Consistency>,
+    /// Host name of the endpoint, such as `s3.example.org`. It enables virtual-hosted addresses
+    /// such as `BUCKET.s3.example.org`. Default: only path-style addresses.
+    #[serde(default, deserialize_with = "field::text")]
+    pub domain: Option<String>,
+    /// Maximum number of connections. Default: as in `[http]`.
+    #[serde(default, deserialize_with = "field::integer::<_, usize, _>")]
+    pub max_connections: Option<usize>,
+    /// Maximum number of connections from one address. Default: as in `[http]`.
+    #[serde(default, deserialize_with = "field::integer::<_, usize, _>")]
+    pub max_connections_per_address: Option<usize>,
+    /// Memory for the S3 requests in flight, in addition to HTTP's. Default: as in `[http]`.
+    #[serde(default, deserialize_with = "field::size::<_, usize, _>")]
+    pub memory_bytes: Option<usize>,
+    /// Timeout for a stalled client. Default: as in `[http]`.
+    #[serde(default, deserialize_with = "optional_millis")]
+    pub stall_timeout_millis: Option<u64>,
+    /// Keep-alive timeout between requests. Default: as in `[http]`.
+    #[serde(default, deserialize_with = "optional_millis")]
+    pub idle_timeout_millis: Option<u64>,
+}
+
+impl S3Section {
+    /// Returns a section that inherits everything else.
+    pub fn new(listen: SocketAddr) -> Self {
+        Self {
+            listen,
+            tls: None,
+            open_to_everybody: None,
+            consistency: None,
+            domain: None,
+            max_connections: None,
+            max_connections_per_address: None,
+            memory_bytes: None,
+            stall_timeout_millis: None,
+            idle_timeout_millis: None,
+        }
+    }
+
+    /// Returns the effective address and limits.
+    pub fn listener(&self, http: Option<&HttpSection>) -> HttpSection {
+        super::listener::inherit!(self, http)
+    }
+
+    pub(super) fn check(self, http: Option<&HttpSection>) -> Result<Self, ConfigProblem> {
+        super::listener::check_limits!("s3", self.listener(http));
+        Ok(self)
+    }
+}

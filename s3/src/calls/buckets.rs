@@ -1,0 +1,158 @@
+//! The operations on buckets, which are keyspaces.
+
+use axum::http::StatusCode;
+use axum::response::Response;
+use dunlin_client::{Millis, Status, boxed};
+use dunlin_front::{AuditEntry, Boxed, authorize};
+use dunlin_protocol::Right;
+
+use super::response::{empty, set};
+use super::{Body, Call};
+use crate::error::{Code, Error, Result};
+use crate::store::Bucket;
+use crate::wire::dates;
+use crate::wire::operation::Operation;
+use crate::wire::xml::Xml;
+
+const MAX_BUCKETS: usize = 10_000;
+
+/// Answers the questions whose answer is the same for every bucket.
+pub(super) async fn describe(bucket: Bucket, operation: Operation) -> Result<Response> {
+    bucket.client.resolve_keyspace().await?;
+    let mut response = match operation {
+        Operation::GetBucketLocation => Xml::new("LocationConstraint").into_response(),
+        Operation::GetBucketVersioning => Xml::new("VersioningConfiguration").into_response(),
+        _ => Response::default(),
+    };
+    set(&mut response, "x-amz-bucket-region", "us-east-1");
+    Ok(response)
+}
+
+impl Call {
+    pub(super) async fn list_buckets(&self) -> Result<Response> {
+        let limit = self.head.limit("max-buckets", MAX_BUCKETS)?.max(1);
+        let topology = self.front.link.client()?.refresh_topology().await?;
+        let mut names = Vec::from_iter(topology.live_keyspaces().map(|it| &*it.name).filter(
+            |name| {
+                authorize(&self.caller.rights, name, Right::Read).is_ok()
+                    && name.starts_with(self.head.text("prefix"))
+                    && *name > self.head.text("continuation-token")
+            },
+        ));
+        names.sort_unstable();
+        let mut xml = Xml::new("ListAllMyBucketsResult");
+        xml.owner("Owner")
+            .optional("Prefix", self.head.parameter("prefix"));
+        xml.optional(
+            "ContinuationToken",
+            (names.len() > limit).then(|| names[limit - 1]),
+        );
+        xml.begin("Buckets");
+        for name in names.iter().take(limit) {
+            // Keyspaces do not record their creation.
+            xml.begin("Bucket")
+                .field("Name", name)
+                .field("CreationDate", &dates::iso(Millis(0)))
+                .end();
+        }
+        Ok(xml.into_response())
+    }
+
+    pub(super) async fn create_bucket(&self, body: Body) -> Result<Response> {
+        let (name, client) = (&self.head.bucket, self.front.link.client()?);
+        let exists = || Code::BucketAlreadyOwnedByYou.because("the bucket exists already");
+        let may_write = authorize(&self.caller.rights, name, Right::Write);
+        // Tools create their bucket before each run, which is no attempt at a change.
+        if may_write.is_ok()
+            && client
+                .refresh_topology()
+                .await?
+                .keyspace_named(name)
+                .is_some()
+        {
+            return Err(exists());
+        }
+        self.audited(
+            "keyspace.create",
+            boxed(async {
+                may_write?;
+                authorize(&self.caller.rights, "*", Right::Admin)?;
+                check_name(name)?;
+                let (document, _reserved) = self
+                    .document(body, "CreateBucketConfiguration", self.head.checksum()?)
+                    .await?;
+                if let Some(it) = document.children.iter().find(|it| !it.children.is_empty()) {
+                    return Err(Error::unsupported(format!("<{}> in CreateBucket", it.name)));
+                }
+                match client.create_keyspace(name, &[]).await {
+                    Err(error)
+                        if error.status() == Status::PreconditionFailed
+                            && client.topology().keyspace_named(name).is_some() =>
+                    {
+                        Err(exists())
+                    }
+                    created => Ok(created?),
+                }
+            }),
+        )
+        .await?;
+        let mut response = Response::default();
+        set(&mut response, "location", &format!("/{name}"));
+        Ok(response)
+    }
+
+    pub(super) async fn delete_bucket(&self) -> Result<Response> {
+        let name = &self.head.bucket;
+        self.audited(
+            "keyspace.drop",
+            boxed(async {
+                let bucket = self.bucket(name, Operation::DeleteBucket.right()).await?;
+                // This fixes the keyspace that is both checked and dropped.
+                bucket.client.resolve_keyspace().await?;
+                if !bucket.is_empty().await? {
+                    return Err(Code::BucketNotEmpty
+                        .because("delete its objects first, or use `dunlin keyspace drop`"));
+                }
+                Ok(bucket.client.drop_keyspace(name).await?)
+            }),
+        )
+        .await?;
+        Ok(empty(StatusCode::NO_CONTENT))
+    }
+
+    async fn audited(&self, action: &'static str, change: Boxed<'_, Result<()>>) -> Result<()> {
+        let entry = AuditEntry::begin(
+            "s3",
+            action,
+            &self.head.bucket,
+            &self.caller.name,
+            Some(self.remote),
+        );
+        let result = change.await;
+        match &result {
+            Ok(()) => entry.succeed(),
+            Err(error) => entry.fail(error.status.code(), &error.message),
+        }
+        result
+    }
+}
+
+/// Applies S3's rules, which are stricter than the rules for keyspaces.
+fn check_name(name: &str) -> Result<()> {
+    let is_label = |label: &str| {
+        !label.is_empty()
+            && label.trim_matches('-') == label
+            && label
+                .bytes()
+                .all(|it| matches!(it, b'a'..=b'z' | b'0'..=b'9' | b'-'))
+    };
+    if (3..=63).contains(&name.len())
+        && name.split('.').all(is_label)
+        && name.parse::<std::net::Ipv4Addr>().is_err()
+    {
+        return Ok(());
+    }
+    Err(Code::InvalidBucketName.because(
+        "a bucket name is a DNS name of 3 to 63 lowercase letters, digits, hyphens and dots",
+    ))
+}

@@ -1,0 +1,146 @@
+//! The listener, and what every request passes before and after its handler.
+
+mod access;
+
+use std::io;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use axum::extract::Request;
+use axum::http::header::{CONNECTION, EXPECT};
+use axum::http::{HeaderValue, Version};
+use axum::response::Response;
+use dunlin_client::{Consistency, boxed};
+use dunlin_front::web::{self, Failure, Source};
+use dunlin_front::{Cluster, Front, Listener, Protocol, Settings};
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+
+use crate::calls::{Body, Call, of_error};
+use crate::error::{Code, Result};
+use crate::wire::head::Head;
+use crate::wire::operation::Operation;
+use crate::wire::xml::Xml;
+
+pub use access::{OPEN_ACCESS_KEY, OPEN_SECRET_KEY};
+
+const S3: Protocol = Protocol::new("S3", web::FULL, needs_tls)
+    .with_alpn(web::ALPN)
+    .with_s3_keys();
+
+/// The settings that only S3 has.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub struct Options {
+    /// The default consistency of reads and unconditional writes.
+    pub consistency: Option<Consistency>,
+    /// The host name under which buckets have virtual-hosted addresses.
+    pub domain: Option<String>,
+}
+
+/// The operation and the status of a request.
+type Labels = ([(&'static str, &'static str); 1], [(&'static str, u16); 1]);
+
+struct Server {
+    front: Arc<Front>,
+    options: Options,
+    requests: Family<Labels, Counter>,
+}
+
+/// Serves S3 on a thread of its own, until the listener is dropped.
+///
+/// # Errors
+/// Fails if the address or the certificates cannot be used.
+pub fn start(settings: Settings, options: &Options, cluster: Cluster) -> io::Result<Listener> {
+    Listener::start(&S3, settings, cluster, &|front| {
+        let requests = Family::<Labels, Counter>::default();
+        // An empty family would not be listed.
+        drop(requests.get_or_create(&([("call", "GetObject")], [("status", 200)])));
+        front.metrics.register(
+            "requests",
+            "S3 requests that were answered",
+            requests.clone(),
+        );
+        let settings = front.settings.clone();
+        let server = Arc::new(Server {
+            front: Arc::new(front),
+            options: options.clone(),
+            requests,
+        });
+        web::handler(
+            settings,
+            Arc::new(move |request, remote| boxed(server.clone().respond(request, remote))),
+        )
+    })
+}
+
+impl Server {
+    async fn respond(self: Arc<Self>, request: Request, remote: IpAddr) -> Response {
+        let awaits_continue =
+            request.version() < Version::HTTP_2 && request.headers().contains_key(EXPECT);
+        let mut call = "other";
+        let response = self
+            .handle(request, remote, &mut call)
+            .await
+            .unwrap_or_else(|error| {
+                let mut response = of_error(&error);
+                // It is unclear whether the body still follows.
+                if awaits_continue {
+                    response
+                        .headers_mut()
+                        .insert(CONNECTION, HeaderValue::from_static("close"));
+                }
+                response
+            });
+        self.requests
+            .get_or_create(&([("call", call)], [("status", response.status().as_u16())]))
+            .inc();
+        response
+    }
+
+    async fn handle(
+        &self,
+        request: Request,
+        remote: IpAddr,
+        name: &mut &'static str,
+    ) -> Result<Response> {
+        let (mut http, body) = request.into_parts();
+        web::check_fields(&http.headers)
+            .map_err(|why| Code::RequestHeaderSectionTooLarge.because(why))?;
+        let budget = http.extensions.remove().expect("the connection adds it");
+        let mut head = Head::parse(http, self.options.domain.as_deref())?;
+        let (caller, signing) = self.authenticate(&head).await?;
+        head.hoist_parameters()?;
+        let operation = Operation::of(&head)?;
+        *name = operation.name();
+        let chosen = head
+            .header("x-dunlin-consistency")
+            .map(str::parse::<Consistency>)
+            .transpose();
+        let chosen = chosen.map_err(|error| {
+            Code::InvalidArgument.because(format!("x-dunlin-consistency: {error}"))
+        })?;
+        let source = Source::new(
+            caller.pass.guard(body),
+            self.front.settings.stall_timeout,
+            Failure::default(),
+        );
+        let call = Call {
+            front: self.front.clone(),
+            head,
+            caller,
+            remote,
+            budget,
+            consistency: chosen.or(self.options.consistency),
+        };
+        let response = call.run(operation, Body { source, signing }).await;
+        // If the key was revoked during an upload, the handler only knows that the body has failed.
+        response.map_err(|error| call.caller.pass.abort().map_or(error, Into::into))
+    }
+}
+
+fn needs_tls() -> Vec<u8> {
+    let error =
+        Code::InvalidRequest.because("this port speaks TLS: begin the endpoint with https://");
+    web::bad_request("application/xml", Xml::of_error(&error).finish().as_bytes())
+}

@@ -1,0 +1,102 @@
+//! Conditional writes.
+
+use dunlin_client::{Attributes, KeyspaceSettings, RegionSettings, Serial};
+use dunlin_s3::store::{Bucket, Conditions, Content};
+use dunlin_s3::{Code, Error};
+use dunlin_sim::Cluster;
+
+pub(crate) async fn put(
+    bucket: &Bucket,
+    key: &str,
+    value: &str,
+    if_match: Option<&str>,
+) -> Result<String, Error> {
+    let conditions = Conditions {
+        if_match: if_match.map(Into::into),
+        if_none_match: None,
+    };
+    let content = Content::of_bytes(value.to_owned().into());
+    Ok(bucket
+        .put(key, content, Attributes::default(), &conditions)
+        .await?
+        .etag)
+}
+
+#[test]
+fn if_match_loses_no_update() {
+    Cluster::new(3).seeds(0..2).run(async |net| {
+        let client = net.client().await?;
+        put(&Bucket::new(&client, None), "n", "0", None).await?;
+        let writers = net.spawn_each(6, |_| {
+            let net = net.clone();
+            async move {
+                // Conditions are serial at any level.
+                let bucket = Bucket::new(&net.client().await?, Some("one".parse()?));
+                loop {
+                    let object = bucket.get("n").await?.ok_or("it is missing")?;
+                    let count: u32 = str::from_utf8(&object.value.into_bytes().await?)?.parse()?;
+                    match put(
+                        &bucket,
+                        "n",
+                        &(count + 1).to_string(),
+                        Some(&object.digests.etag),
+                    )
+                    .await
+                    {
+                        Ok(_) => return Ok::<_, dunlin_sim::Error>(()),
+                        Err(error) => assert_eq!(error.code, Code::PreconditionFailed),
+                    }
+                }
+            }
+        });
+        writers.join().await?;
+        assert_eq!(client.get("n").number().await?, Some(6));
+        Ok(())
+    });
+}
+
+#[test]
+fn an_etag_does_not_outlive_its_value() {
+    Cluster::new(1).seeds(0..1).run(async |net| {
+        let bucket = Bucket::new(&net.client().await?, None);
+        assert_eq!(
+            put(&bucket, "n", "1", Some("*")).await.unwrap_err().code,
+            Code::NoSuchKey
+        );
+        let etag = put(&bucket, "n", "1", None).await?;
+        assert_eq!(etag, "c4ca4238a0b923820dcc509a6f75849b");
+        bucket.client.increment("n", 1).await?;
+        assert_eq!(
+            put(&bucket, "n", "x", Some(&etag)).await.unwrap_err().code,
+            Code::PreconditionFailed
+        );
+        let etag = bucket.get("n").await?.unwrap().digests.etag;
+        assert!(etag.ends_with("-1"));
+        put(&bucket, "n", "x", Some(&etag)).await?;
+        Ok(())
+    });
+}
+
+#[test]
+fn a_keyspace_without_paxos_refuses_only_conditions() {
+    Cluster::new(3).seeds(0..1).run(async |net| {
+        let client = net.client().await?.in_keyspace("off");
+        let settings =
+            KeyspaceSettings::default().regions(RegionSettings::default().serial(Serial::Off));
+        client.create_keyspace_with("off", &settings).await?;
+        let bucket = Bucket::new(&client, None);
+        assert!(bucket.is_empty().await?);
+        let etag = put(&bucket, "a", "1", None).await?;
+        assert_eq!(
+            put(&bucket, "a", "2", Some(&etag)).await.unwrap_err().code,
+            Code::NotImplemented
+        );
+        let (upload, request) = crate::uploads::prepare(&client, "b").await?;
+        assert_eq!(
+            upload.complete(&request).await?,
+            upload.complete(&request).await?
+        );
+        assert!(!bucket.is_empty().await?);
+        Ok(())
+    });
+}
