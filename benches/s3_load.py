@@ -65,13 +65,19 @@ class Bucket:
 
     def fill(self) -> None:
         with ThreadPoolExecutor(16) as threads:
-            list(threads.map(lambda it: self.send("PUT", str(it), {}, random.randbytes(4096)), range(OBJECTS)))
+            list(
+                threads.map(
+                    lambda it: self.send("PUT", str(it), {}, random.randbytes(4096)), range(OBJECTS)
+                )
+            )
 
     def small(self, method: str, seconds: int) -> float:
         """Returns the requests per second of 64 clients, with objects of 4 KiB."""
         script, paths = self.folder / "s3.lua", self.folder / "paths"
         script.write_text(WRK_SCRIPT)
-        paths.write_text("".join(f"/{self.signed(method, str(it)).split('/', 3)[3]}\n" for it in range(OBJECTS)))
+        paths.write_text(
+            "".join(f"/{self.signed(method, str(it)).split('/', 3)[3]}\n" for it in range(OBJECTS))
+        )
         load = ["-t1", "-c64", f"-d{seconds}s", "-s", script, self.url]
         told = output("wrk", *load, "--", method, paths, random.getrandbits(30))
         if "Non-2xx" in told:
@@ -86,12 +92,19 @@ class Bucket:
         upload = {"uploadId": re.findall("<UploadId>(.*?)<", created)[0]}
 
         def put(number: int) -> str:
-            etag = self.send("PUT", "parts", upload | {"partNumber": str(number)}, parts[number - 1])
+            etag = self.send(
+                "PUT", "parts", upload | {"partNumber": str(number)}, parts[number - 1]
+            )
             return f"<Part><PartNumber>{number}</PartNumber><ETag>{etag}</ETag></Part>"
 
         with ThreadPoolExecutor(4) as threads:
             listed = "".join(threads.map(put, range(1, len(parts) + 1)))
-        self.send("POST", "parts", upload, f"<CompleteMultipartUpload>{listed}</CompleteMultipartUpload>".encode())
+        self.send(
+            "POST",
+            "parts",
+            upload,
+            f"<CompleteMultipartUpload>{listed}</CompleteMultipartUpload>".encode(),
+        )
         return (mib << 20) / 1e6 / (time.monotonic() - began)
 
     def list_millis(self, after: str) -> float:

@@ -116,7 +116,7 @@ mod tests {
             .key_of("app", &tokens.0["app"]);
         assert_eq!(
             format!("{} {}", key.access_key, key.secret_key),
-            "GOLDENKEY"
+            "DUNLA40DE234468DF543 591b72eea0e2136ec9fddf8c57746f2ce90b5546"
         );
         assert_ne!(
             S3Seed::new([3; 32])

@@ -376,7 +376,10 @@ mod tests {
             is_done: false,
         };
         let bytes = rmp_serde::to_vec(&record).unwrap();
-        assert_eq!(crate::hex::encode(&bytes), "GOLDENRECORD");
+        assert_eq!(
+            crate::hex::encode(&bytes),
+            "949192a161a16292a54372633332c39392000092000092a16592a54372633332a163c2"
+        );
         assert_eq!(rmp_serde::from_slice::<Record>(&bytes).unwrap(), record);
     }
 }

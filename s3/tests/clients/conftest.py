@@ -25,7 +25,9 @@ class Store:
     def client(self, node=0, keys=None):
         session = boto3.Session(*(keys or self.keys), region_name="us-east-1")
         config = Config(signature_version="s3v4", retries={"total_max_attempts": 1})
-        return session.client("s3", endpoint_url=self.endpoints[node], config=config, verify=str(self.cluster.ca))
+        return session.client(
+            "s3", endpoint_url=self.endpoints[node], config=config, verify=str(self.cluster.ca)
+        )
 
     def variables(self, node=0):
         return {
@@ -38,7 +40,9 @@ class Store:
 
     def run(self, *words, **variables):
         environment = os.environ | self.variables() | variables
-        ran = subprocess.run(words, env=environment, capture_output=True, text=True, timeout=300, check=False)
+        ran = subprocess.run(
+            words, env=environment, capture_output=True, text=True, timeout=300, check=False
+        )
         assert ran.returncode == 0, ran.stdout + ran.stderr
         return ran.stdout
 

@@ -46,7 +46,9 @@ def test_checksums_in_trailers_over_tls(tls_store):
 def test_a_failed_completion_leaves_the_upload_open(store, s3, bucket):
     at = {"Bucket": bucket, "Key": "k"}
     s3.put_object(**at, Body=b"old")
-    at["UploadId"] = s3.create_multipart_upload(**at, ChecksumAlgorithm="CRC32", ChecksumType="FULL_OBJECT")["UploadId"]
+    at["UploadId"] = s3.create_multipart_upload(
+        **at, ChecksumAlgorithm="CRC32", ChecksumType="FULL_OBJECT"
+    )["UploadId"]
     etag = s3.upload_part(**at, PartNumber=10, Body=b"new")["ETag"]
     assert [(it["PartNumber"], it["Size"]) for it in s3.list_parts(**at)["Parts"]] == [(10, 3)]
     whole = at | {"MultipartUpload": {"Parts": [{"PartNumber": 10, "ETag": etag}]}}
@@ -62,7 +64,9 @@ def test_racing_creators_have_one_winner(store, s3, bucket):
     clients = [store.client(number % 3) for number in range(6)]
 
     def create(number, key):
-        return code_of(clients[number].put_object, Bucket=bucket, Key=key, Body=str(number), IfNoneMatch="*")
+        return code_of(
+            clients[number].put_object, Bucket=bucket, Key=key, Body=str(number), IfNoneMatch="*"
+        )
 
     with ThreadPoolExecutor(6) as threads:
         for key in map(str, range(10)):
@@ -78,7 +82,12 @@ def test_odd_keys_survive_lists_copies_and_deletes(s3, bucket):
         s3.copy_object(Bucket="default", Key="copy", CopySource={"Bucket": bucket, "Key": key})
         assert s3.get_object(Bucket="default", Key="copy")["Body"].read().decode() == key
         s3.create_multipart_upload(Bucket=bucket, Key=key)
-    for call, items in [("list_objects", "Contents"), ("list_objects_v2", "Contents"), ("list_object_versions", "Versions"), ("list_multipart_uploads", "Uploads")]:
+    for call, items in [
+        ("list_objects", "Contents"),
+        ("list_objects_v2", "Contents"),
+        ("list_object_versions", "Versions"),
+        ("list_multipart_uploads", "Uploads"),
+    ]:
         pages = s3.get_paginator(call).paginate(Bucket=bucket, PaginationConfig={"PageSize": 1})
         assert [it["Key"] for page in pages for it in page[items]] == keys
     s3.delete_objects(Bucket=bucket, Delete={"Objects": [{"Key": key} for key in keys]})
@@ -88,9 +97,16 @@ def test_odd_keys_survive_lists_copies_and_deletes(s3, bucket):
 
 def test_presigned_urls_expire_with_their_token(store, bucket):
     s3 = store.client(keys=store.token("brief", "--write", bucket, "--ttl", "5s"))
-    put, get = (s3.generate_presigned_url(it, {"Bucket": bucket, "Key": "a b"}) for it in ["put_object", "get_object"])
+    put, get = (
+        s3.generate_presigned_url(it, {"Bucket": bucket, "Key": "a b"})
+        for it in ["put_object", "get_object"]
+    )
     httpx.put(put, content="text").raise_for_status()
-    assert httpx.get(get).text == store.cluster.run("get", "a b", "--keyspace", bucket)["value"] == "text"
+    assert (
+        httpx.get(get).text
+        == store.cluster.run("get", "a b", "--keyspace", bucket)["value"]
+        == "text"
+    )
     time.sleep(5.5)
     assert "InvalidAccessKeyId" in httpx.get(get).text
 

@@ -46,10 +46,25 @@ def test_delta_keeps_every_acknowledged_append_while_a_node_is_killed(store, buc
 
 def test_pyarrow(store, bucket):
     access_key, secret_key = store.keys
-    s3 = pyarrow.fs.S3FileSystem(access_key=access_key, secret_key=secret_key, endpoint_override=store.endpoints[0], region="us-east-1")
+    s3 = pyarrow.fs.S3FileSystem(
+        access_key=access_key,
+        secret_key=secret_key,
+        endpoint_override=store.endpoints[0],
+        region="us-east-1",
+    )
     table, path = pa.table({"n": range(90), "day": ["a", "b", "c"] * 30}), f"{bucket}/data"
-    pyarrow.dataset.write_dataset(table, path, filesystem=s3, format="parquet", partitioning=["day"], partitioning_flavor="hive")
-    assert pyarrow.dataset.dataset(path, filesystem=s3, partitioning="hive").to_table().sort_by("n") == table
+    pyarrow.dataset.write_dataset(
+        table,
+        path,
+        filesystem=s3,
+        format="parquet",
+        partitioning=["day"],
+        partitioning_flavor="hive",
+    )
+    assert (
+        pyarrow.dataset.dataset(path, filesystem=s3, partitioning="hive").to_table().sort_by("n")
+        == table
+    )
     s3.open_output_stream(f"{path}/empty").close()
     s3.move(f"{path}/empty", f"{path}/moved")
     s3.delete_dir(path)
@@ -73,7 +88,9 @@ def test_rclone(store, s3, bucket, files):
 
 def test_restic(store, bucket, files, tmp_path):
     def restic(*words):
-        store.run("restic", "-r", f"s3:{store.endpoints[0]}/{bucket}", *words, RESTIC_PASSWORD="dummy")
+        store.run(
+            "restic", "-r", f"s3:{store.endpoints[0]}/{bucket}", *words, RESTIC_PASSWORD="dummy"
+        )
 
     restic("init")
     restic("backup", files)
@@ -116,7 +133,13 @@ def test_mlflow(store, bucket, files, tmp_path):
             mlflow.log_artifacts("{files}")
             mlflow.artifacts.download_artifacts(mlflow.get_artifact_uri() + "/", dst_path="{tmp_path}/copy")
     """
-    store.run(sys.executable, "-c", script, MLFLOW_TRACKING_URI=f"sqlite:///{tmp_path}/mlflow.db", MLFLOW_S3_ENDPOINT_URL=store.endpoints[0])
+    store.run(
+        sys.executable,
+        "-c",
+        script,
+        MLFLOW_TRACKING_URI=f"sqlite:///{tmp_path}/mlflow.db",
+        MLFLOW_S3_ENDPOINT_URL=store.endpoints[0],
+    )
     store.run("diff", "-r", files, next((tmp_path / "copy").rglob("large")).parent)
 
 
@@ -129,4 +152,4 @@ def test_backup_into_another_dunlin(store, bucket):
             source.run("backup", "create", target)
         source.run("backup", "verify", target)
         source.run("restore", target, "--keyspace", "default", "--as", "copy", "--yes")
-        assert (copy.get("large").value, copy.get("small").value) == (large, b"1")
+        assert (copy.get("large"), copy.get("small")) == (large, b"1")
