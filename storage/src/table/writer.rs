@@ -22,6 +22,8 @@ const WRITE_LEN: usize = 256 << 10;
 /// A long table is synced in pieces of this length while it is written, because the log's syncs
 /// and cold reads queue behind each piece.
 const SYNC_LEN: u64 = 1 << 20;
+/// The same while compaction limits the write rate. Longer pieces halve its wait for the disk.
+const URGENT_SYNC_LEN: u64 = 8 << 20;
 
 /// Writes a table. The file is no table until it is finished.
 ///
@@ -34,6 +36,8 @@ pub(crate) struct TableWriter {
     flushed: u64,
     /// The file is synced up to this length.
     synced: u64,
+    /// Whether throughput matters more than the latency of other I/O.
+    pub(crate) is_urgent: bool,
     block: BlockWriter,
     /// The first key of the current block, and the last key of the block before.
     first: Vec<u8>,
@@ -58,6 +62,7 @@ impl TableWriter {
             buffer: Vec::with_capacity(WRITE_LEN + 2 * BLOCK_LEN),
             flushed: 0,
             synced: 0,
+            is_urgent: false,
             block: BlockWriter::default(),
             first: Vec::new(),
             last: Vec::new(),
@@ -147,7 +152,12 @@ impl TableWriter {
         write_all(&*self.file, self.flushed, &self.buffer)?;
         self.flushed += self.buffer.len() as u64;
         self.buffer.clear();
-        if self.flushed - self.synced >= SYNC_LEN {
+        let sync_len = if self.is_urgent {
+            URGENT_SYNC_LEN
+        } else {
+            SYNC_LEN
+        };
+        if self.flushed - self.synced >= sync_len {
             self.file.sync()?;
             self.synced = self.flushed;
         }

@@ -39,6 +39,8 @@ pub(crate) struct Job {
     /// Maximum number of tables. The last one takes all remaining entries.
     pub(crate) most_tables: Option<u64>,
     compresses: bool,
+    /// Whether writes are being throttled for it.
+    pub(crate) is_urgent: bool,
     /// Promises from before this time are left out where nothing needs them.
     promises_before: Millis,
     /// What was discarded before the job began. It is left out.
@@ -68,6 +70,7 @@ impl Job {
             boundaries: Vec::new(),
             most_tables: None,
             compresses: false,
+            is_urgent: false,
             promises_before: Millis(0),
             discards: Arc::default(),
         }
@@ -78,8 +81,8 @@ impl Job {
         Self { compresses, ..self }
     }
 
-    /// Ends tables where those of the next level end. Otherwise each of those would be rewritten
-    /// for both tables that overlap it.
+    /// Ends tables at the next level's table boundaries. Otherwise a table there would be
+    /// rewritten for both tables that overlap it.
     pub(crate) fn aligned_with(mut self, below: &[Arc<Table>]) -> Self {
         self.boundaries = below
             .iter()
@@ -145,7 +148,8 @@ impl Job {
                     None => {
                         let id = new_id();
                         let created = TableWriter::create(disk, id, self.is_lowest);
-                        let created = created.map_err(failed(id))?;
+                        let mut created = created.map_err(failed(id))?;
+                        created.is_urgent = self.is_urgent;
                         self.writer.insert(created.compressing(self.compresses))
                     }
                 };

@@ -92,9 +92,10 @@ impl Engine {
 
     /// Returns `false` if no compaction is due.
     fn hand_off_next(&self, compactions: &mut CompactionState) -> Result<bool, WriteError> {
-        let Some(compaction) = self.begin_next(compactions, &self.view())? else {
+        let Some(mut compaction) = self.begin_next(compactions, &self.view())? else {
             return Ok(false);
         };
+        compaction.job.is_urgent = self.pace.is_behind();
         let first = self.new_table_ids(compaction.job.most_tables.unwrap_or(0));
         self.handoff.begin(compaction, first);
         self.wake_compaction();

@@ -5,6 +5,7 @@
 //! manifest, and can have a low priority without priority inversion.
 
 use crate::engine::Engine;
+use crate::sync::atomic::Ordering;
 
 /// Deletions may wait while the disk has space for this many more tables.
 const SPARE_TABLES: u64 = 64;
@@ -37,12 +38,13 @@ impl Engine {
     /// Whether merging is left to the compaction thread.
     ///
     /// Maintenance takes over on a full disk, whose reserve covers one job at a time. It also does
-    /// when writes are nearly stalled, since other processes can starve a low-priority thread.
+    /// between flushes when writes are nearly stalled, since other processes can starve a
+    /// low-priority thread.
     pub(crate) fn delegates(&self) -> bool {
+        let is_stalling = self.pace.is_far_behind() || self.backpressure.is_level0_nearly_full();
         self.handoff.waker.get().is_some()
             && !self.is_disk_full()
-            && !self.pace.is_far_behind()
-            && !self.backpressure.is_level0_nearly_full()
+            && (!is_stalling || self.backlog.has_frozen.load(Ordering::Relaxed))
     }
 
     /// Whether new tables may be written before obsolete ones are deleted.
