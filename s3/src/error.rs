@@ -49,7 +49,7 @@ codes! {
     409 PreconditionFailed: BucketAlreadyOwnedByYou BucketNotEmpty;
     411 InvalidArgument: MissingContentLength;
     412 PreconditionFailed: PreconditionFailed;
-    416 InvalidArgument: InvalidPartNumber InvalidRange;
+    416 InvalidArgument: InvalidRange;
     500 Local: InternalError;
     501 InvalidArgument: NotImplemented;
     503 Overloaded: SlowDown;

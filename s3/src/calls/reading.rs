@@ -69,13 +69,16 @@ impl Call {
             }
             Selected::Nothing => {
                 let message = format!("the range starts after the object's {len} bytes");
-                let mut response = of_error(&Code::InvalidRange.because(message));
+                let mut response = of_error(&Code::InvalidRange.because(message), None);
                 set(&mut response, "content-range", &format!("bytes */{len}"));
                 return Ok(response);
             }
         };
         if range == (0..len) && self.head.header("x-amz-checksum-mode") == Some("ENABLED") {
             set_checksum(&mut response, object.digests.checksum.as_ref());
+        }
+        if object.upload_id().is_some() && self.head.parameter("partNumber").is_some() {
+            set(&mut response, "x-amz-mp-parts-count", "1");
         }
         self.set_metadata(&mut response, &object)?;
         response
@@ -96,7 +99,7 @@ impl Call {
                     "reading a single part of an object: use Range",
                 ));
             } else if part != 1 {
-                return Err(Code::InvalidPartNumber.because("the object has only one part"));
+                return Err(Code::InvalidPart.because("the object has only one part"));
             }
         }
         let is_current = self

@@ -24,8 +24,10 @@ pub(super) fn empty(status: StatusCode) -> Response {
     response
 }
 
-pub(crate) fn of_error(error: &Error) -> Response {
-    let mut response = Xml::of_error(error).into_response();
+pub(crate) fn of_error(error: &Error, request_id: Option<u64>) -> Response {
+    let mut xml = Xml::of_error(error);
+    xml.optional("RequestId", request_id);
+    let mut response = xml.into_response();
     *response.status_mut() =
         StatusCode::from_u16(error.code.http()).expect("the table has valid statuses");
     set(&mut response, "cache-control", "no-store");
@@ -53,7 +55,7 @@ pub(super) fn stored(digests: &Digests) -> Response {
 pub(super) fn set(response: &mut Response, name: &str, value: &str) -> bool {
     let header = HeaderName::try_from(name)
         .ok()
-        .zip(HeaderValue::try_from(value).ok());
+        .zip(HeaderValue::from_bytes(value.as_bytes()).ok());
     header
         .map(|(name, value)| response.headers_mut().insert(name, value))
         .is_some()

@@ -5,10 +5,11 @@ mod access;
 use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use axum::extract::Request;
 use axum::http::header::{CONNECTION, EXPECT};
-use axum::http::{HeaderValue, Version};
+use axum::http::{HeaderValue, Method, Version};
 use axum::response::Response;
 use dunlin_client::{Consistency, boxed};
 use dunlin_front::web::{self, Failure, Source};
@@ -17,7 +18,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 
 use crate::calls::{Body, Call, of_error};
-use crate::error::{Code, Result};
+use crate::error::{Code, Error, Result};
 use crate::wire::head::Head;
 use crate::wire::operation::Operation;
 use crate::wire::xml::Xml;
@@ -45,6 +46,8 @@ struct Server {
     front: Arc<Front>,
     options: Options,
     requests: Family<Labels, Counter>,
+    /// Numbers the requests, so that a failure can be found in the debug log.
+    next_id: AtomicU64,
 }
 
 /// Serves S3 on a thread of its own, until the listener is dropped.
@@ -66,6 +69,7 @@ pub fn start(settings: Settings, options: &Options, cluster: Cluster) -> io::Res
             front: Arc::new(front),
             options: options.clone(),
             requests,
+            next_id: AtomicU64::new(1),
         });
         web::handler(
             settings,
@@ -79,11 +83,13 @@ impl Server {
         let awaits_continue =
             request.version() < Version::HTTP_2 && request.headers().contains_key(EXPECT);
         let mut call = "other";
-        let response = self
+        let id = self.next_id.fetch_add(1, Ordering::Relaxed);
+        let mut response = self
             .handle(request, remote, &mut call)
             .await
             .unwrap_or_else(|error| {
-                let mut response = of_error(&error);
+                tracing::debug!(id, call, %remote, error = error.to_string(), "an S3 request failed");
+let mut response = of_error(&error, Some(id));
                 // It is unclear whether the body still follows.
                 if awaits_continue {
                     response
@@ -92,6 +98,7 @@ impl Server {
                 }
                 response
             });
+        response.headers_mut().insert("x-amz-request-id", id.into());
         self.requests
             .get_or_create(&([("call", call)], [("status", response.status().as_u16())]))
             .inc();
@@ -109,6 +116,10 @@ impl Server {
             .map_err(|why| Code::RequestHeaderSectionTooLarge.because(why))?;
         let budget = http.extensions.remove().expect("the connection adds it");
         let mut head = Head::parse(http, self.options.domain.as_deref())?;
+        // A form has its signature in the body, so it would count as unsigned.
+        if head.http.method == Method::POST && head.key.is_empty() && head.query.is_empty() {
+            return Err(Error::unsupported("browser forms: use a presigned PUT"));
+        }
         let (caller, signing) = self.authenticate(&head).await?;
         head.hoist_parameters()?;
         let operation = Operation::of(&head)?;

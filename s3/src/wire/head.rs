@@ -130,7 +130,7 @@ impl Head {
             if (name.starts_with("x-amz-") || name.starts_with("x-dunlin-")) && !is_placeholder {
                 let header = HeaderName::try_from(&name)
                     .ok()
-                    .zip(HeaderValue::try_from(value).ok());
+                    .zip(HeaderValue::from_bytes(value.as_bytes()).ok());
                 let (name, value) = header.ok_or_else(|| {
                     Code::InvalidArgument
                         .because(format!("the parameter {name:?} is not a valid header"))

@@ -99,7 +99,12 @@ impl<'a> Signature<'a> {
     fn of_query(head: &'a Head) -> Option<Self> {
         let time = dates::parse_basic(head.text("X-Amz-Date"))?;
         let (access_key, scope) = credential(head.text("X-Amz-Credential"), time)?;
-        let seconds = head.text("X-Amz-Expires").parse().ok()?;
+        let seconds = head
+            .text("X-Amz-Expires")
+            .parse::<i64>()
+            .ok()?
+            .max(0)
+            .unsigned_abs();
         let payload = head
             .parameter("X-Amz-Content-Sha256")
             .or(head.header("x-amz-content-sha256"));
@@ -141,7 +146,7 @@ impl<'a> Signature<'a> {
     pub(crate) fn check_time(&self, now: Millis) -> Result<()> {
         let (ahead, behind) = (self.time.since(now), now.since(self.time));
         match self.expiry {
-            Some(expiry) if behind > expiry => Err(Code::AccessDenied.because("the presigned URL has expired")),
+            Some(expiry) if behind >= expiry => Err(Code::AccessDenied.because("the presigned URL has expired")),
             Some(_) if ahead > MAX_SKEW => Err(Code::AccessDenied.because("the presigned URL is not valid yet")),
             None if ahead.max(behind) > MAX_SKEW => Err(Code::RequestTimeTooSkewed.because(format!(
                 "the request's time is over 15 minutes from the cluster's, {}: correct the clock", dates::iso(now)

@@ -72,7 +72,7 @@ fn response_of(mut stream: TcpStream) -> String {
 async fn bad_and_unsupported_requests_change_nothing() {
     let s3 = Setup::new(true);
     s3.expect(
-        "PUT /default/k|x-amz-meta-a:b|content-type:a/b",
+        "PUT /default/k|x-amz-meta-a:ü|content-type:a/b",
         "old",
         "200 OK",
     );
@@ -155,9 +155,9 @@ async fn bad_and_unsupported_requests_change_nothing() {
         .await
         .unwrap()
         .unwrap();
-    assert!(found.value == "old" && found.attributes.0.contains(&("a".into(), "b".into())));
+    assert!(found.value == "old" && found.attributes.0.contains(&("a".into(), "ü".into())));
     assert!(
-        s3.expect("GET /default/k|range:bytes=1-", "", "x-amz-meta-a: b")
+        s3.expect("GET /default/k|range:bytes=1-", "", "x-amz-meta-a: ü")
             .ends_with("\nld")
     );
     s3.expect("POST /default?delete", delete, "<Deleted><Key>k<");
