@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
-"""Measures Dunlin in turns with etcd, Valkey, Garage and RocksDB, and as its data grows.
+"""Measures Dunlin in turns with etcd, Valkey, Kvrocks, Garage and RocksDB, and as its data grows.
 
 Each part replaces its figures in docs/BENCHMARKS.md, which says what the peers promise. All parts
 take about two hours and 25 GB below target/. They need curl, wrk, and Debian's librocksdb-dev. etcd
-comes from Debian, and Valkey and Garage from conda-forge through micromamba, unless they are there.
+comes from Debian, and the other servers from conda-forge through micromamba, unless they are there.
 """
 
 import argparse
@@ -25,6 +25,7 @@ from pathlib import Path
 from statistics import median
 
 import batches
+import beside_redis
 import growth
 import serial_puts
 from dunlin_dev import Cluster, Processes, folder_on_disk
@@ -130,6 +131,13 @@ def valkey(plan: Plan) -> list[str]:
             theirs = partial(peer.rate, work, 64, KEYS, 40_000 * plan.seconds)
             lines.append(plan.row(f"{work} at `{level}`", ours, theirs))
         return lines
+
+
+def redis(plan: Plan) -> list[str]:
+    keys, seconds, turns = (5_000, 0.2, 1) if plan.is_quick else (KEYS, 1.5, 3)
+    with tempfile.TemporaryDirectory(dir=folder_on_disk()) as folder, Processes() as processes:
+        cluster = Cluster(plan.program, folder, processes)
+        return beside_redis.table(cluster, Path(folder), keys, seconds, turns)
 
 
 def garage(plan: Plan) -> list[str]:
@@ -240,6 +248,7 @@ PARTS: dict[str, Callable[[Plan], list[str]]] = {
     "serial": serial,
     "etcd": etcd,
     "valkey": valkey,
+    "redis": redis,
     "garage": garage,
     "own": own,
     "batches": batched,

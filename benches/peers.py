@@ -1,4 +1,4 @@
-"""Three nodes of Valkey and three of Garage on loopback, from conda-forge, for `compare.py`."""
+"""Three nodes each of Valkey, Kvrocks and Garage on loopback, from conda-forge, for `compare.py`."""
 
 import csv
 import io
@@ -77,6 +77,23 @@ class Valkey:
         load = ["-c", clients, "-r", keys, "-n", requests, "--csv", *command]
         told = output(self.tools / "valkey-benchmark", *self.address, *load)
         return float(next(csv.DictReader(io.StringIO(told)))["rps"])
+
+
+class Kvrocks:
+    """A primary and two replicas. The primary syncs each write, and waits for no replica."""
+
+    def __init__(self, folder: Path, processes: Processes) -> None:
+        server, ports = installed("kvrocks=2.14", "kvrocks"), free_ports(NODES)
+        self.address = ["-h", "127.0.0.1", "-p", ports[0]]
+        for port in ports:
+            (data := folder / f"kvrocks-{port}").mkdir()
+            lines = ["bind 127.0.0.1", f"port {port}", f"dir {data}", f"log-dir {data}"]
+            lines += ["rocksdb.write_options.sync yes"]
+            lines += [] if port == ports[0] else [f"slaveof 127.0.0.1 {ports[0]}"]
+            (config := data / "kvrocks.conf").write_text("\n".join(lines))
+            processes.start([str(server), "-c", str(config)], stdout=subprocess.DEVNULL)
+        info = [installed("valkey-server=9.1", "valkey-cli"), *self.address, "info", "replication"]
+        wait_until("Kvrocks has replicas", lambda: f"connected_slaves:{NODES - 1}" in output(*info))
 
 
 class Garage:

@@ -129,6 +129,21 @@ impl Budget {
         self.much.units.iter().all(is_free)
     }
 
+    /// Reserves memory that is in use already, so that waiting would not save any.
+    pub fn try_reserve(&self, bytes: usize) -> Result<Reserved, Error> {
+        let count = bytes.div_ceil(UNIT);
+        let fallback = if bytes <= Self::LITTLE {
+            &self.little
+        } else {
+            &self.spare
+        };
+        let reserved = self
+            .much
+            .try_acquire(count)
+            .or_else(|| fallback.try_acquire(count));
+        reserved.ok_or_else(exhausted)
+    }
+
     /// Reserves memory for a request that is soon over. Waits for a moment if there is none left.
     pub async fn reserve(&self, bytes: usize) -> Result<Reserved, Error> {
         if bytes <= Self::LITTLE {
@@ -156,13 +171,17 @@ impl Budget {
         let left = self.deadline.map_or(MEMORY_TIMEOUT, Deadline::left);
         match tokio::time::timeout(MEMORY_TIMEOUT.min(left), acquiring).await {
             Ok(Ok(reserved)) => Ok(reserved),
-            _ => Err(refusal(
-                Status::Overloaded,
-                "the memory of this interface is exhausted, or this address has used its \
-                 share",
-            )),
+            _ => Err(exhausted()),
         }
     }
+}
+
+fn exhausted() -> Error {
+    refusal(
+        Status::Overloaded,
+        "the memory of this interface is exhausted, or this address has used its \
+                 share",
+    )
 }
 
 impl Pool {

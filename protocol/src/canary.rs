@@ -59,6 +59,8 @@ pub enum Canary {
     ClockStepIsAdopted,
     /// A replica accepts a fast proposal whatever record it follows.
     FastIgnoresBase,
+    /// The Redis front end writes a changed value back without a condition.
+    RedisIgnoresVersion,
 }
 
 thread_local! {
@@ -90,6 +92,7 @@ impl Canary {
         Self::EmptyVolumeFounds,
         Self::ClockStepIsAdopted,
         Self::FastIgnoresBase,
+        Self::RedisIgnoresVersion,
     ];
 
     /// Whether this build has the bugs.

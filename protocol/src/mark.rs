@@ -163,6 +163,10 @@ marks! {
     FastIsVoid,
     /// A read asked the remaining replicas whether a fast proposal is chosen.
     ReadConfirmsFast,
+    /// Commands of several Redis connections shared a compare-and-set.
+    RedisUpdateShared,
+    /// The compare-and-set of a Redis command lost, and was repeated.
+    RedisUpdateRepeated,
 }
 
 thread_local! {

@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     BootstrapSettings, Config, ConfigProblem, HttpSection, Ids, LogFormat, NetworkSection,
-    S3Section, StorageSection, ValuesSection, WanSection, host_of, in_range, loopback,
+    RedisSection, S3Section, StorageSection, ValuesSection, WanSection, host_of, in_range,
+    loopback,
 };
 use crate::config::TracingSection;
 use crate::config::ids::path_of;
@@ -67,6 +68,9 @@ pub struct ConfigFile {
     /// The S3 interface. Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub s3: Option<S3Section>,
+    /// The Redis interface. Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub redis: Option<RedisSection>,
     /// Traces, and the log of slow requests.
     #[serde(default, skip_serializing_if = "TracingSection::is_default")]
     pub tracing: TracingSection,
@@ -259,6 +263,11 @@ impl ConfigFile {
             http: self.http.clone().map(HttpSection::check).transpose()?,
             s3: self
                 .s3
+                .clone()
+                .map(|it| it.check(self.http.as_ref()))
+                .transpose()?,
+            redis: self
+                .redis
                 .clone()
                 .map(|it| it.check(self.http.as_ref()))
                 .transpose()?,

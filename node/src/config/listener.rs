@@ -15,6 +15,8 @@ pub enum FrontEnd {
     Http,
     /// The S3 API.
     S3,
+    /// The Redis protocol.
+    Redis,
 }
 
 impl FrontEnd {
@@ -23,6 +25,7 @@ impl FrontEnd {
         match self {
             Self::Http => "HTTP",
             Self::S3 => "S3",
+            Self::Redis => "Redis",
         }
     }
 }
@@ -34,6 +37,9 @@ impl Config {
         let all = [
             http.map(|it| (FrontEnd::Http, it.clone())),
             self.s3.as_ref().map(|it| (FrontEnd::S3, it.listener(http))),
+            self.redis
+                .as_ref()
+                .map(|it| (FrontEnd::Redis, it.listener(http))),
         ];
         all.into_iter().flatten().collect()
     }

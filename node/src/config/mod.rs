@@ -14,6 +14,7 @@ mod listener;
 mod log;
 mod memory;
 mod network;
+mod redis;
 mod s3;
 mod storage;
 #[cfg(all(test, feature = "daemon"))]
@@ -37,6 +38,7 @@ pub use listener::FrontEnd;
 pub use log::LogFormat;
 pub use memory::{available_memory, machine_memory};
 pub use network::{ETHERNET_MTU, LARGEST_MTU, NetworkSection, TransportSettings};
+pub use redis::{CrossKey, RedisSection};
 pub use s3::S3Section;
 pub use storage::{ScrubPeriod, ScrubSettings, StorageSection, SyncSection};
 pub use values::ValuesSection;
@@ -83,6 +85,8 @@ pub struct Config {
     pub http: Option<HttpSection>,
     /// The S3 interface, likewise.
     pub s3: Option<S3Section>,
+    /// The Redis interface, likewise.
+    pub redis: Option<RedisSection>,
     /// Traces, and the log of slow requests.
     pub tracing: Tracing,
     /// How long a stopping node waits for requests that are under way.

@@ -10,7 +10,7 @@ use dunlin_protocol::NodeId;
 
 use super::nodes::Running;
 use super::{DaemonError, metrics, own};
-use crate::config::{Config, FrontEnd, HttpSection};
+use crate::config::{Config, CrossKey, FrontEnd, HttpSection};
 
 /// Starts the front ends. They reach the nodes of this process through their `doors`, and show
 /// other nodes the certificate of the first running one. `nodes` includes those that start later.
@@ -87,6 +87,16 @@ fn listen(
     };
     let started = match front_end {
         FrontEnd::Http => dunlin_http::Server::start(settings, cluster).map(Listener::from),
+        FrontEnd::Redis => {
+            let redis = config.redis.as_ref().expect("it is listed");
+            let mut options = dunlin_redis::Config::default();
+            options.databases.clone_from(&redis.databases);
+            (options.consistency, options.has_scripts) = (redis.consistency, redis.scripts);
+            options.splits = redis.cross_key == CrossKey::Split;
+            let fitting = options.max_value_len.min(settings.memory / 4);
+            options.max_value_len = redis.max_value_bytes.unwrap_or(fitting);
+            dunlin_redis::start(settings, &options, cluster)
+        }
         FrontEnd::S3 => {
             let s3 = config.s3.as_ref().expect("it is listed");
             let mut options = dunlin_s3::Options::default();

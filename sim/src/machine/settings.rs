@@ -68,6 +68,7 @@ impl Settings {
             network: TransportSettings::default(),
             http: None,
             s3: None,
+            redis: None,
             tracing: Default::default(),
             shutdown: Duration::ZERO,
             coordinator: self.coordinator,

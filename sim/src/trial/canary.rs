@@ -52,6 +52,7 @@ pub(super) fn needs(canary: Canary) -> &'static [Part] {
         }
         Canary::LocalQuorumIsOne => &[Part::Plain, Part::Partitions, Part::Homes],
         Canary::BatchIgnoresStamps => &[Part::Plain, Part::Partitions, Part::Batches],
+        Canary::RedisIgnoresVersion => &[Part::Redis],
         _ => &[],
     }
 }

@@ -48,6 +48,8 @@ parts! {
     Backups = "backups",
     /// S3 clients that race to create objects, and whose multipart uploads are interrupted.
     S3 = "s3",
+    /// Redis commands, pipelines and transactions.
+    Redis = "redis",
     /// Members join, leave, are replaced, or get another weight.
     Members = "members",
     /// A region is lost and removed.

@@ -19,6 +19,8 @@ use super::settling::{await_equality, await_health, check_disks, verify, what_is
 #[cfg(feature = "backups")]
 use super::users::backups::Backups;
 use super::users::locks::Lockers;
+#[cfg(feature = "redis")]
+use super::users::redis::Callers;
 #[cfg(feature = "s3")]
 use super::users::s3::Creators;
 use super::users::tenant::Tenant;
@@ -47,6 +49,8 @@ struct Cast {
     backups: Option<Rc<Backups>>,
     #[cfg(feature = "s3")]
     creators: Option<Rc<Creators>>,
+    #[cfg(feature = "redis")]
+    callers: Option<Rc<Callers>>,
     tenant: Option<Rc<Tenant>>,
 }
 
@@ -96,6 +100,8 @@ impl Cast {
             },
             #[cfg(feature = "s3")]
             creators: Creators::connect(journal.clone()).await,
+            #[cfg(feature = "redis")]
+            callers: Callers::connect(journal.clone()).await,
             tenant: if plan
                 .rounds
                 .iter()
@@ -202,6 +208,12 @@ impl Cast {
                 .clone()
                 .map(|it| spawn_local(it.work(random.fork("s3", 0)))),
         );
+        #[cfg(feature = "redis")]
+        tasks.extend(
+            self.callers
+                .clone()
+                .map(|it| spawn_local(it.work(random.fork("redis", 0)))),
+        );
         tasks
     }
 
@@ -242,6 +254,11 @@ impl Cast {
         #[cfg(feature = "s3")]
         if let Some(creators) = &self.creators {
             self.expect("the check of S3 objects", Box::pin(creators.audit()))
+                .await?;
+        }
+        #[cfg(feature = "redis")]
+        if let Some(callers) = &self.callers {
+            self.expect("the check of Redis keys", Box::pin(callers.audit()))
                 .await?;
         }
         if let Some(lockers) = &self.lockers {

@@ -19,6 +19,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("front", &["protocol", "client"]),
     ("http", &["protocol", "client", "front"]),
     ("s3", &["protocol", "client", "front"]),
+    ("redis", &["protocol", "client", "front"]),
     (
         "node",
         &[
@@ -33,6 +34,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
             "front",
             "http",
             "s3",
+            "redis",
         ],
     ),
     (
@@ -47,6 +49,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
             "node",
             "backup",
             "s3",
+            "redis",
         ],
     ),
     ("hunt", &["sim"]),
@@ -71,7 +74,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
 const NEVER_EVEN_IN_TESTS: &[(&str, &str)] = &[("quorum", "paxos"), ("paxos", "quorum")];
 
 /// Crates that run on a cluster, as applications do. So their tests may start one.
-const TESTED_ON_CLUSTERS: &[&str] = &["backup", "exchange", "http", "s3"];
+const TESTED_ON_CLUSTERS: &[&str] = &["backup", "exchange", "http", "redis", "s3"];
 
 #[test]
 fn crates_use_only_what_is_below_them() {

@@ -120,6 +120,17 @@ const FLOORS: &[(&str, &[&str])] = &[
     ),
     ("s3/src", &["server", "calls", "wire", "store"]),
     (
+        "redis/src",
+        &[
+            "fuzzing listener loopback",
+            "connection lua",
+            "session",
+            "socket store",
+            "script",
+            "command failure",
+        ],
+    ),
+    (
         "http/src",
         &[
             "server",

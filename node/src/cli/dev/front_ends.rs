@@ -4,6 +4,7 @@
 
 use std::net::{SocketAddr, TcpListener};
 
+use dunlin_node::config::{CrossKey, RedisSection};
 use dunlin_node::data_directory::Identity;
 use dunlin_protocol::Version;
 use dunlin_s3::{OPEN_ACCESS_KEY, OPEN_SECRET_KEY};
@@ -11,7 +12,7 @@ use dunlin_storage::FileDisk;
 use serde_json::{Map, Value, json};
 
 use super::layout::Node;
-use super::ports::S3_OFFSET;
+use super::ports::{REDIS_OFFSET, S3_OFFSET};
 use crate::cli::failure::Failure;
 use crate::cli::terminal::output::{Output, say};
 
@@ -19,6 +20,7 @@ use crate::cli::terminal::output::{Output, say};
 #[derive(Debug)]
 pub(super) struct FrontEnds {
     s3: Vec<SocketAddr>,
+    redis: Vec<SocketAddr>,
 }
 
 impl FrontEnds {
@@ -32,11 +34,35 @@ impl FrontEnds {
         };
         Self {
             s3: choose("S3", S3_OFFSET),
+            redis: choose("Redis", REDIS_OFFSET),
         }
     }
 
     pub(super) fn s3(&self, node: u64) -> Option<SocketAddr> {
         self.s3.get(node as usize - 1).copied()
+    }
+
+    pub(super) fn redis(&self, node: u64) -> Option<SocketAddr> {
+        self.redis.get(node as usize - 1).copied()
+    }
+
+    pub(super) fn redis_section(&self, node: u64, splits: bool) -> Option<RedisSection> {
+        let mut section = RedisSection::new(self.redis(node)?);
+        section.scripts = true;
+        if splits {
+            section.cross_key = CrossKey::Split;
+        }
+        Some(section)
+    }
+
+    fn redis_url(&self) -> Option<String> {
+        let address = self.redis.first()?;
+        let scheme = if address.ip().is_loopback() {
+            "redis"
+        } else {
+            "rediss"
+        };
+        Some(format!("{scheme}://{address}"))
     }
 
     /// Adds what clients need to the output of `--json`.
@@ -50,6 +76,7 @@ impl FrontEnds {
             })
         });
         object.insert("s3".to_owned(), s3.into());
+        object.insert("redis".to_owned(), self.redis_url().into());
     }
 
     /// Prints what clients need.
@@ -63,6 +90,9 @@ impl FrontEnds {
                 "s3: https://{address}, with keys from `dunlin token create NAME --write default --s3`"
             ))?,
             None => {}
+        }
+        if let Some(url) = self.redis_url() {
+            output.line(format!("redis: {url}"))?;
         }
         Ok(())
     }

@@ -343,6 +343,7 @@ impl Node {
                 ..HttpSection::new(listen)
             }),
             s3: front_ends.s3(self.id).map(S3Section::new),
+            redis: front_ends.redis_section(self.id, dev.redis_split),
             tracing: super::traces::section(dev, Default::default()),
             wan: dev.wan.map(WanSection::from),
         };
@@ -428,6 +429,7 @@ mod tests {
             wan: None,
             log_format: Default::default(),
             traces: None,
+            redis_split: false,
         }
     }
 

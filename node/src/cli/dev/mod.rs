@@ -117,7 +117,7 @@ async fn serve(
         );
         let nodes = layout.nodes.iter().zip(processes.ids()).map(|(node, pid)| {
             json!({"node": node.id, "address": node.address, "http": node.http.map(|http| http.to_string()), "region": node.region, "zone": node.zone, "pid": pid,
-                   "s3": layout.front_ends.s3(node.id),
+                   "s3": layout.front_ends.s3(node.id), "redis": layout.front_ends.redis(node.id),
                    "folder": node.folder.display().to_string()})
         });
         object.insert("nodes".to_owned(), Value::from_iter(nodes));

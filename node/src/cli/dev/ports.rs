@@ -13,6 +13,8 @@ pub(super) const DEFAULT: u16 = 7400;
 pub(super) const HTTP_OFFSET: u16 = 80;
 /// The same for S3. It avoids the HTTP ports of clusters that begin at round numbers.
 pub(super) const S3_OFFSET: u16 = 215;
+/// The same for Redis.
+pub(super) const REDIS_OFFSET: u16 = 255;
 /// Distance between the first ports that `auto` tries. It keeps the ports of two clusters apart.
 const STEP: u16 = 300;
 

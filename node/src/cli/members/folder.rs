@@ -281,6 +281,7 @@ fn settings(entered: &Enrolled) -> Result<ConfigFile, Failure> {
     let listeners = [
         file.http.as_mut().map(|it| &mut it.listen),
         file.s3.as_mut().map(|it| &mut it.listen),
+        file.redis.as_mut().map(|it| &mut it.listen),
     ];
     for listen in listeners.into_iter().flatten() {
         let distance = listen.port().wrapping_sub(like.listen.port());

@@ -313,6 +313,9 @@ pub(crate) struct RawDev {
     /// as http://localhost:4318
     #[arg(long, value_name = "URL")]
     pub(crate) traces: Option<String>,
+    /// Let Redis commands such as MSET run key by key, for this run, instead of refusing them
+    #[arg(long)]
+    pub(crate) redis_split: bool,
 }
 
 /// Run a node until SIGTERM or Ctrl-C
@@ -353,6 +356,9 @@ reachable from other hosts. To run several nodes, make `id` a list and put
   [s3]       listen, tls, open_to_everybody, consistency, domain,
              max_connections, max_connections_per_address, memory_bytes,
              stall_timeout_millis, idle_timeout_millis
+  [redis]    listen, tls, open_to_everybody, consistency, databases, cross_key,
+             scripts, max_value_bytes, max_connections,
+             max_connections_per_address, memory_bytes, stall_timeout_millis
   [tracing]  endpoint, sample, follow_callers, show_keys, queue_bytes,
              slow_request_millis, slow_disk_millis
   [wan]      round_trips, loss

@@ -114,6 +114,7 @@ pub(crate) struct Dev {
     pub(crate) log_format: LogFormat,
     /// Where the spans of all requests go.
     pub(crate) traces: Option<String>,
+    pub(crate) redis_split: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -373,6 +374,7 @@ impl TryFrom<RawDev> for Dev {
             zones: raw.zones,
             partition_bits: raw.partition_bits,
             traces,
+            redis_split: raw.redis_split,
             wan: round_trips.map(|it| Wan::new(it, loss.unwrap_or_default())),
             log_format: raw.log_format.map(log_format).unwrap_or_default(),
         })

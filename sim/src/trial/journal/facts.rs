@@ -31,6 +31,9 @@ pub(in crate::trial) struct Facts {
     pub(in crate::trial) op_lifetime: Duration,
     /// When the cluster got the newest version.
     pub(in crate::trial) upgraded_at: Tick,
+    /// How many histories users have searched themselves, and how many searches they gave up.
+    pub(in crate::trial) searches: u64,
+    pub(in crate::trial) undecided: u64,
 }
 
 /// What was observed of one key. All lists are in the order of time.

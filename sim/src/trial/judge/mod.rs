@@ -34,7 +34,11 @@ struct Findings {
 
 impl Findings {
     fn of(facts: &Facts) -> Self {
-        let mut findings = Self::default();
+        let mut findings = Self {
+            searches: facts.searches,
+            undecided: facts.undecided,
+            ..Self::default()
+        };
         for key in &facts.keys {
             let case = Case { facts, key };
             case.check_success(&mut findings);

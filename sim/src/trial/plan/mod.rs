@@ -247,7 +247,8 @@ mod tests {
                 .into_iter()
                 .eq(1..=3)
         );
-        for part in Part::ALL.iter().filter(|it| **it != Part::Backups) {
+        let optional = [Part::Backups, Part::Redis, Part::S3];
+        for part in Part::ALL.iter().filter(|it| !optional.contains(it)) {
             let count = plans.iter().filter(|it| it.parts.has(*part)).count();
             assert!((150..1_900).contains(&count), "{part:?}: {count}");
         }

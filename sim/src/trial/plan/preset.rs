@@ -79,6 +79,7 @@ impl Preset {
         let parts = parts.without(REGIONAL.into_iter().filter(|_| !has_regions));
         let parts = parts.without((!cfg!(feature = "backups")).then_some(Part::Backups));
         let parts = parts.without((!cfg!(feature = "s3")).then_some(Part::S3));
+        let parts = parts.without((!cfg!(feature = "redis")).then_some(Part::Redis));
         match parts.has_any(&[Part::Plain, Part::Serial]) {
             true => parts,
             false if self.without.has(Part::Plain) => parts.with([Part::Serial]),

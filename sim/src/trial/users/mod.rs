@@ -5,6 +5,8 @@ pub(super) mod backups;
 mod batch;
 pub(super) mod call;
 pub(super) mod locks;
+#[cfg(feature = "redis")]
+pub(super) mod redis;
 #[cfg(feature = "s3")]
 pub(super) mod s3;
 mod scan;

@@ -27,10 +27,12 @@ key = "node-1-key.pem"
 "#;
 
 /// The optional sections that have a required setting.
-const LISTENERS: &str = "[http]\nlisten = '0.0.0.0:7480'\n[s3]\nlisten = '0.0.0.0:7615'";
+const LISTENERS: &str = "[http]\nlisten = '0.0.0.0:7480'\n[s3]\nlisten = '0.0.0.0:7615'\n[redis]\nlisten = '0.0.0.0:6379'";
 
 /// Settings whose default is a rule, and no value that could be typed.
 const DERIVED: &[&str] = &[
+    "redis.consistency",
+    "redis.max_value_bytes",
     "s3.consistency",
     "s3.domain",
     "listen",
@@ -251,7 +253,9 @@ fn the_page_has_every_setting_with_its_real_default() {
 #[test]
 fn the_help_of_serve_names_every_optional_setting() {
     let help = Home::new().dunlin("serve --help").expect(0);
-    for section in ["storage", "network", "values", "http", "s3", "tracing"] {
+    for section in [
+        "storage", "network", "values", "http", "s3", "redis", "tracing",
+    ] {
         let (_, listed) = help
             .text()
             .split_once(&format!("  [{section}]"))

@@ -23,6 +23,11 @@ const LABELS: &[(&str, &str)] = &[
         "code",
         "`OK`, or the code of an [error](docs/reference/errors.md)",
     ),
+    ("command", "Redis command, such as `get`"),
+    (
+        "error",
+        "First word of a [Redis error](docs/redis.md#errors)",
+    ),
     ("keyspace", "Name of a keyspace"),
     ("kind", "Name of a background job"),
     (
@@ -82,6 +87,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ),
     ("HTTP", &["dunlin_http_"]),
     ("S3", &["dunlin_s3_"]),
+    ("Redis", &["dunlin_redis_"]),
     ("Peers", &["dunlin_peer_"]),
     ("Storage engine", &["dunlin_storage_"]),
     ("Process", &["process_", "dunlin_thread_", "dunlin_log_"]),

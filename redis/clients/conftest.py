@@ -1,0 +1,62 @@
+"""Starts the clusters for the tests of real Redis clients. `.ci/redis` runs them."""
+
+import threading
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+
+import pytest
+import redis
+import tomllib
+from dunlin.testing import Cluster
+
+HOST = "127.0.0.1"
+
+
+def port_of(cluster: Cluster, node: int = 0) -> int:
+    listen = tomllib.loads(cluster.nodes[node].config.read_text())["redis"]["listen"]
+    return int(listen.removeprefix(f"{HOST}:"))
+
+
+@pytest.fixture(scope="session")
+def cluster() -> Iterator[Cluster]:
+    """Node 0 has the defaults, node 1 splits commands on several keys, and node 2 gets killed."""
+    with Cluster(nodes=3) as cluster:
+        node = cluster.nodes[1]
+        text = node.config.read_text().replace("[redis]", '[redis]\ncross_key = "split"')
+        node.config.write_text(text)
+        node.restart()
+        cluster.heal()
+        yield cluster
+
+
+@pytest.fixture
+def urls(cluster: Cluster) -> list[str]:
+    urls = [f"redis://{HOST}:{port_of(cluster, node)}" for node in range(2)]
+    redis.from_url(urls[0]).flushdb()
+    return urls
+
+
+@contextmanager
+def failure(cluster: Cluster) -> Iterator[Callable[[], None]]:
+    """Yields a function that kills a node, and restarts the node afterwards."""
+    try:
+        yield cluster.nodes[2].kill
+    finally:
+        cluster.heal()
+
+
+def while_a_node_dies(cluster: Cluster, work: Callable[[int], object], times: int) -> list[object]:
+    """Calls `work` from four threads, and kills a node after a third of the calls."""
+    due = threading.Event()
+
+    def call(number: int) -> object:
+        if number == times // 3:
+            due.set()
+        return work(number)
+
+    with failure(cluster) as kill, ThreadPoolExecutor(4) as pool:
+        results = pool.map(call, range(times))
+        due.wait()
+        kill()
+        return list(results)

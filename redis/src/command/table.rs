@@ -1,0 +1,330 @@
+//! `Command`: the table of all commands.
+
+use std::ops::Deref;
+
+use bytes::Bytes;
+use dunlin_protocol::Right;
+
+use super::expiry::{Expire, Unit};
+use super::hashes::HashOp;
+use super::strings::{self, Answer, Guard, Set};
+use super::{Keyword, Op, integer, unsupported, wrong_arity};
+use crate::resp::Reply;
+
+#[derive(Debug)]
+pub(crate) struct Command {
+    pub(crate) name: &'static str,
+    /// The number of words with the name. A negative number is a minimum.
+    pub(crate) arity: i8,
+    /// The right that it needs for the selected keyspace.
+    pub(crate) right: Option<Right>,
+    pub(crate) form: Form,
+}
+
+type Parse = fn(Arguments<'_>) -> Result<Op, Reply>;
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Form {
+    /// An [`Op`] for each key.
+    Keyed(Fold, Parse),
+    Script {
+        is_named: bool,
+        may_write: bool,
+    },
+    Local(Local),
+    Control(Control),
+    Whole(Whole),
+}
+
+/// Where a command has its keys, and how their replies make one.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Fold {
+    /// The first argument is the only key.
+    Single,
+    /// All arguments are keys.
+    Sum,
+    List,
+    /// Keys and values take turns. The operator may allow several keys.
+    Pairs,
+    /// The same, for a command that makes no sense unless it is atomic.
+    AtomicPairs,
+}
+
+/// Commands that the front end answers itself, also in a transaction.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Local {
+    Client,
+    Command,
+    Config,
+    Echo,
+    Info,
+    Ping,
+    Script,
+    Time,
+    Unwatch,
+}
+
+/// Commands that change how a connection treats later ones.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Control {
+    Auth,
+    Discard,
+    Exec,
+    Hello,
+    Level,
+    Multi,
+    Quit,
+    Reset,
+    Select,
+    Watch,
+}
+
+/// Commands that take several steps in the cluster, and so fit into no transaction.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Whole {
+    Count,
+    Flush,
+    FlushAll,
+    Keys,
+    Rename,
+    RenameIfAbsent,
+    Scan,
+}
+
+/// The words that follow a key.
+#[derive(Clone, Copy)]
+pub(crate) struct Arguments<'a> {
+    pub(super) name: &'static str,
+    pub(super) now: i64,
+    words: &'a [Bytes],
+}
+
+impl Deref for Arguments<'_> {
+    type Target = [Bytes];
+
+    fn deref(&self) -> &[Bytes] {
+        self.words
+    }
+}
+
+impl Command {
+    /// Returns the index of a request's command in [`COMMANDS`], and checks its arity.
+    pub(crate) fn index_of(words: &[Bytes]) -> Result<usize, Reply> {
+        let name = Keyword::of(&words[0]);
+        let index = COMMANDS.binary_search_by_key(&name.as_str(), |it| it.name);
+        let index = index.map_err(|_| unsupported::error(words))?;
+        let Self { name, arity, .. } = COMMANDS[index];
+        let least = usize::from(arity.unsigned_abs());
+        if words.len() == least || arity < 0 && words.len() > least {
+            Ok(index)
+        } else {
+            Err(wrong_arity(name))
+        }
+    }
+
+    /// Parses one of the [`parts`](Fold::parts) of a keyed command.
+    pub(crate) fn parse(&self, part: &[Bytes], now: i64) -> Result<Op, Reply> {
+        let Form::Keyed(_, parse) = self.form else {
+            unreachable!("{} has no parts", self.name)
+        };
+        parse(Arguments {
+            name: self.name,
+            now,
+            words: &part[1..],
+        })
+    }
+}
+
+impl Fold {
+    /// Cuts a request into parts that begin with a key. Only a single part can fail to parse.
+    pub(crate) fn parts(self, words: &[Bytes]) -> Result<std::slice::Chunks<'_, Bytes>, Reply> {
+        let len = match self {
+            Self::Single => words.len(),
+            Self::Sum | Self::List => 1,
+            _ if words.len().is_multiple_of(2) => {
+                return Err(wrong_arity(Keyword::of(&words[0]).as_str()));
+            }
+            Self::AtomicPairs if words.len() > 3 => {
+                return Err(Reply::error(
+                    "CROSSSLOT Dunlin is atomic for one key, so MSETNX takes only one",
+                ));
+            }
+            Self::Pairs | Self::AtomicPairs => 2,
+        };
+        Ok(words[1..].chunks(len))
+    }
+
+    /// Combines the replies to the parts.
+    pub(crate) fn join(self, mut replies: Vec<Reply>) -> Reply {
+        match (
+            self,
+            replies.iter().position(|it| matches!(it, Reply::Error(_))),
+        ) {
+            (Self::List, None) => Reply::Array(replies),
+            (Self::Sum, None) => Reply::count(
+                replies
+                    .iter()
+                    .filter(|it| **it == Reply::Integer(1))
+                    .count(),
+            ),
+            (_, error) => replies.swap_remove(error.unwrap_or(0)),
+        }
+    }
+}
+
+const fn keyed(name: &'static str, arity: i8, right: Right, fold: Fold, parse: Parse) -> Command {
+    Command {
+        name,
+        arity,
+        right: Some(right),
+        form: Form::Keyed(fold, parse),
+    }
+}
+
+const fn read(name: &'static str, arity: i8, parse: Parse) -> Command {
+    keyed(name, arity, Right::Read, Fold::Single, parse)
+}
+
+const fn write(name: &'static str, arity: i8, parse: Parse) -> Command {
+    keyed(name, arity, Right::Write, Fold::Single, parse)
+}
+
+const fn other(name: &'static str, arity: i8, right: Option<Right>, form: Form) -> Command {
+    Command {
+        name,
+        arity,
+        right,
+        form,
+    }
+}
+
+const fn script(name: &'static str, is_named: bool, may_write: bool) -> Command {
+    other(
+        name,
+        -3,
+        Some(Right::Read),
+        Form::Script {
+            is_named,
+            may_write,
+        },
+    )
+}
+
+const fn local(name: &'static str, arity: i8, which: Local) -> Command {
+    other(name, arity, None, Form::Local(which))
+}
+
+const fn control(name: &'static str, arity: i8, which: Control) -> Command {
+    other(name, arity, None, Form::Control(which))
+}
+
+const fn whole(name: &'static str, arity: i8, right: Right, which: Whole) -> Command {
+    other(name, arity, Some(right), Form::Whole(which))
+}
+
+fn set_if_absent(arguments: Arguments<'_>) -> Result<Op, Reply> {
+    Ok(Op::Set(Set::new(
+        &arguments[0],
+        Guard::Absent,
+        Answer::OneOrZero,
+    )))
+}
+
+/// Sorted by name.
+pub(crate) static COMMANDS: &[Command] = &[
+    write("append", 3, |it| Ok(Op::Append(it[0].clone()))),
+    control("auth", -2, Control::Auth),
+    local("client", -2, Local::Client),
+    local("command", -1, Local::Command),
+    local("config", -2, Local::Config),
+    whole("dbsize", 1, Right::Read, Whole::Count),
+    write("decr", 2, |_| Ok(Op::Increment(-1))),
+    write("decrby", 3, strings::parse_decrby),
+    keyed("del", -2, Right::Write, Fold::Sum, |_| Ok(Op::Delete)),
+    write("delifeq", 3, |it| Ok(Op::DeleteIfEqual(it[0].clone()))),
+    control("discard", 1, Control::Discard),
+    control("dunlin.level", -1, Control::Level),
+    local("echo", 2, Local::Echo),
+    script("eval", false, true),
+    script("eval_ro", false, false),
+    script("evalsha", true, true),
+    script("evalsha_ro", true, false),
+    control("exec", 1, Control::Exec),
+    keyed("exists", -2, Right::Read, Fold::Sum, |_| Ok(Op::Exists)),
+    write("expire", -3, |it| Expire::parse(it, Unit::Seconds)),
+    write("expireat", -3, |it| Expire::parse(it, Unit::UnixSeconds)),
+    read("expiretime", 2, |_| Ok(Op::Ttl(Unit::UnixSeconds))),
+    // These two check their rights themselves, so that the audit log has refusals.
+    other("flushall", -1, None, Form::Whole(Whole::FlushAll)),
+    other("flushdb", -1, None, Form::Whole(Whole::Flush)),
+    read("get", 2, |_| Ok(Op::Get)),
+    write("getdel", 2, |_| Ok(Op::GetDelete)),
+    write("getex", -2, strings::parse_getex),
+    read("getrange", 4, strings::parse_getrange),
+    write("getset", 3, |it| {
+        Ok(Op::Set(Set::new(&it[0], Guard::None, Answer::OldValue)))
+    }),
+    write("hdel", -3, |it| Ok(Op::Hash(HashOp::Delete(it.to_vec())))),
+    control("hello", -1, Control::Hello),
+    read("hexists", 3, |it| {
+        Ok(Op::Hash(HashOp::Exists(it[0].clone())))
+    }),
+    read("hget", 3, |it| Ok(Op::Hash(HashOp::Get(it[0].clone())))),
+    read("hgetall", 2, |_| Ok(Op::Hash(HashOp::All))),
+    write("hincrby", 4, HashOp::parse_incrby),
+    write("hincrbyfloat", 4, HashOp::parse_incrbyfloat),
+    read("hkeys", 2, |_| Ok(Op::Hash(HashOp::Fields))),
+    read("hlen", 2, |_| Ok(Op::Hash(HashOp::Count))),
+    read("hmget", -3, |it| Ok(Op::Hash(HashOp::GetMany(it.to_vec())))),
+    write("hmset", -4, |it| HashOp::parse_set(it, false)),
+    read("hscan", -3, HashOp::parse_scan),
+    write("hset", -4, |it| HashOp::parse_set(it, true)),
+    write("hsetnx", 4, |it| {
+        Ok(Op::Hash(HashOp::SetIfAbsent(it[0].clone(), it[1].clone())))
+    }),
+    read("hstrlen", 3, |it| {
+        Ok(Op::Hash(HashOp::Length(it[0].clone())))
+    }),
+    read("hvals", 2, |_| Ok(Op::Hash(HashOp::Values))),
+    write("incr", 2, |_| Ok(Op::Increment(1))),
+    write("incrby", 3, |it| integer(&it[0]).map(Op::Increment)),
+    write("incrbyfloat", 3, |it| Ok(Op::IncrementFloat(it[0].clone()))),
+    local("info", -1, Local::Info),
+    whole("keys", 2, Right::Read, Whole::Keys),
+    keyed("mget", -2, Right::Read, Fold::List, |_| Ok(Op::GetIfString)),
+    keyed("mset", -3, Right::Write, Fold::Pairs, Set::parse),
+    keyed("msetnx", -3, Right::Write, Fold::AtomicPairs, set_if_absent),
+    control("multi", 1, Control::Multi),
+    write("persist", 2, |_| Ok(Op::Persist)),
+    write("pexpire", -3, |it| Expire::parse(it, Unit::Millis)),
+    write("pexpireat", -3, |it| Expire::parse(it, Unit::UnixMillis)),
+    read("pexpiretime", 2, |_| Ok(Op::Ttl(Unit::UnixMillis))),
+    local("ping", -1, Local::Ping),
+    write("psetex", 4, |it| Set::parse_expiring(it, Unit::Millis)),
+    read("pttl", 2, |_| Ok(Op::Ttl(Unit::Millis))),
+    control("quit", -1, Control::Quit),
+    whole("rename", 3, Right::Write, Whole::Rename),
+    whole("renamenx", 3, Right::Write, Whole::RenameIfAbsent),
+    control("reset", 1, Control::Reset),
+    whole("scan", -2, Right::Read, Whole::Scan),
+    other("script", -2, Some(Right::Read), Form::Local(Local::Script)),
+    control("select", 2, Control::Select),
+    write("set", -3, Set::parse),
+    write("setex", 4, |it| Set::parse_expiring(it, Unit::Seconds)),
+    write("setnx", 3, set_if_absent),
+    write("setrange", 4, strings::parse_setrange),
+    read("strlen", 2, |_| Ok(Op::Length)),
+    read("substr", 4, strings::parse_getrange),
+    local("time", 1, Local::Time),
+    keyed("touch", -2, Right::Read, Fold::Sum, |_| Ok(Op::Exists)),
+    read("ttl", 2, |_| Ok(Op::Ttl(Unit::Seconds))),
+    read("type", 2, |_| Ok(Op::Type)),
+    keyed("unlink", -2, Right::Write, Fold::Sum, |_| Ok(Op::Delete)),
+    local("unwatch", 1, Local::Unwatch),
+    other(
+        "watch",
+        -2,
+        Some(Right::Read),
+        Form::Control(Control::Watch),
+    ),
+];

@@ -1,0 +1,71 @@
+//! Explains why a command of Redis is missing.
+
+use bytes::Bytes;
+
+use super::Keyword;
+use crate::resp::{Reply, quoted};
+
+/// Reasons, with the commands that they apply to. A star stands for any ending.
+const REASONS: [(&str, &str); 11] = [
+    (
+        "Dunlin has no lists",
+        "lindex linsert llen lmove lmpop lpop lpos lpush* lrange lrem lset ltrim rpop* rpush* sort*",
+    ),
+    (
+        "Dunlin has no sets",
+        "sadd scard sdiff* sinter* sismember smembers smismember smove spop srandmember srem sscan sunion*",
+    ),
+    ("Dunlin has no sorted sets", "z* geo*"),
+    ("Dunlin has no streams", "x*"),
+    (
+        "Dunlin has no lists or sorted sets, and no blocking commands",
+        "bl* br* bz*",
+    ),
+    (
+        "Dunlin has no pub/sub. `dunlin watch` follows changes",
+        "pub* spublish subscribe psubscribe ssubscribe unsubscribe punsubscribe sunsubscribe",
+    ),
+    (
+        "Dunlin has no bitmaps or HyperLogLogs",
+        "bit* getbit setbit pf*",
+    ),
+    (
+        "in Dunlin, only whole keys expire",
+        "hexpire* hpexpire* httl hpttl hpersist hgetex hsetex",
+    ),
+    ("Dunlin has no functions. Use EVAL", "function fcall*"),
+    (
+        "cluster support disabled. Every Dunlin node serves all keys, so use a standalone client",
+        "cluster asking readonly readwrite sentinel",
+    ),
+    (
+        "Dunlin replicates and syncs a write before it replies, as DUNLIN.LEVEL says",
+        "wait waitaof save bgsave bgrewriteaof replicaof slaveof sync psync",
+    ),
+];
+
+/// Returns the error for a request that is not in the table. Clients look for its first words.
+pub(super) fn error(words: &[Bytes]) -> Reply {
+    let name = Keyword::of(&words[0]);
+    let matches = |it: &str| match it.strip_suffix('*') {
+        Some(start) => name.as_str().starts_with(start),
+        None => name.as_str() == it,
+    };
+    let detail = match REASONS
+        .iter()
+        .find(|(_, names)| names.split(' ').any(matches))
+    {
+        Some((reason, _)) => format!(": {reason}"),
+        None => {
+            let shown = words[1..]
+                .iter()
+                .take(4)
+                .map(|it| format!("'{}' ", quoted(it)));
+            format!(", with args beginning with: {}", String::from_iter(shown))
+        }
+    };
+    Reply::err(format_args!(
+        "unknown command '{}'{detail}",
+        quoted(&words[0])
+    ))
+}

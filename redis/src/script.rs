@@ -1,0 +1,55 @@
+//! `Scripts`: what the rest of the crate knows about Lua.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use dunlin_front::Boxed;
+
+use crate::command::{Context, State};
+use crate::resp::Reply;
+
+/// An interpreter with a cache of scripts.
+pub(crate) trait Scripts: Send + Sync {
+    /// Caches a script, and returns its name.
+    fn remember(&self, source: &[u8]) -> Result<String, Reply>;
+
+    fn find(&self, name: &[u8]) -> Option<Bytes>;
+
+    fn forget_all(&self);
+
+    /// Fails if the script does not compile.
+    fn check(&self, owner: String, source: Bytes) -> Boxed<'_, Result<(), Reply>>;
+
+    /// Runs a script on a copy of its key's state.
+    fn run(
+        &self,
+        call: Arc<Call>,
+        state: State,
+        cx: Context,
+    ) -> Boxed<'_, Result<(State, Reply), Reply>>;
+}
+
+/// An `EVAL`.
+#[cfg_attr(
+    not(feature = "listener"),
+    expect(dead_code, reason = "Lua reads the fields")
+)]
+pub(crate) struct Call {
+    pub(crate) scripts: Arc<dyn Scripts>,
+    /// The token or certificate. Owners share no interpreter.
+    pub(crate) owner: String,
+    pub(crate) source: Bytes,
+    /// All of them are the same key.
+    pub(crate) keys: Vec<Bytes>,
+    pub(crate) arguments: Vec<Bytes>,
+    /// The error for commands that write, if the script may only read.
+    pub(crate) write_refusal: Option<Reply>,
+}
+
+/// Returns the reply to `TIME`.
+pub(crate) fn time(now: i64) -> Reply {
+    Reply::Array(vec![
+        Reply::text(now / 1_000),
+        Reply::text(now % 1_000 * 1_000),
+    ])
+}

@@ -1,0 +1,163 @@
+//! Who a connection is, and which keyspace it reaches.
+//!
+//! Both are looked up again for each wave, so a revoked token or a renamed keyspace affects
+//! connections that are open.
+
+use std::sync::Arc;
+
+use dunlin_client::{Consistency, Error, Level, boxed};
+use dunlin_front::authorize;
+use dunlin_protocol::Right;
+
+use super::Session;
+use crate::command::{Command, Control, Form};
+use crate::resp::{Reply, quoted};
+use crate::store::Target;
+
+pub(super) const NO_AUTH: Reply = Reply::error("NOAUTH Authentication required.");
+const WRONG_PASS: &str = "WRONGPASS invalid username-password pair";
+
+impl Session {
+    /// Checks the rights for a command, and prepares the target if it needs one.
+    pub(super) async fn admit(&mut self, command: &Command) -> Result<(), Reply> {
+        use Control::{Auth, Hello, Quit, Reset};
+        let begins_wave = self.wave.is_empty();
+        if begins_wave {
+            self.refresh_rights();
+        }
+        if self.rights.is_none()
+            && !matches!(command.form, Form::Control(Auth | Hello | Quit | Reset))
+        {
+            return Err(match self.chosen.token {
+                Some(_) => {
+                    Reply::error("NOAUTH the token was revoked, has expired, or cannot be checked")
+                }
+                None => NO_AUTH,
+            });
+        }
+        if let Some(right) = command.right {
+            self.check(right)?;
+            if begins_wave {
+                self.refresh_target().await?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn refresh_rights(&mut self) {
+        if !self.host.is_open() {
+            self.rights = self.host.rights(self.chosen.token.as_deref());
+        }
+        self.socket.is_trusted = self.rights.is_some();
+        self.host.set_busy(self.socket.is_trusted);
+    }
+
+    pub(super) fn check(&self, needed: Right) -> Result<(), Reply> {
+        Ok(authorize(
+            self.rights.as_ref().ok_or(NO_AUTH)?,
+            self.keyspace(),
+            needed,
+        )?)
+    }
+
+    pub(super) fn keyspace(&self) -> &str {
+        &self.service.config.databases[self.chosen.database]
+    }
+
+    pub(super) fn target(&self) -> &Target {
+        self.target.as_ref().expect("the command was admitted")
+    }
+
+    pub(super) async fn refresh_target(&mut self) -> Result<(), Error> {
+        let generation = self.host.generation();
+        let is_current =
+            self.target
+                .as_ref()
+                .zip(self.basis.as_ref())
+                .is_some_and(|(target, basis)| {
+                    (basis.0, basis.1.as_ptr())
+                        == (generation, Arc::as_ptr(&target.client.topology()))
+                });
+        if !is_current {
+            let mut client = self
+                .host
+                .client()?
+                .in_keyspace(self.keyspace())
+                .new_session();
+            if client.keyspace_id().is_none() {
+                boxed(client.resolve_keyspace()).await?;
+            }
+            if let Some(earlier) = &self.target {
+                client = client.in_session_of(&earlier.client);
+            }
+            self.basis = Some((generation, Arc::downgrade(&client.topology())));
+            let mut target = Target::new(
+                client,
+                self.socket.budget.clone(),
+                self.chosen.consistency,
+                &self.service.config,
+            );
+            if self.chosen.watch.is_some() {
+                // A transaction must not build on a value from before its `WATCH`.
+                target.read_level = Level::Serial.into();
+            }
+            self.target = Some(target);
+        }
+        let target = self.target.as_mut().expect("it was just made");
+        if self.chosen.consistency != Some(Consistency::Session) {
+            // Each connection would otherwise remember thousands of versions.
+            target.client = target.client.without_session();
+        }
+        target.tick();
+        Ok(())
+    }
+
+    /// Handles the credentials of `AUTH` and `HELLO`. The user name is a consistency level.
+    pub(super) async fn authenticate(
+        &mut self,
+        user: Option<&[u8]>,
+        password: &[u8],
+    ) -> Result<(), Reply> {
+        let level = match user {
+            Some(user) => self.level_named(user).map_err(|_| {
+                // The name is not repeated, because it may be a misplaced token.
+                Reply::Error(
+                    format!("{WRONG_PASS}: the user name must be `default` or a consistency level")
+                        .into(),
+                )
+            })?,
+            None => self.chosen.consistency,
+        };
+        if self.host.is_open() || password.is_empty() && self.host.rights(None).is_some() {
+            self.chosen.token = None;
+        } else {
+            let token = str::from_utf8(password).unwrap_or_default();
+            if self.host.verify(token).await?.is_none() {
+                return Err(Reply::Error(
+                    format!("{WRONG_PASS}: there is no such token, or it has expired").into(),
+                ));
+            }
+            self.chosen.token = Some(token.to_owned());
+        }
+        (self.chosen.consistency, self.basis) = (level, None);
+        self.refresh_rights();
+        Ok(())
+    }
+
+    pub(super) fn level_named(&self, name: &[u8]) -> Result<Option<Consistency>, Reply> {
+        if name.is_empty() || name.eq_ignore_ascii_case(b"default") {
+            return Ok(self.service.config.consistency);
+        }
+        quoted(name).parse().map(Some).map_err(Reply::err)
+    }
+
+    /// Names the client as the audit log does.
+    pub(super) fn identity(&self) -> String {
+        match (&self.chosen.token, self.host.certificate()) {
+            // The token was found valid, so its second part is its name and no secret.
+            (Some(token), _) => format!("token:{}", token.split('.').nth(1).unwrap_or_default()),
+            (None, Some(name)) => format!("certificate:{name}"),
+            (None, None) => "anonymous".to_owned(),
+        }
+    }
+}

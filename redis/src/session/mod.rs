@@ -1,0 +1,243 @@
+//! `Session`: the state of a connection, and the way that each command takes.
+//!
+//! Commands on one key join a wave. Any other command first waits for that wave: `control.rs` and
+//! `local.rs` answer without the cluster, `several.rs` has the commands on several keys, and
+//! `transaction.rs` has `MULTI`.
+
+mod access;
+mod control;
+mod local;
+mod scripting;
+mod service;
+mod several;
+mod transaction;
+
+use std::io;
+use std::sync::{Arc, Weak};
+
+use bytes::Bytes;
+use dunlin_client::{Consistency, Topology, boxed};
+use dunlin_protocol::{Key, Rights};
+
+pub use self::service::Service;
+use self::transaction::{Queue, Watch};
+use crate::command::{COMMANDS, Command, Control, Fold, Form};
+use crate::host::Host;
+use crate::memory::Lease;
+use crate::resp::{Dialect, Limits, Reply};
+use crate::socket::{PIECE, Socket};
+use crate::store::{Step, Target, Wave};
+
+/// Enough for `HELLO` with a token.
+const STRANGER_LIMITS: Limits = Limits {
+    argument_len: 16 << 10,
+    request_bytes: 32 << 10,
+};
+/// A request with many arguments may have this size, however short values must be.
+const LEAST_REQUEST_BYTES: usize = 16 << 20;
+
+pub(crate) struct Session {
+    service: Arc<Service>,
+    pub(crate) host: Box<dyn Host>,
+    pub(crate) socket: Socket,
+    pub(crate) has_quit: bool,
+    id: i64,
+    chosen: Choices,
+    /// The rights as of the start of the wave.
+    rights: Option<Rights>,
+    target: Option<Target>,
+    /// The generation of the client and the topology from which the target was made.
+    basis: Option<(u64, Weak<Topology>)>,
+    wave: Wave,
+}
+
+/// What `RESET` forgets.
+struct Choices {
+    dialect: Dialect,
+    token: Option<String>,
+    database: usize,
+    consistency: Option<Consistency>,
+    name: Option<Bytes>,
+    queue: Option<Queue>,
+    watch: Option<Watch>,
+}
+
+impl Choices {
+    fn new(service: &Service) -> Self {
+        Self {
+            dialect: Dialect::Resp2,
+            token: None,
+            database: 0,
+            consistency: service.config.consistency,
+            name: None,
+            queue: None,
+            watch: None,
+        }
+    }
+}
+
+impl Session {
+    pub(crate) fn new(service: Arc<Service>, host: Box<dyn Host>, socket: Socket) -> Self {
+        let mut session = Self {
+            id: service.next_id(),
+            chosen: Choices::new(&service),
+            rights: host.is_open().then(Rights::all),
+            service,
+            host,
+            socket,
+            has_quit: false,
+            target: None,
+            basis: None,
+            wave: Wave::default(),
+        };
+        session.refresh_rights();
+        session
+    }
+
+    pub(crate) fn limits(&self) -> Limits {
+        let argument_len = self.service.config.max_value_len.max(Key::MAX_LEN);
+        match self.rights {
+            Some(_) => Limits {
+                argument_len,
+                request_bytes: argument_len.max(LEAST_REQUEST_BYTES) + PIECE,
+            },
+            None => STRANGER_LIMITS,
+        }
+    }
+
+    /// Returns whether a transaction holds so much memory that its client must not pause.
+    pub(crate) fn holds_memory(&self) -> bool {
+        self.chosen
+            .queue
+            .as_ref()
+            .is_some_and(|it| it.bytes() > PIECE)
+    }
+
+    /// Handles a request. Its reply may wait for [`finish_wave`](Self::finish_wave).
+    pub(crate) async fn handle(&mut self, words: &[Bytes]) -> io::Result<()> {
+        let command = match Command::index_of(words) {
+            Ok(index) => {
+                self.host.count_command(index);
+                &COMMANDS[index]
+            }
+            Err(error) => return self.refuse(error).await,
+        };
+        let joins_wave = self.chosen.queue.is_none()
+            && match command.form {
+                Form::Keyed(fold, _) => {
+                    fold == Fold::Single || fold == Fold::Sum && words.len() == 2
+                }
+                Form::Script { .. } => words[2] != "0",
+                _ => false,
+            };
+        if !joins_wave {
+            return boxed(self.handle_alone(command, words)).await;
+        }
+        // An empty wave takes any step, so this repeats at most once.
+        loop {
+            let (key, step) = match self
+                .admit(command)
+                .await
+                .and_then(|()| self.step(command, words))
+            {
+                Ok(keyed) => keyed,
+                Err(error) => return self.refuse(error).await,
+            };
+            let target = self.target.as_ref().expect("the command was admitted");
+            if self.wave.push(key, step, target, false).is_ok() {
+                return Ok(());
+            }
+            self.finish_wave().await?;
+            self.socket.flush_if_late().await?;
+        }
+    }
+
+    fn step<'a>(&self, command: &Command, words: &'a [Bytes]) -> Result<(&'a Bytes, Step), Reply> {
+        if let Form::Script { .. } = command.form {
+            let call = self.call(command, words)?;
+            return Ok((&words[3], Step::Script(call)));
+        }
+        let op = command.parse(&words[1..], self.target().context.now)?;
+        Ok((&words[1], Step::Op(op)))
+    }
+
+    async fn handle_alone(&mut self, command: &'static Command, words: &[Bytes]) -> io::Result<()> {
+        use Control::{Discard, Exec, Quit, Reset};
+        self.finish_wave().await?;
+        self.socket.flush_if_late().await?;
+        if let Err(error) = self.admit(command).await {
+            if let Form::Control(Exec | Discard) = command.form {
+                self.end_transaction();
+            }
+            return self.refuse(error).await;
+        }
+        if self.chosen.queue.is_some()
+            && !matches!(command.form, Form::Control(Discard | Exec | Quit | Reset))
+        {
+            return match self.enqueue(command, words) {
+                Ok(()) => self.reply(Reply::status("QUEUED")).await,
+                Err(error) => self.refuse(error).await,
+            };
+        }
+        let lease = &mut Lease::default();
+        let reply = match command.form {
+            Form::Keyed(fold, _) => boxed(self.each_key(command, fold, words, lease)).await,
+            Form::Script { .. } => match self.call(command, words) {
+                Ok(call) => boxed(self.run_keyless(call, lease)).await,
+                Err(error) => Err(error),
+            },
+            Form::Local(which) => self.local(which, words, lease).await,
+            Form::Control(which) => boxed(self.control(which, words, lease)).await,
+            Form::Whole(which) => boxed(self.whole(which, words, lease)).await,
+        };
+        self.reply(reply.unwrap_or_else(|error| error)).await
+    }
+
+    /// Runs the commands that wait, and buffers their replies.
+    pub(crate) async fn finish_wave(&mut self) -> io::Result<()> {
+        let Some(target) = self.target.as_mut().filter(|_| !self.wave.is_empty()) else {
+            return Ok(());
+        };
+        self.wave.run(target, &self.service.updates).await;
+        target.tick();
+        while let Some(reply) = self.wave.next(target).await {
+            if let Reply::Error(text) = &reply {
+                self.host.count_error(text);
+            }
+            self.socket.send(reply, self.chosen.dialect).await?;
+        }
+        Ok(())
+    }
+
+    /// Answers a request that is not carried out, which also dooms its transaction.
+    pub(crate) fn refuse(&mut self, error: Reply) -> dunlin_front::Boxed<'_, io::Result<()>> {
+        boxed(async move {
+            self.finish_wave().await?;
+            self.chosen.queue.iter_mut().for_each(Queue::doom);
+            self.reply(error).await
+        })
+    }
+
+    pub(crate) async fn refuse_size(&mut self) -> io::Result<()> {
+        self.has_quit = self.rights.is_none();
+        let Limits {
+            argument_len,
+            request_bytes,
+        } = self.limits();
+        let error = match self.rights {
+            Some(_) => Reply::err(format_args!(
+                "request exceeds maximum allowed size: {argument_len} bytes for a string \
+                 (redis.max_value_bytes), and {request_bytes} in total"
+            )),
+            None => access::NO_AUTH,
+        };
+        self.refuse(error).await
+    }
+
+    async fn reply(&mut self, reply: Reply) -> io::Result<()> {
+        if let Reply::Error(text) = &reply {
+            self.host.count_error(text);
+        }
+        self.socket.send(reply, self.chosen.dialect).await
+    }
+}

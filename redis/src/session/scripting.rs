@@ -1,0 +1,108 @@
+//! The arguments of `EVAL` and `SCRIPT`.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use dunlin_protocol::Right;
+
+use super::Session;
+use super::local::unknown_subcommand;
+use super::several::check_flush_mode;
+use crate::command::{Command, Form, Keyword, integer};
+use crate::memory::Lease;
+use crate::resp::Reply;
+use crate::script::{Call, Scripts};
+use crate::store::{Snapshot, Step};
+
+/// Returns the keys that an `EVAL` declares, and its other arguments.
+pub(super) fn split_keys(words: &[Bytes]) -> Result<(&[Bytes], &[Bytes]), Reply> {
+    let count = usize::try_from(integer(&words[2])?);
+    let count = count.map_err(|_| Reply::error("ERR Number of keys can't be negative"))?;
+    words[3..].split_at_checked(count).ok_or(Reply::error(
+        "ERR Number of keys can't be greater than number of args",
+    ))
+}
+
+pub(super) fn check_one_key(keys: &[Bytes]) -> Result<(), Reply> {
+    if keys.iter().any(|it| *it != keys[0]) {
+        return Err(Reply::error(
+            "CROSSSLOT Dunlin is atomic for one key, so a script takes only one",
+        ));
+    }
+    Ok(())
+}
+
+impl Session {
+    pub(super) fn scripts(&self) -> Result<&Arc<dyn Scripts>, Reply> {
+        self.service.scripts.as_ref().ok_or(Reply::error(
+            "ERR scripts are off: set redis.scripts = true on the nodes",
+        ))
+    }
+
+    pub(super) fn call(&self, command: &Command, words: &[Bytes]) -> Result<Arc<Call>, Reply> {
+        let Form::Script {
+            is_named,
+            may_write,
+        } = command.form
+        else {
+            unreachable!("{} runs no script", command.name)
+        };
+        let (scripts, (keys, arguments)) = (self.scripts()?, split_keys(words)?);
+        check_one_key(keys)?;
+        let source = if is_named {
+            scripts.find(&words[1]).ok_or(Reply::error(
+                "NOSCRIPT No matching script. Please use EVAL.",
+            ))?
+        } else {
+            scripts.remember(&words[1])?;
+            words[1].clone()
+        };
+        let read_only = Reply::error("ERR Write commands are not allowed from read-only scripts.");
+        Ok(Arc::new(Call {
+            scripts: scripts.clone(),
+            owner: self.identity(),
+            source,
+            keys: keys.to_vec(),
+            arguments: arguments.to_vec(),
+            write_refusal: if may_write {
+                self.check(Right::Write).err()
+            } else {
+                Some(read_only)
+            },
+        }))
+    }
+
+    pub(super) async fn run_keyless(
+        &mut self,
+        call: Arc<Call>,
+        lease: &mut Lease,
+    ) -> Result<Reply, Reply> {
+        let target = self.target();
+        Ok(Snapshot::default()
+            .apply(&Step::Script(call), target, lease)
+            .await?)
+    }
+
+    pub(super) async fn script(&mut self, words: &[Bytes]) -> Result<Reply, Reply> {
+        let scripts = self.scripts()?;
+        match (Keyword::of(&words[1]).as_str(), &words[2..]) {
+            ("load", [source]) => {
+                scripts.check(self.identity(), source.clone()).await?;
+                scripts.remember(source).map(Reply::text)
+            }
+            ("exists", names @ [_, ..]) => Ok(Reply::Array(
+                names
+                    .iter()
+                    .map(|it| Reply::flag(scripts.find(it).is_some()))
+                    .collect(),
+            )),
+            ("flush", mode) => {
+                check_flush_mode(mode)?;
+                self.check(Right::Admin)?;
+                scripts.forget_all();
+                Ok(Reply::OK)
+            }
+            _ => Err(unknown_subcommand(words)),
+        }
+    }
+}

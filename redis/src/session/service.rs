@@ -1,0 +1,49 @@
+//! `Service`: what the connections of one listener share.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
+
+use tokio::time::Instant;
+
+use crate::config::Config;
+use crate::script::Scripts;
+use crate::store::{Cursors, Updates};
+
+/// The Redis interface of one node, without its sockets.
+pub struct Service {
+    pub(super) config: Config,
+    pub(super) scripts: Option<Arc<dyn Scripts>>,
+    pub(super) updates: Arc<Updates>,
+    pub(super) cursors: Cursors,
+    pub(super) started: Instant,
+    last_id: AtomicI64,
+}
+
+impl Service {
+    /// Creates an interface without scripts, which need threads.
+    ///
+    /// # Panics
+    /// If the configuration has no database.
+    pub fn new(config: Config) -> Arc<Self> {
+        Self::with_scripts(config, None)
+    }
+
+    pub(crate) fn with_scripts(config: Config, scripts: Option<Arc<dyn Scripts>>) -> Arc<Self> {
+        assert!(
+            !config.databases.is_empty(),
+            "connections begin in database 0"
+        );
+        Arc::new(Self {
+            config,
+            scripts,
+            updates: Arc::default(),
+            cursors: Cursors::default(),
+            started: Instant::now(),
+            last_id: AtomicI64::new(0),
+        })
+    }
+
+    pub(super) fn next_id(&self) -> i64 {
+        self.last_id.fetch_add(1, Ordering::Relaxed) + 1
+    }
+}

@@ -1,0 +1,173 @@
+//! `Step`: an atomic piece of work on one key, which has one reply.
+
+use std::sync::Arc;
+
+use dunlin_client::{Error, boxed};
+use dunlin_front::Boxed;
+
+use super::snapshot::{Revision, Snapshot};
+use super::target::{Target, signed};
+use crate::command::{Change, Context, Kind, Op};
+use crate::memory::{FREE_LEN, Lease, hold};
+use crate::resp::Reply;
+use crate::script::Call;
+
+/// After work on a longer value, other connections get a turn.
+const LONG_LEN: usize = 16 << 10;
+
+#[derive(Clone)]
+pub(crate) enum Step {
+    Op(Op),
+    Script(Arc<Call>),
+    /// Runs only if the key still has the watched revision.
+    Transaction(Arc<[Step]>, Option<Revision>),
+}
+
+/// The replies to the steps of a key, with their memory.
+#[derive(Default)]
+pub(super) struct Replies {
+    pub(super) all: std::collections::VecDeque<Reply>,
+    pub(super) lease: Lease,
+}
+
+impl Step {
+    pub(crate) fn kind(&self) -> Kind {
+        match self {
+            Self::Op(op) => op.kind(),
+            Self::Script(call) if call.write_refusal.is_some() => Kind::Read,
+            Self::Script(_) => Kind::Update,
+            Self::Transaction(steps, watched) => {
+                let first = steps.first().map_or(Kind::Read, Self::kind);
+                match steps.iter().fold(first, |kind, it| it.kind_after(kind)) {
+                    Kind::Overwrite if watched.is_some() => Kind::Update,
+                    kind => kind,
+                }
+            }
+        }
+    }
+
+    /// Returns the kind of a sequence that this step continues.
+    pub(super) fn kind_after(&self, earlier: Kind) -> Kind {
+        match (earlier, self) {
+            (Kind::Read, _) if self.kind() == Kind::Read => Kind::Read,
+            (Kind::Overwrite, Self::Op(_)) => Kind::Overwrite,
+            _ => Kind::Update,
+        }
+    }
+}
+
+impl Snapshot {
+    /// Applies steps to the copy. After an error, the copy must not be written.
+    pub(super) async fn apply_all(
+        &mut self,
+        steps: &[Step],
+        target: &Target,
+    ) -> Result<Replies, Error> {
+        let mut replies = Replies::default();
+        for step in steps {
+            replies
+                .all
+                .push_back(self.apply(step, target, &mut replies.lease).await?);
+        }
+        Ok(replies)
+    }
+
+    pub(crate) async fn apply(
+        &mut self,
+        step: &Step,
+        target: &Target,
+        lease: &mut Lease,
+    ) -> Result<Reply, Error> {
+        let op = match step {
+            Step::Op(op) => op,
+            Step::Script(call) => return boxed(self.run(call, target, lease)).await,
+            Step::Transaction(steps, watched) => {
+                return self.transact(steps, *watched, target, lease).await;
+            }
+        };
+        if self.is_partial() && op.needs_bytes() {
+            boxed(self.complete(target)).await?;
+        }
+        let (cx, before) = (self.context(target), self.address());
+        let reply = op.apply(&mut self.state, &cx);
+        // Its strings are slices of values, which have their own reservations.
+        lease.add(&target.budget, reply.weight(0))?;
+        if !matches!(op, Op::Get | Op::GetIfString | Op::Set(_)) {
+            self.hold_if_new(before, target)?;
+            if self
+                .state
+                .entry
+                .as_ref()
+                .is_some_and(|it| it.value.len() > LONG_LEN)
+            {
+                tokio::task::yield_now().await;
+            }
+        }
+        Ok(reply)
+    }
+
+    /// The time is never before the last write, so a TTL never exceeds the one that was set.
+    pub(super) fn context(&self, target: &Target) -> Context {
+        Context {
+            now: target.context.now.max(signed(self.version.wall().0)),
+            ..target.context
+        }
+    }
+
+    fn address(&self) -> Option<usize> {
+        self.state.entry.as_ref().map(|it| it.value.as_ptr().addr())
+    }
+
+    fn hold_if_new(&mut self, before: Option<usize>, target: &Target) -> Result<(), Error> {
+        if self.address() != before
+            && let Some(entry) = &mut self.state.entry
+        {
+            entry.value = hold(&target.budget, std::mem::take(&mut entry.value))?;
+        }
+        Ok(())
+    }
+
+    async fn run(
+        &mut self,
+        call: &Arc<Call>,
+        target: &Target,
+        lease: &mut Lease,
+    ) -> Result<Reply, Error> {
+        self.complete(target).await?;
+        let (before, cx) = (self.address(), self.context(target));
+        let (state, reply) = match call.scripts.run(call.clone(), self.state.clone(), cx).await {
+            Ok(ran) => ran,
+            Err(abort) => return Ok(abort),
+        };
+        self.state = state;
+        self.hold_if_new(before, target)?;
+        lease.add(&target.budget, reply.weight(usize::MAX))?;
+        Ok(reply)
+    }
+
+    fn transact<'a>(
+        &'a mut self,
+        steps: &'a [Step],
+        watched: Option<Revision>,
+        target: &'a Target,
+        lease: &'a mut Lease,
+    ) -> Boxed<'a, Result<Reply, Error>> {
+        boxed(async move {
+            let current = (target.client.keyspace_id(), self.version, self.state.change);
+            if watched.is_some_and(|it| (it.keyspace, it.version, Change::Nothing) != current) {
+                return Ok(Reply::NullArray);
+            }
+            let mut replies = Vec::with_capacity(steps.len());
+            for step in steps {
+                let reply = self.apply(step, target, lease).await?;
+                if let Reply::Bulk(_) | Reply::Array(_) | Reply::Map(_) = reply {
+                    // It may pin a small value, and a transaction can make any number of them.
+                    lease.add(&target.budget, FREE_LEN)?;
+                }
+                replies.push(reply);
+                tokio::task::consume_budget().await;
+            }
+            Ok(Reply::Array(replies))
+        })
+    }
+}

@@ -1,0 +1,127 @@
+//! `Target`: the keyspace that a connection uses, and on which terms.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use dunlin_client::{Client, Consistency, Error, Level, Millis, Settled, Write, Written};
+use dunlin_front::{Budget, Levels, is_serial_off};
+
+use crate::command::{Context, Entry, Expiry};
+use crate::config::Config;
+
+#[derive(Clone, Debug)]
+pub(crate) struct Target {
+    /// Follows the name of the keyspace, to which the rights belong.
+    pub(crate) client: Client,
+    pub(super) budget: Budget,
+    pub(crate) read_level: Option<Consistency>,
+    pub(super) write_level: Option<Consistency>,
+    /// Whether writes of different keys may run at once.
+    pub(super) overlaps: bool,
+    /// Whether a condition sees every write that was acknowledged at the write level.
+    pub(super) has_conditions: bool,
+    pub(super) is_pinned: bool,
+    pub(crate) context: Context,
+}
+
+impl Target {
+    pub(crate) fn new(
+        client: Client,
+        budget: Budget,
+        chosen: Option<Consistency>,
+        config: &Config,
+    ) -> Self {
+        let (levels, topology) = (Levels::new(chosen), client.topology());
+        let keyspace = topology.keyspace_named(client.keyspace());
+        let write_level = levels.write(&client);
+        let is_quorum = matches!(
+            write_level,
+            Some(
+                Consistency::EachQuorum
+                    | Consistency::Level(Level::Serial | Level::Quorum | Level::All)
+            )
+        );
+        Self {
+            read_level: levels.read(&client),
+            write_level,
+            overlaps: config.splits || chosen.is_some_and(|it| it != Level::Serial.into()),
+            is_pinned: false,
+            has_conditions: is_quorum && !is_serial_off(&client),
+            context: Context {
+                now: 0,
+                default_ttl: keyspace.map_or(0, |it| signed(it.ttl_millis)),
+                max_value_len: config.max_value_len,
+            },
+            client,
+            budget,
+        }
+    }
+
+    /// Sets the time of the context to the cluster's.
+    pub(crate) fn tick(&mut self) {
+        self.context.now = self.client.cluster_time().map_or(0, |it| signed(it.0));
+    }
+
+    pub(super) fn is_serial(&self) -> bool {
+        self.write_level == Level::Serial.into()
+    }
+
+    /// Returns a target for several requests that must reach the same keyspace.
+    pub(crate) fn pinned(&self) -> Self {
+        Self {
+            client: self.client.pinned(),
+            is_pinned: true,
+            ..self.clone()
+        }
+    }
+
+    /// Returns the write that gives a key this entry.
+    pub(super) fn write(&self, key: &Bytes, entry: Option<Entry>) -> Write {
+        let Some(Entry {
+            value,
+            attributes,
+            expiry,
+            unread_len,
+        }) = entry
+        else {
+            return self.client.delete(key.clone());
+        };
+        assert!(unread_len.is_none(), "only a fetched value is written");
+        let mut put = self.client.put(key.clone(), value);
+        for (name, value) in attributes.0 {
+            put = put.attribute(name, value);
+        }
+        match expiry {
+            Expiry::Default => put,
+            Expiry::Never => put.ttl(Duration::ZERO),
+            Expiry::After(millis) => put.ttl(ttl(millis)),
+            Expiry::At(time) => put.expires_at(Millis(time.unsigned_abs())),
+        }
+    }
+
+    /// Finds out what became of a write that is in doubt.
+    pub(super) async fn settle(&self, ended: Result<Written, Error>) -> Result<Written, Error> {
+        let Err(Error::Indefinite(doubt)) = ended else {
+            return ended;
+        };
+        match dunlin_client::boxed(self.client.settle(doubt)).await {
+            Settled::Applied(written) => Ok(written),
+            Settled::NotApplied(reason) => Err(reason),
+            Settled::Unknowable(doubt) => Err(doubt.into()),
+        }
+    }
+
+    /// Sends a write with a condition, which is serial at every level.
+    pub(super) async fn decide(&self, write: Write) -> Result<Written, Error> {
+        self.settle(write.consistency(Level::Serial).await).await
+    }
+}
+
+/// Returns a time to live, which is never zero: to the cluster, that means no expiry.
+pub(super) fn ttl(millis: i64) -> Duration {
+    Duration::from_millis(millis.max(1).unsigned_abs())
+}
+
+pub(super) fn signed(number: u64) -> i64 {
+    i64::try_from(number).unwrap_or(i64::MAX)
+}

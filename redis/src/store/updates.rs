@@ -1,0 +1,186 @@
+//! `Updates`: the compare-and-set loop, which reads a key, applies steps, and writes the result.
+//!
+//! Steps that wait for the same key share the next read and write, so the connections of one node
+//! never compete with each other.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::Bytes;
+use dunlin_client::{Consistency, Error, Status, Write, boxed};
+use dunlin_front::refusal;
+use dunlin_protocol::{Canary, Mark, WHOLE_LEN};
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use super::snapshot::Snapshot;
+use super::step::{Replies, Step};
+use super::target::{Target, ttl};
+use crate::command::{Change, Expiry};
+use crate::lock;
+
+/// No further attempt begins after this time.
+const RETRY_FOR: Duration = Duration::from_secs(5);
+
+/// The name of a keyspace, and a key.
+type Place = (String, Bytes);
+
+/// Has a queue for each key that a task is updating.
+#[derive(Default)]
+pub(crate) struct Updates(Mutex<BTreeMap<Place, Vec<Waiter>>>);
+
+struct Waiter {
+    steps: Vec<Step>,
+    target: Target,
+    answer: oneshot::Sender<Result<Replies, Error>>,
+}
+
+impl Updates {
+    pub(super) async fn apply(
+        self: &Arc<Self>,
+        key: &Bytes,
+        steps: &[Step],
+        target: &Target,
+    ) -> Result<Replies, Error> {
+        let (answer, answered) = oneshot::channel();
+        let waiter = Waiter {
+            steps: steps.to_vec(),
+            target: target.clone(),
+            answer,
+        };
+        // A shared write goes through one waiter's client, so it has only that pin and session.
+        if target.is_pinned || target.write_level == Some(Consistency::Session) {
+            return update_alone(key, &waiter).await;
+        }
+        // A slice would pin its request for as long as the key is busy.
+        let place = (
+            target.client.keyspace().to_owned(),
+            Bytes::copy_from_slice(key),
+        );
+        let begin = |place: &Place| {
+            tokio::spawn(boxed(self.clone().drain(place.clone())));
+            Vec::new()
+        };
+        lock(&self.0)
+            .entry(place)
+            .or_insert_with_key(begin)
+            .push(waiter);
+        answered.await.expect("the task ends only with its runtime")
+    }
+
+    /// Takes those who wait, or else removes the queue. Later arrivals wait for the next round,
+    /// because its read must begin after their commands did.
+    fn take(&self, place: &Place) -> Option<Vec<Waiter>> {
+        let mut queues = lock(&self.0);
+        let waiters = std::mem::take(queues.get_mut(place)?);
+        if waiters.is_empty() {
+            queues.remove(place);
+            return None;
+        }
+        Some(waiters)
+    }
+
+    async fn drain(self: Arc<Self>, place: Place) {
+        while let Some(waiters) = self.take(&place) {
+            let is_shared = waiters.len() > 1;
+            if is_shared {
+                Mark::RedisUpdateShared.meet();
+            }
+            let mut ended = update(&place.1, &waiters).await.map(Vec::into_iter);
+            for waiter in waiters {
+                let own = match &mut ended {
+                    Ok(all) => Ok(all.next().expect("each waiter has replies")),
+                    Err(error) if is_shared && may_spare_others(error) => {
+                        update_alone(&place.1, &waiter).await
+                    }
+                    Err(error) => Err(error.clone()),
+                };
+                // The connection may have been dropped.
+                let _ = waiter.answer.send(own);
+            }
+        }
+    }
+}
+
+/// Returns whether some of the steps that shared a refused write may succeed alone.
+pub(super) fn may_spare_others(error: &Error) -> bool {
+    matches!(
+        error.status(),
+        Status::ValueTooLarge | Status::KeyspaceFull | Status::DiskFull
+    )
+}
+
+async fn update_alone(key: &Bytes, waiter: &Waiter) -> Result<Replies, Error> {
+    Ok(boxed(update(key, std::slice::from_ref(waiter)))
+        .await?
+        .remove(0))
+}
+
+async fn update(key: &Bytes, waiters: &[Waiter]) -> Result<Vec<Replies>, Error> {
+    let deadline = Instant::now() + RETRY_FOR;
+    let (mut target, mut known) = (waiters[0].target.pinned(), None);
+    while Instant::now() < deadline {
+        match boxed(attempt(key, waiters, &mut target, known.take())).await {
+            // The cluster paces rivals by when it answers them (docs/protocol.md 1.12), so a
+            // backoff would forfeit the turn.
+            Err(Error::Precondition { found, .. }) => {
+                Mark::RedisUpdateRepeated.meet();
+                known = found
+                    .map(|it| Snapshot::of(Some(it), &target))
+                    .transpose()?;
+            }
+            Err(error) if error.is_keyspace_changed() && !waiters[0].target.is_pinned => {
+                target = waiters[0].target.pinned()
+            }
+            Err(error) if matches!(error.status(), Status::NotApplied | Status::Replaced) => {}
+            ended => return ended,
+        }
+    }
+    Err(refusal(
+        Status::PreconditionFailed,
+        "no attempt to update the key succeeded in time. Nothing was changed",
+    ))
+}
+
+async fn attempt(
+    key: &Bytes,
+    waiters: &[Waiter],
+    target: &mut Target,
+    known: Option<Snapshot>,
+) -> Result<Vec<Replies>, Error> {
+    let mut snapshot = match known {
+        Some(known) => known,
+        None => Snapshot::read_serially(key, target).await?,
+    };
+    target.tick();
+    let mut replies = Vec::with_capacity(waiters.len());
+    for waiter in waiters {
+        target.budget = waiter.target.budget.clone();
+        replies.push(snapshot.apply_all(&waiter.steps, target).await?);
+    }
+    if let Some(write) = write_back(key, snapshot, target) {
+        target.decide(write.return_current()).await?;
+    }
+    Ok(replies)
+}
+
+fn write_back(key: &Bytes, snapshot: Snapshot, target: &Target) -> Option<Write> {
+    let (cx, version) = (snapshot.context(target), snapshot.version);
+    let write = match (snapshot.state.change, snapshot.state.entry) {
+        (Change::Nothing, _) => return None,
+        // Only a put can set an exact time, which is not worth the upload of a large value.
+        (Change::Expiry, Some(entry))
+            if entry.len() > WHOLE_LEN || !matches!(entry.expiry, Expiry::At(_)) =>
+        {
+            let left = entry.expiry.time(&cx).map(|time| ttl(time - cx.now));
+            target.client.expire(key.clone(), left.unwrap_or_default())
+        }
+        (_, entry) => target.write(key, entry),
+    };
+    Some(match version {
+        _ if Canary::RedisIgnoresVersion.is_planted() => write,
+        _ if version.is_zero() => write.if_absent(),
+        _ => write.if_version(version),
+    })
+}

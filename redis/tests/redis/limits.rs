@@ -1,0 +1,128 @@
+//! Bad input, large input, and clients that do not read.
+
+use std::time::Duration;
+
+use dunlin_front::Budget;
+use dunlin_protocol::SplitMix;
+use dunlin_redis::{Config, Service};
+
+use crate::commands::ONE_KEY;
+use crate::{array, check, connect, simulate};
+
+#[test]
+fn mutated_requests_parse_alike_however_they_are_cut() {
+    let lines = Vec::from_iter(
+        ONE_KEY
+            .lines()
+            .filter_map(|it| Some(it.trim().split_once(" => ")?.0)),
+    );
+    let mut random = SplitMix::new(1);
+    let mut below = |end: usize| random.draw() as usize % end;
+    for _ in 0..1_000 {
+        let mut bytes = Vec::new();
+        for _ in 0..8 {
+            let line = lines[below(lines.len())];
+            bytes.extend(match below(8) {
+                0 => array(&["SET", &"x".repeat(below(200)), "v"]),
+                1..4 => format!("{line}\r\n").into_bytes(),
+                _ => array(&Vec::from_iter(line.split(' '))),
+            });
+        }
+        for _ in 0..below(3) {
+            let at = below(bytes.len());
+            bytes[at] = b"*$-09\r\n\"'\\ \0"[below(12)];
+        }
+        dunlin_redis::fuzzing::requests(&bytes);
+    }
+}
+
+#[test]
+fn other_protocols_execute_nothing() {
+    simulate(1, async |_, client| {
+        for start in [
+            "POST / HTTP/1.1",
+            "PUT / HTTP/1.1\r\nhost: a",
+            "\x16\x03\x01",
+            "*1\r\n$9999999999",
+            "*1\r\n*1",
+            "*x",
+            "GET 'a",
+        ] {
+            let mut redis = connect(&client, |_| ());
+            redis
+                .send(format!("{start}\r\n\r\nSET a 1\r\n").as_bytes())
+                .await?;
+            while !redis.reply().await?.starts_with("-ERR Protocol error") {}
+            assert!(redis.reply().await.is_err());
+        }
+        assert_eq!(client.get("a").await?, None);
+        Ok(())
+    });
+}
+
+#[test]
+fn large_values_have_limits() {
+    simulate(1, async |_, client| {
+        let (redis, value) = (
+            &mut connect(&client, |it| it.max_value_len = 300_001),
+            "v".repeat(300_000),
+        );
+        let oversize = array(&["SET", "k", &"PING\r\n".repeat(60_000), "NX"]);
+        redis.send(&oversize[..40]).await?;
+        assert!(redis.reply().await?.starts_with("-ERR request exceeds"));
+        redis.send(&oversize[40..]).await?;
+        redis
+            .send(
+                &[
+                    array(&["SET", "k", &value]),
+                    array(&["HSET", "h", "f", &value]),
+                ]
+                .concat(),
+            )
+            .await?;
+        assert_eq!(redis.reply().await?, "+OK");
+        assert!(redis.reply().await?.starts_with("-ERR hash exceeds"));
+        client.put("huge", value.clone() + "12").await?;
+        let table = format!(
+            "APPEND k w => :300001
+            APPEND k w => -ERR string exceeds..
+            MGET k h => [{value}w nil]
+            GET huge => -ERR string exceeds..
+            EXPIRE huge 100 NX => :1
+            STRLEN huge => :300002
+            DEL huge => :1"
+        );
+        check(redis, &table).await;
+        Ok(())
+    });
+}
+
+#[test]
+fn a_client_that_never_reads_holds_bounded_memory_for_a_bounded_time() {
+    simulate(1, async |net, client| {
+        client.put("k", "v".repeat(50_000)).await?;
+        let (service, budget) = (Service::new(Config::default()), Budget::new(4 << 20));
+        let [mut deaf, mut slow, mut other] =
+            [(); 3].map(|()| service.connect_within(&client, budget.clone()));
+        // Both directions exceed the socket's buffers before the first reply is read.
+        other
+            .send(&array(&["ECHO", &"e".repeat(10_000)]).repeat(60))
+            .await?;
+        for _ in 0..60 {
+            assert_eq!(other.reply().await?.len(), 10_000);
+        }
+        let flood = tokio::spawn(async move { deaf.send(&b"GET k\n".repeat(1 << 20)).await });
+        slow.send(b"*2\r\n$4\r\nECHO\r\n$200000\r\n").await?;
+        net.sleep(Duration::from_secs(1)).await;
+        assert!(
+            (200_000..1_200_000).contains(&budget.used()),
+            "{}",
+            budget.used()
+        );
+        check(&mut other, "GET k => vvv..").await;
+        assert!(flood.await?.is_err() && slow.reply().await.is_err());
+        assert_eq!(budget.used(), 0);
+        check(&mut other, "PING => +PONG").await;
+        Ok(())
+    });
+}

@@ -1,0 +1,71 @@
+//! Lua scripts, and their limits.
+
+use dunlin_sim::Local;
+
+use crate::check;
+use crate::listener::{dial, listen};
+
+const SCRIPTS: &str = r#"
+    EVAL "return {1, 2.9, 'a', true, false, {ok='b'}, ARGV, nil, 3}" 0 x => [:1 :2 a :1 nil +b [x]]
+    EVAL "redis.call('set', KEYS[1], 5, 'ex', 1e6) return redis.call('incr', KEYS[1])" 1 k => :6
+    EVAL "redis.call('incr', KEYS[1]) error('no')" 1 k => -ERR user_script:1: no
+    EVAL "return redis.call('hget', KEYS[1], 'f')" 1 k => -WRONGTYPE..
+    EVAL "return redis.pcall('hget', KEYS[1], 'f').err" 1 k => WRONGTYPE..
+    EVAL "redis.call('del', KEYS[1]) pcall(redis.call, 'get', 'other')" 1 k => -CROSSSLOT..
+    EVAL "redis.call('del', KEYS[1]) redis.pcall('lpush', KEYS[1], 1)" 1 k => -ERR unknown..
+    EVAL_RO "redis.call('del', KEYS[1])" 1 k => -ERR Write commands..
+    EVAL "return 1" 2 a b => -CROSSSLOT..
+    EVAL "return 1" 1 => -ERR Number of keys..
+    EVAL "return {ARGV[1]:match('^(%d+):(%a+)$')}" 0 12:ab => [12 ab]
+    EVAL "local t = {3, 1} table.insert(t, 2) table.sort(t) return {unpack(t)}" 0 => [:1 :2 :3]
+    EVAL "return redis.error_reply('MY a\\r\\n+b')" 0 => -MY a  +b
+    SCRIPT LOAD "return 1" => e0e1f9fabfc9d4800c877a703b823ac0578ff8db
+    EVALSHA E0E1F9FABFC9D4800C877A703B823AC0578FF8DB 0 => :1
+    SCRIPT FLUSH => +OK
+    EVALSHA e0e1f9fabfc9d4800c877a703b823ac0578ff8db 0 => -NOSCRIPT..
+    SCRIPT LOAD "\x1bLua" => -ERR Error compiling..
+"#;
+
+#[tokio::test]
+async fn scripts_change_one_key_within_limits() {
+    let local = Local::start(1).expect("it starts");
+    let listener = listen(&local, true);
+    let redis = &mut dial(&listener).await;
+    check(redis, SCRIPTS).await;
+    for name in
+        "os io load loadstring dofile require debug getfenv setfenv newproxy coroutine print"
+            .split(' ')
+    {
+        check(
+            redis,
+            &format!("EVAL 'return {name}' 0 => -ERR user_script:1: Script attempted.."),
+        )
+        .await;
+    }
+    for change in [
+        "x = 1",
+        "string.len = nil",
+        "rawset(_G, 'x', 1)",
+        "table.insert(math, 1)",
+        "setmetatable(redis, {})",
+        "getmetatable('').__index = nil",
+    ] {
+        check(redis, &format!("EVAL \"{change}\" 0 => -ERR..")).await;
+    }
+    for endless in [
+        "local function f() while true do end end while true do xpcall(f, f) end",
+        "pcall(function() local s = 'x' while true do s = s .. s end end)",
+        "local t = {} t[1] = t return t",
+        "string.find(('a'):rep(99), ('a*'):rep(20) .. 'b')",
+        "table.insert({}, -2^31, 1)",
+        "unpack({}, 0, 2^31 - 1)",
+    ] {
+        let script = format!("redis.call('del', KEYS[1]) {endless}");
+        check(
+            redis,
+            &format!("EVAL \"{script}\" 1 k => -ERR the script exceeded.."),
+        )
+        .await;
+    }
+    check(redis, "GET k => 7\nPERSIST k => :1").await;
+}
