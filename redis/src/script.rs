@@ -53,3 +53,8 @@ pub(crate) fn time(now: i64) -> Reply {
         Reply::text(now % 1_000 * 1_000),
     ])
 }
+
+/// After scripts have taken this long in one transaction or update, no further one starts.
+pub(crate) const MAX_TOTAL_TIME: std::time::Duration = std::time::Duration::from_secs(5);
+pub(crate) const TOO_LATE: Reply =
+    Reply::error("TRYAGAIN the scripts before this one took too long, so it did not run");

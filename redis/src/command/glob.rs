@@ -6,6 +6,7 @@ use crate::resp::Reply;
 
 /// Matching takes the product of both lengths at worst.
 const MAX_LEN: usize = 1 << 10;
+const MAX_STEPS: usize = 1 << 24;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Glob(Bytes);
@@ -22,6 +23,16 @@ impl Glob {
             )));
         }
         Ok(Self(pattern.clone()))
+    }
+
+    /// Fails if matching this many bytes at once could block the listener.
+    pub(super) fn check_cost(&self, bytes: usize) -> Result<(), Reply> {
+        if self.0.len() * bytes > MAX_STEPS {
+            return Err(Reply::error(
+                "ERR the pattern is too long for a hash of this size",
+            ));
+        }
+        Ok(())
     }
 
     /// Returns how all matches begin.

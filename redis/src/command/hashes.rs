@@ -7,7 +7,7 @@ use bytes::Bytes;
 use dunlin_protocol::WHOLE_LEN;
 
 use super::float::{self, Float};
-use super::state::State;
+use super::state::{HASH_TOO_LONG, State};
 use super::table::Arguments;
 use super::{OVERFLOW, Op, ScanOptions, wrong_arity};
 use crate::resp::{Reply, integer};
@@ -100,6 +100,9 @@ impl HashOp {
             Self::Length(field) => Reply::count(find(field).map_or(0, <[u8]>::len)),
             // Redis also returns a small hash in one page.
             Self::Scan(options) => {
+                options
+                    .pattern
+                    .check_cost(old.iter().map(|it| it[0].len()).sum())?;
                 let found = old.iter().filter(|it| options.pattern.matches(it[0]));
                 let found = found.flat_map(|it| &it[..=usize::from(options.has_values)]);
                 Reply::Array(vec![
@@ -170,9 +173,7 @@ fn encode(pairs: &[Pair<'_>]) -> Result<Bytes, Reply> {
         .map(|it| prefix_len(it) + it.len())
         .sum::<usize>();
     if len > WHOLE_LEN {
-        return Err(Reply::error(
-            "ERR hash exceeds maximum allowed size (256 KiB)",
-        ));
+        return Err(HASH_TOO_LONG);
     }
     let mut bytes = Vec::with_capacity(len);
     bytes.push(FORMAT);

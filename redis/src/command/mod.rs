@@ -18,7 +18,7 @@ pub(crate) use expiry::Expire;
 pub(crate) use glob::Glob;
 pub(crate) use op::{Kind, Op};
 pub(crate) use scanning::ScanOptions;
-pub(crate) use state::{Change, Context, Entry, Expiry, State, type_name};
+pub(crate) use state::{Change, Context, Entry, Expiry, State, is_over_limit, type_name};
 pub(crate) use strings::{Guard, Set};
 pub(crate) use table::{COMMANDS, Command, Control, Fold, Form, Local, Whole};
 

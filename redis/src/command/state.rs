@@ -11,6 +11,14 @@ const WRONG_TYPE: Reply =
     Reply::error("WRONGTYPE Operation against a key holding the wrong kind of value");
 pub(super) const TOO_LONG: Reply =
     Reply::error("ERR string exceeds maximum allowed size (redis.max_value_bytes)");
+pub(super) const HASH_TOO_LONG: Reply =
+    Reply::error("ERR hash exceeds maximum allowed size (256 KiB)");
+
+/// Returns whether a command has hit a limit that Redis does not have. Its transaction or script
+/// must then have no effect.
+pub(crate) fn is_over_limit(reply: &Reply) -> bool {
+    *reply == TOO_LONG || *reply == HASH_TOO_LONG
+}
 
 /// What a command knows beside its key. Times are in milliseconds.
 #[derive(Clone, Copy, Debug)]

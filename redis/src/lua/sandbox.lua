@@ -26,6 +26,8 @@ local function bound(subject, pattern, may_anchor, is_plain, replacement)
     local _, scans = gsub(pattern, "%%[b1-9]", "")
     -- The two characters after %b are no escapes.
     local items = scans > 0 and pattern or gsub(pattern, "%%.", "x")
+    -- A set is one item, whatever it contains.
+    if scans == 0 then items = gsub(items, "%[%^?.[^%]]*%]", "x") end
     local _, loops = gsub(items, "[*+-]", "")
     local _, options = gsub(items, "%?", "")
     local starts = may_anchor and sub(pattern, 1, 1) == "^" and 0 or 1
@@ -93,7 +95,7 @@ local function handled(handler, ok, ...)
   return false, (handler(...))
 end
 
-local redis = freeze({
+local redis = freeze(setmetatable({
   call = function(...)
     local reply = command({ ... }, select("#", ...))
     if type(reply) == "table" and reply.err then error(reply) end
@@ -108,7 +110,12 @@ local redis = freeze({
   sha1hex = function(value) check() return sha1hex(text(value)) end,
   -- Only the effects of a script are ever replicated.
   replicate_commands = function() return true end,
-})
+}, {
+  -- Redis may have it, so the script must not be applied in part.
+  __index = function(_, name)
+    check("libraries, since Dunlin has no redis." .. sub(text(name), 1, 40))
+  end,
+}))
 
 local globals = {
   redis = redis,

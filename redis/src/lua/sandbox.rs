@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::cache::sha1_hex;
 use super::values::{to_lua, to_reply, to_word};
-use crate::command::{COMMANDS, Command, Context, Form, Local, State};
+use crate::command::{COMMANDS, Command, Context, Form, Local, State, is_over_limit};
 use crate::resp::Reply;
 use crate::script::{Call, time};
 
@@ -245,6 +245,9 @@ impl Run {
             );
         }
         let reply = fold.join(replies);
+        if is_over_limit(&reply) {
+            return Err(self.abort(reply));
+        }
         if reply.weight(usize::MAX) > MAX_MEMORY {
             return Err(self.abort(exceeded("memory")));
         }

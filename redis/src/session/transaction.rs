@@ -12,7 +12,7 @@ use super::scripting::{check_one_key, split_keys};
 use crate::command::{Command, Fold, Form, Kind, Local};
 use crate::memory::Lease;
 use crate::resp::{ARGUMENT_BYTES, Reply};
-use crate::script::Call;
+use crate::script::{Call, MAX_TOTAL_TIME, TOO_LATE};
 use crate::store::{Revision, Step};
 
 const WATCHES_ANOTHER: Reply = Reply::error(
@@ -202,6 +202,7 @@ impl Session {
             of_keys.insert(key, replies.into_iter());
         }
         let mut replies = Vec::with_capacity(sources.len());
+        let began = tokio::time::Instant::now();
         for source in sources {
             let reply = match source {
                 Source::Error(error) => Err(error),
@@ -211,6 +212,7 @@ impl Session {
                         .collect(),
                 )),
                 Source::Local(which, words) => self.local(which, words, lease).await,
+                Source::Keyless(_) if began.elapsed() > MAX_TOTAL_TIME => Err(TOO_LATE),
                 Source::Keyless(call) => self.run_keyless(call, lease).await,
             };
             replies.push(reply.unwrap_or_else(|error| error));

@@ -15,6 +15,8 @@ pub(crate) struct Snapshot {
     pub(super) state: State,
     /// Zero if the key had no value.
     pub(super) version: Stamp,
+    /// The time that scripts have taken on this copy.
+    pub(super) script_time: std::time::Duration,
     /// A large value, which is fetched only if a command needs it.
     download: Option<Box<Download>>,
 }
@@ -54,7 +56,7 @@ impl Snapshot {
                 change: Change::Nothing,
             },
             version,
-            download: None,
+            ..Self::default()
         }
     }
 

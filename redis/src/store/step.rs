@@ -7,10 +7,10 @@ use dunlin_front::Boxed;
 
 use super::snapshot::{Revision, Snapshot};
 use super::target::{Target, signed};
-use crate::command::{Change, Context, Kind, Op};
+use crate::command::{Change, Context, Kind, Op, is_over_limit};
 use crate::memory::{FREE_LEN, Lease, hold};
 use crate::resp::Reply;
-use crate::script::Call;
+use crate::script::{Call, MAX_TOTAL_TIME, TOO_LATE};
 
 /// After work on a longer value, other connections get a turn.
 const LONG_LEN: usize = 16 << 10;
@@ -80,7 +80,11 @@ impl Snapshot {
     ) -> Result<Reply, Error> {
         let op = match step {
             Step::Op(op) => op,
-            Step::Script(call) => return boxed(self.run(call, target, lease)).await,
+            Step::Script(call) => {
+                return Ok(boxed(self.run(call, target, lease))
+                    .await?
+                    .unwrap_or_else(|abort| abort));
+            }
             Step::Transaction(steps, watched) => {
                 return self.transact(steps, *watched, target, lease).await;
             }
@@ -127,22 +131,29 @@ impl Snapshot {
         Ok(())
     }
 
+    /// The inner error is the reply of a script that was aborted without any effect.
     async fn run(
         &mut self,
         call: &Arc<Call>,
         target: &Target,
         lease: &mut Lease,
-    ) -> Result<Reply, Error> {
+    ) -> Result<Result<Reply, Reply>, Error> {
+        if self.script_time > MAX_TOTAL_TIME {
+            return Ok(Err(TOO_LATE));
+        }
         self.complete(target).await?;
         let (before, cx) = (self.address(), self.context(target));
-        let (state, reply) = match call.scripts.run(call.clone(), self.state.clone(), cx).await {
+        let began = tokio::time::Instant::now();
+        let ran = call.scripts.run(call.clone(), self.state.clone(), cx).await;
+        self.script_time += began.elapsed();
+        let (state, reply) = match ran {
             Ok(ran) => ran,
-            Err(abort) => return Ok(abort),
+            Err(abort) => return Ok(Err(abort)),
         };
         self.state = state;
         self.hold_if_new(before, target)?;
         lease.add(&target.budget, reply.weight(usize::MAX))?;
-        Ok(reply)
+        Ok(Ok(reply))
     }
 
     fn transact<'a>(
@@ -157,9 +168,27 @@ impl Snapshot {
             if watched.is_some_and(|it| (it.keyspace, it.version, Change::Nothing) != current) {
                 return Ok(Reply::NullArray);
             }
+            if steps
+                .iter()
+                .any(|it| !matches!(it, Step::Op(op) if !op.needs_bytes()))
+            {
+                self.complete(target).await?;
+            }
+            let before = self.state.clone();
             let mut replies = Vec::with_capacity(steps.len());
             for step in steps {
-                let reply = self.apply(step, target, lease).await?;
+                let ran = match step {
+                    Step::Script(call) => self.run(call, target, lease).await?,
+                    _ => Ok(self.apply(step, target, lease).await?),
+                };
+                let reply = match ran {
+                    Ok(reply) if !is_over_limit(&reply) => reply,
+                    // Redis would have run this step, so the others must not be stored without it.
+                    Ok(refusal) | Err(refusal) => {
+                        self.state = before;
+                        return Ok(refusal);
+                    }
+                };
                 if let Reply::Bulk(_) | Reply::Array(_) | Reply::Map(_) = reply {
                     // It may pin a small value, and a transaction can make any number of them.
                     lease.add(&target.budget, FREE_LEN)?;

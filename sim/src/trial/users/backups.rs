@@ -212,6 +212,10 @@ impl Backups {
                 self.journal.fail("a restore brings a lock back".to_owned());
                 continue;
             }
+            // Hashes and appended strings stand for no number.
+            if entry.key.as_bytes().starts_with(b"redis-") {
+                continue;
+            }
             let value = if entry.has_value() {
                 Some(entry.value)
             } else {
