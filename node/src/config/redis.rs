@@ -17,12 +17,12 @@ pub struct RedisSection {
     /// IP address or name, and TCP port to listen on.
     #[serde(deserialize_with = "super::address::read_listen")]
     pub listen: SocketAddr,
-    /// Whether clients connect with TLS. Default: as in `[http]`, or true if that section is
-    /// missing or only HTTP listens on loopback.
+    /// Whether clients connect with TLS. Default: as in `[http]` if `listen` is loopback or has the
+    /// same IP address, and otherwise true.
     #[serde(default, deserialize_with = "optional_boolean")]
     pub tls: Option<bool>,
-    /// Whether clients have all rights without a token. Default: as in `[http]`, or false if that
-    /// section is missing or only HTTP listens on loopback.
+    /// Whether clients have all rights without a token. Default: as in `[http]` if `listen` is
+    /// loopback or has the same IP address, and otherwise false.
     #[serde(default, deserialize_with = "optional_boolean")]
     pub open_to_everybody: Option<bool>,
     /// Consistency level of reads and unconditional writes. Default: `quorum` for reads, and

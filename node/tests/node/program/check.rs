@@ -85,7 +85,7 @@ fn the_check_knows_a_node_that_runs_and_data_that_do_not_fit() {
     let home = Home::new();
     let dev = home.dev(1);
     let port = "port:ADDRESS_IN_USE";
-    let in_use = ["lock:DATA_DIR_IN_USE", port, port];
+    let in_use = ["lock:DATA_DIR_IN_USE", port, port, port, port];
     assert_eq!(check(&home, "d/n1/config.toml", 1), in_use);
     assert!(check(&home, "d/n1/config.toml --running", 0).is_empty());
     home.dunlin("put a 1").expect(0);
@@ -94,7 +94,7 @@ fn the_check_knows_a_node_that_runs_and_data_that_do_not_fit() {
     // Another test may have taken the ports by now.
     let text = fs::read_to_string(home.path("d/n1/config.toml")).expect("there");
     let mut config: toml::Table = text.parse().expect("TOML");
-    config.remove("http");
+    config.retain(|name, _| !["http", "s3", "redis"].contains(&name));
     config["listen"] = "127.0.0.1:0".into();
     fs::write(home.path("d/n1/own.toml"), config.to_string()).expect("written");
     config["cluster"]["name"] = "other".into();

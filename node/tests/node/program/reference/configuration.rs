@@ -146,6 +146,7 @@ fn value_of(default: &str) -> Value {
     let text = text.trim_end_matches(" for each node");
     match text.trim_matches(['`', '"']) {
         "empty" => "".into(),
+        list if list.starts_with('[') => list.parse().expect("a list"),
         text @ ("true" | "false") => (text == "true").into(),
         text => text
             .replace(',', "")
