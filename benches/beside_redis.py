@@ -3,11 +3,11 @@
 import csv
 import io
 import secrets
+import tomllib
 from dataclasses import dataclass
 from pathlib import Path
 from statistics import median
 
-import tomllib
 from dunlin_dev import Cluster
 from peers import Kvrocks, Valkey, output
 

@@ -1,14 +1,15 @@
 """Starts the clusters for the tests of real Redis clients. `.ci/redis` runs them."""
 
 import threading
+import tomllib
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
 import pytest
-import redis
-import tomllib
 from dunlin.testing import Cluster
+
+import redis
 
 HOST = "127.0.0.1"
 

@@ -38,24 +38,8 @@ CHOICES = {
         "return {redis.pcall('hset', KEYS[1], 'f', 0.5), redis.pcall('hmget', KEYS[1], 'f', 'z')}",
     ],
 }
-TEMPLATES = """GET key, SET key value, SET key value guard, SET key value guard guard,
-SET key value EX seconds, SET key value guard PX millis, SET key value EXAT date guard,
-SET key value PXAT instant, SET key value IFEQ value, SET key value IFEQ value guard,
-SETNX key value, SETEX key seconds value, PSETEX key millis value, GETSET key value, GETDEL key,
-GETEX key, GETEX key guard, GETEX key EX 10000, GETEX key PXAT 1, DELIFEQ key value, STRLEN key,
-APPEND key Z, SETRANGE key integer Z, GETRANGE key integer integer, GETRANGE key huge huge,
-INCR key, DECR key, INCRBY key integer, DECRBY key integer, INCRBY N huge, DECRBY N huge,
-INCRBYFLOAT key float, DEL key, DEL key, UNLINK key key, EXISTS key key, TOUCH key, TYPE key,
-MGET key key key, MSET key value key value, MSET key value key, MSETNX key value, TTL key, PTTL key,
-EXPIRETIME key, PEXPIRETIME key, PERSIST key, EXPIRE key seconds, PEXPIRE key millis,
-EXPIRE key seconds NX, EXPIREAT key date when, PEXPIREAT key instant when when,
-HSET key field value, HSET key field value field value, HSET key field value field,
-HMSET key field value, HSETNX key field value, HGET key field, HMGET key field field, HGETALL key,
-HKEYS key, HVALS key, HLEN key, HEXISTS key field, HSTRLEN key field, HDEL key field field,
-HINCRBY key field integer, HINCRBY H F huge, HINCRBYFLOAT key field float,
-HSCAN key 0 MATCH pattern, EVAL script 1 key value, EVAL script 1 key value, PING, ECHO value,
-GET, NOSUCH key""".split(",")
-OUTSIDE_TRANSACTIONS = "KEYS pattern, DBSIZE, RENAME key key, RENAMENX key key, EXEC".split(",")
+TEMPLATES = ["GET key", " SET key value", " SET key value guard", " SET key value guard guard", "\nSET key value EX seconds", " SET key value guard PX millis", " SET key value EXAT date guard", "\nSET key value PXAT instant", " SET key value IFEQ value", " SET key value IFEQ value guard", "\nSETNX key value", " SETEX key seconds value", " PSETEX key millis value", " GETSET key value", " GETDEL key", "\nGETEX key", " GETEX key guard", " GETEX key EX 10000", " GETEX key PXAT 1", " DELIFEQ key value", " STRLEN key", "\nAPPEND key Z", " SETRANGE key integer Z", " GETRANGE key integer integer", " GETRANGE key huge huge", "\nINCR key", " DECR key", " INCRBY key integer", " DECRBY key integer", " INCRBY N huge", " DECRBY N huge", "\nINCRBYFLOAT key float", " DEL key", " DEL key", " UNLINK key key", " EXISTS key key", " TOUCH key", " TYPE key", "\nMGET key key key", " MSET key value key value", " MSET key value key", " MSETNX key value", " TTL key", " PTTL key", "\nEXPIRETIME key", " PEXPIRETIME key", " PERSIST key", " EXPIRE key seconds", " PEXPIRE key millis", "\nEXPIRE key seconds NX", " EXPIREAT key date when", " PEXPIREAT key instant when when", "\nHSET key field value", " HSET key field value field value", " HSET key field value field", "\nHMSET key field value", " HSETNX key field value", " HGET key field", " HMGET key field field", " HGETALL key", "\nHKEYS key", " HVALS key", " HLEN key", " HEXISTS key field", " HSTRLEN key field", " HDEL key field field", "\nHINCRBY key field integer", " HINCRBY H F huge", " HINCRBYFLOAT key field float", "\nHSCAN key 0 MATCH pattern", " EVAL script 1 key value", " EVAL script 1 key value", " PING", " ECHO value", "\nGET", " NOSUCH key"]
+OUTSIDE_TRANSACTIONS = ["KEYS pattern", " DBSIZE", " RENAME key key", " RENAMENX key key", " EXEC"]
 
 
 class Connection:
