@@ -113,10 +113,37 @@ impl RedisSection {
             1,
             2_048,
         )?;
+        for name in &self.databases {
+            let problem =
+                |why| ConfigProblem::Syntax(format!("redis.databases has {name:?}: {why}"));
+            dunlin_protocol::Keyspace::check_name(name).map_err(|why| problem(why.to_string()))?;
+            if name == "system" {
+                return Err(problem("this keyspace is internal, so name another".into()));
+            }
+        }
         if let Some(bytes) = self.max_value_bytes {
             let most = (listener.memory_bytes as u64 / 4).min(512 << 20);
             in_range("redis.max_value_bytes", bytes as u64, 4 << 10, most)?;
         }
         Ok(self)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::RedisSection;
+
+    #[test]
+    fn databases_name_keyspaces_of_users() {
+        let check = |name: &str| {
+            let mut section = RedisSection::new(([127, 0, 0, 1], 6379).into());
+            section.databases.push(name.to_owned());
+            section.check(None)
+        };
+        assert!(check("cache").is_ok());
+        for name in ["system", "default,cache", ""] {
+            let problem = check(name).unwrap_err().to_string();
+            assert!(problem.contains("redis.databases"), "{problem}");
+        }
     }
 }

@@ -74,6 +74,36 @@ impl S3Section {
 
     pub(super) fn check(self, http: Option<&HttpSection>) -> Result<Self, ConfigProblem> {
         super::listener::check_limits!("s3", self.listener(http));
-        Ok(self)
+        let is_label = |label: &str| {
+            let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_');
+            !label.is_empty() && label.chars().all(is_allowed)
+        };
+        match &self.domain {
+            Some(domain) if !domain.split('.').all(is_label) => {
+                Err(ConfigProblem::Syntax(format!(
+                    "s3.domain is {domain:?}, but must be a host name without scheme, port or \
+                 wildcard, such as \"s3.example.com\""
+                )))
+            }
+            _ => Ok(self),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::S3Section;
+
+    #[test]
+    fn the_domain_is_a_bare_host_name() {
+        let check = |domain: &str| {
+            let mut section = S3Section::new(([127, 0, 0, 1], 7615).into());
+            section.domain = Some(domain.to_owned());
+            section.check(None)
+        };
+        assert!(check("S3.my-site.test").is_ok());
+        for domain in ["s3.test:7615", "https://s3.test", "*.s3.test", ""] {
+            assert!(check(domain).unwrap_err().to_string().contains("s3.domain"));
+        }
     }
 }
