@@ -166,7 +166,8 @@ def garage(plan: Plan) -> list[str]:
         lines = head("S3 requests to one node", "Dunlin", "Garage")
         for bucket in both:
             bucket.fill()
-        for method in ["PUT", "GET"]:
+        # Reads come first: after wrk's PUTs, some of which it cuts off, Garage fails some GETs.
+        for method in ["GET", "PUT"]:
             small_loads = (partial(it.small, method, plan.seconds) for it in both)
             lines.append(plan.row(f"{method} of 4 KiB by 64 clients, per second", *small_loads))
         for method in ["PUT", "GET"]:
