@@ -1,7 +1,7 @@
 //! `Wave`: consecutive commands of a connection that run at once, and answer in order.
 //!
 //! The steps of one key form a group, which has one read or one write, and so keeps its order.
-//! Reads that a batch leaves out, such as those of larger values, wait until their reply is due. So
+//! Reads that a batch leaves out, such as reads of larger values, wait until their reply is due. So
 //! a client that does not read holds few values.
 
 use std::collections::VecDeque;
@@ -110,7 +110,7 @@ impl Wave {
 
     /// Carries out all writes, and the reads that fit into batches.
     pub(crate) async fn run(&mut self, target: &Target, updates: &Arc<Updates>) {
-        // The client batches single requests with those of other connections.
+        // The client batches single requests across connections.
         if let [group] = &mut self.groups[..] {
             return group.run(target, updates).await;
         }
