@@ -34,6 +34,14 @@ groups:
           summary: Node {{ $labels.node }} on {{ $labels.instance }} is {{ $labels.state }}.
           description: Run `dunlin status`. It says why, and what to do.
 
+      - alert: DunlinNodeRemoved
+        expr: max by (job) (dunlin_auto_removed_nodes) > 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: Auto-remove has removed {{ $value }} of the cluster's nodes.
+          description: Restore the capacity with `dunlin node invite`, or accept the smaller cluster by repeating `dunlin node auto-remove --after`.
+
       - alert: DunlinChunksMissing
         expr: dunlin_missing_chunks > 0
         for: 2m

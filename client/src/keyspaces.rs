@@ -404,7 +404,7 @@ impl Client {
     }
 
     /// Fails unless the cluster has the version that a feature needs.
-    async fn require(&self, version: Version, feature: &str) -> Result<(), Error> {
+    pub(crate) async fn require(&self, version: Version, feature: &str) -> Result<(), Error> {
         if self.cluster_version() < Version::NEWEST {
             self.refresh_topology().await?;
         }
@@ -413,7 +413,7 @@ impl Client {
     }
 
     /// Takes the answer to a change, and waits until all nodes that are alive know of it.
-    async fn await_change(
+    pub(crate) async fn await_change(
         &self,
         answer: Result<(), Error>,
         is_made: impl Fn(&Topology) -> bool,

@@ -142,6 +142,7 @@
 //! | `load` | no | The load generator of `dunlin bench` |
 
 mod attempts;
+mod auto_remove;
 mod background;
 mod backoff;
 mod changes;
@@ -188,7 +189,8 @@ mod value;
 
 pub use dunlin_protocol::message::{Activity, DiskSpace, RequestActivity, Timings};
 pub use dunlin_protocol::message::{
-    Health, KeyspaceRepair, NodeSummary, RepairStatus, ScanCursor, ScanRequest,
+    AutoRemoveState, AutoRemoveStatus, Health, KeyspaceRepair, NodeSummary, RepairStatus,
+    ScanCursor, ScanRequest,
 };
 pub use dunlin_protocol::{
     Action, Attributes, Bound, Change, ClusterId, Condition, Content, Counts, Edit, Epoch, Expiry,

@@ -6,6 +6,7 @@
 //!   [`HashRing`], and [`plan`] says what would move.
 //! - [`exchange`] compares two nodes' topologies, so that the newest one spreads.
 //! - [`Swim`] says which members are alive.
+//! - [`auto_remove`] says whether a dead member may be removed without an operator.
 //! - A [`Provider`] knows how far its regions are from each other.
 //!
 //! The crate does no I/O and owns no clock. Whether a member is alive never decides who holds data.
@@ -15,6 +16,7 @@
 //! partitions of fixed size, the third strategy of Dynamo (DeCandia et al. 2007, section 6.2), and
 //! consistent hashing with bounded loads (Mirrokni, Thorup, Zadimoghaddam 2018).
 
+pub mod auto_remove;
 mod bootstrap;
 mod changing;
 mod first_format;

@@ -61,6 +61,8 @@ pub enum Canary {
     FastIgnoresBase,
     /// The Redis front end writes a changed value back without a condition.
     RedisIgnoresVersion,
+    /// A node removes a member that it cannot reach, whatever the others report.
+    RemovalTrustsOneView,
 }
 
 thread_local! {
@@ -93,6 +95,7 @@ impl Canary {
         Self::ClockStepIsAdopted,
         Self::FastIgnoresBase,
         Self::RedisIgnoresVersion,
+        Self::RemovalTrustsOneView,
     ];
 
     /// Whether this build has the bugs.

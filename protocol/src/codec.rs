@@ -256,6 +256,7 @@ impl PeerRequest {
             Self::OperateAt(..) => Opcode::PeerOperateAt,
             Self::Relay(_) => Opcode::PeerRelay,
             Self::Gather(_) => Opcode::PeerGather,
+            Self::Outage(_) => Opcode::PeerOutage,
         }
     }
 
@@ -279,6 +280,7 @@ impl PeerRequest {
             Self::Repair(request) => encode_body(out, request),
             Self::Relay(relay) => encode_body(out, relay),
             Self::Gather(gather) => encode_body(out, gather),
+            Self::Outage(asked_at) => encode_body(out, asked_at),
             Self::OperateAt(operation, terms) => encode_operation(out, operation, Some(terms)),
         })
     }
@@ -307,6 +309,7 @@ impl PeerRequest {
             }
             Opcode::PeerRelay => decode_body(opcode, &frame.body).map(Self::Relay),
             Opcode::PeerGather => decode_body(opcode, &frame.body).map(Self::Gather),
+            Opcode::PeerOutage => decode_body(opcode, &frame.body).map(Self::Outage),
             Opcode::PeerOperateAt => compact::decode(frame, |(operation, terms)| {
                 Self::OperateAt(operation, terms)
             }),
@@ -335,6 +338,8 @@ impl ClientRequest {
             Self::RepairStatus => Opcode::ClientRepair,
             Self::Activity => Opcode::ClientActivity,
             Self::DiskSpace => Opcode::ClientDiskSpace,
+            Self::AutoRemove => Opcode::ClientAutoRemove,
+            Self::SetAutoRemove(..) => Opcode::ClientSetAutoRemove,
             Self::Pace(_) => Opcode::ClientPace,
             Self::Hot(_) => Opcode::ClientHot,
             Self::Batch(_) => Opcode::ClientBatch,
@@ -362,8 +367,10 @@ impl ClientRequest {
             | Self::RepairStatus
             | Self::Activity
             | Self::DiskSpace
+            | Self::AutoRemove
             | Self::AcceptClock => (),
             Self::Batch(batch) => compact::encode_only(out, batch),
+            Self::SetAutoRemove(millis, epoch) => encode_body(out, &(millis, epoch)),
             Self::Pace(bytes) => encode_body(out, bytes),
             Self::Hot(asked) => encode_body(out, asked),
             Self::Change { change, epoch } => encode_body(out, &(change, epoch)),
@@ -421,6 +428,9 @@ impl ClientRequest {
             Opcode::ClientRepair => empty(frame).map(|()| Self::RepairStatus),
             Opcode::ClientActivity => empty(frame).map(|()| Self::Activity),
             Opcode::ClientDiskSpace => empty(frame).map(|()| Self::DiskSpace),
+            Opcode::ClientAutoRemove => empty(frame).map(|()| Self::AutoRemove),
+            Opcode::ClientSetAutoRemove => decode_body(opcode, &frame.body)
+                .map(|(millis, epoch)| Self::SetAutoRemove(millis, epoch)),
             Opcode::ClientReplicaScan => decode_body(opcode, &frame.body).map(Self::ReplicaScan),
             Opcode::ClientOperateAt => compact::decode(frame, |(operation, terms)| {
                 Self::OperateAt(operation, terms)

@@ -88,7 +88,7 @@ pub use time::{
 };
 pub use tokens::{Token, TokenError, Tokens};
 pub use topology::{
-    Assignment, Change, DropWait, Holder, InvalidTopology, Keyspace, KeyspaceEdit,
+    Assignment, AutoRemove, Change, DropWait, Holder, InvalidTopology, Keyspace, KeyspaceEdit,
     KeyspaceNameError, MAX_REPLICAS, Member, MemberChange, Moving, PreferenceList, Quorums,
     ReplicaSet, Replicas, Setting, Size, Topology,
 };

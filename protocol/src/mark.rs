@@ -167,6 +167,12 @@ marks! {
     RedisUpdateShared,
     /// The compare-and-set of a Redis command lost, and was repeated.
     RedisUpdateRepeated,
+    /// A node proposed the automatic removal of a member.
+    ProposesRemoval,
+    /// A member still reached the node that another one would have removed.
+    RemovalVetoed,
+    /// A node stopped its countdown for a removal, because more than that member was amiss.
+    CountdownHeld,
 }
 
 thread_local! {

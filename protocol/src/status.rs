@@ -98,7 +98,7 @@ statuses! {
     39 ReadTimeout "READ_TIMEOUT" http 504 exit 5 definite "The request timed out. Nothing was changed. Try again, or use a lower level."
     40 Replaced "REPLACED" http 409 exit 1 definite "The value was replaced or deleted while it was being read. Read it again."
     41 Forbidden "FORBIDDEN" http 403 exit 7 definite "The certificate or token does not have the right to do this. Nothing was changed. Use credentials that have the right."
-    42 LeftCluster "LEFT_CLUSTER" http 409 exit 1 definite "The node has left the cluster, and others hold its data. Delete its data directory. To use the machine again, let it join as a new node."
+    42 LeftCluster "LEFT_CLUSTER" http 409 exit 1 definite "The node has left the cluster, and others hold its data. Delete its data directory. To use the machine again, let it join as a new node with `dunlin node invite`."
     43 InvitationEnded "INVITATION_ENDED" http 410 exit 7 definite "The invitation has expired, or never existed. Create a new one with `dunlin node invite`."
     44 InvitationUsed "INVITATION_USED" http 409 exit 7 definite "Another machine has used this invitation. If you do not know it, remove it from the cluster. Create a new invitation with `dunlin node invite`."
     45 TooManyRequests "TOO_MANY_REQUESTS" http 429 exit 7 definite "The keyspace has exceeded its request quota. Nothing was done. Retry with backoff, or raise the quota."

@@ -63,6 +63,8 @@ impl Version {
     /// The version that brought [`DefaultLevels`](crate::DefaultLevels), and one message for all
     /// settings of a keyspace.
     pub const DEFAULT_LEVELS: Self = Self(3);
+    /// The first version with [`AutoRemove`](crate::AutoRemove).
+    pub const AUTO_REMOVE: Self = Self(3);
 
     /// Returns the newest version that both sides support, or `None` if there is none. Each pair
     /// has the oldest and the newest version of one side.

@@ -101,6 +101,7 @@ impl Core {
                 ClientRequest::Change { .. }
                     | ClientRequest::ChangeRegions { .. }
                     | ClientRequest::EditKeyspace(..)
+                    | ClientRequest::SetAutoRemove(..)
                     | ClientRequest::ConfigureKeyspace(..)
                     | ClientRequest::Upgrade(Upgrade::Finish { .. })
             );

@@ -26,9 +26,20 @@ struct Extension {
     former_names: Vec<FormerName>,
     levels: BTreeMap<KeyspaceId, DefaultLevels>,
     keep_deleted: BTreeMap<KeyspaceId, u64>,
+    auto_remove: AutoRemove,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct AutoRemove {
+    after_millis: u64,
 }
 
 impl Names {
+    pub(crate) fn auto_remove_millis(&self) -> u64 {
+        self.extension.auto_remove.after_millis
+    }
+
     pub(crate) fn version(&self) -> Version {
         self.extension.version.unwrap_or(Version::OLDEST)
     }

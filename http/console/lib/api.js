@@ -73,11 +73,19 @@ import { fromJson, toLatin1, toUrl } from "./bytes.js";
  */
 
 /**
+ * @typedef {object} AutoRemove
+ * @property {string} state
+ * @property {number[]} removed
+ * @property {string} text
+ */
+
+/**
  * @typedef {object} Cluster
  * @property {string} cluster
  * @property {number} epoch
  * @property {number} node
  * @property {Member[]} nodes
+ * @property {AutoRemove} [auto_remove]
  * @property {{ headline: string, consequences: Consequence[] }} [availability] During an upgrade,
  *   a load balancer may pick a node that lacks it.
  */

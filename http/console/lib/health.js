@@ -141,6 +141,17 @@ export function findings(member, cluster, recent) {
 }
 
 /**
+ * Returns a finding if auto-remove is about to act, cannot act, or has acted.
+ * @param {Cluster} cluster
+ * @returns {Finding[]}
+ */
+export function autoRemove({ auto_remove: it }) {
+  if (!it || it.state === "off" || (it.state === "idle" && !it.removed.length)) return [];
+  const tone = ["waiting", "blocked"].includes(it.state) ? "warn" : "info";
+  return [{ tone, word: "auto-remove", text: `${it.text[0].toUpperCase()}${it.text.slice(1)}.` }];
+}
+
+/**
  * Returns a finding if many requests fail, as they may although all nodes are ready.
  * @param {Interval} recent
  * @returns {Finding[]}

@@ -13,6 +13,7 @@ import {
   UNKNOWN,
 } from "../lib/format.js";
 import {
+  autoRemove,
   consequences,
   disk,
   failures,
@@ -117,6 +118,7 @@ function verdict(session, cluster) {
     const more = h("a", { href: link("nodes") }, `${items.length - MAX_FINDINGS + 1} more`);
     items.splice(MAX_FINDINGS - 1, items.length, h("li", {}, more));
   }
+  items.push(...autoRemove(cluster).map(item));
   const identity = `Cluster ${cluster.cluster.slice(0, 8)}, epoch ${cluster.epoch}`;
   return [
     h(

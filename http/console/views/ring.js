@@ -116,9 +116,11 @@ function moves(ring, cluster) {
   if (items.length) return [h("h3", {}, "Moving"), h("ul", { class: "moves" }, items)];
   const holders = cluster.nodes.filter(({ node }) => ring.shares.some((it) => it.node === node));
   const away = holders.filter((it) => !it.status).map((it) => it.node);
-  const text = away.length
+  const { state = "off" } = cluster.auto_remove ?? {};
+  const isStuck = away.length > 0 && ["off", "blocked"].includes(state);
+  const text = isStuck
     ? `The replicas on ${nodeList(away)} are not rebuilt elsewhere automatically. Start what is down, or see \`dunlin status\` if it is lost for good.`
-    : "Nothing is moving.";
+    : `Nothing is moving. Auto-remove is ${state === "off" ? "off" : "on"}.`;
   return note(prose(`${counted(ring.partitions, "partition")}. ${text}`));
 }
 

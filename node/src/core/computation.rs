@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use dunlin_membership::auto_remove::{Forecast, Obstacle};
 use dunlin_membership::{ExchangeError, Placement, TopologyError};
 use dunlin_protocol::{Extended, Outcome};
 
@@ -30,6 +31,8 @@ pub(crate) enum Product {
     Stored(Result<Extended, TopologyError>),
     /// The topology to propose with its encoding, or how the change ends without one.
     Planned(Result<(Extended, Bytes), Outcome>),
+    /// What the removal of a member that is down would do.
+    Forecast(Result<Forecast, Obstacle>),
 }
 
 /// A topology with all that a node derives from it.

@@ -48,6 +48,8 @@ impl RequestKind {
             | ClientRequest::RepairStatus
             | ClientRequest::Activity
             | ClientRequest::DiskSpace
+            | ClientRequest::AutoRemove
+            | ClientRequest::SetAutoRemove(..)
             | ClientRequest::Pace(_)
             | ClientRequest::Hot(_)
             | ClientRequest::ReplicaScan(_)

@@ -141,10 +141,12 @@ impl From<PeerReplyBody> for Reply {
             PeerReplyBody::Refused { status, seen, .. } => {
                 Self::Answer(Answer::Refused { status, seen })
             }
-            PeerReplyBody::Topology { .. } | PeerReplyBody::Pong => Self::Answer(Answer::Refused {
-                status: Status::BadFrame,
-                seen: Stamp::ZERO,
-            }),
+            PeerReplyBody::Topology { .. } | PeerReplyBody::Pong | PeerReplyBody::Outage(..) => {
+                Self::Answer(Answer::Refused {
+                    status: Status::BadFrame,
+                    seen: Stamp::ZERO,
+                })
+            }
         }
     }
 }

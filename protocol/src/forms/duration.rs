@@ -46,6 +46,14 @@ pub fn parse_duration(text: &str) -> Result<Duration, ParseDurationError> {
     })
 }
 
+/// Formats a time such as `1h 30m`, rounded up to whole seconds.
+pub fn format_duration(time: Duration) -> String {
+    let seconds = time
+        .as_secs()
+        .saturating_add((time.subsec_nanos() > 0).into());
+    humantime::format_duration(Duration::from_secs(seconds)).to_string()
+}
+
 /// Adds up the terms of a duration, which may be zero. The error has the cause, if one is known.
 ///
 /// humantime gets one term at a time. Given all of them, it reads `1 5s` as 15 s, and panics on

@@ -10,7 +10,9 @@ mod number;
 mod printable;
 mod text;
 
-pub use duration::{ParseDurationError, parse_duration, parse_duration_or_zero, parse_ttl};
+pub use duration::{
+    ParseDurationError, format_duration, parse_duration, parse_duration_or_zero, parse_ttl,
+};
 pub use lines::Lines;
 pub use number::{Integer, parse_bool, parse_integer, parse_rate, parse_size};
 pub use printable::{is_unprintable, printable};

@@ -8,6 +8,7 @@ use crate::id::{BootNumber, ClusterId, Epoch, KeyspaceId, NodeId, PartitionId};
 use crate::key::Key;
 use crate::level::Level;
 use crate::message::activity::{Activity, DiskSpace};
+use crate::message::auto_remove::AutoRemoveStatus;
 use crate::message::batch::{Batch, BatchReply};
 use crate::message::feed::{AskFeed, FeedReply, Witness};
 use crate::message::gather::{Counted, Direction};
@@ -165,6 +166,10 @@ pub enum ClientRequest {
     Pace(u64),
     /// Like [`ScanSorted`](Self::ScanSorted), with attributes and empty values.
     ScanAttributes(ScanRequest, Option<Consistency>, Direction),
+    /// Tell what auto-remove is doing.
+    AutoRemove,
+    /// Set the delay of auto-remove in milliseconds, or turn it off with 0, in this epoch only.
+    SetAutoRemove(u64, Epoch),
 }
 
 impl ClientRequest {
@@ -211,13 +216,14 @@ impl ClientRequest {
             }
             Self::Upgrade(Upgrade::Show) | Self::Activity | Self::DiskSpace | Self::Pace(_) => None,
             // The node checks each keyspace that it would show.
-            Self::Hot(_) => None,
+            Self::Hot(_) | Self::AutoRemove => None,
             Self::ConfigureKeyspace(change, extended, _) if extended.is_own() => {
                 Some(change.needs())
             }
             Self::Drain(_)
             | Self::ConfigureKeyspace(..)
             | Self::AcceptClock
+            | Self::SetAutoRemove(..)
             | Self::LearnTopology(_)
             | Self::Upgrade(_)
             | Self::ReplicaScan(_)
@@ -337,6 +343,8 @@ pub enum ReplyBody {
     Counted(Counted),
     /// The reply to [`ClientRequest::DiskSpace`]. `None` if the disk cannot be measured.
     DiskSpace(Option<DiskSpace>),
+    /// The reply to [`ClientRequest::AutoRemove`].
+    AutoRemove(Box<AutoRemoveStatus>),
     /// The reply to [`ClientRequest::Batch`].
     #[serde(skip)]
     Batch(BatchReply),

@@ -10,6 +10,7 @@
 //! version lacks, and goes on with the next one.
 
 mod activity;
+mod auto_remove;
 mod batch;
 mod block;
 mod client;
@@ -25,6 +26,7 @@ mod repair;
 mod upgrade;
 
 pub use activity::{Activity, DiskSpace, RequestActivity, Timings};
+pub use auto_remove::{AutoRemoveState, AutoRemoveStatus, OutageReport};
 pub use batch::{
     Batch, BatchAction, BatchCall, BatchReply, BatchResult, BatchValue, KeyCall, KeyHead,
     KeyReplies, KeyReply, KeyRequest,
@@ -78,6 +80,7 @@ pub enum Opcode {
     PeerBatch = 0x1c,
     PeerReply = 0x1f,
     PeerCommits = 0x24,
+    PeerOutage = 0x25,
     PeerBulk = 0x2c,
     ClientOperate = 0x40,
     ClientScan = 0x41,
@@ -104,13 +107,15 @@ pub enum Opcode {
     ClientAcceptClock = 0x56,
     ClientLearnTopology = 0x57,
     ClientFollow = 0x58,
+    ClientAutoRemove = 0x59,
+    ClientSetAutoRemove = 0x5a,
     ClientActivity = 0x5c,
     ClientDiskSpace = 0x5d,
     ClientConfigureKeyspace = 0x5e,
 }
 
 impl Opcode {
-    const ALL: [Self; 47] = [
+    const ALL: [Self; 50] = [
         Self::Hello,
         Self::Welcome,
         Self::Trace,
@@ -158,6 +163,9 @@ impl Opcode {
         Self::ClientHot,
         Self::ClientBatch,
         Self::PeerBatch,
+        Self::PeerOutage,
+        Self::ClientAutoRemove,
+        Self::ClientSetAutoRemove,
     ];
 
     /// The first version that has this kind of message.
@@ -209,6 +217,9 @@ impl Opcode {
             Self::ClientScanAttributes => Version::S3,
             Self::ClientConfigureKeyspace => Version::DEFAULT_LEVELS,
             Self::ClientFollow => Version::WITNESSES,
+            Self::PeerOutage | Self::ClientAutoRemove | Self::ClientSetAutoRemove => {
+                Version::AUTO_REMOVE
+            }
         }
     }
 

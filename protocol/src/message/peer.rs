@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::{DataId, Epoch, KeyspaceId, NodeId, PartitionId};
 use crate::key::Key;
+use crate::message::auto_remove::OutageReport;
 use crate::message::batch::{BatchCall, KeyReplies};
 use crate::message::commits::Commits;
 use crate::message::gather::{Gather, Gathered};
@@ -248,6 +249,9 @@ pub enum PeerRequest {
     Relay(Relay),
     /// Show the first keys of many partitions, or tally them.
     Gather(Gather),
+    /// Report which members are down. The reply echoes this reading of the sender's monotonic
+    /// clock, which bounds its age.
+    Outage(u64),
 }
 
 /// A node's reply to another node.
@@ -298,6 +302,8 @@ pub enum PeerReplyBody {
     Receipted(Outcome, Box<RegionalReceipt>),
     /// The reply to [`PeerRequest::Gather`].
     Gathered(Box<Gathered>),
+    /// The reply to [`PeerRequest::Outage`].
+    Outage(u64, Box<OutageReport>),
     /// The reply to [`PeerRequest::Batch`].
     #[serde(skip)]
     Batch(KeyReplies),

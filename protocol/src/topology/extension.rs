@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{DefaultLevels, FormerName, Topology};
+use super::{AutoRemove, DefaultLevels, FormerName, Topology};
 use crate::id::{Epoch, KeyspaceId, NodeId};
 use crate::version::Version;
 
@@ -40,6 +40,9 @@ pub struct Extension {
     /// with an older topology may still send them as the default.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub levels: BTreeMap<KeyspaceId, DefaultLevels>,
+    /// The automatic removal of dead nodes.
+    #[serde(default, skip_serializing_if = "AutoRemove::is_unused")]
+    pub auto_remove: AutoRemove,
 }
 
 /// A whole topology.
@@ -97,6 +100,7 @@ impl Extension {
             renamed: BTreeMap::new(),
             former_names: Vec::new(),
             levels: BTreeMap::new(),
+            auto_remove: AutoRemove::default(),
         }
     }
 
@@ -126,6 +130,9 @@ impl Extension {
         }
         if !self.levels.is_empty() {
             self.require(Version::DEFAULT_LEVELS, "a region-aware default level")?;
+        }
+        if !self.auto_remove.is_unused() {
+            self.require(Version::AUTO_REMOVE, "auto-remove")?;
         }
         let mut needed = self.clients.values();
         needed.try_for_each(|needed| self.require(*needed, "a rule of a keyspace"))
@@ -159,6 +166,8 @@ impl Extension {
         extension.renamed.retain(|id, _| is_listed(id));
         extension.levels.retain(|id, _| exists(id));
         extension.keep_deleted.retain(|id, _| exists(id));
+        let drained = &mut extension.auto_remove.drained;
+        drained.retain(|node| topology.member(*node).is_some());
         Extended {
             topology,
             extension,

@@ -4,6 +4,7 @@
 //! The types are in this crate because clients route by them. `dunlin-membership` computes them.
 
 mod assignment;
+mod auto_remove;
 mod change;
 mod dropping;
 mod extension;
@@ -26,6 +27,7 @@ use crate::key::Partitioning;
 use crate::key_prefix::KeyPrefix;
 
 pub use self::assignment::Assignment;
+pub use self::auto_remove::AutoRemove;
 pub use self::change::{Change, MemberChange, Moving};
 pub use self::dropping::DropWait;
 pub use self::extension::{Extended, Extension, NeedsFinish};

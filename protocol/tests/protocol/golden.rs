@@ -6,6 +6,7 @@
 mod hot;
 mod version_2;
 mod version_3_attributes;
+mod version_3_auto_remove;
 mod version_3_batches;
 mod version_3_blocks;
 mod version_3_clock;

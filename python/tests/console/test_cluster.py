@@ -103,6 +103,18 @@ def test_killed_nodes_are_told(
     assert dunlin_client.get("a") == b"2"
 
 
+def test_auto_remove_says_why_it_does_not_act(page: Page, dunlin_cluster: Cluster) -> None:
+    dunlin_cluster.run("node", "auto-remove", "--after", "1h")
+    try:
+        page.goto(f"{dunlin_cluster.urls[0]}/console")
+        expect(page.get_by_text("Auto-remove is on")).to_be_visible()
+        dunlin_cluster.nodes[2].stop()
+        findings = page.get_by_role("list", name="Findings")
+        expect(findings).to_contain_text("Auto-remove will not remove node 3: ")
+    finally:
+        dunlin_cluster.run("node", "auto-remove", "--off")
+
+
 def check_probes(http: httpx.Client) -> None:
     """Checks that `/readyz` says what real requests find."""
     assert http.get("/readyz").status_code == 200

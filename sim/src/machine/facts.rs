@@ -3,8 +3,9 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use dunlin_membership::Placement;
 use dunlin_node::{Node, Server};
-use dunlin_protocol::{Key, KeyspaceId, Mark, Millis, RecordHead, Tick, Topology};
+use dunlin_protocol::{Key, KeyspaceId, Mark, Millis, NodeId, RecordHead, Tick, Topology};
 
 use super::Machine;
 
@@ -28,6 +29,14 @@ pub(crate) struct Adoption {
     pub(crate) after: Arc<Topology>,
 }
 
+/// A node has proposed the automatic removal of a member.
+pub(crate) struct Removal {
+    pub(crate) at: Tick,
+    pub(crate) by: usize,
+    pub(crate) node: NodeId,
+    pub(crate) before: Arc<Placement>,
+}
+
 /// What has happened on all machines, in order.
 #[derive(Default)]
 pub(crate) struct Facts {
@@ -36,6 +45,10 @@ pub(crate) struct Facts {
     pub(crate) collections: Vec<Collected>,
     pub(crate) adoptions: Vec<Adoption>,
     pub(crate) overloaded_at: Option<Tick>,
+    /// The proposals that have not been checked yet.
+    pub(crate) removals: Vec<Removal>,
+    /// The free space that all disks report, if any.
+    pub(crate) free_bytes: Option<u64>,
 }
 
 /// The state of a node after its last input on its own volume.
@@ -75,6 +88,17 @@ impl Machine {
                 key,
                 head,
             });
+        }
+        if let Some(removed) = node.take_proposed_removal() {
+            facts.removals.push(Removal {
+                at: self.clock.now(),
+                by: self.number,
+                node: removed,
+                before: node.placement().clone(),
+            });
+        }
+        if let Some(bytes) = facts.free_bytes {
+            node.assume_free_bytes(bytes);
         }
         if !std::mem::replace(&mut observed.is_confirmed, node.is_clock_confirmed()) {
             observed.confirmed_since = self.clock.now();
@@ -131,12 +155,15 @@ impl Machine {
         }
     }
 
+    /// Returns whether the node is up on its own volume, and not paused.
+    pub(crate) fn is_running(&self) -> bool {
+        let power = self.power.borrow();
+        !power.is_down() && !power.is_paused() && self.engine().is_some()
+    }
+
     /// Returns the cluster time that the node goes by, if a majority or its region confirms it.
     pub(crate) fn time(&self) -> Option<Millis> {
-        let power = self.power.borrow();
-        let is_running = !power.is_down() && !power.is_paused() && self.engine().is_some();
-        let has_time = is_running && self.observed.borrow().has_time;
-        drop(power);
+        let has_time = self.is_running() && self.observed.borrow().has_time;
         self.probe().filter(|_| has_time)?.inspect(Node::time)
     }
 

@@ -157,6 +157,14 @@ impl Network {
         self.distances.region_of(site)
     }
 
+    /// Returns whether a fault drops all packets from one site to another.
+    pub(crate) fn is_cut(&self, from: Site, to: Site) -> bool {
+        self.effects.iter().any(|(_, it)| {
+            it.blocks(from, to, &self.distances)
+                || it.on_link(from, to).is_some_and(|(loss, _)| loss >= 1.0)
+        })
+    }
+
     /// Returns how many packets and operations a fault hit.
     pub(crate) fn hits(&self, fault: usize) -> u64 {
         self.hits.get(fault).copied().unwrap_or(0)

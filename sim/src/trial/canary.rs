@@ -40,6 +40,7 @@ fn catchers(canary: Canary) -> &'static [Invariant] {
         Canary::FailedReadIsDamage => &[Invariant::Recovers],
         Canary::ChunksStayRotten => &[Invariant::AllIsWell],
         Canary::ClockStepIsAdopted => &[Invariant::TimeHolds],
+        Canary::RemovalTrustsOneView => &[Invariant::RemovalsAreJustified],
         _ => &[Invariant::Linearizable],
     }
 }
@@ -53,6 +54,7 @@ pub(super) fn needs(canary: Canary) -> &'static [Part] {
         Canary::LocalQuorumIsOne => &[Part::Plain, Part::Partitions, Part::Homes],
         Canary::BatchIgnoresStamps => &[Part::Plain, Part::Partitions, Part::Batches],
         Canary::RedisIgnoresVersion => &[Part::Redis],
+        Canary::RemovalTrustsOneView => &[Part::AutoRemove],
         _ => &[],
     }
 }

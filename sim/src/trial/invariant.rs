@@ -46,6 +46,10 @@ pub(super) enum Invariant {
     QuorumsMeet,
     /// Running nodes ignore a step of their clocks.
     TimeHolds,
+    /// Auto-remove takes only a node that alone was down for long enough, and can be spared.
+    RemovalsAreJustified,
+    /// It does take such a node.
+    DeadNodesGo,
 }
 
 impl Invariant {
@@ -73,6 +77,8 @@ impl Invariant {
             Self::NamesHold => "a name means the wrong keyspace",
             Self::QuorumsMeet => "successive quorums do not intersect",
             Self::TimeHolds => "the cluster adopts a wrong time",
+            Self::RemovalsAreJustified => "a node is removed although that is forbidden",
+            Self::DeadNodesGo => "a dead node is not removed",
         }
     }
 

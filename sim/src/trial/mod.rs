@@ -18,6 +18,7 @@ mod operator;
 mod part;
 mod plan;
 mod play;
+mod removals;
 pub mod scale;
 mod settling;
 mod tombstones;

@@ -74,6 +74,8 @@ parts! {
     Invitations = "invitations",
     /// A member renews its certificate.
     Renewal = "renewal",
+    /// Auto-remove is on during an outage, which may or may not justify a removal.
+    AutoRemove = "auto-remove",
     /// Nodes, clients or regions are cut off.
     Partitions = "partitions",
     /// Packets are lost, duplicated, damaged or late.

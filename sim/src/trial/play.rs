@@ -27,7 +27,7 @@ use super::users::tenant::Tenant;
 use super::users::user::User;
 use super::users::watcher::Watcher;
 use super::users::workload::Phase;
-use super::{observer, tombstones};
+use super::{observer, removals, tombstones};
 use crate::random::Random;
 use crate::world::trouble::Origin;
 
@@ -58,6 +58,14 @@ struct Cast {
 pub(super) async fn play(journal: Rc<Journal>, random: &Random) -> Option<()> {
     let mut cast = Box::pin(Cast::connect(journal.clone(), random)).await;
     spawn_local(observer::observe(journal.clone()));
+    if journal
+        .plan
+        .rounds
+        .iter()
+        .any(|it| it.parts.has(Part::AutoRemove))
+    {
+        spawn_local(removals::watch(journal.clone()));
+    }
     spawn_local(do_chores(journal.clone()));
     for number in 0..journal.plan.rounds.len() {
         journal.acted.borrow_mut().push(Parts::default());
@@ -225,10 +233,12 @@ impl Cast {
             || operator.has_lost_machines()
             || operator.has_wrong_time()
             || world.machines.iter().any(|it| it.is_locked_out.get())
-            || journal
-                .round()
-                .parts
-                .has_any(&[Part::Rot, Part::FailedReads, Part::Rollback]);
+            || journal.round().parts.has_any(&[
+                Part::Rot,
+                Part::FailedReads,
+                Part::Rollback,
+                Part::AutoRemove,
+            ]);
         let left = (journal.healed_at() + SERVES_WITHIN).since(journal.now());
         if !is_slow && timeout(left, await_health(world)).await.is_err() {
             self.demand(Phase::Final).await;

@@ -27,7 +27,7 @@ use self::trouble::Played;
 use self::witness::Witness;
 use crate::clock::SimClock;
 use crate::machine::certificates::Certificates;
-use crate::machine::facts::{Adoption, Collected, Facts};
+use crate::machine::facts::{Adoption, Collected, Facts, Removal};
 use crate::machine::member::Role;
 use crate::machine::settings::Settings;
 use crate::machine::{Hunted, Machine, Parts};
@@ -252,6 +252,16 @@ impl World {
     /// Returns the first adoption of each topology since the bootstrap, in order.
     pub(crate) fn adoptions(&self) -> Vec<Adoption> {
         self.facts.borrow().adoptions.clone()
+    }
+
+    /// Returns the automatic removals that were proposed since the last call.
+    pub(crate) fn take_removals(&self) -> Vec<Removal> {
+        std::mem::take(&mut self.facts.borrow_mut().removals)
+    }
+
+    /// Lets all disks report this much free space.
+    pub(crate) fn report_free_bytes(&self, bytes: u64) {
+        self.facts.borrow_mut().free_bytes = Some(bytes);
     }
 
     /// Returns when a node last refused work because it had too much.

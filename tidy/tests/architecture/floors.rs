@@ -26,6 +26,7 @@ const FLOORS: &[(&str, &[&str])] = &[
     (
         "membership/src",
         &[
+            "auto_remove",
             "bootstrap changing first_format founding keyspaces push_pull replication roll_call",
             "placement proposal swim topology_codec",
         ],
@@ -76,7 +77,7 @@ const FLOORS: &[(&str, &[&str])] = &[
         &[
             "canary play",
             "judge operator settling users",
-            "coverage observer tombstones",
+            "coverage observer removals tombstones",
             "journal",
             "plan",
             "invariant part",
@@ -85,7 +86,7 @@ const FLOORS: &[(&str, &[&str])] = &[
     (
         "client/src",
         &[
-            "deletion deprecated inspection load lock",
+            "auto_remove deletion deprecated inspection load lock",
             "background changes client comparison count hot keyspaces pinning regions renewal repair request scan upgrade",
             "chunks",
             "connecting",

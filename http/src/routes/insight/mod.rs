@@ -1,6 +1,7 @@
 //! Routes that show how the cluster is. The console needs them, and any other client may use them.
 //! None of them changes anything.
 
+mod auto_remove;
 mod availability;
 pub(super) mod backups;
 pub(super) mod nodes;

@@ -18,6 +18,7 @@ use serde::Serialize;
 use tokio::task::JoinSet;
 use utoipa::ToSchema;
 
+use super::auto_remove::AutoRemove;
 use super::availability::Availability;
 use super::node_timeout;
 use crate::problem::Problem;
@@ -39,6 +40,9 @@ struct Nodes {
     nodes: Vec<NodeReport>,
     /// What their state means for requests.
     availability: Availability,
+    /// The automatic removal of dead nodes. Missing if the node has not answered in time.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    auto_remove: Option<AutoRemove>,
 }
 
 /// A member and its self-reported state.
@@ -177,6 +181,8 @@ pub(crate) async fn nodes(
         let node_timeout = node_timeout(&client, onward, Some(deadline.left()));
         asked.spawn(boxed(ask(client.clone(), member.node, node_timeout)));
     }
+    let timeout = node_timeout(&client, Duration::ZERO, Some(deadline.left()));
+    let removal = client.auto_remove_of(seen.node, timeout).await.ok();
     let mut answers: BTreeMap<_, _> = asked.join_all().await.into_iter().collect();
     let mut reports = Reports::default();
     let answered = answers.values().flatten().map(|(status, ..)| status);
@@ -212,6 +218,7 @@ pub(crate) async fn nodes(
         node: seen.node.0,
         nodes: topology.members.iter().map(describe).collect(),
         availability: availability::Availability::of(&topology, &reports, &rights).into(),
+        auto_remove: removal.map(|it| AutoRemove::new(it, &topology, &rights)),
     }))
 }
 

@@ -36,10 +36,11 @@ pub(crate) async fn status(common: &Common, output: &mut Output) -> Result<(), F
         let answering: Vec<_> = answering.map(|(node, _)| *node).collect();
         warn_of_expiry(common, client, answering.iter().copied()).await?;
         crate::cli::admin::clock::warn_of_difference(client);
-        let (lags, ages) = tokio::join!(
+        let (lags, ages, removal) = tokio::join!(
             biased;
             Lags::ask(client, answering, common.timeout),
-            backups::Ages::ask(client, common.timeout)
+            backups::Ages::ask(client, common.timeout),
+            client.auto_remove_of(seen.node, common.timeout)
         );
         let mut topology = client.topology();
         if seen.epoch > topology.epoch {
@@ -50,9 +51,10 @@ pub(crate) async fn status(common: &Common, output: &mut Output) -> Result<(), F
             Some((member.node, Expiry::of_der(&certificate).ok()?))
         });
         let ends: BTreeMap<_, _> = ends.collect();
-        Ok((seen, answers, topology, ends, lags, ages, client.clone()))
+        let upkeep = (lags, ages, removal.ok());
+        Ok((seen, answers, topology, ends, upkeep, client.clone()))
     });
-    let (seen, answers, topology, ends, lags, ages, client) = asked.await?;
+    let (seen, answers, topology, ends, (lags, ages, removal), client) = asked.await?;
     let rights = client.rights();
     let all = States::new(
         answers
@@ -96,6 +98,7 @@ pub(crate) async fn status(common: &Common, output: &mut Output) -> Result<(), F
         object.insert("availability".to_owned(), json!(availability));
         object.insert("moving_partitions".to_owned(), moves.partitions.into());
         object.insert("obstacles".to_owned(), obstacles.into());
+        object.insert("auto_remove".to_owned(), json!(removal));
         object.extend(failure.iter().flat_map(Failure::to_json));
         output.object(object)?;
         return failure.map_or(Ok(()), Err);
@@ -151,12 +154,18 @@ pub(crate) async fn status(common: &Common, output: &mut Output) -> Result<(), F
     ages.print(&topology, output)?;
     moves::print(&moves, output)?;
     obstacles.iter().try_for_each(|line| output.line(line))?;
+    if let Some(removal) = removal.filter(|it| it.after_millis.is_some()) {
+        output.line(removal.text)?;
+    }
     explanations::print(&availability, output)?;
     failure.map_or(Ok(()), Err)
 }
 
 /// Returns the cluster's state as seen by the node of `--at`, or by any node without it.
-async fn fetch_status(common: &Common, client: &Client) -> Result<ClusterStatus, Failure> {
+pub(crate) async fn fetch_status(
+    common: &Common,
+    client: &Client,
+) -> Result<ClusterStatus, Failure> {
     Ok(match common.at {
         Some(_) => {
             client

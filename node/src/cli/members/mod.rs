@@ -1,5 +1,6 @@
 //! `dunlin node`: members join, leave and replace each other.
 
+mod auto_remove;
 mod draining;
 mod folder;
 mod invite;
@@ -23,6 +24,7 @@ use dunlin_node::config::{check_public_address, host_of};
 use dunlin_protocol::Change;
 use dunlin_protocol::forms::{is_word, parse_integer};
 
+use self::auto_remove::{AutoRemove, RawAutoRemove, auto_remove};
 use self::draining::{Drain, RawDrain, drain};
 use self::invite::{Invite, invite, renew};
 use self::join::{Join, JoinKind, New, join};
@@ -55,6 +57,7 @@ Examples:
                                       Run several nodes on a large machine
   dunlin node replace 2               Invite a machine to replace node 2
   dunlin node leave 3
+  dunlin node auto-remove --after 1h  Rebuild the replicas of dead nodes
   dunlin node set 2 --address 10.0.0.9:7400
   dunlin node drain 2                 Prepare node 2 for maintenance
   dunlin node wait                    Wait for rebalancing to finish")]
@@ -140,6 +143,12 @@ enum RawTask {
         #[arg(long)]
         force: bool,
     },
+    /// Remove dead nodes automatically, and rebuild their replicas
+    ///
+    /// Off by default. A node is removed only if no other node is down, and every keyspace keeps
+    /// its quorum, its replica count, its spread over zones and enough disk space. Drains and
+    /// upgrades pause it. As with `leave`, writes below a quorum that only that node has are lost.
+    AutoRemove(RawAutoRemove),
     /// Change a node's address, region, zone, host or weight
     ///
     /// The cluster rebalances if the change requires it.
@@ -172,6 +181,7 @@ pub(crate) enum Node {
     Join(Join),
     Renew { node: NodeId, lifetime: Duration },
     Leave(Leave),
+    AutoRemove(AutoRemove),
     Set(Set),
     Drain(Drain),
     Wait,
@@ -246,6 +256,7 @@ impl TryFrom<RawNode> for Node {
                 no_wait,
                 force,
             }),
+            RawTask::AutoRemove(raw) => Self::AutoRemove(raw.try_into()?),
             RawTask::Set(raw) => Self::Set(raw.try_into()?),
             RawTask::Drain(raw) => Self::Drain(raw.try_into()?),
             RawTask::Wait => Self::Wait,
@@ -295,7 +306,9 @@ pub(crate) async fn run(common: &Common, task: Node, output: &mut Output) -> Res
         Node::Invite(invite) => invite.yes,
         Node::Leave(leave) => leave.yes,
         Node::Set(set) => set.yes,
-        Node::Join(_) | Node::Renew { .. } | Node::Drain(_) | Node::Wait => true,
+        Node::Join(_) | Node::Renew { .. } | Node::AutoRemove(_) | Node::Drain(_) | Node::Wait => {
+            true
+        }
     };
     if !is_sure && (common.json || !io::stdin().is_terminal()) {
         let message =
@@ -314,6 +327,7 @@ pub(crate) async fn run(common: &Common, task: Node, output: &mut Output) -> Res
             Box::pin(renew(common, client, node, lifetime, output)).await
         }
         Node::Leave(task) => leave(common, client, task, output).await,
+        Node::AutoRemove(task) => Box::pin(auto_remove(common, client, task, output)).await,
         Node::Set(wanted) => set(common, client, wanted, output).await,
         Node::Drain(wanted) => drain(common, client, wanted, output).await,
         Node::Wait => {

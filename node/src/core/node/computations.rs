@@ -15,7 +15,11 @@ impl Node {
                 self.gossip.take_decided(topology);
             }
             let of_gossip = || self.gossip.topologies.computations.pop_front();
-            let Some(computation) = job.computation.take().or_else(of_gossip) else {
+            let of_job = job
+                .computation
+                .take()
+                .or_else(|| job.outage.computation.take());
+            let Some(computation) = of_job.or_else(of_gossip) else {
                 return;
             };
             if let Some(computed) = out.compute(computation) {
@@ -29,6 +33,7 @@ impl Node {
             Product::Received(decoded) => self.gossip.take_received(decoded, out),
             Product::Prepared(prepared, file) => self.gossip.topologies.submit(prepared, file, out),
             Product::Leftovers(found) => self.gossip.topologies.take_leftovers(found),
+            Product::Forecast(it) => self.machines.jobs.topology.outage.take_forecast(it),
             Product::Stored(stored) => {
                 self.with_jobs(now, out, |jobs, cx| jobs.topology.take_stored(stored, cx))
             }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dunlin_protocol::message::{Health, RepairStatus};
+use dunlin_protocol::message::{AutoRemoveStatus, Health, RepairStatus};
 use dunlin_protocol::system::Backups;
 use dunlin_protocol::{ClusterId, Epoch, KeyspaceId, Millis, NodeId, Now, PartitionId};
 
@@ -61,6 +61,8 @@ pub struct NodeMetrics {
     pub slow_steps: u64,
     /// How far it is with catch-up and collection.
     pub repair: RepairStatus,
+    /// What auto-remove is doing.
+    pub auto_remove: AutoRemoveStatus,
     /// Where its engine has the record of the backups, if it is a replica of that.
     pub backups_at: Option<(KeyspaceId, PartitionId)>,
 }
@@ -150,6 +152,7 @@ impl Node {
             longest_step: self.delays.longest_step(),
             slow_steps: self.delays.slow_steps,
             repair: self.repair_status(now),
+            auto_remove: self.auto_remove_status(now),
             backups_at: has_backups
                 .then(|| (self.stored(KeyspaceId::SYSTEM, partition), partition)),
         }

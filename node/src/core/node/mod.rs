@@ -1,6 +1,7 @@
 //! [`Node`]: a node without its disk, its network and its clocks.
 
 mod activity;
+mod auto_remove;
 mod computations;
 mod damage;
 mod feed;
@@ -21,7 +22,7 @@ use std::sync::Arc;
 
 use dunlin_membership::Placement;
 use dunlin_protocol::message::Life;
-use dunlin_protocol::message::{DiskSpace, PeerReply};
+use dunlin_protocol::message::{DiskSpace, PeerReply, PeerReplyBody};
 use dunlin_protocol::{
     DataId, Epoch, HybridClock, KeyspaceId, Mark, Millis, NodeId, Now, PartitionId, Status, Tick,
     Times, Version,
@@ -448,6 +449,9 @@ impl Node {
             self.gossip
                 .handle_reply(from, id.0, &reply, now, &mut self.peers);
             self.confirm_clock(now);
+        } else if let PeerReplyBody::Outage(asked_at, report) = reply.body {
+            let outage = &mut self.machines.jobs.topology.outage;
+            outage.take_report(from, Tick(asked_at), *report);
         } else {
             if self.gossip.timekeeper.check_reply(from, reply.now) {
                 self.moment = None;
@@ -472,6 +476,7 @@ impl Node {
             self.with_machines(judging, out, Machines::handle_round);
             self.heal(judging, out);
             self.inspect(judging);
+            self.watch_outage(judging, out);
         }
         // Nothing is removed by a time that no majority has confirmed.
         if self.clock.is_confirmed() {

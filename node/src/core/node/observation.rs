@@ -1,6 +1,6 @@
 //! What a simulation's checkers need to know of a node.
 
-use dunlin_protocol::{Key, KeyspaceId, RecordHead};
+use dunlin_protocol::{Key, KeyspaceId, NodeId, RecordHead};
 
 use super::Node;
 
@@ -10,6 +10,18 @@ impl Node {
     #[doc(hidden)]
     pub fn take_drops(&mut self) -> Vec<(KeyspaceId, Key, RecordHead)> {
         self.replica.drops.replace(Vec::new()).unwrap_or_default()
+    }
+
+    /// Returns the member whose automatic removal the node has proposed since the last call.
+    #[doc(hidden)]
+    pub fn take_proposed_removal(&mut self) -> Option<NodeId> {
+        self.machines.jobs.topology.outage.proposed.take()
+    }
+
+    /// Sets the free space of a simulated disk, which has no file system to measure.
+    #[doc(hidden)]
+    pub fn assume_free_bytes(&mut self, bytes: u64) {
+        self.disk_space.get_or_insert_default().free_bytes = bytes;
     }
 
     /// Returns whether a majority of all members has confirmed the node's clock.

@@ -129,6 +129,10 @@ impl Node {
                 }
                 None
             }
+            PeerRequest::Outage(asked_at) => {
+                let report = self.outage_report(judging).into();
+                Some((asker, PeerReplyBody::Outage(asked_at, report)))
+            }
             PeerRequest::Ping => Some((asker, PeerReplyBody::Pong)),
             PeerRequest::Change(change) => {
                 self.with_jobs(judging, out, |jobs, cx| {
@@ -192,6 +196,7 @@ impl Node {
             | ClientRequest::Feed(_)
             | ClientRequest::Follow(..)
             | ClientRequest::EditKeyspace(..)
+            | ClientRequest::SetAutoRemove(..)
             | ClientRequest::ConfigureKeyspace(..)
             | ClientRequest::ChangeRegions { .. } => true,
             // There may be no other node that could do a recovery.
@@ -327,6 +332,14 @@ impl Node {
                 };
                 self.reply_client(now, to, ReplyBody::Outcome(outcome), out);
             }
+            ClientRequest::AutoRemove => {
+                let status = ReplyBody::AutoRemove(self.auto_remove_status(now).into());
+                self.reply_client(now, to, self.visible_to(rights, status), out);
+            }
+            ClientRequest::SetAutoRemove(millis, epoch) => self.with_jobs(now, out, |jobs, cx| {
+                jobs.topology
+                    .set_auto_remove(millis, waiter(Some(epoch)), cx)
+            }),
             ClientRequest::DiskSpace => {
                 self.reply_client(now, to, ReplyBody::DiskSpace(self.disk_space), out);
             }
@@ -401,7 +414,8 @@ impl Node {
 
     fn set_drained(&mut self, now: Now, to: ReplyTo, is_drained: bool, out: &mut dyn Outbox) {
         self.is_drained = is_drained;
-        let left = self.machines.coordinator.serving();
+        // The node must not be stopped before auto-remove knows why.
+        let left = self.machines.coordinator.serving() + usize::from(self.record_drain(now, out));
         tracing::info!(is_drained, left, "the node is being drained");
         let outcome = Outcome {
             number: i64::try_from(left).ok(),

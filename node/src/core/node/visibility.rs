@@ -36,6 +36,10 @@ impl Node {
                 let names = topology.live_keyspaces().map(|it| it.name.as_str());
                 *reason = rights.redact(std::mem::take(reason), names);
             }
+            ReplyBody::AutoRemove(status) => {
+                let names = topology.live_keyspaces().map(|it| it.name.as_str());
+                status.text = rights.redact(std::mem::take(&mut status.text), names);
+            }
             ReplyBody::Activity(activity) => hide(&mut activity.repair),
             ReplyBody::Repair(repair) => hide(repair),
             _ => {}

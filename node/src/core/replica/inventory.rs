@@ -16,6 +16,8 @@ use crate::core::holdings::Holdings;
 
 /// Changes are undone for this many seconds before a partition's latest, as in the engine.
 const RECENT_SECONDS: u64 = 8;
+/// The approximate overhead of a stored record.
+const RECORD_BYTES: u128 = 32;
 /// Spreads the multipliers of keyspaces over all bits. It is even, so that they are odd.
 const SPREAD: u128 = 0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c836;
 
@@ -265,6 +267,23 @@ impl Inventory {
             }
         }
         root
+    }
+
+    /// Returns the relative size of each occupied partition, by its assignment.
+    pub(crate) fn weights(&self, topology: &Topology) -> BTreeMap<(u16, PartitionId), u128> {
+        let mut weights = BTreeMap::new();
+        let weight = |it: &Held| {
+            u128::from(it.size.bytes) + RECORD_BYTES * u128::from(it.size.keys + it.tombstones)
+        };
+        for (lead, contents) in &self.contents {
+            if let Some(keyspace) = topology.keyspace(lead.keyspace) {
+                let sum: u128 = contents.held.values().map(weight).sum();
+                *weights
+                    .entry((keyspace.assignment, lead.partition))
+                    .or_default() += sum;
+            }
+        }
+        weights
     }
 
     /// Returns the keyspaces of a lead unit's group that hold anything there, with their roots.

@@ -240,6 +240,7 @@ impl Replica {
             PeerRequest::Topology { .. }
             | PeerRequest::Found { .. }
             | PeerRequest::Ping
+            | PeerRequest::Outage(_)
             | PeerRequest::Commits(_)
             | PeerRequest::Change(_)
             | PeerRequest::OperateAt(..)

@@ -92,7 +92,7 @@ pub(super) fn configure(
     }))
 }
 
-fn in_next_epoch(topology: &Topology) -> Topology {
+pub(super) fn in_next_epoch(topology: &Topology) -> Topology {
     Topology {
         epoch: Epoch(topology.epoch.0 + 1),
         ..topology.clone()

@@ -5,10 +5,12 @@
 //! of the members that keep the topology. They take turns, because one that lives may still be
 //! unable to work.
 
+mod auto_remove;
 mod drops;
 mod extending;
 mod lost;
 mod newcomers;
+mod outage;
 mod planning;
 mod recovery;
 mod renames;
@@ -28,6 +30,7 @@ use dunlin_protocol::{
 use dunlin_protocol::{ExtendedSettings, KeyspaceEdit};
 
 use self::drops::DropWaiter;
+use self::outage::Outage;
 use self::planning::Plan;
 use self::recovery::is_superseded;
 use self::recovery::refuse_recovery;
@@ -58,6 +61,7 @@ enum Task {
     Rename(KeyspaceId, String),
     LeaveRegion(KeyspaceId, String),
     Chore(Chore),
+    AutoRemove(auto_remove::Edit),
     /// Frees the former names that no quorum goes by any more.
     FreeNames,
 }
@@ -89,6 +93,7 @@ pub(crate) struct Reconfigurer {
     /// The members that have copied each partition.
     copied: BTreeMap<Moving, BTreeSet<NodeId>>,
     soundness: Soundness,
+    pub(crate) outage: Outage,
     /// This node's damaged replicas whose loss an operator has just accepted.
     pub(crate) accepted: BTreeSet<Moving>,
     /// Its copying replicas whose sources an operator has just given up.
@@ -319,6 +324,7 @@ impl Reconfigurer {
                 self.next_change(cx)
             }
             Step::Writing(proposal) | Step::Asking(proposal) if outcome.status == Status::Ok => {
+                self.audit_removal();
                 let next = &proposal.next.topology;
                 let message = format!("the topology of epoch {} is in effect", next.epoch);
                 // This node may have learned of it from another one before.
@@ -471,7 +477,7 @@ impl Reconfigurer {
         let Some(condition) = self.end_computing(cx) else {
             return;
         };
-        let (next, value) = match plan {
+        let (next, value) = match plan.and_then(|it| self.confirm_removal(cx).map(|()| it)) {
             Ok(plan) => plan,
             Err(outcome) => return self.end_change(outcome, cx),
         };

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use dunlin_membership::{Losses, leave_region, next_topology_with};
 use dunlin_protocol::{Change, Extended, Millis, NodeId, Outcome, Status, Topology};
 
-use super::{Task, Waiter, Wanted, extending, lost, renames};
+use super::{Task, Waiter, Wanted, auto_remove, extending, lost, renames};
 use crate::core::context::Context;
 
 pub(super) struct Plan {
@@ -52,6 +52,7 @@ impl Plan {
                 leave_region(present, *keyspace, region).map(extend)
             }
             Task::Chore(chore) => chore.next_topology(present).map(extend),
+            Task::AutoRemove(edit) => edit.apply(whole),
             Task::FreeNames => Ok(renames::free_names(whole, &self.fenced, self.now)),
         };
         let next = next.map_err(|error| Outcome::because(error.status(), error.to_string()))?;
@@ -73,6 +74,7 @@ impl Plan {
         }
         let mut next = renames::record(present, next, self.now);
         lost::note_losses(present, &mut next, is_alive);
+        auto_remove::note_replacements(present, &mut next);
         let encoded = extending::encode(&next)?;
         Ok((next, encoded))
     }

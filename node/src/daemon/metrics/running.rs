@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use dunlin_client::Health;
+use dunlin_client::{AutoRemoveState, AutoRemoveStatus, Health};
 use dunlin_protocol::KeyspaceId;
 
 use super::page::{Labels, Page};
@@ -41,6 +41,7 @@ pub(super) fn write(page: &mut Page, node: &NodeMetrics, transport: &TransportMe
     write_requests(page, node);
     write_scheduler(page, node);
     write_peers(page, node);
+    write_auto_remove(page, &node.auto_remove);
     let regions = transport.region_bytes.iter();
     page.counters(
         "dunlin_peer_region_sent_bytes",
@@ -71,6 +72,20 @@ pub(super) fn write(page: &mut Page, node: &NodeMetrics, transport: &TransportMe
         "dunlin_certificate_end_timestamp_seconds",
         "When the node's certificate expires, in seconds since 1970",
         transport.certificate_end.0 as f64 / 1e3,
+    );
+}
+
+fn write_auto_remove(page: &mut Page, status: &AutoRemoveStatus) {
+    let states = AutoRemoveState::ALL.iter().map(|state| {
+        let labels = vec![("state", state.word().to_owned())];
+        (labels, f64::from(*state == status.state))
+    });
+    let help = "1 for the state of auto-remove, 0 for the others. `dunlin status` shows the reason";
+    page.gauges("dunlin_auto_remove", help, states);
+    page.gauge(
+        "dunlin_auto_removed_nodes",
+        "Automatically removed nodes that no new node has replaced",
+        status.removed.len() as f64,
     );
 }
 

@@ -268,7 +268,10 @@ impl Server {
         match driver.disowned.take() {
             Some((Status::AlreadyRunning, why)) => Err(ServeError::AlreadyRunning { node, why }),
             Some((Status::LeftCluster, _)) => {
-                tracing::info!(%node, "{LEFT_CLUSTER}");
+                tracing::warn!(
+                    %node,
+                    "{LEFT_CLUSTER}. An operator or auto-remove has removed this node. To add the machine again, run `dunlin node invite`, and then `dunlin node join` here with a new data directory"
+                );
                 Ok(())
             }
             Some((_, why)) => Err(ServeError::Disowned { node, why }),

@@ -266,6 +266,9 @@ fn of_request(request: &ClientRequest, name: &dyn Fn(KeyspaceId) -> String) -> O
             Entry::new("invitation.use", "", "")
         }
         ClientRequest::Join(joining) => Entry::new("invitation.use", &joining.address, ""),
+        ClientRequest::SetAutoRemove(millis, _) => {
+            Entry::new("auto-remove.set", "", format!("after_millis={millis}"))
+        }
         ClientRequest::AcceptClock => Entry::new("clock.accept", "", ""),
         ClientRequest::LearnTopology(_) => Entry::new("topology.learn", "", ""),
         ClientRequest::Drain(true) => Entry::new("member.drain", "", ""),

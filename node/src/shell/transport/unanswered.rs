@@ -134,6 +134,7 @@ pub(super) fn is_dispensable(reply: &ClientReply) -> bool {
         ReplyBody::Admission(_)
         | ReplyBody::Versions(_)
         | ReplyBody::Repair(_)
+        | ReplyBody::AutoRemove(_)
         | ReplyBody::DiskSpace(_) => false,
     }
 }

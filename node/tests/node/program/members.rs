@@ -182,6 +182,56 @@ fn members_come_and_go_while_clients_write() {
 }
 
 #[test]
+fn a_dead_node_is_removed_without_a_command() {
+    let home = Home::new();
+    let dev = home.dev_with("d", 4, &["--partition-bits", "6"]);
+    let show = |line| home.dunlin(line).json()["auto_remove"].clone();
+    assert_eq!(show("node auto-remove --json")["state"], "off");
+    for (after, advice) in [("1s", "10s to 30d"), ("0", "--off"), ("5", "unit")] {
+        let refused = home
+            .dunlin(&format!("node auto-remove --after {after}"))
+            .expect(2);
+        assert!(refused.err.contains(advice), "{}", refused.err);
+    }
+    assert_eq!(show("node auto-remove --after 10s --json")["state"], "idle");
+
+    let written = home.with_client(async |client| {
+        let mut written = 0;
+        let mut pace = tokio::time::interval(std::time::Duration::from_millis(50));
+        while client.topology().members.len() == 4 {
+            assert!(written < 4_000, "{}", show("status --json"));
+            pace.tick().await;
+            let key = format!("k{written}");
+            while client.put(&key, written).await.is_err() {}
+            written += 1;
+            if written == 20 {
+                dev.kill(1);
+            }
+            client.refresh_topology().await.ok();
+        }
+        written
+    });
+    home.await_status(|all| all.len() == 3 && all.iter().all(|it| it["keys"] == written));
+    home.dunlin("verify --cluster").expect(0);
+    home.await_line("It has removed node 2");
+    assert_eq!(show("status --json")["removed"][0], 2);
+    let log = |node| fs::read_to_string(home.path(&format!("d/n{node}/log"))).expect("a log");
+    let logs = [1, 3, 4].map(log).concat();
+    for part in ["auto-remove.set", "will remove node 2 in", "member.leave"] {
+        assert!(logs.contains(part), "{part}: {logs}");
+    }
+
+    let returned = home.serve_until_it_ends("d/n2/config.toml");
+    assert!(
+        returned.err.contains("dunlin node invite"),
+        "{}",
+        returned.err
+    );
+    assert_eq!(show("node auto-remove --off --json")["state"], "off");
+    dev.stop();
+}
+
+#[test]
 fn a_dev_cluster_keeps_the_partitions_with_which_it_was_made() {
     let home = Home::new();
     for options in [&["--partition-bits", "6"][..], &[]] {

@@ -1,6 +1,7 @@
 //! Schedules of a few whole nodes, written by hand. Messages are held back, logs hang and clocks
 //! differ.
 
+mod auto_remove;
 mod avoiding;
 mod batches;
 mod blocks;

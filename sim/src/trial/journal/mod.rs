@@ -50,6 +50,8 @@ pub(super) struct Journal {
     /// The keys outside the plan that may hold large values, with their keyspace, and whether the
     /// operator has given their value up.
     pub(super) unplanned: RefCell<BTreeMap<(usize, Key), bool>>,
+    /// A node that auto-remove must spare at present, and why.
+    pub(super) spared: Cell<Option<(usize, &'static str)>>,
     topology: RefCell<Arc<Topology>>,
     last: Cell<Tick>,
 }
@@ -78,6 +80,7 @@ impl Journal {
             blackout: Cell::default(),
             parked: RefCell::default(),
             unplanned: RefCell::default(),
+            spared: Cell::default(),
             last: Cell::default(),
         }
     }

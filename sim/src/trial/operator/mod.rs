@@ -1,5 +1,6 @@
 //! `Operator`: changes members and keyspaces while the cluster is in use and in trouble.
 
+mod auto_remove;
 mod lost_values;
 mod recovery;
 mod rollback;
@@ -98,6 +99,7 @@ impl Operator {
             Part::Rename => Box::pin(self.rename(space)).await,
             Part::Regions => Box::pin(self.lose_region(random)).await,
             Part::Recover => Box::pin(self.lose_nodes(random)).await,
+            Part::AutoRemove => Box::pin(self.rely_on_auto_remove(node, random)).await,
             Part::Rollback => self.roll_back(random).await,
             Part::Invitations => {
                 self.say("invites a node");

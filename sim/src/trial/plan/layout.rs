@@ -1,6 +1,7 @@
 //! `Layout`: the machines of a seed, and their regions.
 
 use crate::random::Random;
+use crate::trial::part::{Part, Parts};
 use crate::world::ONLY_REGION;
 
 /// The regions of a seed are some of these, with round trips from 10 to 330 ms.
@@ -57,7 +58,7 @@ pub(in crate::trial) struct Layout {
 impl Layout {
     /// Draws a layout. That of a long trial has three nodes with data. If nodes may be lost,
     /// more layouts split evenly: half of the replicas is the boundary of a quorum.
-    pub(super) fn new(has_regions: bool, is_long: bool, loses: bool, random: &mut Random) -> Self {
+    pub(super) fn new(has_regions: bool, is_long: bool, parts: Parts, random: &mut Random) -> Self {
         let mut names = REGIONS;
         random.shuffle(&mut names);
         let mut sizes = IN_REGIONS.to_vec();
@@ -66,7 +67,11 @@ impl Layout {
         }
         sizes.retain(|(_, (sizes, _))| !is_long || sizes.iter().sum::<u8>() == 3);
         for (weight, (sizes, _)) in &mut sizes {
-            if loses && sizes.iter().sum::<u8>() == 6 {
+            // With three replicas, only a fourth node can be removed.
+            if parts.has(Part::AutoRemove) && sizes[0] == 4 {
+                *weight *= 8;
+            }
+            if parts.has_any(&[Part::Regions, Part::Recover]) && sizes.iter().sum::<u8>() == 6 {
                 *weight *= 4;
             }
         }

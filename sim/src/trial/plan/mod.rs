@@ -67,12 +67,7 @@ impl Plan {
         let (random, is_long) = (&mut seed.fork("plan", 0), preset.days.is_some());
         let has_regions = preset.draw_regions(random);
         let parts = preset.draw_parts(has_regions, &mut seed.fork("parts", 0));
-        let layout = Layout::new(
-            has_regions,
-            is_long,
-            parts.has_any(&[Part::Regions, Part::Recover]),
-            random,
-        );
+        let layout = Layout::new(has_regions, is_long, parts, random);
         let is_crowded = random.chance(0.04) && !has_regions && !is_long;
         let is_absent = parts.has(Part::Absence);
         let collects = random.chance(if is_absent { 0.3 } else { 0.02 }) || is_long;
@@ -177,6 +172,7 @@ impl Plan {
             Part::Homes,
             Part::Replicas,
             Part::Recover,
+            Part::AutoRemove,
         ];
         let is_fixed = !self.rounds.iter().any(|it| it.parts.has_any(&moving));
         self.spaces[self.keys[key].space]
