@@ -12,7 +12,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
@@ -66,7 +66,40 @@ def load_large(cluster: Cluster, folder: Path, count: int, mib: int) -> None:
         cluster.ask("put", f"large:{number}", "--file", file, "--keyspace", "data")
 
 
-def report(name: str, ran: Ran, keys: int, put_rate: float, size: int | None = None) -> None:
+def tasks(
+    cluster: Cluster, folder: Path, small: int, large: int, large_mib: int, percent: int
+) -> Iterator[tuple[str, Ran, int, int | None]]:
+    """Loads the values. Yields each task's name, cost, number of keys and bytes written."""
+    keys = small + large
+    cluster.ask("keyspace", "create", "data")
+    load(cluster, folder, range(small))
+    load_large(cluster, folder, large, large_mib)
+    cluster.ask("repair")
+
+    backup = ("backup", "create", folder / "backup", "--keyspace", "data", "--rate", 0)
+    full = measure(cluster, *backup)
+    yield "full backup", full, keys, full.told["written_bytes"]
+    load(cluster, folder, range(0, small, 100 // percent))
+    load_large(cluster, folder, large * percent // 100, large_mib)
+    more = measure(cluster, *backup)
+    yield "incremental backup", more, more.told["changes"], more.told["written_bytes"]
+    yield "verify", measure(cluster, "backup", "verify", folder / "backup"), keys, None
+    file = folder / "export.jsonl"
+    exported = measure(cluster, "export", file, "--keyspace", "data")
+    yield "export", exported, keys, file.stat().st_size
+
+    # Each of the two writes into a cluster that holds nothing else of this size.
+    cluster.ask("keyspace", "drop", "data", "--yes")
+    restored = measure(cluster, "restore", folder / "backup", "--yes")
+    if restored.told["keys"] != keys:
+        sys.exit(f"the restore has {restored.told['keys']} keys instead of {keys}")
+    yield "restore", restored, keys, None
+    cluster.ask("keyspace", "drop", "data", "--yes")
+    cluster.ask("keyspace", "create", "data")
+    yield "import", measure(cluster, "import", file, "--keyspace", "data"), keys, None
+
+
+def report(name: str, ran: Ran, keys: int, put_rate: float, size: int | None) -> None:
     rate = keys / ran.seconds
     cells = [name, f"{ran.seconds:.1f}", f"{rate:,.0f}", f"{rate / put_rate:.2f}"]
     cells += ["" if size is None else f"{size / 1e6:,.1f}", f"{ran.memory_bytes / 1e6:.0f}"]
@@ -82,7 +115,6 @@ def main() -> None:
     parser.add_argument("--percent", type=int, default=1, help="share that the increment has")
     parser.add_argument("--seconds", type=int, default=10, help="time for each put rate")
     options = parser.parse_args()
-    keys: int = options.keys + options.large
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=folder_on_disk())))
         cluster = Cluster(options.program, str(folder), stack.enter_context(Processes()))
@@ -91,34 +123,13 @@ def main() -> None:
             for it in (64, 256)
         )
         print(f"Puts a second: {usual:,.0f} with 64 clients, and {many:,.0f} with 256.")
-        cluster.ask("keyspace", "create", "data")
-        load(cluster, folder, range(options.keys))
-        load_large(cluster, folder, options.large, options.large_mib)
-        cluster.ask("repair")
         print("| Work | Seconds | Keys a second | Of the put rate with 256 | MB | Memory in MB |")
         print("|---|---:|---:|---:|---:|---:|")
-
-        backup = ("backup", "create", folder / "backup", "--keyspace", "data", "--rate", 0)
-        full = measure(cluster, *backup)
-        report("full backup", full, keys, many, full.told["written_bytes"])
-        load(cluster, folder, range(0, options.keys, 100 // options.percent))
-        load_large(cluster, folder, options.large * options.percent // 100, options.large_mib)
-        more = measure(cluster, *backup)
-        report("increment", more, more.told["changes"], many, more.told["written_bytes"])
-        report("verify", measure(cluster, "backup", "verify", folder / "backup"), keys, many)
-        file = folder / "export.jsonl"
-        exported = measure(cluster, "export", file, "--keyspace", "data")
-        report("export", exported, keys, many, file.stat().st_size)
-
-        # Each of the two writes into a cluster that holds nothing else of this size.
-        cluster.ask("keyspace", "drop", "data", "--yes")
-        restored = measure(cluster, "restore", folder / "backup", "--yes")
-        report("restore", restored, keys, many)
-        if restored.told["keys"] != keys:
-            sys.exit(f"the restore has {restored.told['keys']} keys instead of {keys}")
-        cluster.ask("keyspace", "drop", "data", "--yes")
-        cluster.ask("keyspace", "create", "data")
-        report("import", measure(cluster, "import", file, "--keyspace", "data"), keys, many)
+        sizes, done = (options.keys, options.large, options.large_mib, options.percent), []
+        for name, ran, keys, written in tasks(cluster, folder, *sizes):
+            report(name, ran, keys, many, written)
+            done.append(ran)
+        full, more = done[:2]
         size = more.told["written_bytes"] / full.told["written_bytes"]
         print(f"The increment takes {more.seconds / full.seconds:.1%} of the full backup's time,")
         print(f"and {size:.1%} of its size.")

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures batches, restore and import in turns with single requests. Needs wrk.
 
-compare.py includes these rows. CPU time covers all processes, including the client.
+`compare.py --only batches` runs it. CPU time covers all processes, including the client.
 """
 
 import argparse
@@ -18,10 +18,11 @@ from pathlib import Path
 from statistics import median
 
 from dunlin_dev import Cluster, Processes, folder_on_disk
-from growth import bench, url
+from growth import bench, cpu_seconds, url
 from peers import output
 
 KEYS = 100_000
+BULK_KEYS_PER_SECOND = 200_000
 BATCH = 100
 CONNECTIONS = 8
 ROWS = ["http-get", "http-put", "get", "put", "restore", "import"]
@@ -59,12 +60,8 @@ class Bench:
 
     def cpu_seconds(self) -> float:
         """Returns the CPU time of the nodes, and of all commands that have ended."""
-        ticks = 0
-        for file in Path(self.cluster.data).glob("n*/pid"):
-            stat = Path(f"/proc/{int(file.read_text())}/stat").read_text()
-            ticks += sum(map(int, stat.rpartition(")")[2].split()[11:13]))
         own = os.times()
-        return ticks / os.sysconf("SC_CLK_TCK") + own.children_user + own.children_system
+        return cpu_seconds(self.cluster) + own.children_user + own.children_system
 
     def measure(self, work: Work) -> tuple[float, float]:
         """Returns keys per second, and microseconds of CPU time per key."""
@@ -88,7 +85,7 @@ class Bench:
 
     @property
     def bulk_keys(self) -> int:
-        return 200_000 * self.seconds
+        return BULK_KEYS_PER_SECOND * self.seconds
 
     @cached_property
     def file(self) -> Path:

@@ -10,6 +10,7 @@ from statistics import median
 
 from dunlin_dev import Cluster
 from peers import Kvrocks, Valkey, output
+from plan import ratio, row
 
 CLIENTS = 64
 # With the number, a key has 24 bytes.
@@ -20,10 +21,10 @@ SERIAL_SET = ["SET", KEY.replace(":r:", ":s:"), SET[2]]
 WAIT = [";", "WAITAOF", "1", "1", "0"]
 # The command, Dunlin's level, and the length of a pipeline.
 ROWS = [
+    (SET, "one", 1),
     (SET, "quorum", 1),
     (SET, "quorum", 100),
     (GET, "one", 1),
-    (GET, "one", 100),
     (GET, "quorum", 1),
     (GET, "quorum", 100),
     (SERIAL_SET, "serial", 1),
@@ -50,7 +51,7 @@ class Load:
         return self.rate
 
 
-def table(cluster: Cluster, folder: Path, keys: int, seconds: float, turns: int) -> list[str]:
+def rows(cluster: Cluster, folder: Path, keys: int, seconds: float, turns: int) -> list[str]:
     valkey, kvrocks = Valkey(folder, cluster.processes), Kvrocks(folder, cluster.processes)
     config = tomllib.loads(Path(cluster.data, "n1/config.toml").read_text())
     host, port = config["redis"]["listen"].split(":")
@@ -62,16 +63,14 @@ def table(cluster: Cluster, folder: Path, keys: int, seconds: float, turns: int)
 
     for tool in tools("quorum"):
         output(*tool, "--sequential", "-c", 8, "-P", 100, "-n", keys, *SET)
-    lines = [
-        "| Commands per second, 64 clients | Dunlin | Valkey | Kvrocks | Ratio to Valkey |",
-        "|---|---:|---:|---:|---:|",
-    ]
+    lines = []
     for command, level, depth in ROWS:
         loads = [Load(tool, command, depth) for tool in tools(level)]
-        loads[1].waits = command != GET
+        loads[1].waits = command != GET and level != "one"
         # The first turn only finds the sizes.
         rates = [[it.run(seconds) for it in loads] for _ in range(turns + 1)][1:]
-        figures = " | ".join(f"{median(it):,.0f}" for it in zip(*rates, strict=True))
-        name = f"`{command[0]}` at `{level}`" + (f", pipelines of {depth}" if depth > 1 else "")
-        lines.append(f"| {name} | {figures} | {median(it[0] / it[1] for it in rates):.2f} |")
+        ours, *peers = (median(it) for it in zip(*rates, strict=True))
+        name = f"`{command[0]}` at `{level}`" + (", pipelined" if depth > 1 else "")
+        theirs = [cell for it in peers for cell in (f"{it:,.0f}", ratio(ours, it))]
+        lines.append(row(name, f"{ours:,.0f}", *theirs))
     return lines

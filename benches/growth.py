@@ -50,6 +50,13 @@ def pids(cluster: Cluster) -> list[int]:
     return [int(file.read_text()) for file in sorted(Path(cluster.data).glob("n*/pid"))]
 
 
+def cpu_seconds(cluster: Cluster) -> float:
+    """Returns the CPU time of all nodes."""
+    stats = (Path(f"/proc/{pid}/stat").read_text() for pid in pids(cluster))
+    ticks = sum(int(it) for stat in stats for it in stat.rpartition(")")[2].split()[11:13])
+    return ticks / os.sysconf("SC_CLK_TCK")
+
+
 def peak_memory(pid: int) -> int:
     """Returns the most bytes that a process has ever had."""
     status = Path(f"/proc/{pid}/status").read_text()
@@ -104,7 +111,7 @@ def sorted_page(cluster: Cluster, keys: int) -> float:
     return median(seconds() for _ in range(9))
 
 
-def step(cluster: Cluster, stored: int, keys: int, seconds: int) -> Step:
+def step(cluster: Cluster, stored: int, keys: int, seconds: int, turns: int) -> Step:
     """Loads the keys that are missing, and measures."""
     loaded = cluster.ask("bench", "load", "--keys", keys, "--skip", stored)
 
@@ -115,7 +122,7 @@ def step(cluster: Cluster, stored: int, keys: int, seconds: int) -> Step:
     def cpu(runs: tuple[Any, ...]) -> float:
         return float(median(it["cpu"]["nodes_micros_per_operation"] for it in runs))
 
-    gets, puts = zip(*[(run("get"), run("put")) for _ in range(3)], strict=True)
+    gets, puts = zip(*[(run("get"), run("put")) for _ in range(turns)], strict=True)
     return Step(
         keys,
         loaded,
@@ -176,11 +183,11 @@ def restart(cluster: Cluster, keys: int, seconds: int, is_cold: bool) -> float:
     return time.monotonic() - began
 
 
-def after_kills(cluster: Cluster, keys: int, seconds: int) -> str:
+def after_kills(cluster: Cluster, keys: int, seconds: int, turns: int) -> str:
     """Measures restarts, and then gets that find no cache. Returns a paragraph."""
     # The time depends on how much of the log is not flushed, so each load lasts longer.
     warm, cold = (
-        [restart(cluster, keys, seconds + more, is_cold) for more in (0, 2, 4)]
+        [restart(cluster, keys, seconds + 2 * turn, is_cold) for turn in range(turns)]
         for is_cold in (False, True)
     )
     # A quorum read of three replicas asks two.
@@ -197,8 +204,8 @@ def after_kills(cluster: Cluster, keys: int, seconds: int) -> str:
         return first, third
 
     bare = partial(bare_reads, cluster, asked, seconds)
-    turns = [(*first_and_third(gets), *first_and_third(bare)) for _ in range(3)]
-    uncached, cached, bare_uncached, bare_cached = map(median, zip(*turns, strict=True))
+    tails = [(*first_and_third(gets), *first_and_third(bare)) for _ in range(turns)]
+    uncached, cached, bare_uncached, bare_cached = map(median, zip(*tails, strict=True))
     return (
         f"After `kill -9` of all nodes under load, with {keys:,} keys, the cluster accepts writes "
         f"again {median(warm):.1f} s after startup (at most {max(warm):.1f}), or "
@@ -265,7 +272,9 @@ def plot(steps: list[Step]) -> str:
     return "\n".join([f'<svg xmlns="http://www.w3.org/2000/svg" {box} {font}>', *parts, "</svg>\n"])
 
 
-def measure(program: str, nodes: int, sizes: list[int], seconds: int) -> tuple[list[Step], str]:
+def measure(
+    program: str, nodes: int, sizes: list[int], seconds: int, turns: int = 3
+) -> tuple[list[Step], str]:
     """Returns the figures of each size, and a paragraph on restarts at the last one."""
     with tempfile.TemporaryDirectory(dir=folder_on_disk()) as folder, Processes() as processes:
         # A cluster in production has 4,096 partitions, and `dunlin dev` has fewer.
@@ -273,9 +282,9 @@ def measure(program: str, nodes: int, sizes: list[int], seconds: int) -> tuple[l
         cluster = Cluster(program, folder, processes, options)
         steps: list[Step] = []
         for stored, keys in zip([0, *sizes], sizes, strict=False):
-            steps.append(step(cluster, stored, keys, seconds))
+            steps.append(step(cluster, stored, keys, seconds, turns))
             print(*table(steps).splitlines()[-1 if stored else 0 :], sep="\n", flush=True)
-        return steps, after_kills(cluster, sizes[-1], seconds)
+        return steps, after_kills(cluster, sizes[-1], seconds, turns)
 
 
 def main() -> None:

@@ -2,6 +2,7 @@
 
 import csv
 import io
+import re
 import secrets
 import shutil
 import socket
@@ -14,14 +15,19 @@ from pathlib import Path
 from dunlin_dev import Processes, folder_on_disk
 
 NODES = 3
+# Each of these servers has a package of the same name in conda-forge.
+VERSIONS = {"valkey-server": "9.1", "kvrocks": "2.14", "garage": "2.2"}
 
 
-def installed(package: str, program: str) -> Path:
-    """Returns a program of a package, which is installed below target/ if it is missing."""
-    prefix = Path(folder_on_disk()) / package.split("=")[0]
+def installed(program: str) -> Path:
+    """Returns the path of a program. A peer that is missing is installed below target/."""
+    prefix = Path(folder_on_disk()) / program
     found = shutil.which(program, path=prefix / "bin") or shutil.which(program)
     if found:
         return Path(found)
+    if program not in VERSIONS:
+        sys.exit(f"{program} is missing: install it")
+    package = f"{program}={VERSIONS[program]}"
     if not shutil.which("micromamba"):
         sys.exit(f"{program} is missing: install it, or micromamba")
     words = ["micromamba", "create", "-y", "-q", "-p", str(prefix), "-c", "conda-forge", package]
@@ -41,6 +47,14 @@ def output(*words: object) -> str:
     return subprocess.run([*map(str, words)], capture_output=True, text=True, check=True).stdout
 
 
+def version(server: Path) -> str:
+    """Returns a server's version. Garage may print only a commit, but its package has a number."""
+    told = output(server, "--version")
+    packages = [it.name for it in server.resolve().parents[1].glob(f"conda-meta/{server.name}-*")]
+    found = re.search(r"\d+\.\d+\.\d+", " ".join([told, *packages]))
+    return found[0] if found else told.split()[1]
+
+
 def wait_until(what: str, holds: Callable[[], bool]) -> None:
     """Waits for a minute. A command that fails counts as "not yet"."""
     for _ in range(300):
@@ -57,7 +71,7 @@ class Valkey:
     """A primary and two replicas. All sync each write, but the primary waits only for itself."""
 
     def __init__(self, folder: Path, processes: Processes) -> None:
-        server = installed("valkey-server=9.1", "valkey-server")
+        server = installed("valkey-server")
         self.tools = server.parent
         ports = free_ports(NODES)
         self.address = ["-h", "127.0.0.1", "-p", ports[0]]
@@ -83,7 +97,7 @@ class Kvrocks:
     """A primary and two replicas. The primary syncs each write, and waits for no replica."""
 
     def __init__(self, folder: Path, processes: Processes) -> None:
-        server, ports = installed("kvrocks=2.14", "kvrocks"), free_ports(NODES)
+        server, ports = installed("kvrocks"), free_ports(NODES)
         self.address = ["-h", "127.0.0.1", "-p", ports[0]]
         for port in ports:
             (data := folder / f"kvrocks-{port}").mkdir()
@@ -92,7 +106,8 @@ class Kvrocks:
             lines += [] if port == ports[0] else [f"slaveof 127.0.0.1 {ports[0]}"]
             (config := data / "kvrocks.conf").write_text("\n".join(lines))
             processes.start([str(server), "-c", str(config)], stdout=subprocess.DEVNULL)
-        info = [installed("valkey-server=9.1", "valkey-cli"), *self.address, "info", "replication"]
+        cli = installed("valkey-server").with_name("valkey-cli")
+        info = [cli, *self.address, "info", "replication"]
         wait_until("Kvrocks has replicas", lambda: f"connected_slaves:{NODES - 1}" in output(*info))
 
 
@@ -100,11 +115,11 @@ class Garage:
     """Three nodes with three replicas, which sync data and metadata, and compress nothing."""
 
     def __init__(self, folder: Path, processes: Processes) -> None:
-        program = installed("garage=2.2", "garage")
+        program = installed("garage")
         ports, secret = free_ports(2 * NODES), secrets.token_hex(32)
         self.url = f"http://127.0.0.1:{ports[NODES]}/bench"
         self.key = f"GK{secrets.token_hex(12)}", secrets.token_hex(32)
-        nodes = []
+        nodes, self.servers = [], []
         for rpc, api in zip(ports[:NODES], ports[NODES:], strict=True):
             config = folder / f"garage-{rpc}.toml"
             config.write_text(
@@ -115,7 +130,7 @@ class Garage:
                 f"[s3_api]\ns3_region = 'garage'\napi_bind_addr = '127.0.0.1:{api}'\n"
             )
             nodes.append([str(program), "-c", str(config)])
-            processes.start([*nodes[-1], "server"], stderr=subprocess.DEVNULL)
+            self.servers.append(processes.start([*nodes[-1], "server"], stderr=subprocess.DEVNULL))
         wait_until("Garage runs", lambda: all(output(*node, "status") for node in nodes))
         first = nodes[0]
         for zone, node in enumerate(nodes):

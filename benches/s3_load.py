@@ -15,7 +15,7 @@ from urllib.request import Request, urlopen
 from peers import output
 
 PART_BYTES = 8 << 20
-OBJECTS = 2_000
+OBJECTS = 500
 # Its arguments are the method, a file of paths, and a seed. Garage recognizes equal bodies.
 WRK_SCRIPT = """
 function init(words)
@@ -71,14 +71,14 @@ class Bucket:
                 )
             )
 
-    def small(self, method: str, seconds: int) -> float:
-        """Returns the requests per second of 64 clients, with objects of 4 KiB."""
+    def small(self, method: str, clients: int, seconds: int) -> float:
+        """Returns the requests per second, with objects of 4 KiB."""
         script, paths = self.folder / "s3.lua", self.folder / "paths"
         script.write_text(WRK_SCRIPT)
         paths.write_text(
             "".join(f"/{self.signed(method, str(it)).split('/', 3)[3]}\n" for it in range(OBJECTS))
         )
-        load = ["-t1", "-c64", f"-d{seconds}s", "-s", script, self.url]
+        load = ["-t1", f"-c{clients}", f"-d{seconds}s", "-s", script, self.url]
         told = output("wrk", *load, "--", method, paths, random.getrandbits(30))
         if "Non-2xx" in told:
             sys.exit(f"requests have failed:\n{told}")

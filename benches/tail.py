@@ -15,8 +15,9 @@ import sys
 import tempfile
 import time
 import tomllib
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
 from pathlib import Path
 from statistics import median
 from urllib.request import urlopen
@@ -24,6 +25,15 @@ from urllib.request import urlopen
 from dunlin_dev import Cluster, Processes, folder_on_disk
 
 EVENTS = ("burn", "backup", "export", "upload", "delete", "kill", "catch_up", "join")
+RATE = 2000
+
+
+@dataclass
+class Windows:
+    """The p99 in ms of each window, and the number of failed requests in all of them."""
+
+    tails: list[float]
+    errors: int
 
 
 class Events:
@@ -87,8 +97,8 @@ def slow_steps(cluster: Cluster) -> float:
         return sum(float(it.split()[-1]) for it in page if it.startswith(b"dunlin_slow_steps"))
 
 
-def during(cluster: Cluster, load: list[object], name: str, act: Callable[[], None]) -> list[float]:
-    """Returns the p99 in ms of each window, from shortly before an event until its end."""
+def during(cluster: Cluster, load: list[object], name: str, act: Callable[[], None]) -> Windows:
+    """Measures from shortly before an event until its end."""
     began, steps, tails, errors = time.monotonic(), slow_steps(cluster), list[float](), 0
     with ThreadPoolExecutor(1) as pool:
         pool.submit(time.sleep, 0.7)
@@ -101,7 +111,27 @@ def during(cluster: Cluster, load: list[object], name: str, act: Callable[[], No
     seconds, steps = time.monotonic() - began, slow_steps(cluster) - steps
     shown = " ".join(f"{tail:.1f}" for tail in tails)
     print(f"{name}: {seconds:.0f} s, {errors} errors, {steps:.0f} slow steps, p99 {shown}")
-    return tails
+    return Windows(tails, errors)
+
+
+def measure(
+    program: str, keys: int, mib: int, rate: int, names: Sequence[str]
+) -> tuple[Windows, dict[str, Windows]]:
+    """Returns the windows without background work, and those of each event."""
+    load = ["--keys", keys, "--rate", rate]
+    with tempfile.TemporaryDirectory(dir=folder_on_disk()) as folder, Processes() as processes:
+        cluster = Cluster(program, folder, processes)
+        events = Events(cluster, Path(folder), keys, mib)
+        time.sleep(5)
+        rest, measured = during(cluster, load, "rest", lambda: time.sleep(10)), {}
+        for name in (it for it in EVENTS if it in names):
+            if name == "catch_up":
+                cluster.ask("bench", "put", "--keys", keys, "--seconds", 3)
+            measured[name] = during(cluster, load, name, getattr(events, name))
+            if name != "kill":
+                more = during(cluster, load, "rest", lambda: time.sleep(4))
+                rest = Windows(rest.tails + more.tails, rest.errors + more.errors)
+    return rest, measured
 
 
 def main() -> None:
@@ -109,25 +139,15 @@ def main() -> None:
     parser.add_argument("program", help="the program dunlin, built with --release")
     parser.add_argument("--keys", type=int, default=300_000)
     parser.add_argument("--mib", type=int, default=128, help="size of the upload")
-    parser.add_argument("--rate", type=int, default=2000, help="requests per second")
+    parser.add_argument("--rate", type=int, default=RATE, help="requests per second")
     parser.add_argument("--events", nargs="+", choices=EVENTS, default=EVENTS)
     options = parser.parse_args()
     if "catch_up" in options.events and "kill" not in options.events:
         parser.error("catch_up needs kill")
-    load = ["--keys", options.keys, "--rate", options.rate]
-    with tempfile.TemporaryDirectory(dir=folder_on_disk()) as folder, Processes() as processes:
-        cluster = Cluster(options.program, folder, processes)
-        events = Events(cluster, Path(folder), options.keys, options.mib)
-        time.sleep(5)
-        rest, typical = during(cluster, load, "rest", lambda: time.sleep(10)), {}
-        for name in (it for it in EVENTS if it in options.events):
-            if name == "catch_up":
-                cluster.ask("bench", "put", "--keys", options.keys, "--seconds", 3)
-            typical[name] = median(during(cluster, load, name, getattr(events, name)))
-            if name != "kill":
-                rest += during(cluster, load, "rest", lambda: time.sleep(4))
-    ratios = ", ".join(f"{name} {tail / median(rest):.1f}" for name, tail in typical.items())
-    print(f"p99 is {median(rest):.1f} ms at rest; times that: {ratios}")
+    rest, events = measure(options.program, options.keys, options.mib, options.rate, options.events)
+    usual = median(rest.tails)
+    ratios = ", ".join(f"{name} {median(it.tails) / usual:.1f}" for name, it in events.items())
+    print(f"p99 is {usual:.1f} ms at rest; times that: {ratios}")
 
 
 if __name__ == "__main__":

@@ -1,0 +1,154 @@
+"""Writes docs/BENCHMARKS.md, its plots and the README's Performance section from stored results.
+
+page.md.in has the text. A line `@PART` begins the section that gets that part's sizes and figures.
+"""
+
+import math
+import re
+import sys
+import textwrap
+from pathlib import Path
+
+from plan import ROOT, Figures, cells, row
+from results import Result, check_alike
+
+REDIS_HEADLINES = {
+    "`SET` at `quorum`": "quorum SET",
+    "`GET` at `quorum`": "quorum GET",
+    "`GET` at `quorum`, pipelined": "pipelined quorum GET",
+}
+# Each peer's part, the column of its ratios, and the README's names for some rows.
+HEADLINES = {
+    "etcd": ("etcd", 3, {it: it.lower() for it in ["Put", "Linearizable read", "Compare-and-set"]}),
+    "Valkey": ("redis", 3, {"`SET` at `one`": "SET synced on one node"} | REDIS_HEADLINES),
+    "Kvrocks": ("redis", 5, REDIS_HEADLINES),
+    "Garage": (
+        "garage",
+        3,
+        {
+            "Large PUT, MB/s": "large PUT",
+            "Large GET, MB/s": "large GET",
+            "Multipart upload, MB/s": "multipart upload",
+        },
+    ),
+    "RocksDB": (
+        "engine",
+        3,
+        {
+            "Load": "load",
+            "Random gets": "get",
+            "Space amplification, five overwrites": "space efficiency",
+        },
+    ),
+}
+
+# For each peer and workload, Dunlin's ratio as the tables print it.
+Ratios = dict[str, dict[str, str]]
+
+
+def number(cell: str) -> float:
+    return float(cell.replace(",", ""))
+
+
+def headlines(results: dict[str, Result]) -> Ratios:
+    ratios: Ratios = {}
+    for peer, (part, column, names) in HEADLINES.items():
+        if part in results:
+            rows = {it[0]: it for it in map(cells, results[part].figures["rows"])}
+            ratios[peer] = {short: rows[name][column] for name, short in names.items()}
+    return ratios
+
+
+def plot(ratios: Ratios) -> str:
+    """Returns an SVG of bars from 1 on a log scale. Its colours suit white and black pages."""
+    left, width, top, step, grey = 260, 420, 50, 20, "#7a828e"
+    powers = {it: math.log2(max(number(it), 0.01)) for of in ratios.values() for it in of.values()}
+    least, most = min([-1, *powers.values()]) - 0.9, max([1, *powers.values()]) + 0.9
+
+    def x(power: float) -> float:
+        return left + width * (power - least) / (most - least)
+
+    def text(at: float, y: float, words: str, anchor: str, style: str = "") -> str:
+        return f'<text x="{at:.0f}" y="{y:.0f}" text-anchor="{anchor}"{style}>{words}</text>'
+
+    ahead, behind = ' fill="#2f81f7"', ' fill="#d9730d"'
+    parts = [
+        text(8, 20, "Ratio, log scale", "start"),
+        text(x(0) - 8, 20, "← Peer ahead", "end", behind),
+        text(x(0) + 8, 20, "Dunlin ahead →", "start", ahead),
+    ]
+    y = top
+    for peer, workloads in ratios.items():
+        parts.append(text(8, y, peer, "start", ' font-weight="bold"'))
+        for name, shown in workloads.items():
+            start, end = sorted([x(0), x(powers[shown])])
+            fill, at, anchor = (
+                (behind, start - 5, "end") if powers[shown] < 0 else (ahead, end + 5, "start")
+            )
+            box = f'x="{start:.1f}" y="{y - 12}" width="{end - start:.1f}" height="14"'
+            parts += [text(88, y, name, "start"), f"<rect {box}{fill}/>"]
+            parts.append(text(at, y, f"{shown}×", anchor))
+            y += step
+        y += step // 2
+    parts.append(f'<path d="M{x(0):.1f} 8V{y - step}" stroke="{grey}"/>')
+    size = f'width="{left + width + 10}" viewBox="0 0 {left + width + 10} {y - 14}"'
+    font = f'font-family="system-ui, sans-serif" font-size="13" fill="{grey}"'
+    opening = f'<svg xmlns="http://www.w3.org/2000/svg" {size} {font}>'
+    return "\n".join([opening, *parts, "</svg>\n"])
+
+
+def filled(template: str, figures: Figures) -> str:
+    """Inserts figures, and wraps the paragraphs again."""
+    text = template.format_map(figures | {"rows": "\n".join(figures.get("rows", []))})
+    wrapper = textwrap.TextWrapper(100, break_long_words=False, break_on_hyphens=False)
+    blocks = text.strip().split("\n\n")
+    return "\n\n".join(it if it.startswith(("|", "#")) else wrapper.fill(it) for it in blocks)
+
+
+def templates() -> dict[str, str]:
+    _, *split = re.split(r"(?m)^@(\S+)\n", (ROOT / "benches/page.md.in").read_text())
+    return dict(zip(split[::2], split[1::2], strict=True))
+
+
+def section(part: str, result: Result) -> str:
+    return filled(templates()[part], result.sizes | result.figures)
+
+
+def render(results: dict[str, Result], missing: list[str]) -> dict[str, str]:
+    """Returns the text of each file, by its path in the repository."""
+    check_alike(results)
+    sections = templates()
+    first, ratios = next(iter(results.values())), headlines(results)
+    busy = ", ".join(f"`{name}`" for name, it in results.items() if it.was_busy)
+    common = first.sizes | {
+        "commit": first.commit[:8],
+        "machine": first.machine,
+        "busy": f"**Other work disturbed these parts: {busy}.**" if busy else "",
+        "rows": [
+            row(peer, ", ".join(f"{name} **{it}×**" for name, it in workloads.items()))
+            for peer, workloads in ratios.items()
+        ],
+    }
+    page, files = [filled(sections["head"], common)], {"docs/peers.svg": plot(ratios)}
+    for name, template in sections.items():
+        if result := results.get(name):
+            page.append(section(name, result))
+            files |= {f"docs/{it}": svg for it, svg in result.figures.items() if it[-4:] == ".svg"}
+        elif name in missing:
+            # Other pages link to the headings.
+            page += [*re.findall(r"(?m)^#.*", template), f"The part `{name}` was not measured."]
+    readme, count = re.subn(
+        r"(?ms)^## Performance\n.*?(?=^## )",
+        lambda _: filled(sections["readme"], common) + "\n\n",
+        (ROOT / "README.md").read_text(),
+    )
+    if count != 1:
+        sys.exit("README.md needs one section `## Performance`, followed by another section")
+    return files | {"README.md": readme, "docs/BENCHMARKS.md": "\n\n".join(page) + "\n"}
+
+
+def write(results: dict[str, Result], missing: list[str], root: Path) -> None:
+    for name, text in render(results, missing).items():
+        (root / name).parent.mkdir(exist_ok=True)
+        (root / name).write_text(text)
+        print(f"wrote {root / name}")
