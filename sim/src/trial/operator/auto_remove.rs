@@ -109,6 +109,12 @@ impl Operator {
         hold();
         let (began, healed_at) = (journal.now(), journal.healed_at());
         let (mut hindered_at, mut is_late) = (began, began > healed_at);
+        // Other faults restart the countdown, so most outages outlast them.
+        let since = if returns_early {
+            began
+        } else {
+            began.max(healed_at)
+        };
         loop {
             // The end of the round's faults ends these, too.
             let left = healed_at.since(journal.now()) + Duration::from_millis(2);
@@ -119,7 +125,7 @@ impl Operator {
             if now > healed_at && !std::mem::replace(&mut is_late, true) {
                 hold();
             }
-            let (lasted, status) = (now.since(began), self.auto_remove_status(node));
+            let (lasted, status) = (now.since(since), self.auto_remove_status(node));
             let is_removed = status.removed.contains(&id);
             if !is_late || !self.is_removable(node, &status) {
                 hindered_at = now;
