@@ -266,6 +266,26 @@ def upgrade(cluster: Cluster, load: Load, old: Path, new: Path) -> None:
     expect(status["finished"] and formats == [newest] * 5, f"the version is lost: {status}")
 
 
+def check_encryption(cluster: Cluster, old: Path, new: Path) -> None:
+    """The old program can neither write to an encrypted target nor prune it, even without runs."""
+    target, identity = cluster.home / "encrypted", str(cluster.home / "backup.key")
+    cluster.run(new, "backup", "keygen", identity)
+    for _ in range(2):
+        cluster.run(new, "backup", "create", str(target), "--identity", identity)
+
+    def refuses(code: str, *words: str) -> None:
+        before = sorted(target.rglob("*"))
+        said = cluster.attempt(old, "--json", "backup", *words, str(target)).stdout.decode()
+        is_unchanged = sorted(target.rglob("*")) == before
+        expect(code in said and is_unchanged, f"the old {words} of an encrypted target: {said}")
+
+    for of_prune in ("VERSION_MISMATCH", "NOT_FOUND"):
+        refuses("VERSION_MISMATCH", "create")
+        refuses("VERSION_MISMATCH", "create", "--full")
+        refuses(of_prune, "prune", "--keep-last", "1")
+        shutil.rmtree(target / "runs", ignore_errors=True)
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--from", dest="commit", default="01ec013d", help="the old release")
@@ -286,6 +306,7 @@ def main() -> None:
         expect(not load.failures, "; ".join(load.failures))
         total = int(cluster.run(old, "get", "sum", "--level", "serial"))
         expect(total == load.done["increments"], f"the sum is {total} after {load.done}")
+        check_encryption(cluster, old, new)
     except Failed as failure:
         sys.exit(f"failed: {failure}\nThe nodes' files and logs are in {cluster.home}")
     finally:

@@ -81,6 +81,7 @@ impl Run {
 
 impl Catalog {
     pub(crate) async fn load(store: &Store) -> Result<Self, Error> {
+        store.check_key().await?;
         let listed = store.list::<RunName>().await?;
         Ok(Self(listed.iter().rev().map(|file| file.name).collect()))
     }

@@ -56,6 +56,9 @@ pub enum Error {
     /// The store has backups of another cluster, or of several.
     #[error("{0}")]
     OtherCluster(String),
+    /// The identity is missing or wrong, a key file is lost, or plain and encrypted runs would mix.
+    #[error("{0}")]
+    Key(String),
     /// No run has what was asked for.
     #[error("{0}")]
     NoRun(String),
@@ -91,6 +94,7 @@ impl Error {
             Self::Damaged(_) => Status::Corruption,
             Self::Newer { .. } => Status::VersionMismatch,
             Self::OtherCluster(_) => Status::ClusterMismatch,
+            Self::Key(_) => Status::Forbidden,
             Self::NoRun(_) => Status::NotFound,
             Self::Exists(_) | Self::Stale { .. } => Status::PreconditionFailed,
             Self::Invalid(_) => Status::InvalidArgument,

@@ -13,7 +13,6 @@ use tokio::sync::Mutex;
 use tokio::time::sleep;
 
 use crate::error::Error;
-use crate::format::seal::Sealed;
 use crate::format::{Claim, LeaseName, Name};
 use crate::pace::concurrently;
 use crate::store::{READS, Store};
@@ -38,7 +37,7 @@ impl Lease {
         sources: &[Path],
     ) -> Result<Self, Error> {
         let name = LeaseName(owner);
-        store.put(name, claim.encode()).await?;
+        store.write(name, &claim).await?;
         let lease = Self {
             store: store.clone(),
             name,
@@ -70,7 +69,7 @@ impl Lease {
         let mut claim = self.claim.lock().await;
         change(&mut claim);
         self.check().await?;
-        self.store.put(self.name, claim.encode()).await
+        self.store.write(self.name, &*claim).await
     }
 
     /// Renews the lease while `work` runs.

@@ -7,6 +7,8 @@
 //!
 //! A run that cannot read a keyspace skips it, and is stored as a **partial run** of the others.
 //!
+//! [`encrypt`] and [`unlock`] return a store with which all of these work on an encrypted target.
+//!
 //! The crate prints nothing, and starts no thread. It takes its times from tokio and from the
 //! cluster, so it runs in the simulator.
 
@@ -17,6 +19,7 @@ mod folder;
 mod format;
 #[doc(hidden)]
 pub mod fuzzing;
+mod keys;
 mod layer;
 mod lease;
 mod moment;
@@ -33,6 +36,9 @@ mod verify;
 pub use catalog::{Listing, list};
 pub use create::{Backup, BackupOptions};
 pub use error::{Damage, Error};
+pub use keys::{
+    Identity, Recipient, Recipients, add_recipient, encrypt, recipients, remove_recipients, unlock,
+};
 pub use moment::{Moment, ParseMomentError, utc};
 pub use progress::{Counts, Progress};
 pub use prune::{Pruned, Retention, prune};

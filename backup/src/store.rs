@@ -18,7 +18,10 @@ use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt};
 use crate::error::Error;
 use crate::folder;
 use crate::format::seal::{Kind, Sealed, unseal};
-use crate::format::{ChunkName, Extent, Index, LeaseName, Manifest, Name, Records, RunName, hash};
+use crate::format::{
+    ChunkName, Cipher, DataKey, Extent, Index, KeyFile, KeyName, LeaseName, Manifest, MarkerName,
+    Name, Records, RunName, hash,
+};
 use crate::pace::joined;
 
 /// Maximum number of small files that are read at the same time.
@@ -44,6 +47,14 @@ pub struct Store {
     /// The folder, if it is one.
     pub(crate) folder: Option<Arc<PathBuf>>,
     pub(crate) fallback: Option<Arc<Fallback>>,
+    pub(crate) unlocked: Option<Arc<Unlocked>>,
+}
+
+/// The data key of an encrypted target, and the file from which it was unwrapped.
+#[derive(Debug)]
+pub(crate) struct Unlocked {
+    pub(crate) key: DataKey,
+    pub(crate) file: KeyName,
 }
 
 /// The same bucket without checksums and bulk deletes, for servers that lack them.
@@ -67,7 +78,56 @@ impl Store {
             objects,
             folder: None,
             fallback: None,
+            unlocked: None,
         }
+    }
+
+    pub(crate) fn is_encrypted(&self) -> bool {
+        self.unlocked.is_some()
+    }
+
+    pub(crate) fn with_key(&self, key: DataKey, file: KeyName) -> Self {
+        Self {
+            unlocked: Some(Arc::new(Unlocked { key, file })),
+            ..self.clone()
+        }
+    }
+
+    pub(crate) fn cipher(&self, path: &Path) -> Cipher {
+        let unlocked = self.unlocked.as_ref();
+        unlocked.map_or(Cipher::Plain, |it| it.key.cipher(path.as_ref()))
+    }
+
+    /// Returns what stands for a hash in the name of a file: a keyed hash if there is a key.
+    pub(crate) fn blind<const N: usize>(&self, hash: [u8; N]) -> [u8; N] {
+        self.unlocked
+            .as_ref()
+            .map_or(hash, |it| it.key.blind(&hash))
+    }
+
+    /// Fails if the target needs a key that this store lacks, or has lost this store's key file.
+    pub(crate) async fn check_key(&self) -> Result<(), Error> {
+        const ADVICE: &str = "name an identity file with --identity or DUNLIN_BACKUP_IDENTITY";
+        let refusal = match self.unlocked.as_ref().map(|it| it.file.path()) {
+            Some(file) => (!self.exists(&file).await?).then(|| {
+                format!("the identity is no longer a recipient: the backup's {file} was removed")
+            }),
+            None if !self.list::<KeyName>().await?.is_empty() => {
+                Some(format!("the target is encrypted: {ADVICE}"))
+            }
+            None => self
+                .list::<MarkerName>()
+                .await?
+                .pop()
+                .map(|it| format!("{} marks the target as encrypted: {ADVICE}", it.name.path())),
+        };
+        refusal.map_or(Ok(()), |it| Err(Error::Key(it)))
+    }
+
+    /// Seals a structure, and stores it as a file.
+    pub(crate) async fn write(&self, name: impl Name, content: &impl Sealed) -> Result<(), Error> {
+        let sealed = content.encode(&self.cipher(&name.path()));
+        self.put(name, sealed).await
     }
 
     pub(crate) async fn put(&self, name: impl Name, bytes: Vec<u8>) -> Result<(), Error> {
@@ -130,11 +190,11 @@ impl Store {
         Ok(())
     }
 
-    /// Makes all deletes of manifests and leases durable. In a folder, a crash could undo them.
+    /// Makes deletes of manifests, leases and keys durable. In a folder, a crash could undo them.
     pub(crate) async fn sync_deletes(&self) -> Result<(), Error> {
         self.in_folder("sync the backup's folder", |root| {
             // A folder goes with its last file, which changes the top one.
-            for name in [RunName::FOLDER, LeaseName::FOLDER, "."] {
+            for name in [RunName::FOLDER, LeaseName::FOLDER, KeyName::FOLDER, "."] {
                 folder::optional(File::open(root.join(name)).and_then(|it| it.sync_all()))?;
             }
             Ok(())
@@ -223,7 +283,9 @@ impl Store {
     pub(crate) async fn read<T: Sealed>(&self, name: impl Name) -> Result<Option<T>, Error> {
         let path = name.path();
         let sealed = self.whole(&path, T::KIND).await?;
-        let decoded = sealed.map(|sealed| T::decode(&sealed)).transpose();
+        let decoded = sealed
+            .map(|sealed| T::decode(&self.cipher(&path), &sealed))
+            .transpose();
         decoded.map_err(|flaw| flaw.of(path))
     }
 
@@ -237,12 +299,19 @@ impl Store {
         }
     }
 
+    /// Reads a key file. Returns `None` if its recipient has been removed.
+    pub(crate) async fn key_file(&self, name: KeyName) -> Result<Option<KeyFile>, Error> {
+        let sealed = self.whole(&name.path(), Kind::Key).await?;
+        let decoded = sealed.map(|it| KeyFile::decode(name, &it)).transpose();
+        decoded.map_err(|flaw| flaw.of(name.path()))
+    }
+
     pub(crate) async fn chunk(&self, name: ChunkName) -> Result<Bytes, Error> {
         let path = name.path();
         let sealed = self.whole(&path, Kind::Chunk).await?;
         let sealed = sealed.ok_or_else(|| missing(&path))?;
-        match unseal(Kind::Chunk, &sealed).map_err(|flaw| flaw.of(&path))? {
-            content if hash(&content) == name.hash => Ok(content.into()),
+        match unseal(&self.cipher(&path), Kind::Chunk, &sealed).map_err(|flaw| flaw.of(&path))? {
+            content if self.blind(hash(&content)) == name.hash => Ok(content.into()),
             _ => Err(Error::damaged(path, "has another chunk")),
         }
     }
@@ -254,7 +323,7 @@ impl Store {
             let reason = "has an index that does not match its checksum";
             return Err(Error::damaged(path, reason));
         }
-        let index = Index::decode(&sealed).map_err(|flaw| flaw.of(&path))?;
+        let index = Index::decode(&self.cipher(&path), &sealed).map_err(|flaw| flaw.of(&path))?;
         match index.places().last().map_or(0, |(range, _)| range.end) {
             end if end == extent.range().start => Ok(index),
             _ => Err(Error::damaged(path, "contradicts itself")),
@@ -268,7 +337,8 @@ impl Store {
         expected: &[u8; 32],
     ) -> Result<Records, Error> {
         let frame = self.range(path, range.clone()).await?;
-        Records::open(&frame, expected, range.start).map_err(|flaw| flaw.of(path))
+        Records::open(&self.cipher(path), &frame, expected, range.start)
+            .map_err(|flaw| flaw.of(path))
     }
 
     pub(crate) async fn range(&self, path: &Path, range: Range<u64>) -> Result<Bytes, Error> {

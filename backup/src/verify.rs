@@ -9,6 +9,7 @@ use futures_util::{StreamExt, stream};
 use crate::catalog::{Catalog, manifests};
 use crate::error::{Damage, Error};
 use crate::format::{Block, ChunkName, Extent, Index, Name, Records};
+use crate::keys::recipients;
 use crate::progress::Progress;
 use crate::store::{READS, Store};
 
@@ -40,7 +41,7 @@ struct Checker<'a> {
     chunks: BTreeMap<ChunkName, Option<Box<Damage>>>,
 }
 
-/// Reads and decodes every byte that the `most` newest runs need.
+/// Reads and decodes every byte that the `most` newest runs need, and all key files.
 ///
 /// # Errors
 /// Fails if the store does, or has no run. Damage is no error.
@@ -82,6 +83,9 @@ pub async fn verify(store: &Store, most: usize, progress: &Progress) -> Result<V
             continue;
         }
         verified.runs += 1;
+    }
+    if store.is_encrypted() {
+        damaged.extend(recipients(store).await?.damaged);
     }
     verified.damaged = damaged.into_iter().collect();
     verified.bytes = progress.counts().bytes;

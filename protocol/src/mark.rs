@@ -163,6 +163,8 @@ marks! {
     FastIsVoid,
     /// A read asked the remaining replicas whether a fast proposal is chosen.
     ReadConfirmsFast,
+    /// A restore or a merge read a block of an encrypted backup.
+    BackupDecrypted,
     /// Commands of several Redis connections shared a compare-and-set.
     RedisUpdateShared,
     /// The compare-and-set of a Redis command lost, and was repeated.

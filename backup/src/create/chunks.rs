@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::pass::Pass;
 use crate::error::Error;
 use crate::format::seal::{Kind, seal};
-use crate::format::{Body, Chunk, ChunkName, Extent, Layer, Value, hash};
+use crate::format::{Body, Chunk, ChunkName, Extent, Layer, Name, Value, hash};
 use crate::layer::{Segments, chunks_of};
 use crate::pace::concurrently;
 use crate::store::READS;
@@ -66,6 +66,7 @@ impl Chunks {
     }
 
     async fn find(&self, hash: [u8; 32]) -> Result<Option<ChunkName>, Error> {
+        let hash = self.segments.store.blind(hash);
         for list in self.inherited.get_or_try_init(|| self.inherit()).await? {
             if let Ok(at) = list.binary_search_by_key(&hash, |name| name.hash) {
                 return Ok(Some(list[at]));
@@ -105,9 +106,11 @@ impl Chunks {
     }
 
     async fn put(&self, hash: [u8; 32], bytes: &[u8]) -> Result<ChunkName, Error> {
-        let owner = self.segments.owner;
+        let store = &self.segments.store;
+        let (hash, owner) = (store.blind(hash), self.segments.owner);
         let name = ChunkName { hash, owner };
-        self.segments.put(name, seal(Kind::Chunk, bytes)).await?;
+        let sealed = seal(&store.cipher(&name.path()), Kind::Chunk, bytes);
+        self.segments.put(name, sealed).await?;
         lock(&self.own).insert(hash);
         Ok(name)
     }

@@ -10,7 +10,6 @@ use super::merges::Outcome;
 use super::survey::Survey;
 use super::{Backup, Work};
 use crate::error::Error;
-use crate::format::seal::Sealed;
 use crate::format::{Choice, Claim, Manifest, Name, RunName};
 use crate::layer::Segments;
 use crate::lease::Lease;
@@ -77,13 +76,17 @@ impl Backup {
             (!skipped.is_empty()).then_some(Choice::of(asked))
         };
         let ids = Vec::from_iter(keyspaces.iter().map(|it| it.id));
+        let scope = match part_of.map_or(asked, |choice| RunName::scope_of_part(choice, &ids)) {
+            RunName::ALL => RunName::ALL,
+            tag => u32::from_le_bytes(self.store.blind(tag.to_le_bytes())).max(1),
+        };
         let cluster = survey.topology.cluster;
         Manifest {
             name: RunName {
                 id,
                 ended: survey.now + survey.started.elapsed(),
                 cluster: RunName::tag_of(cluster),
-                scope: part_of.map_or(asked, |choice| RunName::scope_of_part(choice, &ids)),
+                scope,
             },
             cluster,
             began: survey.began,
@@ -153,6 +156,14 @@ impl Backup {
             ..Claim::default()
         };
         let lease = Lease::take(&self.store, id, claim, &base.sources).await?;
+        // After the lease, so that a first plain run and a concurrent `encrypt` cannot both miss
+        // the other. A follower also notices here that nobody could decrypt its runs.
+        if (base.is_full || self.store.is_encrypted())
+            && let Err(error) = self.store.check_key().await
+        {
+            lease.release().await;
+            return Err(error);
+        }
         let segments = Segments::new(&self.store, id, self.options.segment_bytes);
         let (lists, owners) = (self.chunk_lists.clone(), base.owners.clone());
         let work = Arc::new(Work {
@@ -167,7 +178,7 @@ impl Backup {
     /// Makes the run exist.
     async fn publish(&mut self, work: &Work, manifest: &Manifest) -> Result<(), Error> {
         work.lease.check().await?;
-        self.store.put(manifest.name, manifest.encode()).await?;
+        self.store.write(manifest.name, manifest).await?;
         // Only a lease that outlasts the write proves that no prune has missed both.
         if let Err(error @ Error::Overtaken(_)) = work.lease.check().await {
             self.store.delete(&[manifest.name]).await?;

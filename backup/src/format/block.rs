@@ -14,7 +14,7 @@ use bytes::{Buf, Bytes};
 use dunlin_protocol::{Attributes, Key, Millis, Stamp};
 
 use super::seal::decompress;
-use super::{ChunkName, Flaw, hash};
+use super::{ChunkName, Cipher, Flaw, hash};
 
 /// Maximum length of a block's records in bytes. The largest record has a little over 4 MiB.
 pub(crate) const MAX_BLOCK_LEN: usize = 8 << 20;
@@ -121,13 +121,20 @@ fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
 }
 
 impl Records {
-    /// Checks and decompresses a block. `offset` is its place in the file.
-    pub(crate) fn open(frame: &[u8], expected: &[u8; 32], offset: u64) -> Result<Self, Flaw> {
+    /// Checks, decrypts and decompresses a block. `offset` is its place in the file.
+    pub(crate) fn open(
+        cipher: &Cipher,
+        frame: &[u8],
+        expected: &[u8; 32],
+        offset: u64,
+    ) -> Result<Self, Flaw> {
         if hash(frame) != *expected {
             let reason = format!("has a block at byte {offset} that does not match its checksum");
             return Err(Flaw::damaged(reason));
         }
-        Ok(Self(decompress(frame, MAX_BLOCK_LEN)?.into()))
+        Ok(Self(
+            decompress(&cipher.decrypt(frame)?, MAX_BLOCK_LEN)?.into(),
+        ))
     }
 
     /// Returns the length of the records that were not read yet.

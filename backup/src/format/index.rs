@@ -37,7 +37,7 @@ pub(crate) struct Index {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Block {
     pub(crate) len: u32,
-    /// BLAKE3 of the frame.
+    /// BLAKE3 of the frame, as it is stored.
     #[serde(with = "serde_bytes")]
     pub(crate) hash: [u8; 32],
     /// The partitions of its records, in order.

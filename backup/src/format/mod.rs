@@ -1,4 +1,4 @@
-//! Format 1 of a backup: its files, and their bytes. This part does no I/O.
+//! The formats of a backup: its files, and their bytes. This part does no I/O.
 //!
 //! | File | Content |
 //! |---|---|
@@ -6,9 +6,14 @@
 //! | `data/OWNER-NUMBER.segment` | [Blocks](block) of records, and then their [`Index`] |
 //! | `chunks/OWNER/HASH` | A piece of a large value |
 //! | `leases/OWNER.lease` | A [`Claim`]: what unfinished work needs, and how far it is |
+//! | `keys/KEY-RECIPIENT.key` | Format 2: a [`KeyFile`] |
+//! | `leases/0000000000000….lease` | Format 2: a [marker](MarkerName) |
+//!
+//! A plain target has format 1. Format 2 is the same, except that blocks and the content of
+//! envelopes are [encrypted](cipher), and that all hashes in names are keyed.
 //!
 //! The owner is the id of the work that wrote a file, so no two writers share a name. Only leases
-//! are ever rewritten.
+//! and key files are ever rewritten.
 //!
 //! A partial run lists only the keyspaces that it has saved, and its scope is a tag of exactly
 //! these. To a release that knows no partial runs, it is a run of `--keyspace`: a restore takes the
@@ -18,16 +23,20 @@
 //! [sealed](seal). Every length is checked against a limit before memory is taken for it.
 
 pub(crate) mod block;
+mod cipher;
 mod index;
+mod key_file;
 mod manifest;
 mod names;
 pub(crate) mod seal;
 mod settings;
 
 pub(crate) use block::{Body, Chunk, Record, Records, Value};
+pub(crate) use cipher::{Cipher, DataKey, KeyId};
 pub(crate) use index::{Block, Extent, Index};
+pub(crate) use key_file::KeyFile;
 pub(crate) use manifest::{Choice, Claim, Layer, Manifest, Saved};
-pub(crate) use names::{ChunkName, LeaseName, Name, RunName, SegmentName};
+pub(crate) use names::{ChunkName, KeyName, LeaseName, MarkerName, Name, RunName, SegmentName};
 pub(crate) use settings::Settings;
 
 use crate::error::Error;
@@ -39,6 +48,9 @@ pub(crate) enum Flaw {
     Damaged(String),
     /// They have this newer format.
     Newer(u16),
+    /// They are an intact manifest or lease with another data key, or none. If that counted as
+    /// damage, a run would replace them, and a prune would remove them.
+    OtherKey(Option<KeyId>),
 }
 
 impl Flaw {
@@ -52,6 +64,12 @@ impl Flaw {
         match self {
             Self::Damaged(reason) => Error::damaged(file, reason),
             Self::Newer(version) => Error::Newer { file, version },
+            Self::OtherKey(Some(id)) => Error::Key(format!(
+                "{file} is encrypted, and needs an identity and one of keys/{id}-*. Put back the key files from a copy, or move this file away if it belongs to another target"
+            )),
+            Self::OtherKey(None) => Error::Key(format!(
+                "{file} is not encrypted, but the target is. Move it away, with the files in data/ and chunks/ that have its id"
+            )),
         }
     }
 }

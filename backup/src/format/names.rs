@@ -4,7 +4,7 @@ use dunlin_protocol::{ClusterId, KeyspaceId, Millis, Stamp};
 use object_store::path::Path;
 use serde::{Deserialize, Serialize};
 
-use super::{Choice, hash};
+use super::{Choice, DataKey, KeyId, hash};
 
 /// The name of a file of some kind.
 pub(crate) trait Name: Copy + Ord {
@@ -49,7 +49,7 @@ pub(crate) struct SegmentName {
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub(crate) struct ChunkName {
-    /// BLAKE3 of the content.
+    /// BLAKE3 of the content. In format 2, a keyed hash of that.
     #[serde(with = "serde_bytes")]
     pub(crate) hash: [u8; 32],
     pub(crate) owner: Stamp,
@@ -58,6 +58,29 @@ pub(crate) struct ChunkName {
 /// The name of a lease, which has the id of its owner.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct LeaseName(pub(crate) Stamp);
+
+/// The name of an empty lease of format 2, which says that the target is encrypted, and is never
+/// pruned. Release 0.1.0 reads all leases before it writes, so it refuses even a target without
+/// runs.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct MarkerName(pub(crate) u64);
+
+/// The name of a key file.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct KeyName {
+    pub(crate) key: KeyId,
+    /// A keyed hash of the recipient.
+    recipient: u64,
+}
+
+impl KeyName {
+    pub(crate) fn of(key: &DataKey, recipient: &str) -> Self {
+        Self {
+            key: key.id,
+            recipient: u64::from_be_bytes(key.blind(recipient.as_bytes())),
+        }
+    }
+}
 
 impl RunName {
     /// The scope of a run of all keyspaces.
@@ -152,6 +175,36 @@ impl Name for LeaseName {
     }
 
     fn parse(text: &str) -> Option<Self> {
-        text.strip_suffix(".lease")?.parse().ok().map(Self)
+        let owner = text.strip_suffix(".lease")?.parse().ok()?;
+        MarkerName::parse(text).is_none().then_some(Self(owner))
+    }
+}
+
+impl Name for MarkerName {
+    const FOLDER: &str = LeaseName::FOLDER;
+
+    fn text(&self) -> String {
+        LeaseName(Stamp::from_bits(self.0.into())).text()
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        let owner: Stamp = text.strip_suffix(".lease")?.parse().ok()?;
+        owner.to_bits().try_into().ok().map(Self)
+    }
+}
+
+impl Name for KeyName {
+    const FOLDER: &str = "keys";
+
+    fn text(&self) -> String {
+        format!("{}-{:016x}.key", self.key, self.recipient)
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        let (key, recipient) = text.strip_suffix(".key")?.split_once('-')?;
+        Some(Self {
+            key: KeyId(u64::from_str_radix(key, 16).ok()?),
+            recipient: u64::from_str_radix(recipient, 16).ok()?,
+        })
     }
 }

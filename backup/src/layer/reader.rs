@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use bytes::Bytes;
-use dunlin_protocol::Key;
+use dunlin_protocol::{Key, Mark};
 use futures_util::TryStreamExt;
 use futures_util::future::join_all;
 
@@ -190,8 +190,13 @@ impl Reader {
                 None => {
                     let frame = self.fetch(entry).await?;
                     let place = &mut self.places[block as usize];
-                    let records = Records::open(&frame, &place.hash, place.range.start)
-                        .map_err(|flaw| flaw.of(place.segment.path()))?;
+                    let path = place.segment.path();
+                    let cipher = self.store.cipher(&path);
+                    if cipher.key_id().is_some() {
+                        Mark::BackupDecrypted.meet();
+                    }
+                    let records = Records::open(&cipher, &frame, &place.hash, place.range.start)
+                        .map_err(|flaw| flaw.of(path))?;
                     place.held = records.byte_len();
                     records
                 }

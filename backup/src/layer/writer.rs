@@ -137,15 +137,21 @@ impl Writer {
     }
 
     async fn flush(&mut self, role: Role) -> Result<(), Error> {
+        let segment = SegmentName {
+            owner: self.segments.owner,
+            number: self.segments.next.fetch_add(1, Ordering::Relaxed),
+        };
+        let cipher = self.store().cipher(&segment.path());
         let (mut file, mut blocks) = (Vec::new(), Vec::new());
         for (partitions, records) in join_small(std::mem::take(&mut self.waiting)) {
-            let frame = compress(&records);
+            let start = file.len();
+            cipher.encrypt(&compress(&records), &mut file);
+            let frame = &file[start..];
             blocks.push(Block {
                 len: frame.len() as u32,
-                hash: hash(&frame),
+                hash: hash(frame),
                 partitions,
             });
-            file.extend_from_slice(&frame);
         }
         self.waiting_bytes = 0;
         let index = Index {
@@ -158,12 +164,9 @@ impl Writer {
                 Vec::new()
             },
         };
-        let index = index.encode();
+        let index = index.encode(&cipher);
         let extent = Extent {
-            segment: SegmentName {
-                owner: self.segments.owner,
-                number: self.segments.next.fetch_add(1, Ordering::Relaxed),
-            },
+            segment,
             offset: u32::try_from(file.len()).expect("a segment has a few MiB"),
             len: index.len() as u32,
             hash: hash(&index),

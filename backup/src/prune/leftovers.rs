@@ -10,8 +10,7 @@ use dunlin_protocol::Stamp;
 use super::{Pruned, Retention};
 use crate::error::Error;
 use crate::folder;
-use crate::format::seal::Sealed;
-use crate::format::{ChunkName, Claim, LeaseName, Name, RunName, SegmentName};
+use crate::format::{ChunkName, Claim, KeyName, LeaseName, MarkerName, Name, RunName, SegmentName};
 use crate::progress::Progress;
 use crate::store::Store;
 
@@ -42,11 +41,14 @@ impl Leftovers {
             owner_of(it).is_some()
                 || RunName::of_text(it).is_some()
                 || LeaseName::of_text(it).is_some()
+                || MarkerName::of_text(it).is_some()
+                || KeyName::of_text(it).is_some()
         };
         let mut files = Vec::new();
         for folder in [
             RunName::FOLDER,
             LeaseName::FOLDER,
+            KeyName::FOLDER,
             SegmentName::FOLDER,
             ChunkName::FOLDER,
         ] {
@@ -147,7 +149,7 @@ fn owner_of(path: &str) -> Option<Stamp> {
 
 /// Reads the store's clock from an empty lease.
 async fn probe_clock(store: &Store, name: LeaseName) -> Option<SystemTime> {
-    store.put(name, Claim::default().encode()).await.ok()?;
+    store.write(name, &Claim::default()).await.ok()?;
     let meta = store.meta(&name.path()).await;
     store.delete(&[name]).await.ok()?;
     Some(meta.ok()??.last_modified.into())

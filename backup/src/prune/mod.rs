@@ -74,9 +74,9 @@ pub async fn prune(
     // Only these may be removed. Each was written under a lease that was there before this list.
     let segments = store.list::<SegmentName>().await?;
     let chunks = store.list::<ChunkName>().await?;
+    let history = History::load(store, &runs).await?;
     let leftovers = Leftovers::find(store, runs.first().copied(), retention).await?;
     let abandoned = leftovers.abandoned.clone();
-    let history = History::load(store, &runs).await?;
     let mut reasons = history.kept(retention);
     for (_, claim) in claims(store, &abandoned).await? {
         for run in claim.runs.into_iter().filter(|run| runs.contains(run)) {

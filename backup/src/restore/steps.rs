@@ -61,7 +61,7 @@ impl Restore {
         }
         let mut bits = [0; 16];
         hasher.finalize_xof().fill(&mut bits);
-        Stamp::from_bits(u128::from_le_bytes(bits))
+        Stamp::from_bits(u128::from_le_bytes(self.store.blind(bits)))
     }
 
     async fn restore_all(&self) -> Result<Counts, Error> {

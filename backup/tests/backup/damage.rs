@@ -8,9 +8,17 @@ use crate::{SECOND, Shelf, cluster, connect, contents, fill, fixture, noise};
 
 #[tokio::test]
 async fn any_damage_of_any_file_is_named() -> dunlin_sim::Result {
-    let shelf = fixture::load().await?;
+    damage_each_file(&fixture::load(1).await?).await?;
+    let identity = &fixture::identities()?[0];
+    damage_each_file(&fixture::load(2).await?.encrypted(identity, 0).await?).await
+}
+
+async fn damage_each_file(shelf: &Shelf) -> dunlin_sim::Result {
     assert_eq!(shelf.verify().await?.damaged, []);
-    let files = shelf.files("").await?;
+    let mut files = Vec::new();
+    for folder in ["chunks", "data", "runs"] {
+        files.extend(shelf.files(folder).await?);
+    }
     for (at, file) in files.iter().enumerate() {
         let sound = shelf.read(file).await?;
         let flipped = |at: usize| {
@@ -106,7 +114,7 @@ fn a_full_run_beside_a_follower_stays_until_a_run_builds_on_it() {
 /// The target of `fuzz/` meets what is behind the checksums, with one byte changed at a time.
 #[tokio::test]
 async fn no_mutation_makes_a_decoder_panic() -> dunlin_sim::Result {
-    let shelf = fixture::load().await?;
+    let shelf = fixture::load(1).await?;
     let mut decoded = 0;
     for file in [shelf.files("runs").await?, shelf.files("data").await?].concat() {
         dunlin_backup::fuzzing::decode(file.filename().unwrap_or_default().as_bytes());

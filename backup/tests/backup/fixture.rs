@@ -1,12 +1,12 @@
-//! The backup in `compat/fixtures/backup-1/`, which every later release must restore.
+//! The backups in `compat/fixtures/backup-*/`, which every later release must restore.
 //!
-//! A new format gets a folder of its own: name it in `FOLDER`, and run
+//! A new format gets a folder of its own: raise `NEWEST`, and run
 //! `cargo test --workspace --test backup -- --ignored write_the_fixture`.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
-use dunlin_backup::{Error, Store, Target};
+use dunlin_backup::{Error, Identity, Store, Target, add_recipient, unlock};
 use dunlin_client::{Client, KeyPrefix, Keyspace, KeyspaceSettings, Level, Millis, Setting};
 use dunlin_protocol::{Right, Rights, Tokens};
 use dunlin_sim::Result;
@@ -16,18 +16,27 @@ use object_store::{ObjectStore, ObjectStoreExt};
 
 use crate::{Contents, SECOND, Shelf, cluster, connect, contents, noise};
 
-const FOLDER: &str = "../compat/fixtures/backup-1";
+const NEWEST: u8 = 2;
 const DAY: Duration = Duration::from_secs(86_400);
 /// A time long after that of any simulation.
 const EXPIRY: Millis = Millis(4_102_444_800_000);
 
-fn folder() -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join(FOLDER)
+fn folder(format: u8) -> PathBuf {
+    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join(format!("../compat/fixtures/backup-{format}"))
+}
+
+/// Returns the X25519 and the post-quantum identity of the encrypted fixture.
+pub(crate) fn identities() -> Result<Vec<Identity>> {
+    let text = std::fs::read_to_string(folder(2).with_extension("identities"))?;
+    Ok(Identity::parse_all(&text)?)
 }
 
 /// Copies the fixture into memory.
-pub(crate) async fn load() -> Result<Shelf> {
-    let (files, shelf) = (LocalFileSystem::new_with_prefix(folder())?, Shelf::new());
+pub(crate) async fn load(format: u8) -> Result<Shelf> {
+    let (files, shelf) = (
+        LocalFileSystem::new_with_prefix(folder(format))?,
+        Shelf::new(),
+    );
     for file in files.list(None).try_collect::<Vec<_>>().await? {
         let bytes = files.get(&file.location).await?.bytes().await?;
         shelf.write(&file.location, &bytes).await?;
@@ -152,21 +161,30 @@ fn check(shelf: &Shelf) {
     });
 }
 
-fn made() -> Shelf {
-    let shelf = Shelf::new();
+fn made(shelf: Shelf) -> Shelf {
     cluster(3).run(async |net| make(&connect(&net).await?, &shelf).await);
     shelf
 }
 
 #[test]
 fn a_lost_cluster_comes_back_whole_on_fewer_nodes() {
-    check(&made());
+    check(&made(Shelf::new()));
 }
 
 #[tokio::test]
 async fn a_backup_of_format_1_comes_back_whole() -> Result {
-    check(&load().await?);
-    let store: Store = Target::parse(folder().as_os_str(), false)?.open()?;
+    check(&load(1).await?);
+    let store: Store = Target::parse(folder(1).as_os_str(), false)?.open()?;
+    assert_eq!(dunlin_backup::list(&store, 9).await?.runs.len(), 2);
+    Ok(())
+}
+
+#[tokio::test]
+async fn an_encrypted_backup_of_format_2_comes_back_whole() -> Result {
+    let identities = identities()?;
+    check(&load(2).await?.encrypted(&identities[0], 0).await?);
+    let store = Target::parse(folder(2).as_os_str(), false)?.open()?;
+    let store = unlock(&store, &identities[1..]).await?;
     assert_eq!(dunlin_backup::list(&store, 9).await?.runs.len(), 2);
     Ok(())
 }
@@ -174,10 +192,12 @@ async fn a_backup_of_format_1_comes_back_whole() -> Result {
 #[tokio::test]
 #[ignore = "it writes the fixture"]
 async fn write_the_fixture() -> Result {
-    let shelf = made();
+    let identities = identities()?;
+    let shelf = made(Shelf::new().encrypted(&identities[0], 7).await?);
+    add_recipient(&shelf.store, &identities[1].recipient()).await?;
     // This fails for a fixture that exists, which must never change.
-    std::fs::create_dir(folder())?;
-    let files = LocalFileSystem::new_with_prefix(folder())?;
+    std::fs::create_dir(folder(NEWEST))?;
+    let files = LocalFileSystem::new_with_prefix(folder(NEWEST))?;
     for file in shelf.files("").await? {
         files.put(&file, shelf.read(&file).await?.into()).await?;
     }

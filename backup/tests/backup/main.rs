@@ -2,10 +2,12 @@
 
 mod damage;
 mod distance;
+mod encryption;
 mod fixture;
 mod following;
 mod full_disks;
 mod interruptions;
+mod keys;
 mod partial;
 mod promise;
 mod pruning;
@@ -19,7 +21,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dunlin_backup::{Backup, BackupOptions, Counts, Error, Restore, RestoreOptions, Run, Store};
-use dunlin_backup::{Moment, Progress, Verified};
+use dunlin_backup::{Identity, Moment, Progress, Verified};
 use dunlin_client::{Client, Level};
 use dunlin_protocol::SplitMix;
 use dunlin_sim::{Cluster, Net, Result};
@@ -47,6 +49,22 @@ impl Shelf {
         let objects = Arc::new(objects);
         let store = Store::new(objects.clone());
         Self { objects, store }
+    }
+
+    /// Returns the same files with a data key. That of an empty shelf is made of `secret`.
+    async fn encrypted(&self, identity: &Identity, secret: u8) -> Result<Self, Error> {
+        let (identities, progress) = ([identity.clone()], Progress::default());
+        let store = dunlin_backup::encrypt(&self.store, &identities, [secret; 32], &progress);
+        let (objects, store) = (self.objects.clone(), Box::pin(store).await?);
+        Ok(Self { objects, store })
+    }
+
+    async fn snapshot(&self) -> Result<BTreeMap<Path, Vec<u8>>> {
+        let mut all = BTreeMap::new();
+        for file in self.files("").await? {
+            all.insert(file.clone(), self.read(&file).await?);
+        }
+        Ok(all)
     }
 
     /// Returns the paths of the files in a folder, or of all with `""`.
@@ -102,6 +120,14 @@ impl Shelf {
 
     async fn verify(&self) -> Result<Verified, Error> {
         dunlin_backup::verify(&self.store, usize::MAX, &Progress::default()).await
+    }
+}
+
+#[track_caller]
+fn assert_refused<T>(result: Result<T, Error>, said: &str) {
+    match result.err() {
+        Some(Error::Key(message)) if message.contains(said) => {}
+        other => panic!("expected `{said}`, got {other:?}"),
     }
 }
 

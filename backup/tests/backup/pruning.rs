@@ -78,7 +78,7 @@ fn runs_of_an_earlier_choice_of_keyspaces_age_out_unless_they_are_the_last_copy(
 async fn leftovers_go_from_a_folder_and_strangers_stay() -> Result {
     let folder = tempfile::tempdir()?;
     let (root, owner) = (folder.path(), Stamp::new(Millis(7), 0, 0));
-    copy(&fixture::load().await?, root).await?;
+    copy(&fixture::load(1).await?, root).await?;
     let leftovers = [
         format!("leases/{owner}.lease"),
         format!("leases/{owner}.lease#1"),

@@ -102,7 +102,7 @@ impl Cast {
             lockers: Lockers::connect(journal.clone()).await,
             #[cfg(feature = "backups")]
             backups: if plan.parts.has(Part::Backups) {
-                Some(Backups::connect(journal.clone()).await)
+                Some(Backups::connect(journal.clone(), random.fork("backup key", 0)).await)
             } else {
                 None
             },

@@ -102,7 +102,7 @@ const FLOORS: &[(&str, &[&str])] = &[
         &[
             "create fuzzing",
             "prune restore verify",
-            "catalog layer lease target",
+            "catalog keys layer lease target",
             "store",
             "format",
         ],

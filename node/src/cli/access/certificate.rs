@@ -330,10 +330,12 @@ pub(crate) fn write_new(file: &Path, text: &str, mode: u32) -> Result<(), Failur
             .tempfile_in(folder)?;
         new.write_all(text.as_bytes())?;
         new.as_file().sync_all()?;
-        new.persist_noclobber(file).map_err(|e| e.error)
+        new.persist_noclobber(file).map_err(|e| e.error)?;
+        // A folder that may be written but not read cannot be synced.
+        fs::File::open(folder).map_or(Ok(()), |it| it.sync_all())
     };
     match write() {
-        Ok(_) => Ok(()),
+        Ok(()) => Ok(()),
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Err(Failure::local(format!(
             "{} exists and is not overwritten: pass another folder as --out",
             file.display()

@@ -1,9 +1,9 @@
 //! `dunlin backup create`.
 
-use dunlin_backup::{Backup, BackupOptions, Run, Skipped, Target, utc};
+use dunlin_backup::{Backup, BackupOptions, Run, Skipped, utc};
 use serde_json::{Map, Value, json};
 
-use super::{RawTarget, Task, shown};
+use super::{Place, RawTarget, Task, shown};
 use crate::cli::context::with_client;
 use crate::cli::failure::Failure;
 use crate::cli::syntax::command::{Common, duration};
@@ -18,6 +18,8 @@ use crate::cli::terminal::output::{Output, counted, done, human_bytes, say};
 /// A run becomes visible only when it finishes. If it is interrupted, the next run resumes it.
 ///
 /// If some keyspaces cannot be read, the others are saved as a partial run, and the command fails.
+///
+/// With --identity, the first backup encrypts the target. All later commands then need an identity.
 #[derive(clap::Args, Debug)]
 pub(super) struct RawCreate {
     #[command(flatten)]
@@ -58,17 +60,19 @@ impl RawCreate {
 
 pub(super) async fn run(
     common: &Common,
-    target: &Target,
+    place: &Place,
     Create { options, follows }: Create,
     output: &mut Output,
 ) -> Result<(), Failure> {
+    let target = &place.target;
     let store = target.create()?;
-    if target.is_open_to_all() {
+    if target.is_open_to_all() && !place.has_identity() {
         say(&format!(
             "warning: other users of this machine may read the values and the tokens' hashes in {target}. `chmod 700` on the folder prevents that"
         ));
     }
     with_client(common, async |client| {
+        let store = place.encrypt(common, store).await?;
         let mut backup = Backup::new(client, &store, options);
         let progress = backup.progress();
         let mut failures = super::permanent::Failures::default();

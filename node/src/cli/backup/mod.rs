@@ -1,20 +1,22 @@
 //! `dunlin backup` and `dunlin restore`. They parse, call the crate `dunlin-backup`, and print.
 
 mod create;
+mod keys;
 mod permanent;
+mod place;
 mod restore;
 mod upkeep;
 
-use std::ffi::OsString;
 use std::time::Duration;
 
-use dunlin_backup::{Error, Target};
+use dunlin_backup::Error;
 use dunlin_protocol::forms::trim;
 use tokio::time::sleep;
 
+use self::place::{Place, RawTarget};
 use super::failure::Failure;
 use crate::cli::syntax::command::Common;
-use crate::cli::terminal::output::{Output, counted, human_bytes, say};
+use crate::cli::terminal::output::{Output, counted, human_bytes};
 use crate::cli::terminal::progress::Progress;
 
 pub(crate) use self::restore::{RawRestore, Restore, run as restore};
@@ -32,6 +34,8 @@ const LOOK: Duration = Duration::from_millis(200);
 Examples:
   dunlin backup create /mnt/backups/shop
   dunlin backup create s3://backups/shop --follow
+  dunlin backup keygen backup.key
+  dunlin backup create s3://backups/vault --identity backup.key
   dunlin backup list s3://backups/shop
   dunlin backup verify s3://backups/shop
   dunlin backup prune s3://backups/shop --keep 1d --keep-daily 30")]
@@ -47,22 +51,18 @@ enum RawTask {
     List(upkeep::RawList),
     Verify(upkeep::RawVerify),
     Prune(upkeep::RawPrune),
-}
-
-#[derive(clap::Args, Debug)]
-struct RawTarget {
-    /// A folder, or s3://BUCKET/PREFIX
-    target: OsString,
-    /// Use the cloud credentials of this instance, pod or task if the environment has no access
-    /// keys
-    #[arg(long)]
-    instance_credentials: bool,
+    Keygen(keys::Keygen),
+    #[command(subcommand, alias = "recipients")]
+    Recipient(keys::RawRecipient),
 }
 
 #[derive(Debug)]
-pub(crate) struct Backup {
-    target: Target,
-    task: Task,
+pub(crate) struct Backup(Command);
+
+#[derive(Debug)]
+enum Command {
+    Keygen(keys::Keygen),
+    At(Place, Task),
 }
 
 #[derive(Debug)]
@@ -73,6 +73,7 @@ enum Task {
     /// Checks this many runs.
     Verify(usize),
     Prune(dunlin_backup::Retention),
+    Recipients(keys::Task),
 }
 
 impl Backup {
@@ -89,26 +90,23 @@ impl Backup {
                 ));
             }
             RawTask::Prune(raw) => raw.check()?,
+            RawTask::Keygen(task) => return Ok(Self(Command::Keygen(task))),
+            RawTask::Recipient(raw) => raw.check()?,
         };
-        let target = target.try_into()?;
-        Ok(Self { target, task })
+        Ok(Self(Command::At(target.try_into()?, task)))
     }
 
-    pub(crate) fn is_prune(&self) -> bool {
-        matches!(self.task, Task::Prune(_))
+    /// Whether the command removes runs, or changes who can read them.
+    pub(crate) fn is_destructive(&self) -> bool {
+        match &self.0 {
+            Command::At(_, Task::Recipients(task)) => !matches!(task, keys::Task::List),
+            command => matches!(command, Command::At(_, Task::Prune(_))),
+        }
     }
 
     /// Whether the command reads a cluster, and not only the target.
     pub(crate) fn is_client(&self) -> bool {
-        matches!(self.task, Task::Create(_))
-    }
-}
-
-impl TryFrom<RawTarget> for Target {
-    type Error = Failure;
-
-    fn try_from(raw: RawTarget) -> Result<Self, Failure> {
-        Ok(Self::parse(&raw.target, raw.instance_credentials)?)
+        matches!(self.0, Command::At(_, Task::Create(_)))
     }
 }
 
@@ -127,21 +125,20 @@ fn names(keyspaces: Option<String>) -> Result<Vec<String>, Failure> {
 
 pub(crate) async fn run(
     common: &Common,
-    Backup { target, task }: Backup,
+    Backup(command): Backup,
     output: &mut Output,
 ) -> Result<(), Failure> {
-    warn_of(&target);
+    let (place, task) = match command {
+        Command::Keygen(task) => return task.run(output),
+        Command::At(place, task) => (place, task),
+    };
+    place.warn();
     match task {
-        Task::Create(task) => Box::pin(create::run(common, &target, task, output)).await,
-        Task::List(most) => upkeep::list(&target, most, output).await,
-        Task::Verify(most) => upkeep::verify(common, &target, most, output).await,
-        Task::Prune(retention) => upkeep::prune(common, &target, &retention, output).await,
-    }
-}
-
-fn warn_of(target: &Target) {
-    if let Some(warning) = target.warning() {
-        say(&format!("warning: {warning}"));
+        Task::Create(task) => Box::pin(create::run(common, &place, task, output)).await,
+        Task::List(most) => upkeep::list(&place, most, output).await,
+        Task::Verify(most) => upkeep::verify(common, &place, most, output).await,
+        Task::Prune(retention) => upkeep::prune(common, &place, &retention, output).await,
+        Task::Recipients(task) => task.run(&place, output).await,
     }
 }
 

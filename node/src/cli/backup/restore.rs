@@ -4,11 +4,11 @@ use std::ffi::OsString;
 use std::io::IsTerminal;
 use std::os::unix::ffi::OsStringExt;
 
-use dunlin_backup::{Planned, RestoreOptions, Start, Target, utc};
+use dunlin_backup::{Planned, RestoreOptions, Start, utc};
 use dunlin_protocol::forms::trim;
 use serde_json::{Value, json};
 
-use super::{RawTarget, names, shown, warn_of};
+use super::{Place, RawTarget, names, shown};
 use crate::cli::context::with_client;
 use crate::cli::failure::Failure;
 use crate::cli::syntax::command::Common;
@@ -60,7 +60,7 @@ pub(crate) struct RawRestore {
 
 #[derive(Debug)]
 pub(crate) struct Restore {
-    source: Target,
+    source: Place,
     options: RestoreOptions,
     is_dry_run: bool,
     yes: bool,
@@ -90,8 +90,8 @@ pub(crate) async fn run(
     task: Restore,
     output: &mut Output,
 ) -> Result<(), Failure> {
-    warn_of(&task.source);
-    let store = task.source.open()?;
+    task.source.warn();
+    let store = task.source.open().await?;
     with_client(common, async |client| {
         let planning = dunlin_backup::Restore::plan(client, &store, task.options.clone());
         let restore = Box::pin(planning).await?;

@@ -1,13 +1,13 @@
 //! `dunlin backup list`, `verify` and `prune`, which need no cluster.
 
-use dunlin_backup::{Damage, Progress, Retention, Run, Target, utc};
+use dunlin_backup::{Damage, Error, Listing, Progress, Retention, Run, utc};
 use dunlin_membership::abridge;
 use dunlin_protocol::Status;
 use dunlin_protocol::forms::parse_duration_or_zero;
 use serde_json::{Value, json};
 
 use super::create::to_json;
-use super::{RawTarget, Task, shown};
+use super::{Place, RawTarget, Task, shown};
 use crate::cli::failure::Failure;
 use crate::cli::syntax::command::Common;
 use crate::cli::terminal::output::{Output, counted, done, human_bytes, say};
@@ -103,8 +103,12 @@ impl RawPrune {
     }
 }
 
-pub(super) async fn list(target: &Target, most: usize, output: &mut Output) -> Result<(), Failure> {
-    let listing = dunlin_backup::list(&target.open()?, most).await?;
+pub(super) async fn list(place: &Place, most: usize, output: &mut Output) -> Result<(), Failure> {
+    let target = &place.target;
+    let listing = match place.unlock(target.open()?).await {
+        Err(Error::NoRun(_)) => Listing::default(),
+        store => dunlin_backup::list(&store?, most).await?,
+    };
     let line = match listing.oldest {
         None => format!("there is no finished backup in {target}"),
         Some(oldest) => {
@@ -162,18 +166,18 @@ pub(super) async fn list(target: &Target, most: usize, output: &mut Output) -> R
     output.line(line)
 }
 
-fn files(damaged: &[Damage]) -> Value {
+pub(super) fn files(damaged: &[Damage]) -> Value {
     let object = |it: &Damage| json!({"file": it.file, "reason": it.reason});
     damaged.iter().map(object).collect()
 }
 
 pub(super) async fn verify(
     common: &Common,
-    target: &Target,
+    place: &Place,
     most: usize,
     output: &mut Output,
 ) -> Result<(), Failure> {
-    let (store, progress) = (target.open()?, Progress::default());
+    let (store, progress) = (place.open().await?, Progress::default());
     let checking = dunlin_backup::verify(&store, most, &progress);
     let found = shown(common, true, &progress, checking).await?;
     let (runs, sound) = (counted(found.runs, "run"), found.newest_sound_run);
@@ -199,21 +203,24 @@ pub(super) async fn verify(
         found.broken_runs.len()
     );
     let sound = sound.map(|id| format!("The newest intact run is {id}. "));
-    let failure = Failure::new(Status::Corruption, message).advice(&format!(
-        "{}`dunlin backup create --full` makes a run that needs no old file",
-        sound.unwrap_or_default()
-    ));
+    let remedy = if found.broken_runs.is_empty() {
+        super::keys::REPAIR
+    } else {
+        "`dunlin backup create --full` makes a run that needs no old file"
+    };
+    let advice = format!("{}{remedy}", sound.unwrap_or_default());
+    let failure = Failure::new(Status::Corruption, message).advice(&advice);
     let add = |failure: Failure, (name, value)| failure.fact(name, value);
     Err(facts.into_iter().fold(failure, add))
 }
 
 pub(super) async fn prune(
     common: &Common,
-    target: &Target,
+    place: &Place,
     retention: &Retention,
     output: &mut Output,
 ) -> Result<(), Failure> {
-    let (store, progress) = (target.open()?, Progress::default());
+    let (store, progress) = (place.open().await?, Progress::default());
     let pruning = dunlin_backup::prune(&store, retention, &progress);
     let pruned = shown(common, true, &progress, pruning).await?;
     let (removed, kept) = if retention.is_dry_run {

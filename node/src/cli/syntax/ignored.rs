@@ -62,7 +62,7 @@ fn is_destructive(request: &Request) -> bool {
         Request::Node(Node::Invite(invite)) => invite.gone.is_some(),
         Request::Keyspace(task) => changed_by(task).is_some(),
         Request::Copy(copy, _) => matches!(copy, Copy::Up { .. } | Copy::Stdin { .. }),
-        Request::Backup(task) => task.is_prune(),
+        Request::Backup(task) => task.is_destructive(),
         Request::Upgrade(task) => task.is_finish(),
         _ => false,
     }

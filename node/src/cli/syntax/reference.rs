@@ -31,6 +31,10 @@ const VARIABLES: &[(&str, &str)] = &[
         "The [configuration](docs/reference/configuration.md#a-node) of `dunlin serve`, unless `--config` names one",
     ),
     (
+        "DUNLIN_BACKUP_IDENTITY",
+        "The identity file for [encrypted backups](docs/backup.md#encryption), unless `--identity` names one",
+    ),
+    (
         "DUNLIN_LOG",
         "Log level of a node: `error`, `warn`, `info` (the default) or `debug`, or per-module levels, such as `info,dunlin_node=debug`",
     ),

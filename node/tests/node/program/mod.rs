@@ -132,6 +132,7 @@ impl Home {
             .current_dir(self.folder.path())
             .env("HOME", self.folder.path())
             .env("XDG_RUNTIME_DIR", self.folder.path())
+            .env_remove("DUNLIN_BACKUP_IDENTITY")
             .env_remove("DUNLIN_CONTEXT")
             .env_remove("DUNLIN_CONFIG")
             .env_remove("DUNLIN_KEYSPACE")

@@ -8,7 +8,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dunlin_backup::{Backup, BackupOptions, Error, Moment, Restore, RestoreOptions, Run, Store};
+use dunlin_backup::{
+    Backup, BackupOptions, Error, Identity, Moment, Progress, Restore, RestoreOptions, Run, Store,
+    encrypt,
+};
 use dunlin_client::{Client, Key, Level};
 use dunlin_protocol::{Status, Tick};
 use object_store::memory::InMemory;
@@ -33,11 +36,17 @@ pub(in crate::trial) struct Backups {
 }
 
 impl Backups {
-    pub(in crate::trial) async fn connect(journal: Rc<Journal>) -> Rc<Self> {
-        let (client, store) = (
+    pub(in crate::trial) async fn connect(journal: Rc<Journal>, mut random: Random) -> Rc<Self> {
+        let (client, mut store) = (
             journal.connect(1, |_| ()).await,
             Store::new(Arc::new(InMemory::new())),
         );
+        if random.chance(0.5) {
+            // The system's randomness reaches only the key file. The data key determines the rest.
+            let (identities, progress) = ([Identity::generate()], Progress::default());
+            let encrypted = Box::pin(encrypt(&store, &identities, random.bytes(), &progress)).await;
+            store = encrypted.expect("the store is empty, and in memory");
+        }
         Rc::new(Self {
             journal,
             client,

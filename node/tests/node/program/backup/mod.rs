@@ -1,5 +1,6 @@
 //! Follows the runbooks of docs/backup.md, with an S3 server that fails, stalls and pages.
 
+mod encryption;
 mod garage;
 mod proxy;
 mod servers;
