@@ -241,7 +241,7 @@ impl ConfigFile {
         })?;
         let path =
             |path, field| Ok::<_, ConfigProblem>(folder.join(path_of(id, nodes, path, field)?));
-        Ok(Config {
+        let config = Config {
             id,
             data: path(&self.data, "data")?,
             listen,
@@ -277,6 +277,8 @@ impl ConfigFile {
             replica,
             trust_clock_steps: self.trust_clock_steps,
             times: Times::default(),
-        })
+        };
+        config.check_ports()?;
+        Ok(config)
     }
 }

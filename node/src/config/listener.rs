@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use dunlin_protocol::forms::field;
 use serde::Deserializer;
 
-use super::{Config, HttpSection};
+use super::{Config, ConfigProblem, HttpSection};
 
 /// A front end of the process.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -43,6 +43,30 @@ impl Config {
         ];
         all.into_iter().flatten().collect()
     }
+
+    /// Fails if two front ends would bind the same port.
+    pub(super) fn check_ports(&self) -> Result<(), ConfigProblem> {
+        let listeners = self.listeners();
+        for (at, (second, section)) in listeners.iter().enumerate() {
+            let mut earlier = listeners[..at].iter();
+            if let Some((first, _)) = earlier.find(|(_, it)| overlap(it.listen, section.listen)) {
+                let [first, second] = [first, second].map(|it| it.name().to_ascii_lowercase());
+                return Err(ConfigProblem::Syntax(format!(
+                    "{first}.listen and {second}.listen both use TCP port {}: give each its own",
+                    section.listen.port()
+                )));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn overlap(one: SocketAddr, other: SocketAddr) -> bool {
+    // `[::]` includes IPv4.
+    let covers = |a: SocketAddr, b: SocketAddr| {
+        a == b || a.ip().is_unspecified() && (a.is_ipv6() || b.is_ipv4())
+    };
+    one.port() != 0 && one.port() == other.port() && (covers(one, other) || covers(other, one))
 }
 
 /// Returns the defaults of a listener. What is safe on one network may not be safe on another.

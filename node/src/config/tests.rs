@@ -46,6 +46,24 @@ fn several() -> String {
 }
 
 #[test]
+fn front_ends_cannot_share_a_port() {
+    for (first, one, other, is_shared) in [
+        ("s3", "127.0.0.1:1", "127.0.0.1:1", true),
+        ("s3", "127.0.0.1:1", "0.0.0.0:1", true),
+        ("http", "[::]:1", "127.0.0.1:1", true),
+        ("s3", "0.0.0.0:1", "[::1]:1", false),
+        ("s3", "127.0.0.1:1", "127.0.0.2:1", false),
+        ("s3", "0.0.0.0:1", "0.0.0.0:2", false),
+        ("s3", "127.0.0.1:0", "127.0.0.1:0", false),
+    ] {
+        let text = format!("{MINIMAL}[{first}]\nlisten = '{one}'\n[redis]\nlisten = '{other}'");
+        let error = parse(&text).err().map(|it| it.to_string());
+        let names_both = error.map(|it| it.contains(&format!("{first}.listen and redis.listen")));
+        assert_eq!(names_both, is_shared.then_some(true), "{one} {other}");
+    }
+}
+
+#[test]
 fn several_nodes_have_their_own_ports_and_files_and_share_memory() {
     let shared = "[storage]\nmemtable_bytes = 30000\ncache_bytes = 300000\n\
         [network]\nclient_memory_bytes = 100000000\nconnection_memory_bytes = 20000000";
