@@ -3,6 +3,13 @@
 use axum::http::header::HOST;
 use axum::http::{HeaderMap, Uri};
 
+/// The names by which a container reaches its host's ports. Nobody can register `.internal`.
+const CONTAINER_HOSTS: [&str; 3] = [
+    "host.docker.internal",
+    "host.containers.internal",
+    "host.testcontainers.internal",
+];
+
 /// Refuses requests that name a host which somebody else may have named.
 ///
 /// A web page can make the name of its own host point to this machine. Its scripts could then read
@@ -37,7 +44,11 @@ fn is_safe(host: &str) -> bool {
     };
     let address = name.trim_start_matches('[').trim_end_matches(']');
     let is_part = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
-    (!name.is_empty() && name.bytes().all(is_part)) || address.parse::<std::net::IpAddr>().is_ok()
+    (!name.is_empty() && name.bytes().all(is_part))
+        || address.parse::<std::net::IpAddr>().is_ok()
+        || CONTAINER_HOSTS
+            .iter()
+            .any(|it| it.eq_ignore_ascii_case(name))
 }
 
 #[cfg(test)]
@@ -50,6 +61,7 @@ mod tests {
             "localhost",
             "LocalHost:7480",
             "db-1:7480",
+            "host.docker.internal:32768",
             "127.0.0.1:7480",
             "192.0.2.1",
             "[::1]:80",
@@ -63,6 +75,8 @@ mod tests {
             "evil.example",
             "evil.example:7480",
             "evil.",
+            "host.docker.internal.evil.example",
+            "bucket.host.docker.internal",
             "localhost.evil.example",
             "127.0.0.1.evil.example",
             "user@localhost",

@@ -2,9 +2,9 @@
 //!
 //! They never keep a cluster from starting: one that cannot run stays off, with a note.
 
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 
-use dunlin_node::config::{CrossKey, RedisSection};
+use dunlin_node::config::{CrossKey, RedisSection, S3Section};
 use dunlin_node::data_directory::Identity;
 use dunlin_protocol::Version;
 use dunlin_s3::{OPEN_ACCESS_KEY, OPEN_SECRET_KEY};
@@ -12,7 +12,7 @@ use dunlin_storage::FileDisk;
 use serde_json::{Map, Value, json};
 
 use super::layout::Node;
-use super::ports::{REDIS_OFFSET, S3_OFFSET};
+use super::ports::{Probe, Protocol, REDIS_OFFSET, S3_OFFSET, listen};
 use crate::cli::failure::Failure;
 use crate::cli::terminal::output::{Output, say};
 
@@ -21,13 +21,20 @@ use crate::cli::terminal::output::{Output, say};
 pub(super) struct FrontEnds {
     s3: Vec<SocketAddr>,
     redis: Vec<SocketAddr>,
+    is_exposed: bool,
 }
 
 impl FrontEnds {
     /// Chooses the addresses of founders whose UDP ports begin at `first`.
-    pub(super) fn choose(first: SocketAddr, founders: &[Node]) -> Self {
+    pub(super) fn choose(
+        first: SocketAddr,
+        founders: &[Node],
+        is_exposed: bool,
+        probe: Probe,
+    ) -> Self {
+        let probe = |address| probe(Protocol::Tcp, listen(address, is_exposed));
         let choose = |name: &str, offset| {
-            addresses(first, offset, founders).unwrap_or_else(|why| {
+            addresses(first, offset, founders, probe).unwrap_or_else(|why| {
                 say(&format!("note: {name} is off, because {why}"));
                 Vec::new()
             })
@@ -35,6 +42,7 @@ impl FrontEnds {
         Self {
             s3: choose("S3", S3_OFFSET),
             redis: choose("Redis", REDIS_OFFSET),
+            is_exposed,
         }
     }
 
@@ -46,8 +54,12 @@ impl FrontEnds {
         self.redis.get(node as usize - 1).copied()
     }
 
+    pub(super) fn s3_section(&self, node: u64) -> Option<S3Section> {
+        Some(S3Section::new(listen(self.s3(node)?, self.is_exposed)))
+    }
+
     pub(super) fn redis_section(&self, node: u64, splits: bool) -> Option<RedisSection> {
-        let mut section = RedisSection::new(self.redis(node)?);
+        let mut section = RedisSection::new(listen(self.redis(node)?, self.is_exposed));
         section.scripts = true;
         if splits {
             section.cross_key = CrossKey::Split;
@@ -98,7 +110,12 @@ impl FrontEnds {
     }
 }
 
-fn addresses(first: SocketAddr, offset: u16, founders: &[Node]) -> Result<Vec<SocketAddr>, String> {
+fn addresses(
+    first: SocketAddr,
+    offset: u16,
+    founders: &[Node],
+    probe: impl Fn(SocketAddr) -> std::io::Result<()>,
+) -> Result<Vec<SocketAddr>, String> {
     // An earlier release may still run these nodes, and would refuse the new sections.
     if founders.iter().all(is_before_version_3) {
         return Err("it needs version 3: run `dunlin upgrade finish`, and restart".to_owned());
@@ -106,10 +123,10 @@ fn addresses(first: SocketAddr, offset: u16, founders: &[Node]) -> Result<Vec<So
     let address = |at: u16| {
         let port = first.port().checked_add(offset + at);
         let address = SocketAddr::new(first.ip(), port.ok_or("--port is too high")?);
-        match TcpListener::bind(address) {
-            Ok(_) => Ok(address),
+        match probe(address) {
+            Ok(()) => Ok(address),
             Err(error) => Err(format!(
-                "{address} is not free: {error}. Pass another --port"
+                "{address} is not free: {error}. Pass `--port auto`"
             )),
         }
     };

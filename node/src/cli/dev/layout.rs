@@ -18,8 +18,8 @@ use std::path::{Path, PathBuf};
 
 use dunlin_client::Context;
 use dunlin_node::config::{
-    ClusterSection, ConfigFile, FounderSection, HttpSection, Ids, NetworkSection, S3Section,
-    StorageSection, TlsSection, ValuesSection, WanSection, host_of, ip_of,
+    ClusterSection, ConfigFile, FounderSection, HttpSection, Ids, NetworkSection, StorageSection,
+    TlsSection, ValuesSection, WanSection, host_of, ip_of,
 };
 use dunlin_node::transport::LARGEST_MTU;
 use dunlin_node::transport::tls::{ClusterCa, hosts_of};
@@ -33,7 +33,7 @@ use serde::{Deserialize, Serialize};
 use super::certificates::{authority, certify};
 use super::front_ends::FrontEnds;
 use super::joined::joined;
-use super::ports::{self, Probe};
+use super::ports::{self, Ports, Probe};
 use super::wan;
 use crate::cli::data::values::replace;
 use crate::cli::failure::Failure;
@@ -116,7 +116,8 @@ impl Layout {
             bootstrap: true,
             founders: founders.collect(),
         };
-        let front_ends = FrontEnds::choose(SocketAddr::new(begun.address, begun.port), &nodes);
+        let first = SocketAddr::new(begun.address, begun.port);
+        let front_ends = FrontEnds::choose(first, &nodes, dev.is_exposed, probe);
         let mut id = None;
         for node in &nodes {
             let config = node.prepare(&ca, &cluster, &front_ends, dev)?;
@@ -200,14 +201,11 @@ impl Begun {
             return other("--partition-bits");
         }
         let ip = dev.address.unwrap_or(begun.address);
+        let ports = Ports::new(probe, ip, begun.nodes, dev.is_exposed)?;
         let port = match dev.port {
             None => begun.port,
             Some(Port::From(port)) => port,
-            // Prefer the ports of the last run.
-            Some(Port::Auto) if ports::check(probe, ip, begun.port, begun.nodes).is_ok() => {
-                begun.port
-            }
-            Some(Port::Auto) => ports::find(probe, ip, begun.nodes)?,
+            Some(Port::Auto) => ports.find(begun.port)?,
         };
         begun.port = port;
         begun.address = ip;
@@ -238,19 +236,20 @@ impl Begun {
             );
             return Err(Failure::usage(message));
         }
-        ports::check(probe, ip, begun.port, begun.nodes)?;
+        ports.check(begun.port)?;
         Ok(begun)
     }
 
     fn fresh(dev: &Dev, probe: Probe) -> Result<Self, Failure> {
         let nodes = dev.nodes.unwrap_or(NODES);
         let address = dev.address.unwrap_or_else(loopback);
+        let ports = Ports::new(probe, address, nodes, dev.is_exposed)?;
         let port = match dev.port {
-            Some(Port::Auto) => ports::find(probe, address, nodes)?,
+            Some(Port::Auto) => ports.find(ports::DEFAULT)?,
             Some(Port::From(port)) => port,
             None => ports::DEFAULT,
         };
-        ports::check(probe, address, port, nodes)?;
+        ports.check(port)?;
         // The random name gives each dev cluster its own id, so that nodes of two clusters never
         // mix.
         let name = format!("dev-{:016x}", rand::make_rng::<StdRng>().next_u64());
@@ -337,12 +336,12 @@ impl Node {
             values: ValuesSection::default(),
             network,
             // If only this machine reaches it, a first `curl` should need nothing else.
-            http: self.http.map(|listen| HttpSection {
+            http: self.http.map(|address| HttpSection {
                 tls: !is_local,
                 open_to_everybody: is_local,
-                ..HttpSection::new(listen)
+                ..HttpSection::new(ports::listen(address, dev.is_exposed))
             }),
-            s3: front_ends.s3(self.id).map(S3Section::new),
+            s3: front_ends.s3_section(self.id),
             redis: front_ends.redis_section(self.id, dev.redis_split),
             tracing: super::traces::section(dev, Default::default()),
             wan: dev.wan.map(WanSection::from),
@@ -413,7 +412,7 @@ mod tests {
 
     use super::*;
 
-    const FREE: Probe = |_, _, _| Ok(());
+    const FREE: Probe = |_, _| Ok(());
 
     fn dev() -> Dev {
         let zones = vec!["a".to_owned(), "b".to_owned()];
@@ -430,6 +429,7 @@ mod tests {
             log_format: Default::default(),
             traces: None,
             redis_split: false,
+            is_exposed: false,
         }
     }
 
@@ -487,6 +487,29 @@ mod tests {
             Context::load(&first.context).expect("usable").cluster,
             Some(loaded.founders.cluster())
         );
+    }
+
+    #[test]
+    fn only_front_ends_are_exposed_and_only_for_one_run() {
+        let root = tempfile::tempdir().expect("a folder");
+        for (is_exposed, ip) in [(true, "0.0.0.0"), (false, "127.0.0.1")] {
+            let layout = Layout::prepare(
+                &Dev {
+                    is_exposed,
+                    ..dev()
+                },
+                root.path(),
+                FREE,
+            );
+            let file = &layout.expect("made").nodes[1].config;
+            let config = Config::load(file, None).expect("usable").remove(0);
+            assert!(config.listen.ip().is_loopback());
+            assert_eq!(config.listeners().len(), 3);
+            for (_, listener) in config.listeners() {
+                assert_eq!(listener.listen.ip().to_string(), ip);
+                assert!(listener.open_to_everybody && !listener.tls);
+            }
+        }
     }
 
     #[test]

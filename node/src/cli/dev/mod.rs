@@ -45,6 +45,12 @@ pub(crate) async fn run(dev: &Dev, output: &mut Output) -> Result<(), Failure> {
     strangers::check(folder.path())?;
     let _lock = Lock::take(folder.path())?;
     let layout = Layout::prepare(dev, folder.path(), ports::probe)?;
+    if dev.is_exposed {
+        say(
+            "warning: --open-to-everybody: HTTP, S3 and Redis listen on all addresses, without \
+             authentication or TLS. Anyone who can connect can read and change all data",
+        );
+    }
     let mut processes = Processes::start(&layout, dev.log_format)?;
     let served = tokio::select! {
         biased;

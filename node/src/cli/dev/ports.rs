@@ -1,7 +1,7 @@
 //! The ports of a dev cluster.
 
 use std::io;
-use std::net::{IpAddr, TcpListener, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
 
 use dunlin_protocol::Status;
 
@@ -18,108 +18,178 @@ pub(super) const REDIS_OFFSET: u16 = 255;
 /// Distance between the first ports that `auto` tries. It keeps the ports of two clusters apart.
 const STEP: u16 = 300;
 
-/// Checks that all ports of a number of nodes are free at an address, from a first port on. Fails
-/// with the first port that is taken, and the error.
-pub(super) type Probe = fn(IpAddr, u16, u8) -> Result<(), (u16, io::Error)>;
-
-/// Returns a first port from which all ports of `nodes` nodes are free.
-pub(super) fn find(probe: Probe, ip: IpAddr, nodes: u8) -> Result<u16, Failure> {
-    for base in (DEFAULT..u16::MAX - STEP).step_by(STEP.into()) {
-        match check(probe, ip, base, nodes) {
-            Err(failure) if failure.status == Status::AddressInUse => {}
-            checked => return checked.map(|()| base),
-        }
-    }
-    Err(Failure::new(
-        Status::AddressInUse,
-        format!("cannot find free ports for {nodes} nodes: stop other programs, or pass a --port"),
-    ))
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Protocol {
+    Udp,
+    Tcp,
 }
 
-/// Fails unless all ports from `base` on are free.
-pub(super) fn check(probe: Probe, ip: IpAddr, base: u16, nodes: u8) -> Result<(), Failure> {
-    probe(ip, base, nodes).map_err(|(port, error)| {
-        use io::ErrorKind::{AddrInUse, PermissionDenied};
-        if !matches!(error.kind(), AddrInUse | PermissionDenied) {
-            return Failure::local(format!(
-                "cannot listen on {ip}: {error}. Pass an --address that this machine has"
-            ));
+/// Fails unless an address is free.
+pub(super) type Probe = fn(Protocol, SocketAddr) -> io::Result<()>;
+
+/// Tries to bind the address on this machine.
+pub(super) fn probe(protocol: Protocol, address: SocketAddr) -> io::Result<()> {
+    match protocol {
+        Protocol::Udp => UdpSocket::bind(address).map(drop),
+        Protocol::Tcp => TcpListener::bind(address).map(drop),
+    }
+}
+
+/// Returns where a front end listens that this machine reaches at `address`.
+pub(super) fn listen(mut address: SocketAddr, is_exposed: bool) -> SocketAddr {
+    if is_exposed {
+        address.set_ip(match address {
+            SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
+            SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
+        });
+    }
+    address
+}
+
+/// The ports that the founders need.
+pub(super) struct Ports {
+    probe: Probe,
+    ip: IpAddr,
+    nodes: u8,
+    is_exposed: bool,
+}
+
+impl Ports {
+    /// Refuses to expose a cluster whose clients rely on tokens and TLS.
+    pub(super) fn new(
+        probe: Probe,
+        ip: IpAddr,
+        nodes: u8,
+        is_exposed: bool,
+    ) -> Result<Self, Failure> {
+        if is_exposed && !ip.is_loopback() {
+            return Err(Failure::usage(format!(
+                "a cluster with the --address {ip} requires tokens and TLS: leave out --open-to-everybody, or pass --address 127.0.0.1"
+            )));
         }
-        let kind = if port - base < nodes.into() { "UDP" } else { "TCP" };
+        Ok(Self {
+            probe,
+            ip,
+            nodes,
+            is_exposed,
+        })
+    }
+
+    /// Returns a first port with which all front ends can start, `preferred` if possible.
+    pub(super) fn find(&self, preferred: u16) -> Result<u16, Failure> {
+        let others = (DEFAULT..u16::MAX - STEP).step_by(STEP.into());
+        for base in [preferred].into_iter().chain(others) {
+            match self.check_with(base, &[HTTP_OFFSET, S3_OFFSET, REDIS_OFFSET]) {
+                Err(failure) if failure.status == Status::AddressInUse => {}
+                checked => return checked.map(|()| base),
+            }
+        }
+        let message = format!(
+            "cannot find free ports for {} nodes: stop other programs, or pass a --port",
+            self.nodes
+        );
+        Err(Failure::new(Status::AddressInUse, message))
+    }
+
+    /// Fails unless the cluster can start at `base`, which it can without S3 and Redis.
+    pub(super) fn check(&self, base: u16) -> Result<(), Failure> {
+        self.check_with(base, &[HTTP_OFFSET])
+    }
+
+    fn check_with(&self, base: u16, offsets: &[u16]) -> Result<(), Failure> {
+        for node in 0..u16::from(self.nodes) {
+            let at = |offset| SocketAddr::new(self.ip, base.saturating_add(node + offset));
+            self.check_one(Protocol::Udp, at(0))?;
+            for offset in offsets {
+                self.check_one(Protocol::Tcp, listen(at(*offset), self.is_exposed))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn check_one(&self, protocol: Protocol, address: SocketAddr) -> Result<(), Failure> {
+        use io::ErrorKind::{AddrInUse, PermissionDenied};
+        let Err(error) = (self.probe)(protocol, address) else {
+            return Ok(());
+        };
+        let (ip, port) = (address.ip(), address.port());
+        if !matches!(error.kind(), AddrInUse | PermissionDenied) {
+            return Err(Failure::local(format!(
+                "cannot listen on {ip}: {error}. Pass an --address that this machine has"
+            )));
+        }
+        let kind = match protocol {
+            Protocol::Udp => "UDP",
+            Protocol::Tcp => "TCP",
+        };
         let message = format!(
             "{kind} port {port} on {ip} is not free: {error}. Stop the program that uses it, or pass `--port auto`"
         );
-        Failure::new(Status::AddressInUse, message)
-    })
-}
-
-/// Tries to bind each port on this machine.
-pub(super) fn probe(ip: IpAddr, base: u16, nodes: u8) -> Result<(), (u16, io::Error)> {
-    for i in 0..u16::from(nodes) {
-        let port = base.saturating_add(i);
-        UdpSocket::bind((ip, port)).map_err(|e| (port, e))?;
-        let port = port.saturating_add(HTTP_OFFSET);
-        TcpListener::bind((ip, port)).map_err(|e| (port, e))?;
+        Err(Failure::new(Status::AddressInUse, message))
     }
-    Ok(())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const IP: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
+    const IP: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
-    fn taken(_: IpAddr, base: u16, nodes: u8) -> Result<(), (u16, io::Error)> {
-        let port = DEFAULT + 1;
-        if (base..base + u16::from(nodes)).contains(&port) {
-            Err((port, io::ErrorKind::AddrInUse.into()))
-        } else {
-            Ok(())
+    fn ports(probe: Probe, nodes: u8) -> Ports {
+        Ports::new(probe, IP, nodes, false).expect("loopback")
+    }
+
+    fn taken<const PORT: u16>(_: Protocol, address: SocketAddr) -> io::Result<()> {
+        if address.port() == PORT {
+            return Err(io::ErrorKind::AddrInUse.into());
         }
+        Ok(())
     }
 
     #[test]
     fn a_taken_port_is_named_and_auto_goes_around_it() {
-        let failure = check(taken, IP, DEFAULT, 3).expect_err("taken");
+        let three = ports(taken::<7401>, 3);
+        let failure = three.check(DEFAULT).expect_err("taken");
         assert_eq!(failure.status, Status::AddressInUse);
         assert!(failure.message.contains("UDP port 7401 "), "{failure}");
-        assert_eq!(find(taken, IP, 3).ok(), Some(DEFAULT + STEP));
-        assert_eq!(find(taken, IP, 1).ok(), Some(DEFAULT));
-        assert!(
-            find(
-                |_, base, _| Err((base, io::ErrorKind::AddrInUse.into())),
-                IP,
-                1
-            )
-            .is_err()
-        );
+        assert_eq!(three.find(DEFAULT).ok(), Some(DEFAULT + STEP));
+        assert_eq!(three.find(9_000).ok(), Some(9_000));
+        assert_eq!(ports(taken::<7401>, 1).find(DEFAULT).ok(), Some(DEFAULT));
+        let full = ports(|_, _| Err(io::ErrorKind::AddrInUse.into()), 1);
+        assert!(full.find(DEFAULT).is_err());
     }
 
     #[test]
     fn an_address_of_another_machine_is_no_taken_port() {
-        let foreign: Probe = |_, base, _| Err((base, io::ErrorKind::AddrNotAvailable.into()));
-        let failure = find(foreign, IP, 3).expect_err("not ours");
+        let foreign = ports(|_, _| Err(io::ErrorKind::AddrNotAvailable.into()), 3);
+        let failure = foreign.find(DEFAULT).expect_err("not ours");
         assert!(failure.message.contains("Pass an --address"), "{failure}");
     }
 
     #[test]
-    fn of_tcp_ports_only_that_of_http_is_needed() {
-        // Other programs may have the neighbours of one port.
-        let is_free = (0..20).any(|_| {
-            let listener = TcpListener::bind((IP, 0)).expect("any port");
-            let port = listener.local_addr().expect("bound").port();
-            assert!(probe(IP, port - HTTP_OFFSET, 1).is_err());
-            probe(IP, port - 200, 1).is_ok()
-        });
-        assert!(is_free);
+    fn only_auto_needs_the_ports_of_s3_and_redis() {
+        assert!(ports(taken::<7482>, 3).check(DEFAULT).is_err());
+        for ports in [ports(taken::<7615>, 3), ports(taken::<7657>, 3)] {
+            assert!(ports.check(DEFAULT).is_ok());
+            assert_eq!(ports.find(DEFAULT).ok(), Some(DEFAULT + STEP));
+        }
+    }
+
+    #[test]
+    fn a_cluster_with_tokens_is_not_exposed() {
+        assert!(Ports::new(probe, [192, 0, 2, 1].into(), 3, true).is_err());
     }
 
     #[test]
     fn a_port_in_use_is_found_out() {
-        let socket = UdpSocket::bind((IP, 0)).expect("any port");
-        let port = socket.local_addr().expect("bound").port();
-        let (found, error) = probe(IP, port, 1).expect_err("taken");
-        assert_eq!((found, error.kind()), (port, io::ErrorKind::AddrInUse));
+        let udp = UdpSocket::bind((IP, 0)).expect("any port");
+        let tcp = TcpListener::bind((IP, 0)).expect("any port");
+        for (protocol, address) in [
+            (Protocol::Udp, udp.local_addr()),
+            (Protocol::Tcp, tcp.local_addr()),
+        ] {
+            let error = probe(protocol, address.expect("bound")).expect_err("taken");
+            assert_eq!(error.kind(), io::ErrorKind::AddrInUse);
+        }
     }
 }

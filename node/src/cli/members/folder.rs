@@ -278,6 +278,9 @@ fn settings(entered: &Enrolled) -> Result<ConfigFile, Failure> {
         None if host_of(address).eq_ignore_ascii_case("localhost") => Ipv4Addr::LOCALHOST.into(),
         None => wildcard_for(address, like),
     };
+    // `dunlin dev --open-to-everybody` lasts for one run, but this configuration stays.
+    let is_open = like.http.as_ref().is_some_and(|it| it.open_to_everybody);
+    let is_dev = is_open && like.trust_clock_steps && like.listen.ip().is_loopback();
     let listeners = [
         file.http.as_mut().map(|it| &mut it.listen),
         file.s3.as_mut().map(|it| &mut it.listen),
@@ -287,6 +290,9 @@ fn settings(entered: &Enrolled) -> Result<ConfigFile, Failure> {
         let distance = listen.port().wrapping_sub(like.listen.port());
         if listen.port() != 0 {
             listen.set_port(port.wrapping_add(distance));
+        }
+        if is_dev && listen.ip().is_unspecified() {
+            listen.set_ip(like.listen.ip());
         }
         // Only programs on the same host can reach the other node there, and may need no token.
         if !listen.ip().is_loopback() {
@@ -370,6 +376,17 @@ mod tests {
         let settings = settings(&entered).expect("valid");
         let http = settings.http.expect("as in the other one");
         assert_eq!(http.listen.to_string(), "127.0.0.1:7580");
+    }
+
+    #[test]
+    fn a_node_that_joins_an_exposed_dev_cluster_is_not_exposed() {
+        let open = "[http]\nlisten = '0.0.0.0:7480'\nopen_to_everybody = true";
+        let entered = Enrolled {
+            settings: format!("trust_clock_steps = true{SETTINGS}{open}"),
+            ..entered(2..=2)
+        };
+        let http = settings(&entered).expect("valid").http.expect("set");
+        assert_eq!(http.listen.to_string(), "127.0.0.1:7482");
     }
 
     #[test]

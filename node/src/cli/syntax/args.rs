@@ -316,6 +316,10 @@ pub(crate) struct RawDev {
     /// Let Redis commands such as MSET run key by key, for this run, instead of refusing them
     #[arg(long)]
     pub(crate) redis_split: bool,
+    /// Serve HTTP, S3 and Redis on all addresses, without authentication or TLS, for this run. Use
+    /// it to reach a test cluster from outside its container
+    #[arg(long)]
+    pub(crate) open_to_everybody: bool,
 }
 
 /// Run a node until SIGTERM or Ctrl-C

@@ -115,6 +115,8 @@ pub(crate) struct Dev {
     /// Where the spans of all requests go.
     pub(crate) traces: Option<String>,
     pub(crate) redis_split: bool,
+    /// Whether the front ends listen on all addresses.
+    pub(crate) is_exposed: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -351,7 +353,7 @@ impl TryFrom<RawDev> for Dev {
             None => raw.address.as_deref().and_then(ip_of),
         };
         if address.is_some_and(|address| address.is_unspecified()) {
-            let message = "--address: name the address at which other machines reach this one";
+            let message = "--address: name the address at which other machines reach this one. In a container, pass --open-to-everybody instead";
             return Err(Failure::usage(message));
         }
         for (flag, names) in [("--regions", &raw.regions), ("--zones", &raw.zones)] {
@@ -375,6 +377,7 @@ impl TryFrom<RawDev> for Dev {
             partition_bits: raw.partition_bits,
             traces,
             redis_split: raw.redis_split,
+            is_exposed: raw.open_to_everybody,
             wan: round_trips.map(|it| Wan::new(it, loss.unwrap_or_default())),
             log_format: raw.log_format.map(log_format).unwrap_or_default(),
         })
