@@ -13,6 +13,7 @@ import tempfile
 import time
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
+from importlib import metadata
 from pathlib import Path
 from typing import Any, Self
 
@@ -31,10 +32,21 @@ _PORTS = range(20_000, 32_000)
 _GUARD = 'trap "" HUP; read _; kill -s KILL 0'
 
 
+def _program_of_wheel() -> str | None:
+    """Returns the binary of `dunlin-server`. It is on PATH only in an activated environment."""
+    try:
+        wheel = metadata.distribution("dunlin-server")
+    except metadata.PackageNotFoundError:
+        return None
+    # `pip install --target` moves the binary to `bin` without updating the record.
+    paths = ["bin/dunlin", *(str(it) for it in wheel.files or () if it.name == "dunlin")]
+    return next(filter(None, (shutil.which(str(wheel.locate_file(it))) for it in paths)), None)
+
+
 def _find_program(program: str | os.PathLike[str] | None) -> Path:
-    name = os.fspath(program or os.environ.get("DUNLIN_PROGRAM") or "dunlin")
+    name = os.fspath(program or os.environ.get("DUNLIN_PROGRAM") or _program_of_wheel() or "dunlin")
     if (found := shutil.which(name)) is None:
-        way = "put `dunlin` on PATH, or name it in DUNLIN_PROGRAM"
+        way = "install the wheel dunlin-server, put `dunlin` on PATH, or name it in DUNLIN_PROGRAM"
         raise error_of("LOCAL", f"cannot find the binary {name!r}: {way}")
     return Path(found).absolute()
 
@@ -135,7 +147,7 @@ class Cluster:
         tls: Whether HTTP has TLS.
         regions: Regions to assign to the nodes in turn.
         zones: Zones to assign to the nodes in turn.
-        program: The binary. Default: DUNLIN_PROGRAM, or `dunlin` on PATH.
+        program: The binary. Default: DUNLIN_PROGRAM, the wheel dunlin-server, or `dunlin` on PATH.
     """
 
     def __init__(
