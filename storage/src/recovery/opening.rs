@@ -162,7 +162,8 @@ impl Opened {
         cut_torn(&found, &log, is_intact)?;
         let fresh = Fresh {
             id: fresh_id,
-            base: fresh_base,
+            // Positions must rise, even if a listing understates its segment.
+            base: fresh_base.max(log.end),
             cut: log.end.min(synced_upto),
             items: log.rewritten.clone(),
         };
