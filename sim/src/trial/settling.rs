@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use dunlin_client::Client;
 use dunlin_node::admin::chunks;
-use dunlin_protocol::{RecordHead, Tick};
+use dunlin_protocol::{NodeId, RecordHead, Tick};
 
 use super::invariant::Invariant;
 use super::journal::observation::Observation;
@@ -12,6 +12,7 @@ use super::journal::{Journal, RETRY};
 use super::observer::look;
 use crate::cluster::Result;
 use crate::machine::facts::Collected;
+use crate::machine::member::Role;
 use crate::world::World;
 
 /// How long the replicas of a healthy cluster may take to become equal. A list that has failed
@@ -25,7 +26,14 @@ fn complaints(world: &World) -> Vec<String> {
         None => (!world.machine(node).is_whole())
             .then(|| format!("node {node} is down, or misses a member")),
     };
-    world.members().into_iter().filter_map(complaint).collect()
+    // The others take a moment to miss a machine that was just lost.
+    let topology = world.last_topology();
+    let lost = (1..=world.machines.len())
+        .filter(|it| world.machine(*it).role() == Role::Gone)
+        .filter(|it| topology.member(NodeId(*it as u64)).is_some())
+        .map(|it| format!("node {it} is lost, but still a member"));
+    let members = world.members().into_iter();
+    members.filter_map(complaint).chain(lost).collect()
 }
 
 /// Says why the cluster does not come to rest.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use dunlin_client::Level;
 use dunlin_sim::{Cluster, Fault};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -52,6 +53,30 @@ fn no_time_passes_in_a_frozen_cluster() {
         net.inject(Fault::frozen(1).lasting(20 * SECOND));
         net.sleep(21 * SECOND).await;
         assert!(net.client().await?.get("key").await?.is_some());
+        Ok(())
+    });
+}
+
+/// The process sleeps through both the pause of its VM and the correction of its clock.
+#[test]
+fn a_stopped_process_counts_the_pause_of_its_vm_against_a_bound() {
+    Cluster::new(3).seeds(0..1).run(async |net| {
+        let client = net.client().await?;
+        client.put("key", "old").consistency(Level::All).await?;
+        net.sleep(25 * SECOND).await;
+        net.inject(Fault::partition([3]).lasting(25 * SECOND));
+        net.inject(Fault::pause(3).lasting(30 * SECOND));
+        net.sleep(SECOND).await;
+        net.inject(Fault::frozen(3).lasting(20 * SECOND));
+        client.put("key", "new").await?;
+        net.crash(1);
+        net.crash(2);
+        net.sleep(30 * SECOND).await;
+        // Only 11 s have passed on its monotonic clock.
+        let client = net.client().await?;
+        let read = |age| client.get("key").consistency(Level::Bounded(age * SECOND));
+        assert!(read(20).await.is_err());
+        assert_eq!(read(90).await?.ok_or("it is lost")?.value, "old");
         Ok(())
     });
 }

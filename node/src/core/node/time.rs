@@ -47,7 +47,13 @@ impl Node {
 
     /// Returns whether the wall clock has stepped since the last input.
     pub fn sees_clock_step(&self, now: Now) -> bool {
-        self.gossip.timekeeper.sees_step(now)
+        self.gossip.timekeeper.step(now).is_some()
+    }
+
+    /// Returns the pause that the next input will infer from a step of the wall clock.
+    pub(crate) fn pending_pause(&self, now: Now) -> Duration {
+        let millis = self.gossip.timekeeper.step(now).unwrap_or(0);
+        Duration::from_millis(u64::try_from(millis).unwrap_or(0))
     }
 
     /// Notes that the machine was suspended since the last input. The monotonic clock has not

@@ -236,9 +236,9 @@ impl Timekeeper {
         (gap > MAX_REGION_GAP && self.region.is_some() && !self.trusts_steps).then_some(gap)
     }
 
-    /// Returns whether the wall clock has stepped since the last reading.
-    pub(crate) fn sees_step(&self, machine: Now) -> bool {
-        (self.clock.as_ref()).is_some_and(|clock| clock.step(machine).is_some())
+    /// Returns by how many milliseconds the wall clock has stepped since the last reading.
+    pub(crate) fn step(&self, machine: Now) -> Option<i64> {
+        self.clock.as_ref()?.step(machine)
     }
 
     /// Notes that the machine was suspended since the last reading.

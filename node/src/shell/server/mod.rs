@@ -380,9 +380,11 @@ impl Probe {
     /// Returns the node's id, and how old its watermarks `fresh` and `complete` of a unit are.
     pub fn lags(&self, unit: Unit) -> Option<(NodeId, Option<Duration>, Option<Duration>)> {
         let driver = self.driver.upgrade()?;
-        let (node, now) = (driver.node.borrow(), driver.now().tick);
+        let (node, now) = (driver.node.borrow(), driver.now());
         let (fresh, complete) = node.watermarks(unit);
-        let lag = |time: Option<Tick>| time.map(|time| now.since(time));
+        // Unlike a request, a probe does not make the node read its clocks first.
+        let pause = node.pending_pause(now);
+        let lag = |time: Option<Tick>| time.map(|time| now.tick.since(time) + pause);
         Some((node.id(), lag(fresh), lag(complete)))
     }
 
