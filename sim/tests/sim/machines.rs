@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dunlin_client::Level;
+use dunlin_client::{Consistency, Level};
 use dunlin_sim::{Cluster, Fault};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -74,7 +74,11 @@ fn a_stopped_process_counts_the_pause_of_its_vm_against_a_bound() {
         net.sleep(30 * SECOND).await;
         // Only 11 s have passed on its monotonic clock.
         let client = net.client().await?;
-        let read = |age| client.get("key").consistency(Level::Bounded(age * SECOND));
+        let read = |age| {
+            client
+                .get("key")
+                .consistency(Consistency::Bounded(age * SECOND))
+        };
         assert!(read(20).await.is_err());
         assert_eq!(read(90).await?.ok_or("it is lost")?.value, "old");
         Ok(())
