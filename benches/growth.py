@@ -30,6 +30,9 @@ from urllib.request import urlopen
 from dunlin_dev import Cluster, Processes, folder_on_disk
 
 COLD_RATE = 3_000
+# A Linux guest returns freed memory to its host in 16 passes, 2 s apart (free page reporting).
+# After gigabytes were freed, each pass stalls all disk reads for up to a third of a second.
+PAGE_REPORTING_SECONDS = 40
 
 
 @dataclass
@@ -190,6 +193,9 @@ def after_kills(cluster: Cluster, keys: int, seconds: int, turns: int) -> str:
         [restart(cluster, keys, seconds + 2 * turn, is_cold) for turn in range(turns)]
         for is_cold in (False, True)
     )
+    empty_page_cache(cluster)
+    if disk_bytes(Path(cluster.data)) > 1 << 30:
+        time.sleep(PAGE_REPORTING_SECONDS)
     # A quorum read of three replicas asks two.
     asked = COLD_RATE * (len(pids(cluster)) // 2 + 1)
 
