@@ -124,6 +124,22 @@ impl Store {
         refusal.map_or(Ok(()), |it| Err(Error::Key(it)))
     }
 
+    /// Like [`check_key`](Self::check_key), and also fails if this store's key file is corrupt.
+    pub(crate) async fn verify_key(&self) -> Result<(), Error> {
+        let Some(Unlocked { key, file: name }) = self.unlocked.as_deref() else {
+            return self.check_key().await;
+        };
+        let Some(file) = self.key_file(*name).await.transpose() else {
+            return self.check_key().await;
+        };
+        match file.and_then(|it| it.recipient(*name, key).map_err(|it| it.of(name.path()))) {
+            Err(Error::Damaged(damage)) => Err(Error::Key(format!(
+                "the identity no longer opens the backup: {damage}. Put it back from a copy, or run `dunlin backup recipient add` with another identity"
+            ))),
+            checked => checked.map(drop),
+        }
+    }
+
     /// Seals a structure, and stores it as a file.
     pub(crate) async fn write(&self, name: impl Name, content: &impl Sealed) -> Result<(), Error> {
         let sealed = content.encode(&self.cipher(&name.path()));

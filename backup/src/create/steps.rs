@@ -159,7 +159,7 @@ impl Backup {
         // After the lease, so that a first plain run and a concurrent `encrypt` cannot both miss
         // the other. A follower also notices here that nobody could decrypt its runs.
         if (base.is_full || self.store.is_encrypted())
-            && let Err(error) = self.store.check_key().await
+            && let Err(error) = self.store.verify_key().await
         {
             lease.release().await;
             return Err(error);

@@ -115,7 +115,14 @@ fn a_follower_merges_and_shares_chunks_until_its_key_file_is_lost() {
             contents(&client, "default").await?
         );
 
-        shelf.objects.delete(&shelf.files("keys").await?[0]).await?;
+        let file = shelf.files("keys").await?.remove(0);
+        let intact = shelf.read(&file).await?;
+        shelf.write(&file, &intact[..99]).await?;
+        assert_refused(follower.next().await, "no longer opens");
+        shelf.write(&file, &intact).await?;
+        follower.next().await?;
+
+        shelf.objects.delete(&file).await?;
         assert_refused(follower.next().await, "no longer a recipient");
         Ok(())
     });
