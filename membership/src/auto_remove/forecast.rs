@@ -38,16 +38,7 @@ pub struct Transfer {
 impl Forecast {
     /// Plans the removal of `node` from a topology in which nothing moves.
     pub fn of(present: &Topology, node: NodeId) -> Result<Self, Obstacle> {
-        let region = &present
-            .member(node)
-            .ok_or(ChangeError::NoMember(node))?
-            .region;
-        if present
-            .staying()
-            .all(|it| it.id == node || it.region != *region)
-        {
-            return Err(Obstacle::RegionDown(region.clone()));
-        }
+        check_neighbours(present, node)?;
         let next = next_topology(present, &Change::Leave(node))?.ok_or(Obstacle::Rebalancing)?;
         if let Some(shortage) = Shortage::all(&next, |it| it != node).first() {
             return Err(Obstacle::Quorum(name_keyspaces(&shortage.keyspaces)));
@@ -84,6 +75,22 @@ impl Forecast {
         }
         Ok(Self { transfers })
     }
+}
+
+/// Checks that the outage of a member is not that of a whole region or zone.
+fn check_neighbours(topology: &Topology, node: NodeId) -> Result<(), Obstacle> {
+    let dead = topology.member(node).ok_or(ChangeError::NoMember(node))?;
+    let is_near = |it: &&Member| it.id != node && it.region == dead.region;
+    let zones = Vec::from_iter(topology.staying().filter(is_near).map(|it| &it.zone));
+    if zones.is_empty() {
+        return Err(Obstacle::RegionDown(dead.region.clone()));
+    }
+    // With a zone for each node, this rule would forbid every removal.
+    let are_shared = BTreeSet::from_iter(&zones).len() < zones.len();
+    if are_shared && !zones.contains(&&dead.zone) {
+        return Err(Obstacle::ZoneDown(dead.zone.clone()));
+    }
+    Ok(())
 }
 
 /// Checks that the new replicas of a partition tolerate as much as the old ones.

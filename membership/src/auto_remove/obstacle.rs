@@ -32,6 +32,9 @@ pub enum Obstacle {
         "the whole region {0:?} is down. If it is permanently lost, use `dunlin region remove`"
     )]
     RegionDown(String),
+    /// The member is the last one in this zone.
+    #[error("the whole zone {0:?} is down. If it is permanently lost, use `dunlin node replace`")]
+    ZoneDown(String),
     /// The survivors may lack acknowledged writes of these keyspaces, or are no quorum.
     #[error("it is needed for a quorum of {0}. Start it, or see what `dunlin recover` advises")]
     Quorum(String),
@@ -78,6 +81,7 @@ impl Obstacle {
             Self::Rebalancing => "rebalancing",
             Self::Limit => "limit",
             Self::RegionDown(_) => "region_down",
+            Self::ZoneDown(_) => "zone_down",
             Self::Quorum(_) => "quorum",
             Self::Replicas(_) | Self::Invalid(_) => "replicas",
             Self::Spread(..) => "spread",

@@ -35,7 +35,8 @@ fn a_removal_keeps_every_failure_domain() {
         ("ea1 ea2 eb3 ec4", ""),
         ("ea1 eb2 ua3 ub4 sa5 sb6", ""),
         ("ea1 eb2 ec3", "replicas"),
-        ("ea1 eb2 eb3 ec4", "spread"),
+        ("ea1 eb2 eb3 ec4", "zone_down"),
+        ("ea1 eb2 eb3 ec4 ed5", "zone_down"),
         ("ea1 ea2 ea2 ea3", "spread"),
         ("ua1 ea2 eb3 ec4", "region_down"),
     ] {
