@@ -233,13 +233,12 @@ impl Cast {
             || operator.has_lost_machines()
             || operator.has_wrong_time()
             || world.machines.iter().any(|it| it.is_locked_out.get())
-            || journal.round().parts.has_any(&[
-                Part::Rot,
-                Part::FailedReads,
-                Part::Rollback,
-                Part::AutoRemove,
-            ]);
-        let left = (journal.healed_at() + SERVES_WITHIN).since(journal.now());
+            || journal
+                .round()
+                .parts
+                .has_any(&[Part::Rot, Part::FailedReads, Part::Rollback]);
+        let healed_at = journal.healed_at().max(journal.outage_ended_at.get());
+        let left = (healed_at + SERVES_WITHIN).since(journal.now());
         if !is_slow && timeout(left, await_health(world)).await.is_err() {
             self.demand(Phase::Final).await;
         }

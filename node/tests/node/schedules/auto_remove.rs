@@ -71,6 +71,20 @@ fn pauses_restarts_and_clock_steps_do_not_count() {
 }
 
 #[test]
+fn a_survivor_that_reaches_the_node_vetoes_its_removal() {
+    let mut net = cluster();
+    net.cut(&[DEAD]);
+    net.hold(|it| matches!((it.from, it.to), (DEAD, 0 | 1) | (0 | 1, DEAD)));
+    net.connect(2, DEAD);
+    net.connect(DEAD, 2);
+    let status = pass(&mut net, 25);
+    assert!(status.text.contains("node 3 still reaches"), "{status:?}");
+    net.cut(&[DEAD]);
+    assert_eq!(pass(&mut net, 8).removed, []);
+    assert_eq!(pass(&mut net, 6).removed, [NodeId(4)]);
+}
+
+#[test]
 fn a_node_that_returns_during_the_planning_stays() {
     let mut net = cluster();
     net.cut(&[DEAD]);

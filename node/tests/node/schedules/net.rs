@@ -271,7 +271,7 @@ impl Net {
     }
 
     /// Tells node `a` that it has a connection to node `b`.
-    fn connect(&mut self, a: usize, b: usize) {
+    pub(crate) fn connect(&mut self, a: usize, b: usize) {
         let (node, life) = (NodeId(b as u64 + 1), self.configs[b].life);
         self.input(a, Input::PeerConnected { node, life });
     }

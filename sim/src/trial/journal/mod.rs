@@ -52,6 +52,8 @@ pub(super) struct Journal {
     pub(super) unplanned: RefCell<BTreeMap<(usize, Key), bool>>,
     /// A node that auto-remove must spare at present, and why.
     pub(super) spared: Cell<Option<(usize, &'static str)>>,
+    /// When the last outage under auto-remove ended. It may outlast the faults of its round.
+    pub(super) outage_ended_at: Cell<Tick>,
     topology: RefCell<Arc<Topology>>,
     last: Cell<Tick>,
 }
@@ -81,6 +83,7 @@ impl Journal {
             parked: RefCell::default(),
             unplanned: RefCell::default(),
             spared: Cell::default(),
+            outage_ended_at: Cell::default(),
             last: Cell::default(),
         }
     }

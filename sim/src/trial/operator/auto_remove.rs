@@ -41,6 +41,7 @@ impl Operator {
             self.endure(node, &faults, random.chance(0.25)).await;
             journal.spared.set(None);
             faults.iter().for_each(|it| world.release(&it.kind));
+            journal.outage_ended_at.set(journal.now());
         }
         self.say("turns auto-remove off");
         self.set_auto_remove(None).await;
