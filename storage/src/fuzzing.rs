@@ -285,7 +285,7 @@ mod tests {
             1, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0, 0, 1, 4, 0, 0, 0, 0, 217, 0, 0, 0, 0, 0, 117, 81, 0,
             0, 0, 0, 106, 0, 0, 0, 0, 0, 14, 0, 0, 0, 0, 0, 137, 24, 0, 1, 0, 0,
         ]);
-        // The log ended beyond all listed segments, so its next position was a lower one.
+        // A listing's cut lay beyond all segments, so the log's positions went backwards.
         engine(&[
             0, 19, 38, 108, 0, 1, 0, 35, 4, 6, 0, 0, 17, 116, 192, 74, 0, 0, 181, 52, 0, 0, 0, 1,
             0, 0, 0, 3, 0, 0, 0, 211, 70, 4, 0, 0,

@@ -354,7 +354,7 @@ mod tests {
             let listing = Listing {
                 base: id << 30,
                 capacity: 1 << 26,
-                cut: u64::MAX - id,
+                cut: if id == 3 { u64::MAX } else { id << 29 },
                 synced_upto: id,
                 end: 5 * id,
                 least_len: 3,

@@ -58,7 +58,10 @@ impl Listing {
 
     /// Whether its numbers are small enough to calculate with.
     pub(crate) fn is_sound(&self) -> bool {
-        self.base < LIMIT && self.capacity < 1 << 40 && self.live < 1 << 40
+        let lengths = [self.capacity, self.live, self.end];
+        self.base < LIMIT
+            && (self.cut < LIMIT || self.cut == u64::MAX)
+            && lengths.iter().all(|it| *it < 1 << 40)
     }
 
     /// Whether a file of this length has lost something. One loss goes unnoticed, because it looks

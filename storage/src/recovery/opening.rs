@@ -162,7 +162,7 @@ impl Opened {
         cut_torn(&found, &log, is_intact)?;
         let fresh = Fresh {
             id: fresh_id,
-            // Positions must rise, even if a listing understates its segment.
+            // Positions must rise, even if a listing has a cut beyond all segments.
             base: fresh_base.max(log.end),
             cut: log.end.min(synced_upto),
             items: log.rewritten.clone(),
