@@ -117,7 +117,7 @@ def during(cluster: Cluster, load: list[object], name: str, act: Callable[[], No
 def measure(
     program: str, keys: int, mib: int, rate: int, names: Sequence[str]
 ) -> tuple[Windows, dict[str, Windows]]:
-    """Returns the windows without background work, and those of each event."""
+    """Returns the windows for the baseline and for each event."""
     load = ["--keys", keys, "--rate", rate]
     with tempfile.TemporaryDirectory(dir=folder_on_disk()) as folder, Processes() as processes:
         cluster = Cluster(program, folder, processes)
@@ -147,7 +147,7 @@ def main() -> None:
     rest, events = measure(options.program, options.keys, options.mib, options.rate, options.events)
     usual = median(rest.tails)
     ratios = ", ".join(f"{name} {median(it.tails) / usual:.1f}" for name, it in events.items())
-    print(f"p99 is {usual:.1f} ms at rest; times that: {ratios}")
+    print(f"baseline p99 is {usual:.1f} ms; ratios: {ratios}")
 
 
 if __name__ == "__main__":

@@ -5,7 +5,7 @@
 //! keys. A plain run stores its lease, and then looks for markers. So one of any two sees the
 //! other, and withdraws.
 //!
-//! A marker that stays without a key is taken for that of a crashed process. If the process was
+//! A marker that stays without a key is attributed to a crashed process. If the process was
 //! only paused, the target gets two keys. Then it refuses new commands, and loses nothing.
 
 use std::collections::BTreeMap;

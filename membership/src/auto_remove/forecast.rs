@@ -77,7 +77,7 @@ impl Forecast {
     }
 }
 
-/// Checks that the outage of a member is not that of a whole region or zone.
+/// Checks that a member's outage does not take down a whole region or zone.
 fn check_neighbours(topology: &Topology, node: NodeId) -> Result<(), Obstacle> {
     let dead = topology.member(node).ok_or(ChangeError::NoMember(node))?;
     let is_near = |it: &&Member| it.id != node && it.region == dead.region;
