@@ -2,6 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use dunlin_client::Credentials;
 use rustls::crypto::CryptoProvider;
@@ -9,7 +10,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::{RootCertStore, ServerConfig, version};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncWriteExt, copy, sink};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
@@ -19,8 +20,8 @@ use super::Protocol;
 use crate::access::{Certified, Verifier};
 use crate::wire::{Tap, Wire};
 
-/// How much of a plain request is read, so that the client gets to read the answer.
-const MAX_LEFTOVER: u64 = 64 << 10;
+/// How long a refused client has to read why.
+const LINGER: Duration = Duration::from_secs(5);
 
 /// The certificates for new connections. They may be replaced at any time.
 #[derive(Clone, Debug)]
@@ -71,20 +72,32 @@ impl Tls {
         // All our protocols begin with text, and a TLS handshake with the byte 22.
         if first[0].is_ascii_graphic() {
             stream.write_all(&(self.protocol.needs_tls)()).await?;
-            stream.shutdown().await?;
-            let mut rest = stream.take(MAX_LEFTOVER);
-            tokio::io::copy(&mut rest, &mut tokio::io::sink()).await?;
+            linger(Wire::new(stream, tap)).await;
             return Err(io::Error::other("the client does not speak TLS"));
         }
         // In this order, no renewal after the configuration was read goes unnoticed.
         let verifier = self.verifier.subscribe();
         let config = self.config.borrow().clone();
-        let stream = TlsAcceptor::from(config)
-            .accept(Wire::new(stream, tap))
-            .await?;
+        let handshake = TlsAcceptor::from(config).accept(Wire::new(stream, tap));
+        let stream = match handshake.into_fallible().await {
+            Ok(stream) => stream,
+            Err((error, wire)) => {
+                linger(wire).await;
+                return Err(error);
+            }
+        };
         let shown = stream.get_ref().1.peer_certificates();
         let certified = shown.and_then(|chain| Certified::of(chain, verifier));
         Ok((stream, certified))
+    }
+}
+
+/// Discards a refused client's request. Closing with unread bytes would send a reset, which can
+/// hide the reason for the refusal from the client.
+async fn linger(mut wire: Wire) {
+    if wire.shutdown().await.is_ok() {
+        // The connection is closed in any case.
+        let _ = tokio::time::timeout(LINGER, copy(&mut wire, &mut sink())).await;
     }
 }
 
@@ -138,6 +151,7 @@ mod tests {
     use crate::settings::Settings;
     use crate::web;
     use axum::{http::StatusCode, response::IntoResponse};
+    use tokio::io::AsyncReadExt;
     use tokio_rustls::TlsConnector;
 
     const HTTP: Protocol = Protocol::new("HTTP", web::FULL, Vec::new);
@@ -217,7 +231,7 @@ mod tests {
     async fn a_connection_ends_with_the_certificate_of_its_client() {
         let mut params = rcgen::CertificateParams::default();
         let end = rustls::pki_types::UnixTime::now().as_secs() + 2;
-        params.not_after = rcgen::date_time_ymd(1970, 1, 1) + std::time::Duration::from_secs(end);
+        params.not_after = rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(end);
         let key = rcgen::KeyPair::generate().expect("made");
         let own = params.self_signed(&key).expect("signed");
         let server = Credentials {
@@ -237,7 +251,7 @@ mod tests {
 
         let tls = Tls::new(&HTTP, &server).expect("they are usable");
         let settings = Settings {
-            stall_timeout: std::time::Duration::from_secs(600),
+            stall_timeout: Duration::from_secs(600),
             ..Settings::new(([127, 0, 0, 1], 0).into())
         };
         let ask = async || {
@@ -246,13 +260,15 @@ mod tests {
             let asking = async {
                 let name = "localhost".try_into().expect("a name");
                 let mut stream = connector.connect(name, client_end).await?;
-                stream
-                    .write_all(b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n")
-                    .await?;
+                // The server may refuse the certificate before the client has written everything.
+                for line in ["GET / HTTP/1.1\r\n", "Host: localhost\r\n", "\r\n"] {
+                    tokio::time::sleep(Duration::from_millis(10)).await;
+                    stream.write_all(line.as_bytes()).await?;
+                }
                 let mut answer = String::new();
                 stream.read_to_string(&mut answer).await.map(|_| answer)
             };
-            let asking = tokio::time::timeout(std::time::Duration::from_secs(20), asking);
+            let asking = tokio::time::timeout(Duration::from_secs(20), asking);
             tokio::join!(serving, asking).1.expect("the server ends it")
         };
         assert!(
@@ -262,7 +278,8 @@ mod tests {
                 .starts_with("HTTP/1.1 404")
         );
         // The client would resume its session if it could.
-        ask().await.expect_err("it has ended");
+        let error = ask().await.expect_err("it has ended");
+        assert!(error.to_string().contains("CertificateExpired"), "{error}");
     }
 
     /// A new authority is the only way to shut out the owner of a certificate.
