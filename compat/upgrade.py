@@ -4,6 +4,7 @@
 The old program founds three nodes. They get the new one in turn, one of them goes back and forth,
 a machine joins, and the upgrade is finished. All the while the old command line increments a
 number, puts and gets large values, and scans. No request may fail, and the sum must be exact.
+A backup that the old program took under this load must restore, and accept incremental runs.
 """
 
 import argparse
@@ -160,6 +161,7 @@ class Load:
         self.cluster = cluster
         self.done: Counter[str] = Counter()
         self.failures: list[str] = []
+        self.hashes: set[int] = set()
         self.stopped = threading.Event()
         self.random = random.Random(0)
         self.kinds = {"increments": self.increment, "large values": self.copy, "scans": self.scan}
@@ -185,6 +187,7 @@ class Load:
 
     def copy(self) -> None:
         value = self.random.randbytes(LARGE_BYTES)
+        self.hashes.add(hash(value))
         (self.cluster.home / "large").write_bytes(value)
         self.cluster.run(self.cluster.old, "put", "large", "--file", "large")
         found = self.cluster.run(self.cluster.old, "get", "large")
@@ -266,6 +269,34 @@ def upgrade(cluster: Cluster, load: Load, old: Path, new: Path) -> None:
     expect(status["finished"] and formats == [newest] * 5, f"the version is lost: {status}")
 
 
+def back_up(cluster: Cluster, load: Load) -> range:
+    """Takes a backup with the old program. Returns the sums that it may hold."""
+    load.passed("the load has begun")
+    least = load.done["increments"]
+    cluster.run(cluster.old, "backup", "create", "backup")
+    return range(least, load.done["increments"] + 2)
+
+
+def check_backup(cluster: Cluster, load: Load, new: Path, sums: range) -> None:
+    def restore(name: str) -> None:
+        cluster.run(new, "backup", "verify", "backup")
+        cluster.run(new, "restore", "backup", "--keyspace", "default", "--as", name, "--yes")
+
+    def values(name: str) -> list[bytes]:
+        keys = ["sum", "large", *(f"listed/{it}" for it in range(LISTED_KEYS))]
+        return [cluster.run(new, "get", it, "--keyspace", name) for it in keys]
+
+    current = values("default")
+    restore("before")
+    total, large, *listed = values("before")
+    expect(int(total) in sums, f"the old backup has the sum {int(total)}, outside {sums}")
+    expect(hash(large) in load.hashes and listed == current[2:], "the old backup has other values")
+    cluster.run(new, "backup", "create", "backup")
+    restore("after")
+    expect(values("after") == current, "a run on top of the old backup has other values")
+    print("the old program's backup restores, and so does a run on top of it")
+
+
 def check_encryption(cluster: Cluster, old: Path, new: Path) -> None:
     """The old program can neither write to an encrypted target nor prune it, even without runs."""
     target, identity = cluster.home / "encrypted", str(cluster.home / "backup.key")
@@ -298,15 +329,19 @@ def main() -> None:
     cluster = Cluster(Path(tempfile.mkdtemp(prefix="dunlin-upgrade-")), old, args.timeout)
     try:
         cluster.found()
+        has_backups = cluster.attempt(old, "backup", "--help").returncode == 0
         load = Load(cluster)
         try:
+            sums = back_up(cluster, load) if has_backups else None
             upgrade(cluster, load, old, new)
         finally:
             load.stop()
         expect(not load.failures, "; ".join(load.failures))
         total = int(cluster.run(old, "get", "sum", "--level", "serial"))
         expect(total == load.done["increments"], f"the sum is {total} after {load.done}")
-        check_encryption(cluster, old, new)
+        if sums is not None:
+            check_backup(cluster, load, new, sums)
+            check_encryption(cluster, old, new)
     except Failed as failure:
         sys.exit(f"failed: {failure}\nThe nodes' files and logs are in {cluster.home}")
     finally:
