@@ -52,6 +52,7 @@ PARTS = {
     "garage": Part(peer_parts.garage, ("garage", "wrk", "curl")),
     "engine": Part(peer_parts.engine, helper="engine"),
     "cluster": Part(cluster_parts.throughput, ("wrk",)),
+    "serial": Part(cluster_parts.serial),
     "growth": Part(partial(cluster_parts.grow, nodes=3, factor=1)),
     "failure": Part(cluster_parts.failure),
     "background": Part(cluster_parts.background),
@@ -60,7 +61,6 @@ PARTS = {
     "regions": Part(cluster_parts.regions, helper="hunt"),
     "wan": Part(cluster_parts.wan),
     "valkey": Part(peer_parts.valkey, ("valkey-server",), is_default=False),
-    "serial": Part(cluster_parts.serial, is_default=False),
     "own": Part(cluster_parts.own, ("wrk",), is_default=False),
     "batches": Part(cluster_parts.batched, ("wrk",), is_default=False),
     "one-node": Part(partial(cluster_parts.grow, nodes=1, factor=5), is_default=False),
@@ -175,7 +175,7 @@ def measure(options: argparse.Namespace, folder: Path) -> list[str]:
     failed = []
     for number, name in enumerate(due, 1):
         print(f"\n[{number}/{len(due)}] {name}, at {time.strftime('%X')}", flush=True)
-        usual = 10 if sizes in (Sizes(), QUICK) and PARTS[name].is_default else 180
+        usual = 20 if sizes in (Sizes(), QUICK) and PARTS[name].is_default else 180
         if not isolated(partial(run, name), options.part_minutes or usual):
             failed.append(name)
     return failed
@@ -199,7 +199,7 @@ def arguments() -> argparse.Namespace:
     switch("--partial", help="write the pages even if parts are missing, and say so there")
     switch("--allow-busy", help="start on a busy machine, and say so on the page")
     add("--commit", help="the commit that the binaries were built from (default: HEAD)")
-    limit = "time limit of each part (default: 10, or 180 for other sizes and parts)"
+    limit = "time limit of each part (default: 20, or 180 for other sizes and parts)"
     add("--part-minutes", type=float, metavar="N", help=limit)
     add = parser.add_argument_group("prebuilt helpers").add_argument
     for name, words in HELPERS.items():

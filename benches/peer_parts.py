@@ -88,7 +88,7 @@ def garage(plan: Plan) -> Figures:
         peer, file = Garage(folder, cluster.processes), folder / "large"
 
         def write() -> None:
-            """Makes a new value, because both stores recognize chunks that they have."""
+            """Makes a new value, because Garage recognizes chunks that it has."""
             with file.open("wb") as value:
                 value.writelines(random.randbytes(1 << 20) for _ in range(mib))
                 os.fsync(value.fileno())
