@@ -40,7 +40,13 @@ impl TryFrom<RawTarget> for Place {
 
     fn try_from(raw: RawTarget) -> Result<Self, Failure> {
         let target = Target::parse(&raw.target, raw.instance_credentials)?;
-        let variable = std::env::var_os("DUNLIN_BACKUP_IDENTITY").filter(|it| !it.is_empty());
+        let variable = std::env::var_os("DUNLIN_BACKUP_IDENTITY");
+        if raw.identity.is_none() && variable.as_ref().is_some_and(|it| it.is_empty()) {
+            return Err(Failure::usage(
+                "DUNLIN_BACKUP_IDENTITY is empty: name an identity file, or unset it for an \
+                 unencrypted target",
+            ));
+        }
         let identities = match raw.identity.or(variable) {
             Some(name) => read_keys("identity", name, Identity::parse_all)?,
             None => Vec::new(),

@@ -16,7 +16,8 @@ fn every_command_works_with_an_identity_and_explains_a_wrong_one() {
         dunlin backup prune backups/vault --keep-last 1
         dunlin restore backups/vault --keyspace default --as copy --yes -i <(cat spare.key)
         dunlin backup recipient remove backups/vault $(cat spare.pub)
-        DUNLIN_BACKUP_IDENTITY= dunlin backup create plain",
+        unset DUNLIN_BACKUP_IDENTITY
+        dunlin backup create plain",
         blocks("docs/backup.md", "Encryption").concat()
     );
     assert!(operator.run(&script, 0).err.contains("can still decrypt"));
@@ -38,6 +39,8 @@ fn every_command_works_with_an_identity_and_explains_a_wrong_one() {
             "{words}: {err}"
         );
     }
+    let empty = operator.run("DUNLIN_BACKUP_IDENTITY= dunlin backup create new", 2);
+    assert!(empty.err.contains("unset it"), "{}", empty.err);
     assert!(!home.path("new").exists());
     dev.stop();
 }
