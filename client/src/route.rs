@@ -33,16 +33,16 @@ impl Route {
         Self::to_partition(topology, operation.keyspace, partition, turn)
     }
 
-    /// Like [`of`](Self::of), but a plain operation starts at a replica that `is_preferred`.
-    pub(crate) fn preferring(
+    /// Like [`of`](Self::of), but a plain operation starts at the replica with the lowest `rank`.
+    pub(crate) fn ranked<R: Ord>(
         operation: &Operation,
         topology: &Topology,
         turn: usize,
-        is_preferred: impl Fn(NodeId) -> bool,
+        rank: impl Fn(NodeId) -> R,
     ) -> Self {
         let mut route = Self::of(operation, topology, turn);
         if !is_serial(operation, topology) {
-            route.nodes[..route.replicas].sort_by_key(|node| !is_preferred(*node));
+            route.nodes[..route.replicas].sort_by_key(|node| rank(*node));
         }
         route
     }

@@ -117,6 +117,10 @@ impl Avoidance {
         nodes.sort_by_key(|node| state.outliers.is_avoided(*node));
     }
 
+    pub(super) fn stalled(&self) -> Vec<NodeId> {
+        self.reviewed().outliers.stalled().collect()
+    }
+
     pub(super) fn ejected(&self) -> Vec<NodeId> {
         self.reviewed().outliers.ejected().iter().copied().collect()
     }

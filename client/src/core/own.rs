@@ -1,4 +1,4 @@
-//! Routes of a client that runs in the process of some nodes.
+//! The replica at which a plain operation starts.
 
 use dunlin_protocol::{Operation, Topology};
 
@@ -9,20 +9,24 @@ use crate::route::Route;
 const COMPARED: usize = 32;
 
 impl Core {
-    /// Returns the route of an operation. A plain one begins at a replica in this process.
+    /// Returns the route of an operation. A plain one begins at a replica in this process, or
+    /// else at one that is not stalled.
     pub(super) fn route_of(
         &self,
         operation: &Operation,
         topology: &Topology,
         turn: usize,
     ) -> Route {
-        let is_own = |node| self.dialer.doors.has(node);
-        if self.dialer.doors.is_empty() {
-            Route::of(operation, topology, turn)
-        } else if turn.is_multiple_of(COMPARED) && !operation.keyspace.is_chunks() {
-            Route::of(operation, topology, turn / COMPARED)
-        } else {
-            Route::preferring(operation, topology, turn, is_own)
+        let doors = &self.dialer.doors;
+        let is_compared = turn.is_multiple_of(COMPARED) && !operation.keyspace.is_chunks();
+        if is_compared && !doors.is_empty() {
+            return Route::of(operation, topology, turn / COMPARED);
         }
+        let stalled = self.avoidance.stalled();
+        if doors.is_empty() && stalled.is_empty() {
+            return Route::of(operation, topology, turn);
+        }
+        let rank = |node| (!doors.has(node), stalled.contains(&node));
+        Route::ranked(operation, topology, turn, rank)
     }
 }

@@ -218,15 +218,15 @@ impl Peers {
     }
 
     /// The replicas of a preference list by distance: first this node, then the others by round
-    /// trip. Avoided ones come last. While the replicas change, those come first that make the
-    /// smallest quorum.
+    /// trip, or by their stall if that is longer. Avoided ones come last. While the replicas
+    /// change, those come first that make the smallest quorum.
     pub(crate) fn order(&self, list: &PreferenceList) -> Vec<usize> {
+        let replicas = &self.avoidance.replicas;
         let rank = |(replica, node): (usize, &NodeId)| {
-            let is_avoided = self.avoidance.replicas.is_avoided(*node);
             (
-                is_avoided,
+                replicas.is_avoided(*node),
                 *node != self.me,
-                self.round_trip(*node),
+                self.round_trip(*node).max(replicas.stall(*node)),
                 replica,
             )
         };

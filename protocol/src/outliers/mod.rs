@@ -53,6 +53,7 @@ impl Traffic {
 #[derive(Clone, Debug, Default)]
 pub struct Outliers {
     nodes: BTreeMap<NodeId, [Series; Traffic::ALL.len()]>,
+    stalls: BTreeMap<NodeId, Duration>,
     doubted: BTreeSet<NodeId>,
     ejected: BTreeSet<NodeId>,
     next_review: Tick,
@@ -92,6 +93,7 @@ impl Outliers {
     pub fn answered(&mut self, node: NodeId, id: u64, excused: Duration, now: Tick) {
         if let Some(series) = self.timing(node, id) {
             series.answered(excused, now);
+            self.stalls.remove(&node);
         }
     }
 
@@ -124,6 +126,8 @@ impl Outliers {
         for traffic in Traffic::ALL {
             self.compare(traffic as usize, now);
         }
+        let stall = |(node, all): (&NodeId, &[Series; _])| Some((*node, stall_of(all, now)?));
+        self.stalls = self.nodes.iter().filter_map(stall).collect();
         self.doubted = self.nodes_where(|state| matches!(state, State::Doubted { .. }));
         let ejected = self.nodes_where(|state| matches!(state, State::Ejected { .. }));
         let before = std::mem::replace(&mut self.ejected, ejected);
@@ -192,6 +196,19 @@ impl Outliers {
         self.ejected.contains(&node) || self.doubted.contains(&node)
     }
 
+    /// Returns how long a node has been silent with an overdue request, or zero.
+    ///
+    /// A stall shows within milliseconds, and healthy nodes have them too. Use it only to choose
+    /// among nodes that are otherwise equally good.
+    pub fn stall(&self, node: NodeId) -> Duration {
+        self.stalls.get(&node).copied().unwrap_or_default()
+    }
+
+    /// Returns the nodes that have a [`stall`](Self::stall).
+    pub fn stalled(&self) -> impl Iterator<Item = NodeId> {
+        self.stalls.keys().copied()
+    }
+
     /// Returns whether a node is ejected.
     pub fn is_ejected(&self, node: NodeId) -> bool {
         self.ejected.contains(&node)
@@ -246,6 +263,13 @@ impl Outliers {
     pub fn retain(&mut self, is_member: impl Fn(NodeId) -> bool) {
         self.nodes.retain(|node, _| is_member(*node));
     }
+}
+
+/// Returns the longest stall among a node's reads and writes. Scans vary too much.
+fn stall_of(all: &[Series; Traffic::ALL.len()], now: Tick) -> Option<Duration> {
+    let answered_at = all.iter().map(Series::succeeded_at).max()?;
+    let stall = |traffic: Traffic| all[traffic as usize].stall(answered_at, now);
+    stall(Traffic::Read).max(stall(Traffic::Write))
 }
 
 /// Returns the lower median. So at most half of the nodes lie above it.

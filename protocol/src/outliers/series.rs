@@ -9,6 +9,8 @@ use crate::Tick;
 const LEAST_LATE: Duration = Duration::from_millis(20);
 /// The same for a node of which nothing is known.
 const UNKNOWN_LATE: Duration = Duration::from_millis(1_500);
+/// No silence counts as a stall before this.
+const LEAST_STALL: Duration = Duration::from_millis(2);
 /// A node is in trouble once its late requests have taken this long together.
 const PATIENCE: Duration = Duration::from_millis(80);
 /// How long a doubt lasts before an ejection. If the judge itself was paused, it reads the answers
@@ -213,6 +215,14 @@ impl Series {
             let allowed = timed.allowance.saturating_add(self.slack);
             now.since(timed.at).saturating_sub(allowed)
         })
+    }
+
+    /// How long the timed request has waited, if that is unusual and the node has not answered
+    /// since it was sent.
+    pub(super) fn stall(&self, answered_at: Tick, now: Tick) -> Option<Duration> {
+        let (timed, usual) = (self.timed?, self.usual.max(self.distance)?);
+        let waited = self.waited(now);
+        (timed.at >= answered_at && waited > LEAST_STALL.max(usual * FACTOR)).then_some(waited)
     }
 
     /// The time of the slowest among the last answers, without what was excused.

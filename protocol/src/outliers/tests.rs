@@ -95,6 +95,18 @@ fn a_node_in_trouble_is_ejected_soon_and_until_it_is_well() {
 }
 
 #[test]
+fn a_silent_node_is_stalled_long_before_it_is_avoided_and_until_it_answers() {
+    let stalled = |run: &Run| [1, 2, 3].map(|it| !run.outliers.stall(NodeId(it)).is_zero());
+    let mut run = Run::warm([FAST, FAST, Answers(340)]);
+    assert_eq!(stalled(&run), [false; 3]);
+    run.pass(12, [Nothing, FAST, Answers(340)]);
+    assert_eq!(stalled(&run), [true, false, false]);
+    assert!(!run.outliers.is_avoided(A));
+    run.pass(1, [FAST, FAST, Answers(340)]);
+    assert_eq!(stalled(&run), [false; 3]);
+}
+
+#[test]
 fn far_and_busy_nodes_are_no_outliers() {
     let far = [FAST, FAST, Answers(340)];
     for (before, after) in [

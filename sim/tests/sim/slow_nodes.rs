@@ -81,6 +81,10 @@ impl Load {
     }
 
     async fn run(&self, length: Duration) {
+        self.run_at(PACE, length).await;
+    }
+
+    async fn run_at(&self, pace: Duration, length: Duration) {
         let end = self.net.elapsed() + length;
         while self.net.elapsed() < end {
             let (number, began) = (self.requests.borrow().len(), self.net.elapsed());
@@ -98,7 +102,7 @@ impl Load {
                     requests.borrow_mut()[number].1 = net.elapsed() - began;
                 }
             });
-            self.net.sleep(PACE).await;
+            self.net.sleep(pace).await;
         }
     }
 
@@ -248,6 +252,23 @@ fn a_broken_link_between_two_nodes_is_avoided() {
 #[test]
 fn a_broken_link_to_the_client_is_avoided() {
     check(|| bad_links(&[Site::Client(1)], 1.0, Duration::ZERO));
+}
+
+#[test]
+fn few_requests_go_to_a_dead_node_before_it_is_ejected() {
+    // Coordinators read from their nearest peer, so each node has to be the victim once.
+    for (node, work) in (1..=3).flat_map(|node| [ALL[0], ALL[2]].map(|work| (node, work))) {
+        cluster(3, 0).run(async |net| {
+            let load = Load::warm(&net, &[work]).await?;
+            let began = net.elapsed();
+            net.inject(Fault::crash(node).at(ms(50)).lasting(FOREVER));
+            load.run_at(ms(1), ms(250)).await;
+            let slow = load.slow(began).await;
+            // Ejection takes 80 ms, in which at least 27 requests would go to the node.
+            assert!(slow.len() <= 20, "node {node}: {slow:?}");
+            Ok(())
+        });
+    }
 }
 
 #[test]
