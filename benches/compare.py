@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures Dunlin and its peers, and writes docs/BENCHMARKS.md and the README's figures.
 
-A default run takes about half an hour on two cores. Each part's result is stored below
+A default run takes about 40 minutes on two cores. Each part's result is stored below
 target/benchmarks/, so the same command resumes after a failure or Ctrl-C. The pages are written
 once all default parts have a result from the same binary. benches/README.md lists what to install.
 """
@@ -21,6 +21,7 @@ from functools import partial
 from pathlib import Path
 
 import cluster_parts
+import feature_parts
 import machine
 import pages
 import peer_parts
@@ -53,15 +54,20 @@ PARTS = {
     "engine": Part(peer_parts.engine, helper="engine"),
     "cluster": Part(cluster_parts.throughput, ("wrk",)),
     "serial": Part(cluster_parts.serial),
-    "growth": Part(partial(cluster_parts.grow, nodes=3, factor=1)),
+    "own": Part(cluster_parts.own, ("wrk",)),
+    "hot-key": Part(feature_parts.hot_key),
+    "watches": Part(feature_parts.watch),
+    "expiry": Part(feature_parts.expiry, ("cc",)),
+    "keyspaces": Part(feature_parts.many_keyspaces),
     "failure": Part(cluster_parts.failure),
     "background": Part(cluster_parts.background),
     "join": Part(cluster_parts.rebalance),
     "backup": Part(cluster_parts.back_up),
     "regions": Part(cluster_parts.regions, helper="hunt"),
     "wan": Part(cluster_parts.wan),
+    # It frees gigabytes at its end, which can stall a VM's disk, so it comes last.
+    "growth": Part(partial(cluster_parts.grow, nodes=3, factor=1)),
     "valkey": Part(peer_parts.valkey, ("valkey-server",), is_default=False),
-    "own": Part(cluster_parts.own, ("wrk",), is_default=False),
     "batches": Part(cluster_parts.batched, ("wrk",), is_default=False),
     "one-node": Part(partial(cluster_parts.grow, nodes=1, factor=5), is_default=False),
 }
@@ -207,7 +213,7 @@ def arguments() -> argparse.Namespace:
     group = parser.add_argument_group("sizes")
     preset = partial(group.add_mutually_exclusive_group().add_argument, action="store_true")
     preset("--quick", help="rehearse at tiny sizes, and write the pages only below target/")
-    preset("--large", help="use sizes that take about two hours and 25 GB of disk")
+    preset("--large", help="use sizes that take several hours and 25 GB of disk")
     flags = {it.name: f"--{it.name.replace('_', '-')}" for it in fields(Sizes)}
     for it in fields(Sizes):
         meaning = f"{it.metadata['help']} (default: {it.default}; large: {getattr(LARGE, it.name)})"

@@ -50,17 +50,23 @@ def metric(cluster: Cluster, node: int, name: str) -> list[float]:
     return [float(value) for value in found]
 
 
-def idle(cluster: Cluster) -> None:
+def idle_cost(cluster: Cluster) -> tuple[float, float, float]:
+    """Returns an idle node's share of a core, its MB, and the greatest age of `fresh`."""
     time.sleep(5)
     before, seconds = usage(cluster)[0], 15
     time.sleep(seconds)
     after, resident = usage(cluster)
-    print(f"An idle node takes {(after - before) / seconds / 3:.1%} of a core, {resident:.0f} MB.")
     lags: list[float] = []
     for _ in range(12):
         lags += metric(cluster, 1, "dunlin_lag_fresh_seconds")
         time.sleep(0.4)
-    print(f"`fresh` is at most {max(lags):.1f} s old.")
+    return (after - before) / seconds / 3, resident, max(lags)
+
+
+def idle(cluster: Cluster) -> None:
+    share, resident, lag = idle_cost(cluster)
+    print(f"An idle node takes {share:.1%} of a core, {resident:.0f} MB.")
+    print(f"`fresh` is at most {lag:.1f} s old.")
     for path in ("/v1/cluster", "/v1/nodes", "/metrics"):
         before = usage(cluster)[0]
         for _ in range(10):
@@ -80,7 +86,7 @@ def create(cluster: Cluster) -> None:
     print(f"One more keyspace takes {millis:.0f} ms of CPU time, on all nodes together.")
 
 
-def catch_up(cluster: Cluster, keyspaces: range, keys: int) -> None:
+def catch_up(cluster: Cluster, keyspaces: range, keys: int) -> float:
     """Lets the third node miss keys, and times it until its watermarks cover them."""
     cluster.ask("repair", "--timeout", "10m")
     # The node stores its cursors every 10 s.
@@ -103,7 +109,7 @@ def catch_up(cluster: Cluster, keyspaces: range, keys: int) -> None:
             continue
         if lags and max(lags) < (took := time.monotonic() - began):
             print(f"Catch-up of {keys:,} keys in {len(keyspaces)} of them takes {took:.1f} s.")
-            return
+            return took
 
 
 def relay(front: socket.socket, node: tuple[str, int], round_trip: float) -> None:
@@ -126,7 +132,7 @@ def relay(front: socket.socket, node: tuple[str, int], round_trip: float) -> Non
             back.sendto(packet, node)
 
 
-def verify(cluster: Cluster, millis: int) -> None:
+def verify(cluster: Cluster, millis: int) -> float:
     """Moves each node behind a relay that takes its address, and compares an empty keyspace."""
     for node in NODES:
         host, port = config(cluster, node)["listen"].rsplit(":", 1)
@@ -143,7 +149,9 @@ def verify(cluster: Cluster, millis: int) -> None:
     time.sleep(10)
     began, context = time.monotonic(), f"{cluster.data}/context.toml"
     cluster.ask("verify", "--cluster", "--keyspace", "default", "--context", context)
-    print(f"At {millis} ms, verifying an empty keyspace takes {time.monotonic() - began:.1f} s.")
+    took = time.monotonic() - began
+    print(f"At {millis} ms, verifying an empty keyspace takes {took:.1f} s.")
+    return took
 
 
 def main() -> None:

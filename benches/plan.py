@@ -34,10 +34,11 @@ class Sizes:
     growth_keys: int = size(3_000_000, "largest size in `growth`; `one-node` has five times that")
     bulk_keys: int = size(1_000_000, "keys to list, rebalance and back up")
     background_keys: int = size(150_000, "keys in `background`")
+    keyspaces: int = size(200, "keyspaces to create")
 
 
-QUICK = Sizes(1, 1, 16, 50_000, 100_000, 20_000, 10_000)
-LARGE = Sizes(5, 3, 512, 100_000_000, 20_000_000, 5_000_000, 300_000)
+QUICK = Sizes(1, 1, 16, 50_000, 100_000, 20_000, 10_000, 13)
+LARGE = Sizes(5, 3, 512, 100_000_000, 20_000_000, 5_000_000, 300_000, 2_000)
 
 
 @dataclass
@@ -54,10 +55,10 @@ class Plan:
         return row(name, f"{first:,.0f}", f"{second:,.0f}", ratio(first, second))
 
     @contextmanager
-    def cluster(self, keys: int = KEYS) -> Iterator[tuple[Cluster, Path]]:
+    def cluster(self, keys: int = KEYS, *options: str) -> Iterator[tuple[Cluster, Path]]:
         """Starts three nodes that hold so many keys, and yields a folder beside them."""
         with tempfile.TemporaryDirectory(dir=folder_on_disk()) as folder, Processes() as processes:
-            cluster = Cluster(self.program, folder, processes)
+            cluster = Cluster(self.program, folder, processes, options)
             if keys:
                 cluster.ask("bench", "load", "--keys", keys, "--auto-batch")
             yield cluster, Path(folder)

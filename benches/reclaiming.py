@@ -18,6 +18,8 @@ import tomllib
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
+from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from unittest.mock import patch
 
@@ -75,12 +77,20 @@ def drain_rate(left: Callable[[], float], total: float) -> float:
     return total * 0.9 / max(0.1, wait(lambda: left() <= total * 0.05))
 
 
-def compare(what: str, stored: float, removed: float) -> None:
-    print(f"{what}: {stored:,.0f} stored and {removed:,.0f} removed a second", end=" ")
-    print(f"(ratio {removed / stored:.2f})", flush=True)
+@dataclass
+class Rates:
+    """How many values are stored and removed per second."""
+
+    what: str
+    stored: float
+    removed: float
+
+    def __str__(self) -> str:
+        both = f"{self.stored:,.0f} stored and {self.removed:,.0f} removed a second"
+        return f"{self.what}: {both} (ratio {self.removed / self.stored:.2f})"
 
 
-def expiring(options: argparse.Namespace, stack: ExitStack, what: str, *load: object) -> None:
+def expiring(options: argparse.Namespace, stack: ExitStack, what: str, *load: object) -> Rates:
     """Stops the cluster until all values have expired, or they could only go at the write rate."""
     wan = ["--regions", "a,b,c", "--wan", options.wan] if options.wan != "0" else []
     folder = stack.enter_context(tempfile.TemporaryDirectory(dir=folder_on_disk()))
@@ -91,18 +101,20 @@ def expiring(options: argparse.Namespace, stack: ExitStack, what: str, *load: ob
         stored = cluster.ask(*words.split(), *load)["per_second"]
     time.sleep(options.seconds + 25)
     node = Node(Cluster(options.program, folder, stack.enter_context(Processes()), wan), 1)
-    compare(what, stored, drain_rate(lambda: node.count("dunlin_keys"), node.count("dunlin_keys")))
+    left = partial(node.count, "dunlin_keys")
+    return Rates(what, stored, drain_rate(left, left()))
 
 
-def plain(options: argparse.Namespace, stack: ExitStack) -> None:
-    expiring(options, stack, "Plain values", "--batch", 100, "--clients", 64)
+def plain(options: argparse.Namespace, stack: ExitStack) -> Rates:
+    return expiring(options, stack, "Plain values", "--batch", 100, "--clients", 64)
 
 
-def serial(options: argparse.Namespace, stack: ExitStack) -> None:
-    expiring(options, stack, "Serial values", "--level", "serial", "--clients", options.clients)
+def serial(options: argparse.Namespace, stack: ExitStack) -> Rates:
+    load = ["--level", "serial", "--clients", options.clients]
+    return expiring(options, stack, "Serial values", *load)
 
 
-def tombstones(options: argparse.Namespace, stack: ExitStack) -> None:
+def tombstones(options: argparse.Namespace, stack: ExitStack) -> Rates:
     """Deletes what it has stored, and restarts the cluster with a clock past the grace period."""
     wan = ["--regions", "a,b,c", "--wan", options.wan] if options.wan != "0" else []
     folder = stack.enter_context(tempfile.TemporaryDirectory(dir=folder_on_disk()))
@@ -119,10 +131,10 @@ def tombstones(options: argparse.Namespace, stack: ExitStack) -> None:
         node = Node(Cluster(options.program, folder, stack.enter_context(Processes()), wan), 1)
     wait(lambda: node.count("dunlin_tombstones") > 0)
     total = node.count("dunlin_tombstones")
-    compare("Tombstones", stored, drain_rate(lambda: node.count("dunlin_tombstones"), total))
+    return Rates("Tombstones", stored, drain_rate(lambda: node.count("dunlin_tombstones"), total))
 
 
-def large(options: argparse.Namespace, stack: ExitStack) -> None:
+def large(options: argparse.Namespace, stack: ExitStack) -> Rates:
     """Overwrites one key. A quota then makes all replaced values due together."""
     cluster = start(options.program, stack, "--nodes", "1")
     cluster.ask("keyspace", "create", KEYSPACE)
@@ -134,7 +146,8 @@ def large(options: argparse.Namespace, stack: ExitStack) -> None:
     # The metric also counts the owner entry of each value.
     total = node.count("dunlin_chunks") / 2
     cluster.ask("keyspace", "alter", KEYSPACE, "--max-bytes", "1MiB")
-    compare("Large values", stored, drain_rate(lambda: node.count("dunlin_chunks") / 2, total))
+    removed = drain_rate(lambda: node.count("dunlin_chunks") / 2, total)
+    return Rates("Large values", stored, removed)
 
 
 def full(options: argparse.Namespace, stack: ExitStack) -> None:
@@ -176,11 +189,13 @@ def chunks(options: argparse.Namespace, stack: ExitStack) -> None:
     print(f"Catch-up of large values: {rate:,.0f} bytes a second of {options.copy_rate:,} allowed")
 
 
-def main() -> None:
-    parts = {part.__name__: part for part in (plain, serial, tombstones, large, full, chunks)}
+PARTS = {part.__name__: part for part in (plain, serial, tombstones, large, full, chunks)}
+
+
+def arguments(words: list[str]) -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("program", help="the program dunlin, built with --release")
-    parser.add_argument("--parts", nargs="+", choices=parts, default=list(parts))
+    parser.add_argument("--parts", nargs="+", choices=PARTS, default=list(PARTS))
     parser.add_argument("--wan", default="50ms", help="round trip in the first three parts, or 0")
     parser.add_argument("--seconds", type=int, default=10, help="duration of their load")
     parser.add_argument("--clients", type=int, default=64, help="clients that store serial values")
@@ -188,10 +203,15 @@ def main() -> None:
     parser.add_argument("--disk-mib", type=int, default=512, help="size of the full disk")
     parser.add_argument("--missed-mib", type=int, default=60, help="size of the catch-up")
     parser.add_argument("--copy-rate", type=int, default=2_000_000, help="its bytes per second")
-    options = parser.parse_args()
+    return parser.parse_args(words)
+
+
+def main() -> None:
+    options = arguments(sys.argv[1:])
     for name in options.parts:
         with ExitStack() as stack:
-            parts[name](options, stack)
+            if rates := PARTS[name](options, stack):
+                print(rates, flush=True)
 
 
 if __name__ == "__main__":

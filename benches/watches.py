@@ -16,7 +16,7 @@ import sys
 import tempfile
 import time
 import tomllib
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from contextlib import ExitStack
 from pathlib import Path
 from statistics import quantiles
@@ -84,6 +84,21 @@ def latencies(cluster: Cluster, lines: Iterable[bytes] | None, keys: int, puts: 
     return f"{cuts[49]:.2f} | {cuts[98]:.2f}"
 
 
+def latency_table(cluster: Cluster, puts: int) -> Iterator[str]:
+    yield "| From a put to | p50 in ms | p99 in ms |\n|---|---:|---:|"
+    yield f"| its answer | {latencies(cluster, None, 100, puts)} |"
+    for what, keys, words, path in [
+        ("a key", 1, ["hot:0"], "/hot:0"),
+        ("a prefix", 100, ["--prefix", "hot:"], "?prefix=hot:"),
+    ]:
+        with ExitStack() as stack:
+            row = latencies(cluster, by_command(cluster, words, stack), keys, puts)
+            yield f"| `dunlin watch` of {what} | {row} |"
+        with ExitStack() as stack:
+            row = latencies(cluster, over_http(cluster, 2, path, stack), keys, puts)
+            yield f"| Server-Sent Events of {what} | {row} |"
+
+
 def cpu_seconds(process_or_thread: Path) -> float:
     fields = (process_or_thread / "stat").read_text().rsplit(") ", 1)[1].split()
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
@@ -117,18 +132,8 @@ def main() -> None:
     resource.setrlimit(resource.RLIMIT_NOFILE, (most_files, most_files))
     with tempfile.TemporaryDirectory(dir=folder_on_disk()) as folder, Processes() as processes:
         cluster = Cluster(options.program, folder, processes)
-        print("| From a put to | p50 in ms | p99 in ms |\n|---|---:|---:|")
-        print(f"| its answer | {latencies(cluster, None, 100, options.puts)} |", flush=True)
-        for what, keys, words, path in [
-            ("a key", 1, ["hot:0"], "/hot:0"),
-            ("a prefix", 100, ["--prefix", "hot:"], "?prefix=hot:"),
-        ]:
-            with ExitStack() as stack:
-                row = latencies(cluster, by_command(cluster, words, stack), keys, options.puts)
-                print(f"| `dunlin watch` of {what} | {row} |", flush=True)
-            with ExitStack() as stack:
-                row = latencies(cluster, over_http(cluster, 2, path, stack), keys, options.puts)
-                print(f"| Server-Sent Events of {what} | {row} |", flush=True)
+        for line in latency_table(cluster, options.puts):
+            print(line, flush=True)
 
         nodes, interfaces = load(cluster, options.seconds)
         print(f"\nWithout watches, the nodes take {nodes:.2f} % of a core. Idle watches add:\n")
