@@ -218,15 +218,19 @@ impl Peers {
     }
 
     /// The replicas of a preference list by distance: first this node, then the others by round
-    /// trip, or by their stall if that is longer. Avoided ones come last. While the replicas
-    /// change, those come first that make the smallest quorum.
+    /// trip. Avoided ones come last. While the replicas change, those come first that make the
+    /// smallest quorum.
     pub(crate) fn order(&self, list: &PreferenceList) -> Vec<usize> {
+        self.order_by(list, |node| self.round_trip(node))
+    }
+
+    fn order_by(&self, list: &PreferenceList, distance: impl Fn(NodeId) -> Duration) -> Vec<usize> {
         let replicas = &self.avoidance.replicas;
         let rank = |(replica, node): (usize, &NodeId)| {
             (
                 replicas.is_avoided(*node),
                 *node != self.me,
-                self.round_trip(*node).max(replicas.stall(*node)),
+                distance(*node),
                 replica,
             )
         };
@@ -241,7 +245,9 @@ impl Peers {
     /// asks first, so these are not catching up, if there are such. At a quorum, followers come
     /// last.
     pub(crate) fn order_for_read(&self, list: &PreferenceList, is_quorum: bool) -> Vec<usize> {
-        let mut order = self.order(list);
+        // A stall is too brief to choose the source of a copy, so only reads consider it.
+        let stall = |node| self.avoidance.replicas.stall(node);
+        let mut order = self.order_by(list, |node| self.round_trip(node).max(stall(node)));
         let followers = list.quorums.followers();
         if is_quorum && !followers.is_empty() {
             order.sort_by_key(|r| followers.contains(*r));
