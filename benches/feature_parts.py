@@ -33,7 +33,7 @@ def expiry(plan: Plan) -> Figures:
     seconds, values = 3 * plan.sizes.seconds, 1_000 * plan.sizes.seconds
     options = reclaiming.arguments([plan.program, f"--seconds={seconds}", f"--values={values}"])
     rows = []
-    for part in (reclaiming.plain, reclaiming.serial, reclaiming.tombstones, reclaiming.large):
+    for part in (reclaiming.tombstones, reclaiming.plain, reclaiming.serial, reclaiming.large):
         with ExitStack() as stack:
             it = part(options, stack)
         lead = ratio(it.removed, it.stored)
@@ -47,14 +47,16 @@ def many_keyspaces(plan: Plan) -> Figures:
         for number in range(count):
             cluster.ask("keyspace", "create", f"k{number}", "--timeout", "60s")
         share, resident, lag = keyspaces.idle_cost(cluster)
+        spans = [range(1), range(1, spread + 1)] * plan.sizes.runs
+        seconds = [keyspaces.catch_up(cluster, it, keys) for it in spans]
         return {
             "share": share,
             "resident": resident,
             "lag": lag,
             "keys": keys,
-            "in_one": keyspaces.catch_up(cluster, range(1), keys),
+            "in_one": median(seconds[::2]),
             "spread": spread,
-            "in_many": keyspaces.catch_up(cluster, range(1, spread + 1), keys),
+            "in_many": median(seconds[1::2]),
             "millis": millis,
             "verify": keyspaces.verify(cluster, millis),
         }

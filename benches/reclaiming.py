@@ -116,6 +116,9 @@ def serial(options: argparse.Namespace, stack: ExitStack) -> Rates:
 
 def tombstones(options: argparse.Namespace, stack: ExitStack) -> Rates:
     """Deletes what it has stored, and restarts the cluster with a clock past the grace period."""
+    linked = subprocess.run(["ldd", options.program], capture_output=True, check=False).stdout
+    if b"libc.so" not in linked:
+        sys.exit("a static binary ignores the shifted clock: use `cargo build --release`")
     wan = ["--regions", "a,b,c", "--wan", options.wan] if options.wan != "0" else []
     folder = stack.enter_context(tempfile.TemporaryDirectory(dir=folder_on_disk()))
     with Processes() as processes:
