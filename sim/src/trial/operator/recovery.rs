@@ -121,8 +121,10 @@ impl Operator {
         random.shuffle(&mut nodes);
         let any = 1 + random.index(nodes.len() - 1);
         nodes.truncate(random.weighted(&[(1, nodes.len().div_ceil(2)), (1, any)]));
-        self.lose(&nodes, Fault::partition(nodes.iter().copied()), random)
-            .await;
+        // Clients mostly stay with the doomed nodes, which otherwise acknowledge nothing alone.
+        let (members, keeps_clients) = (self.world().members().into_iter(), random.chance(0.75));
+        let cut = Fault::partition(members.filter(|it| nodes.contains(it) != keeps_clients));
+        self.lose(&nodes, cut, random).await;
         self.journal
             .insist("recover", async || self.recover().await)
             .await;
