@@ -384,6 +384,10 @@ fn take(
         say(&verdict_json(verdict).to_string());
     } else if !many || !verdict.passed() && canary.is_none() {
         print(verdict, !many, &command(arguments, canary, verdict.seed));
+    } else if let Some(violation) = verdict.violations.first() {
+        // The cause may be a real bug, and not the canary.
+        let what = violation.what.lines().next().unwrap_or_default();
+        say(&format!("seed {} FAILED: {what:.100}", verdict.seed));
     }
 }
 
