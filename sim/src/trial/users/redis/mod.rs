@@ -31,6 +31,8 @@ pub(in crate::trial) struct Callers {
     services: RefCell<BTreeMap<(usize, String), Arc<Service>>>,
     /// The history of each key of the round. The last two keys are in use.
     keys: RefCell<Vec<Vec<Interval<Operation>>>>,
+    /// The commands that were answered as not applied, by key.
+    refused: RefCell<BTreeMap<usize, Vec<Interval<Operation>>>>,
 }
 
 impl Callers {
@@ -49,6 +51,7 @@ impl Callers {
             clients,
             services: RefCell::default(),
             keys: RefCell::default(),
+            refused: RefCell::default(),
         }))
     }
 
@@ -164,6 +167,13 @@ impl Callers {
             .remark(|| format!("Redis answers {lines:?} with {replies:?}"));
         for ((key, command), reply) in commands.iter().zip(&replies) {
             let Some(operation) = command.answered(reply) else {
+                let mut refused = self.refused.borrow_mut();
+                refused.entry(*key).or_default().push(Interval {
+                    operation: (*command, None),
+                    invoked_at,
+                    returned_at: Some(returned_at),
+                    is_certain: false,
+                });
                 continue;
             };
             let is_certain = operation.1.is_some();
@@ -187,6 +197,9 @@ impl Callers {
         let first = history.iter().map(|it| it.invoked_at).min();
         let losses = facts.upheavals.iter().filter(|it| Some(it.end.0) >= first);
         let end = losses.map(|it| it.start.0).min().unwrap_or(u64::MAX);
+        // A refusal after the loss describes the survivors. The lost nodes may have applied it.
+        let refused = self.refused.borrow_mut().remove(&key).into_iter().flatten();
+        history.extend(refused.filter(|it| it.returned_at >= Some(end)));
         history.retain(|it| it.invoked_at < end);
         for open in history.iter_mut().filter(|it| it.returned_at >= Some(end)) {
             (open.operation.1, open.returned_at, open.is_certain) = (None, None, false);
