@@ -89,6 +89,10 @@ def fill(program: Path, home: Path) -> dict[str, object]:
         run("put", "cart", "tea", "--keyspace", "baskets", "--level", "local-quorum")
         run("keyspace", "rename", "baskets", "carts")
         keyspaces.append("carts")
+        if b"\n  auto-remove " in run("node", "--help"):
+            run("node", "auto-remove", "--after", "30d")
+            run("keyspace", "alter", "carts", "--read-level", "local-quorum")
+            run("token", "create", "lake", "--write", "carts", "--s3")
         run("backup", "create", "backup")
         run("put", "between", "two runs")
         run("delete", "key-0")

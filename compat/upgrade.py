@@ -2,8 +2,9 @@
 """Upgrades a running cluster from an earlier release, and fails if a client notices.
 
 The old program founds three nodes. They get the new one in turn, one of them goes back and forth,
-a machine joins, and the upgrade is finished. All the while the old command line increments a
-number, puts and gets large values, and scans. No request may fail, and the sum must be exact.
+a machine joins, and the upgrade is finished if it raises the cluster version. All the while the old
+command line increments a number, puts and gets large values, and scans. No request may fail, and
+the sum must be exact.
 A backup that the old program took under this load must restore, and accept incremental runs.
 """
 
@@ -220,14 +221,14 @@ def upgrade(cluster: Cluster, load: Load, old: Path, new: Path) -> None:
 
     status = cluster.ask(new, "upgrade", "status")
     first, newest = status["version"], status["newest"]
-    expect(first < newest, f"both programs have version {first}")
     load.passed(f"three nodes run at version {first}")
     for node in (1, 2):
         cluster.replace(node, new)
         load.passed(f"node {node} runs the new program")
     expect(versions() == [newest, newest, first], f"the nodes have the versions {versions()}")
-    early = cluster.attempt(new, "upgrade", "finish", "--yes")
-    expect(early.returncode == 4 and b"node 3" in early.stderr, "the finish leaves node 3 behind")
+    if first < newest:
+        early = cluster.attempt(new, "upgrade", "finish", "--yes")
+        expect(early.returncode == 4 and b"node 3" in early.stderr, "the finish ignores node 3")
 
     cluster.join(4, new)
     cluster.start(4, new)
@@ -241,7 +242,12 @@ def upgrade(cluster: Cluster, load: Load, old: Path, new: Path) -> None:
         cluster.replace(node, new)
     cluster.replace(3, new)
     load.passed("all nodes run the new program")
+    if first < newest:
+        finish(cluster, load, old, new, newest)
 
+
+def finish(cluster: Cluster, load: Load, old: Path, new: Path, newest: int) -> None:
+    """Raises the cluster version, which shuts the old program out."""
     cluster.run(new, "upgrade", "finish", "--yes")
     load.passed(f"the cluster has version {newest}")
     cluster.stop(2)
@@ -319,7 +325,7 @@ def check_encryption(cluster: Cluster, old: Path, new: Path) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--from", dest="commit", default="01ec013d", help="the old release")
+    parser.add_argument("--from", dest="commit", default="b4f6752c", help="the old release")
     parser.add_argument("--old", type=Path, help="the old program [default: build that commit]")
     parser.add_argument("--new", type=Path, help="the new program [default: build this tree]")
     parser.add_argument("--timeout", default="5s", help="time limit of each request [default: 5s]")
@@ -341,7 +347,8 @@ def main() -> None:
         expect(total == load.done["increments"], f"the sum is {total} after {load.done}")
         if sums is not None:
             check_backup(cluster, load, new, sums)
-            check_encryption(cluster, old, new)
+            if cluster.attempt(old, "backup", "keygen", "--help").returncode != 0:
+                check_encryption(cluster, old, new)
     except Failed as failure:
         sys.exit(f"failed: {failure}\nThe nodes' files and logs are in {cluster.home}")
     finally:

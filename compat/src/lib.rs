@@ -26,3 +26,10 @@ mod release_01ec013d {
     mod sim;
     mod sim_types;
 }
+
+#[allow(dead_code, unused_imports, reason = "it is enough that these compile")]
+mod release_b4f6752c {
+    mod client;
+    mod client_types;
+    mod sim;
+}

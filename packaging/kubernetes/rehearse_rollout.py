@@ -18,7 +18,8 @@ from typing import Any
 import rehearse
 from rehearse import HERE, NODE, Pod, sh, wait
 
-LAST_RELEASE = "01ec013d"
+# The last release whose manifest lacks `OnDelete`.
+OLD_RELEASE = "01ec013d"
 SETTLE_SECONDS = 2
 TOOLS = Path(sys.argv[2])
 API = "https://127.0.0.1:6443"
@@ -167,7 +168,7 @@ def upgrade(kubelet: Kubelet) -> None:
     kubelet.roll(manifest(3), deletes=[], error="set `replicas: 4`")
     kubelet.roll(manifest(4), deletes=[4, 3, 2, 1])
     kubelet.roll(manifest(4), deletes=[])
-    rehearse.expect([1, 2, 3, 4], "a grown cluster of the last release's manifest was upgraded")
+    rehearse.expect([1, 2, 3, 4], "a grown cluster of the manifest of 0.1.0 was upgraded")
 
 
 def shrink(kubelet: Kubelet) -> None:
@@ -218,7 +219,7 @@ def cold_start(kubelet: Kubelet) -> None:
 
 
 def run() -> None:
-    show = ["git", "-C", str(HERE), "show", f"{LAST_RELEASE}:./dunlin.yaml"]
+    show = ["git", "-C", str(HERE), "show", f"{OLD_RELEASE}:./dunlin.yaml"]
     Path("released.yaml").write_bytes(subprocess.check_output(show))
     rehearse.prepare()
     with ExitStack() as stack:

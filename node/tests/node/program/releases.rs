@@ -112,7 +112,7 @@ fn a_new_cluster_has_the_newest_version() {
 /// A node that goes back has to read what this program stores before the finish.
 #[test]
 fn a_topology_is_stored_as_the_release_of_its_version_did() {
-    for release in ["2bbb64f", "01ec013d"] {
+    for release in ["2bbb64f", "01ec013d", "b4f6752c"] {
         let home = unpack(release);
         let disk = FileDisk::open_to_read(home.path("d/n1/data"));
         let stored = load_blob(&disk, "TOPOLOGY").expect("valid").expect("there");
@@ -153,7 +153,16 @@ fn a_dev_folder_of_2bbb64f_opens() {
 
 #[test]
 fn a_cluster_of_01ec013d_opens_and_its_backup_and_tokens_work() {
-    let home = unpack("01ec013d");
+    cluster_opens_and_its_backup_and_tokens_work("01ec013d", 2);
+}
+
+#[test]
+fn a_cluster_of_b4f6752c_opens_and_its_backup_and_tokens_work() {
+    cluster_opens_and_its_backup_and_tokens_work("b4f6752c", 3);
+}
+
+fn cluster_opens_and_its_backup_and_tokens_work(release: &str, version: u32) {
+    let home = unpack(release);
     home.dunlin("verify --data d/n1/data").expect(0);
     let dev = home.dev(3);
     assert_whole(&home);
@@ -185,7 +194,19 @@ fn a_cluster_of_01ec013d_opens_and_its_backup_and_tokens_work() {
     };
     use_tokens();
     assert_eq!(restore("before"), count("default") - 1);
-    finish_upgrade(&home, 2);
+    if version >= 3 {
+        for (line, kept) in [
+            ("node auto-remove", "30d"),
+            ("keyspace show carts", "local-quorum"),
+            ("token list", "lake"),
+        ] {
+            let shown = home.dunlin(line).expect(0);
+            assert!(shown.text().contains(kept), "{}", shown.text());
+        }
+    }
+    if version < Identity::FORMAT {
+        finish_upgrade(&home, version);
+    }
     use_tokens();
     home.dunlin("backup create backup").expect(0);
     home.dunlin("backup verify backup").expect(0);
