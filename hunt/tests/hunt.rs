@@ -1,7 +1,6 @@
 //! Tests of Dunlin's own simulation: some seeds pass, a seed always gives the same run, a canary
 //! is caught, and wrong arguments are refused.
 
-use std::process::Command;
 use std::thread;
 
 use dunlin_sim::trial::simulate;
@@ -29,7 +28,7 @@ fn a_seed_always_gives_the_same_run() {
     );
     assert_ne!(first.trace_hash, simulate(8, false).trace_hash);
 
-    let output = Command::new(env!("CARGO_BIN_EXE_dunlin-hunt"))
+    let output = dunlin_tidy::command(env!("CARGO_BIN_EXE_dunlin-hunt"))
         .args(["--seed", "7", "--json"])
         .output()
         .expect("runs");
@@ -42,7 +41,7 @@ fn a_seed_always_gives_the_same_run() {
 #[test]
 fn a_canary_is_caught_by_name_and_its_trial_passes_without_it() {
     let hunt = |arguments: &[&str]| {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_dunlin-hunt"));
+        let mut command = dunlin_tidy::command(env!("CARGO_BIN_EXE_dunlin-hunt"));
         let output = command
             .args(["--days", "0.001", "--grace", "75"])
             .args(arguments)
@@ -72,7 +71,7 @@ fn a_canary_is_caught_by_name_and_its_trial_passes_without_it() {
 
 #[test]
 fn pairs_that_have_never_met_fail_the_hunt() {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_dunlin-hunt"));
+    let mut command = dunlin_tidy::command(env!("CARGO_BIN_EXE_dunlin-hunt"));
     command.args([
         "--pairs",
         "--json",
@@ -104,7 +103,7 @@ fn a_small_scale_run_loses_nothing_and_writes_its_tables() {
     let run = |text: &str| {
         std::fs::write(page, text).expect("writable");
         let sizes = "--scale --nodes 9 --partition-bits 6 --keys 200 --seconds 1 --json --write";
-        let mut command = Command::new(env!("CARGO_BIN_EXE_dunlin-hunt"));
+        let mut command = dunlin_tidy::command(env!("CARGO_BIN_EXE_dunlin-hunt"));
         command
             .args(sizes.split(' '))
             .arg(page)
@@ -147,7 +146,7 @@ fn wrong_arguments_are_refused() {
         &["--regions", "--days", "1"],
         &["--latencies", "docs", "--regions"],
     ] {
-        let output = Command::new(env!("CARGO_BIN_EXE_dunlin-hunt"))
+        let output = dunlin_tidy::command(env!("CARGO_BIN_EXE_dunlin-hunt"))
             .args(arguments)
             .output()
             .expect("runs");

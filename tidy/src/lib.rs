@@ -1,7 +1,13 @@
 //! What the tests of all crates share. The rules of the house are this crate's tests.
 
+mod command;
+mod deadline;
+
 use std::fmt::Display;
 use std::io::Write;
+
+pub use command::command;
+pub use deadline::{deadline, deadline_in};
 
 /// Reports that a test was skipped, and why.
 ///

@@ -64,6 +64,7 @@ impl Cluster {
         nodes: u64,
         react: impl Fn(usize, NodeId, &ClientRequest) -> Reaction + Send + Sync + 'static,
     ) -> Self {
+        dunlin_tidy::deadline();
         let key = KeyPair::generate().expect("a key");
         let mut params = CertificateParams::new(Vec::new()).expect("no names");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);

@@ -201,6 +201,7 @@ pub(super) mod tests {
 
     #[tokio::test]
     async fn an_idle_connection_makes_way() {
+        dunlin_tidy::deadline();
         let limits = limits(&Settings {
             max_connections: 3,
             max_connections_per_address: 2,

@@ -214,6 +214,7 @@ mod tests {
 
     #[tokio::test]
     async fn renewed_certificates_serve_new_connections() {
+        dunlin_tidy::deadline();
         let (first, second) = (credentials(), credentials());
         let tls = Tls::new(&HTTP, &first).expect("they are usable");
         assert!(is_shown(&tls, &first).await && !is_shown(&tls, &second).await);
@@ -229,6 +230,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_connection_ends_with_the_certificate_of_its_client() {
+        dunlin_tidy::deadline();
         let mut params = rcgen::CertificateParams::default();
         let end = rustls::pki_types::UnixTime::now().as_secs() + 2;
         params.not_after = rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(end);
@@ -285,6 +287,7 @@ mod tests {
     /// A new authority is the only way to shut out the owner of a certificate.
     #[tokio::test]
     async fn renewed_certificates_end_old_connections() {
+        dunlin_tidy::deadline();
         let old = credentials();
         let tls = Tls::new(&HTTP, &old).expect("they are usable");
         let settings = Settings::new(([127, 0, 0, 1], 0).into());

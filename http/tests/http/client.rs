@@ -62,6 +62,7 @@ impl Setup {
     }
 
     pub(crate) fn with(settings: Settings) -> Self {
+        dunlin_tidy::deadline();
         let cluster = Local::start(1).expect("it starts");
         let server = serve(&cluster, 1, settings);
         Self { server, cluster }

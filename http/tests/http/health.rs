@@ -12,6 +12,7 @@ use crate::client::{Connection, Setup, settings};
 
 #[test]
 fn healthz_fails_while_a_node_is_stuck() {
+    dunlin_tidy::deadline();
     let local = Local::start(1).expect("it starts");
     let (options, is_stuck) = (local.options(), Arc::new(AtomicBool::new(false)));
     let (credentials, seen) = (options.credentials.clone(), is_stuck.clone());

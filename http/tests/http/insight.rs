@@ -43,6 +43,7 @@ fn console_needs_no_token_and_opens_nothing_else() {
 
 #[test]
 fn one_node_shows_all_nodes_and_all_replicas() {
+    dunlin_tidy::deadline();
     let cluster = Local::start(3).expect("it starts");
     let server = serve(&cluster, 1, settings());
     let mut http = Connection::open(server.local_addr());

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Child, Output, Stdio};
 
 use tempfile::TempDir;
 
@@ -37,7 +37,7 @@ impl Nginx {
             temporary.concat()
         );
         std::fs::write(folder.path().join("nginx.conf"), config).expect("it is written");
-        let process = Command::new(PROGRAM)
+        let process = dunlin_tidy::command(PROGRAM)
             .args([
                 "-e",
                 &format!("{here}/log"),
@@ -56,7 +56,7 @@ impl Nginx {
 
     /// Starts curl. It reads no faster than its output is read.
     pub(crate) fn begin(&self, path: &str, options: &[&str]) -> Child {
-        Command::new("curl")
+        dunlin_tidy::command("curl")
             .args([
                 "-q",
                 "--silent",

@@ -249,6 +249,7 @@ async fn create_all(server: &Server, names: Range<usize>) -> Vec<(String, Option
 
 #[tokio::test]
 async fn of_many_creates_through_all_nodes_one_succeeds() {
+    dunlin_tidy::deadline();
     let cluster = Local::start(3).expect("it starts");
     let [a, b, c] = [1, 2, 3].map(|node| serve(&cluster, node, settings()));
     let (a, b, c) = tokio::join!(

@@ -72,6 +72,7 @@ fn sabotaged(cluster: Local) -> Server {
 
 /// Returns an interface whose cluster ends after the first page of a list.
 async fn failing_after_a_page() -> Server {
+    dunlin_tidy::deadline();
     let cluster = Local::start(1).expect("it starts");
     fill(&cluster, PAGE + 1).await;
     sabotaged(cluster)
@@ -216,6 +217,7 @@ async fn a_download_that_fails_half_way_breaks_off_behind_nginx() {
 #[tokio::test]
 async fn a_download_without_its_first_chunk_has_the_status_of_the_error() {
     for headers in [&[][..], &[("Range", "bytes=0-9")]] {
+        dunlin_tidy::deadline();
         let cluster = Local::start(1).expect("it starts");
         let client = cluster.client().await.expect("it answers");
         let put = client.put("film", vec![0; 300 << 10]).await;

@@ -34,6 +34,7 @@ impl Observer for Counter {
 
 #[test]
 fn a_batch_begins_no_item_after_its_time() {
+    dunlin_tidy::deadline();
     let (cluster, counter) = (
         Local::start(1).expect("it starts"),
         Arc::new(Counter::default()),
@@ -61,6 +62,7 @@ fn a_batch_begins_no_item_after_its_time() {
 
 #[test]
 fn a_change_of_a_keyspace_that_runs_out_of_time_is_in_doubt() {
+    dunlin_tidy::deadline();
     let cluster = Local::start(1).expect("it starts");
     let server = serve_with(cluster.options(), 1, settings());
     drop(cluster);
@@ -74,6 +76,7 @@ fn a_change_of_a_keyspace_that_runs_out_of_time_is_in_doubt() {
 /// The interface has to ask the cluster for a keyspace that it does not know.
 #[test]
 fn the_look_for_a_keyspace_has_the_time_of_the_request() {
+    dunlin_tidy::deadline();
     let cluster = Local::start(1).expect("it starts");
     let options = Options {
         timeout: Duration::from_secs(3_600),
@@ -98,6 +101,7 @@ fn the_look_for_a_keyspace_has_the_time_of_the_request() {
 
 #[test]
 fn a_request_that_finds_no_room_in_the_client_does_not_hear_of_its_options() {
+    dunlin_tidy::deadline();
     let (cluster, counter) = (
         Local::start(1).expect("it starts"),
         Arc::new(Counter::default()),

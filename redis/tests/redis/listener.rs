@@ -35,6 +35,7 @@ pub(crate) async fn dial(listener: &Listener) -> Caller {
 
 #[tokio::test]
 async fn a_token_gives_its_rights_until_it_is_revoked() -> dunlin_sim::Result {
+    dunlin_tidy::deadline();
     let local = Local::start(1)?;
     let (listener, system) = (
         listen(&local, false),

@@ -39,6 +39,7 @@ const SCRIPTS: &str = r#"
 
 #[tokio::test]
 async fn scripts_change_one_key_within_limits() {
+    dunlin_tidy::deadline();
     let local = Local::start(1).expect("it starts");
     let listener = listen(&local, true);
     let redis = &mut dial(&listener).await;

@@ -16,6 +16,7 @@ struct Setup {
 
 impl Setup {
     fn new(is_open: bool) -> Self {
+        dunlin_tidy::deadline();
         let cluster = Local::start(1).expect("it starts");
         let credentials = cluster.options().credentials;
         let link = Cluster::new(vec![NodeId(1)], cluster.options(), move || {

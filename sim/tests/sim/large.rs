@@ -49,6 +49,7 @@ impl AsyncRead for Failing<'_> {
 
 #[tokio::test]
 async fn values_of_every_length_come_back() {
+    dunlin_tidy::deadline();
     let cluster = Local::start(3).expect("it starts");
     let client = client(&cluster).await;
     for len in [0, 1, CHUNK - 1, CHUNK, CHUNK + 1, 2 * CHUNK, 9 * CHUNK + 5] {
@@ -85,6 +86,7 @@ async fn values_of_every_length_come_back() {
 
 #[tokio::test]
 async fn a_range_has_the_bytes_that_were_asked_for() {
+    dunlin_tidy::deadline();
     let cluster = Local::start(3).expect("it starts");
     let client = client(&cluster).await;
     let value = value(3 * CHUNK + 10);
@@ -115,6 +117,7 @@ async fn a_range_has_the_bytes_that_were_asked_for() {
 
 #[tokio::test]
 async fn a_source_that_fails_changes_nothing() {
+    dunlin_tidy::deadline();
     let cluster = Local::start(3).expect("it starts");
     let client = client(&cluster).await;
     client.put("k", "old").await.expect("stored");
@@ -147,6 +150,7 @@ async fn a_source_that_fails_changes_nothing() {
 
 #[tokio::test]
 async fn large_values_are_compared_and_set() {
+    dunlin_tidy::deadline();
     let cluster = Local::start(3).expect("it starts");
     let client = client(&cluster).await;
     let (first, second) = (value(2 * CHUNK), value(3 * CHUNK));
@@ -179,6 +183,7 @@ async fn large_values_are_compared_and_set() {
 
 #[tokio::test]
 async fn get_names_what_reads_a_value_that_is_too_large() {
+    dunlin_tidy::deadline();
     let cluster = Local::start(3).expect("it starts");
     let client = client(&cluster).await;
     client

@@ -14,6 +14,7 @@ fn threads() -> usize {
 
 #[tokio::test]
 async fn a_local_cluster_leaves_nothing_behind() {
+    dunlin_tidy::deadline();
     let cluster = Local::start(3).expect("it starts");
     let client = cluster.client().await.expect("it answers");
     client.put("key", "value").await.expect("it is stored");

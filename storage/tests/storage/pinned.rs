@@ -366,6 +366,7 @@ fn a_pin_beside_busy_threads_shows_one_moment() {
     let is_done = AtomicBool::new(false);
     let name = |number: u64| ((number * 1000 / KEYS) as u16, number.to_be_bytes());
     let value_of = |round: u64, number: u64| vec![round as u8; 20 + (number * 7 % 200) as usize];
+    dunlin_tidy::deadline();
     thread::scope(|scope| {
         let (engine, is_done) = (&engine, &is_done);
         scope.spawn(|| {

@@ -35,6 +35,7 @@ fn writers_share_their_syncs() {
         let waits = |_: &mut ()| engine.durable_upto() < position;
         drop(is_written.wait_while(guard, waits).expect("sound"));
     };
+    dunlin_tidy::deadline();
     thread::scope(|scope| {
         let log_writer = scope.spawn(|| {
             while !is_done.load(Ordering::Acquire) {
@@ -130,6 +131,7 @@ fn moved_records_are_found() {
     };
     let keys = 40u64;
     let mut written = 0u64;
+    dunlin_tidy::deadline();
     thread::scope(|scope| {
         let (engine, is_done) = (&engine, &is_done);
         scope.spawn(move || {

@@ -6,4 +6,5 @@ mod crates;
 mod floors;
 mod purity;
 mod text;
+mod waits;
 mod workspace;

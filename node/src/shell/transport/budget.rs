@@ -150,6 +150,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_waiting_request_gets_memory_once_it_is_free() {
+        dunlin_tidy::deadline();
         let whole = Budget::new(100);
         let (a, b) = (whole.part(100), whole.part(100));
         let held = a.take(60).await;

@@ -163,6 +163,7 @@ mod tests {
 
     #[tokio::test]
     async fn bursts_of_any_length_are_received_whole() {
+        dunlin_tidy::deadline();
         let (udp, sender) = (open(), UdpSocket::bind("127.0.0.1:0").unwrap());
         let mut memory = [[0; 8]; BATCH_SIZE];
         let mut buffers = memory.each_mut().map(|it| IoSliceMut::new(it));
@@ -181,6 +182,7 @@ mod tests {
 
     #[tokio::test]
     async fn all_connections_resume_after_a_full_buffer() {
+        dunlin_tidy::deadline();
         let udp = open();
         for _ in 0..2 {
             udp.is_full.store(true, Ordering::Relaxed);

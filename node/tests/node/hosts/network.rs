@@ -29,7 +29,7 @@ pub(super) fn is_inside(test: &str) -> bool {
         return true;
     }
     let own = |program: &str| {
-        let mut command = Command::new("unshare");
+        let mut command = dunlin_tidy::command("unshare");
         command.args(["--net", "--mount", "--", program]);
         command
     };
@@ -81,7 +81,7 @@ impl Network {
 
     fn add(&mut self) {
         let number = self.hosts.len() + 1;
-        let mut keeper = Command::new("unshare");
+        let mut keeper = dunlin_tidy::command("unshare");
         keeper.args(["--net", "--", "sh", "-c", "echo; exec cat"]);
         keeper.stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut keeper = keeper.spawn().expect("it starts");
@@ -141,9 +141,9 @@ impl Network {
     /// Returns a command that a shell runs on a host, in its folder. Host 0 is the operator's.
     fn shell(&self, host: usize, script: &str) -> Command {
         let mut command = match host {
-            0 => Command::new("sh"),
+            0 => dunlin_tidy::command("sh"),
             _ => {
-                let mut command = Command::new("nsenter");
+                let mut command = dunlin_tidy::command("nsenter");
                 let keeper = self.hosts[host - 1].keeper.id().to_string();
                 command.args(["--target", &keeper, "--net", "--", "sh"]);
                 command
@@ -237,7 +237,10 @@ impl Drop for Network {
 fn run(line: &str) {
     let mut words = line.split(' ');
     let program = words.next().expect("a word");
-    let output = Command::new(program).args(words).output().expect("it runs");
+    let output = dunlin_tidy::command(program)
+        .args(words)
+        .output()
+        .expect("it runs");
     assert!(
         output.status.success(),
         "{line}: {}",

@@ -113,6 +113,7 @@ impl Ran {
 
 impl Home {
     pub(crate) fn new() -> Self {
+        dunlin_tidy::deadline();
         Self {
             folder: tempfile::tempdir().expect("a folder"),
         }
@@ -127,7 +128,7 @@ impl Home {
     }
 
     pub(crate) fn command(&self, program: &str) -> Command {
-        let mut command = Command::new(program);
+        let mut command = dunlin_tidy::command(program);
         command
             .current_dir(self.folder.path())
             .env("HOME", self.folder.path())
@@ -139,7 +140,9 @@ impl Home {
             .env_remove("DUNLIN_REGION")
             .env_remove("OTEL_EXPORTER_OTLP_ENDPOINT")
             .env_remove("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT")
-            .stdin(Stdio::null());
+            // systemd sets these for a service, which may be the one that runs the tests.
+            .env_remove("NOTIFY_SOCKET")
+            .env_remove("STATE_DIRECTORY");
         command
     }
 
@@ -172,7 +175,7 @@ impl Home {
 
     /// Runs a node that should stop by itself. Stops it after a minute if it does not.
     pub(crate) fn serve_until_it_ends(&self, config: &str) -> Ran {
-        let mut command = Command::new("timeout");
+        let mut command = self.command("timeout");
         command.args([
             "60",
             env!("CARGO_BIN_EXE_dunlin"),
@@ -180,12 +183,7 @@ impl Home {
             "--config",
             config,
         ]);
-        command
-            .current_dir(self.folder.path())
-            .stdin(Stdio::null())
-            .output()
-            .expect("it runs")
-            .into()
+        command.output().expect("it runs").into()
     }
 
     /// Starts a node of the cluster in the folder `d` again, given by its index. The node ends with

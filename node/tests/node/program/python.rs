@@ -4,13 +4,14 @@
 use std::fs;
 use std::io::Write;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Command;
+use std::time::Duration;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_dunlin");
 
 /// Runs a command. Returns what it has printed, as the error if it has failed.
 fn run(command: &mut Command) -> Result<String, String> {
-    let output = command.stdin(Stdio::null()).output();
+    let output = command.output();
     let output = output.map_err(|error| format!("{}: {error}", command.get_program().display()))?;
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     if output.status.success() {
@@ -33,10 +34,10 @@ fn prepare(environment: &Path, package: &Path) -> Result<(), String> {
         return Ok(());
     }
     if !environment.join("bin/pip").exists() || !python.exists() {
-        let mut venv = Command::new("python3");
+        let mut venv = dunlin_tidy::command("python3");
         run(venv.args(["-m", "venv", "--clear"]).arg(environment))?;
     }
-    let mut pip = Command::new(python);
+    let mut pip = dunlin_tidy::command(python);
     pip.args([
         "-m",
         "pip",
@@ -52,6 +53,8 @@ fn prepare(environment: &Path, package: &Path) -> Result<(), String> {
 
 #[test]
 fn the_tests_in_python_pass() {
+    // pytest gives each of its tests a deadline.
+    dunlin_tidy::deadline_in(Duration::from_mins(60));
     let package = Path::new(env!("CARGO_MANIFEST_DIR")).with_file_name("python");
     let environment = Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("python");
     if let Err(why) = prepare(&environment, &package) {
@@ -60,7 +63,7 @@ fn the_tests_in_python_pass() {
             "all tests of Python and the browser: {needs}\n{why}"
         ));
     }
-    let mut pytest = Command::new(environment.join("bin/python"));
+    let mut pytest = dunlin_tidy::command(environment.join("bin/python"));
     pytest
         .args(["-m", "pytest", "-q", "--color=no", "-p", "no:cacheprovider"])
         .current_dir(package)

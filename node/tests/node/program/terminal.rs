@@ -26,7 +26,7 @@ impl Terminal {
             .env_remove("XDG_STATE_HOME")
             // What never appears on the screen ends the test, too.
             .args([
-                "60",
+                "300",
                 "script",
                 "-qec",
                 &format!("exec {program} {command}"),

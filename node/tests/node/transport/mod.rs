@@ -31,6 +31,7 @@ pub(crate) const CLUSTER: ClusterId = ClusterId(0xd00d);
 /// Runs a test on the kind of runtime that nodes use. The time limit only keeps a broken test from
 /// hanging.
 pub(crate) fn run(test: impl Future<Output = ()>) {
+    dunlin_tidy::deadline();
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()

@@ -301,6 +301,7 @@ fn a_check_passes_beside_a_busy_engine() {
     .expect("opens")
     .0;
     let is_done = AtomicBool::new(false);
+    dunlin_tidy::deadline();
     thread::scope(|scope| {
         let (engine, is_done) = (&engine, &is_done);
         let _end = End(is_done);

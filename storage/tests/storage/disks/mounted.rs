@@ -47,18 +47,20 @@ impl Mounted {
                 fs::File::create(&file)
                     .and_then(|file| file.set_len(bytes))
                     .expect("makes an image");
-                run(Command::new(format!("mkfs.{kind}")).arg("-q").arg(&file))?;
+                run(dunlin_tidy::command(format!("mkfs.{kind}"))
+                    .arg("-q")
+                    .arg(&file))?;
                 ["-t", kind, "-o", "loop", &file.to_string_lossy()].map(str::to_owned)
             }
         };
-        run(Command::new("mount").args(mount).arg(&dir))?;
+        run(dunlin_tidy::command("mount").args(mount).arg(&dir))?;
         Ok(Self { dir, _image: image })
     }
 }
 
 impl Drop for Mounted {
     fn drop(&mut self) {
-        if let Err(error) = run(Command::new("umount").arg("--lazy").arg(&self.dir)) {
+        if let Err(error) = run(dunlin_tidy::command("umount").arg("--lazy").arg(&self.dir)) {
             eprintln!("{} stays mounted: {error}", self.dir.display());
         }
     }

@@ -4,7 +4,7 @@ use std::fs;
 use std::io::{BufRead, BufReader};
 use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::sync::PoisonError;
 
 use super::Stopped;
@@ -26,7 +26,7 @@ impl Garage {
         let program = program()?;
         fs::create_dir(folder).expect("it is new");
         let garage = |words: &str| {
-            let mut command = Command::new(&program);
+            let mut command = dunlin_tidy::command(&program);
             command.env_clear().env("NO_COLOR", "1").current_dir(folder);
             command.args(["-c", "garage.toml"]).args(words.split(' '));
             command
