@@ -38,6 +38,9 @@ pub(super) const HANDSHAKE_TIME: Duration = Duration::from_secs(5);
 /// Maximum number of addresses whose last refusal is remembered, to log it only once.
 const MAX_REFUSED: usize = 1_000;
 
+/// Why a connection is closed after its CA was removed.
+const UNTRUSTED: &str = "the certificate's CA is no longer trusted by this cluster";
+
 /// What this node tells its peers about itself.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Local {
@@ -209,8 +212,8 @@ impl Transport {
             .collect()
     }
 
-    /// Uses these certificates for new connections. Existing ones stay, except those of clients
-    /// that the new authority does not know.
+    /// Uses these certificates for new connections. Closes the existing ones of clients and peers
+    /// whose certificates the new CAs do not vouch for. A peer that has a new one connects again.
     pub fn use_tls(&self, tls: &NodeTls) -> io::Result<()> {
         let Shared {
             endpoint,
@@ -227,6 +230,10 @@ impl Transport {
         self.shared.tls.replace(tls.clone());
         for connection in limits.connections() {
             self.shared.keeps(&connection);
+        }
+        let table = self.shared.table.borrow();
+        for link in table.peers.values().flat_map(|slot| &slot.links) {
+            self.shared.keeps_peer(link);
         }
         Ok(())
     }
@@ -337,8 +344,17 @@ impl Shared {
     pub(super) fn keeps(&self, connection: &quinn::Connection) -> bool {
         let is_known = self.tls.borrow().knows(connection);
         if !is_known {
-            let why = "the certificate's CA is no longer trusted by this cluster";
-            close(connection, Status::Unauthenticated, why);
+            close(connection, Status::Unauthenticated, UNTRUSTED);
+        }
+        is_known
+    }
+
+    /// Like [`keeps`](Self::keeps), for a peer. Its frames that have already arrived are dropped.
+    fn keeps_peer(&self, link: &PeerLink) -> bool {
+        let is_known = self.tls.borrow().knows(&link.connection);
+        if !is_known {
+            tracing::info!(peer = %link.node, why = UNTRUSTED, "closing the connection");
+            link.close(Status::Unauthenticated, UNTRUSTED);
         }
         is_known
     }
@@ -424,6 +440,10 @@ impl Shared {
             );
             tracing::error!(peer = %link.node, why, "peer refused");
             return link.close(Status::AlreadyRunning, &why);
+        }
+        // The CA may have been removed since the TLS handshake began.
+        if !self.keeps_peer(&link) {
+            return;
         }
         if let Some(Err(why)) = self
             .receiver()

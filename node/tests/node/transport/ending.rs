@@ -79,3 +79,38 @@ fn a_peer_shows_its_new_certificate_when_the_old_one_ends() {
         assert_eq!(a.ask(id, 1, &PeerRequest::Ping).await, PeerReplyBody::Pong);
     });
 }
+
+#[test]
+fn a_peer_loses_its_connection_when_its_ca_is_removed() {
+    for is_dialled in [true, false] {
+        run(async {
+            let (old, new) = (ClusterCa::create(), ClusterCa::create());
+            let (old, new) = (old.expect("made"), new.expect("made"));
+            let both = [old.cert_pem(), new.cert_pem()].concat();
+            let renew = |node: &Node, ca: &ClusterCa, trusted: &str| {
+                let own = ca.issue_node(node.id, &[]).expect("issued");
+                let tls = NodeTls::new(node.id, trusted, &own).expect("usable");
+                node.transport.use_tls(&tls).expect("usable");
+            };
+            let [mut a, b] = [1, 2].map(|id| Node::start(&old, CLUSTER, id, 1));
+            if is_dialled {
+                b.wants(&[&a]);
+            } else {
+                a.wants(&[&b]);
+            }
+            a.connected(b.id, 1).await;
+            renew(&a, &new, &both);
+            renew(&b, &old, &both);
+            let pong = PeerReplyBody::Pong;
+            assert_eq!(a.ask(b.id, 1, &PeerRequest::Ping).await, pong);
+
+            renew(&a, &new, new.cert_pem());
+            assert!(b.transport.request(a.id, 2, &PeerRequest::Ping));
+            let next = a.next().await;
+            assert!(matches!(next, Input::PeerLost { .. }), "it is still heard");
+            renew(&b, &new, &both);
+            a.connected(b.id, 1).await;
+            assert_eq!(a.ask(b.id, 3, &PeerRequest::Ping).await, pong);
+        });
+    }
+}
