@@ -14,8 +14,8 @@ data:
     log_format = "json"
     [cluster]
     name = "dunlin"
-    # Uncomment this once the cluster runs, so that empty volumes never start a second one.
-    #bootstrap = false
+    # Only for disposable clusters: with this, empty volumes start a new cluster without asking.
+    #bootstrap = true
     founders = [
         { id = 1, address = "dunlin-1.dunlin.dunlin.svc:7400" },
         { id = 2, address = "dunlin-2.dunlin.dunlin.svc:7400" },
@@ -57,6 +57,13 @@ data:
     if [ ! -e cert.pem ]; then
       echo "the Secret dunlin-certificates has neither node-$id.pem nor invitation-$number" >&2
       exit 2
+    fi
+    # An empty volume may be a lost one. The consent is in the pod's memory, so it cannot linger.
+    if [ ! -d data ] && ! grep -q '^ *bootstrap *= *true' /etc/dunlin/settings/node.toml; then
+      echo "the volume is empty: restore it, or replace the node. Only to create a new cluster," \
+        "run: kubectl -n $NAMESPACE exec $POD -c prepare -- touch /tmp/bootstrap" >&2
+      trap 'exit 1' TERM
+      until rm /tmp/bootstrap 2>/dev/null; do sleep 1; done
     fi
     { echo "id = $id"; cat /etc/dunlin/settings/node.toml; } >/tmp/node.toml
     # Without a change nothing is written, so a node also starts on a full disk.

@@ -31,7 +31,8 @@ DOMAIN = f"{SET['spec']['serviceName']}.{NAMESPACE}.svc"
 USER = SPEC["securityContext"]["runAsUser"]
 PREPARE, NODE = SPEC["initContainers"][0], SPEC["containers"][0]
 GUIDE = (HERE / "../../docs/containers.md").read_text().split("## Kubernetes")[1]
-CERTIFICATES, _, DELEGATE = [it.removeprefix("sh\n") for it in GUIDE.split("```")[1:6:2]]
+CERTIFICATES, DEPLOY, DELEGATE = [it.removeprefix("sh\n") for it in GUIDE.split("```")[1:6:2]]
+CONSENT = DEPLOY.split(f"-c {PREPARE['name']} -- ")[1].split(";")[0].split()
 
 
 def sh(script: str) -> None:
@@ -57,6 +58,7 @@ class Pod:
         self.number, self.name = number, f"{SET['metadata']['name']}-{number}"
         self.address = f"10.0.0.{Pod.count}"
         self.node: subprocess.Popen[bytes] | None = None
+        self.init: subprocess.Popen[bytes] | None = None
         keeper = ["unshare", "--net", "sh", "-c", "echo; exec cat"]
         self.keeper = subprocess.Popen(keeper, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
         assert self.keeper.stdout and self.keeper.stdout.readline()
@@ -92,10 +94,21 @@ class Pod:
         enter = ["nsenter", "-t", str(self.keeper.pid), "-n", "unshare", "--mount"]
         return [*enter, "sh", "-euc", "\n".join(script)]
 
-    def start(self) -> "Pod":
-        with open(f"{self.name}.log", "ab") as log:
+    def waits(self) -> bool:
+        """Starts the init container. Returns whether it waits for the consent to a bootstrap."""
+        with open(f"{self.name}-init.log", "w") as log:
             prepare = self.command(PREPARE, PREPARE["command"])
-            subprocess.run(prepare, stdout=log, stderr=log, check=True)
+            init = self.init = subprocess.Popen(prepare, stdout=log, stderr=log)
+        told, command = Path(log.name).read_text, " ".join(CONSENT)
+        wait("the init container", lambda: init.poll() is not None or command in told())
+        return init.poll() is None
+
+    def start(self, bootstraps: bool = False) -> "Pod":
+        assert self.waits() == bootstraps
+        if bootstraps:
+            subprocess.run(self.command(PREPARE, CONSENT), check=True)
+        assert self.init and self.init.wait(180) == 0
+        with open(f"{self.name}.log", "ab") as log:
             self.node = subprocess.Popen(self.command(NODE, ["dunlin", *NODE["args"]]), stderr=log)
         return self
 
@@ -120,13 +133,13 @@ class Pod:
             connection.close()
 
     def delete(self) -> int:
-        """Returns the exit code of the node."""
+        """Returns the exit code of the container that runs."""
         del Pod.running[self.number]
         self.keeper.communicate()
-        if self.node is None:
+        if (process := self.node or self.init) is None:
             return 0
-        self.node.terminate()
-        return self.node.wait(SPEC["terminationGracePeriodSeconds"])
+        process.terminate()
+        return process.wait(SPEC["terminationGracePeriodSeconds"])
 
 
 def publish() -> None:
@@ -188,10 +201,16 @@ def rehearse() -> None:
     founders = range(first, first + SET["spec"]["replicas"])
 
     for number in founders:
-        Pod(number).start()
+        Pod(number).start(bootstraps=True)
     initialize()
 
     assert [Pod.running[number].delete() for number in founders] == [0, 0, 0]
+    sh("mkdir away; mv data-* away")
+    assert all(Pod(number).waits() for number in founders)
+    time.sleep(3)
+    assert [Pod.running[number].delete() for number in founders] == [1, 1, 1]
+    sh("rm -r data-*; mv away/* .")
+    print("pods with empty volumes have not bootstrapped a second cluster")
     for number in founders:
         Pod(number).start()
     expect([1, 2, 3], "all pods have come back at other addresses")

@@ -95,7 +95,8 @@ class Kubelet:
         for number, fields in pods.items():
             can_start = number not in self.broken and "typo" not in str(fields["spec"])
             if can_start and number not in Pod.running:
-                pod = Pod(number).start()
+                is_new = not Path(f"data-{number}").exists()
+                pod = Pod(number).start(bootstraps=number <= 3 and is_new)
                 Path(f"exec-{pod.name}").write_text(shlex.join(pod.command(NODE, ["sh"])))
             self.report(number, fields["metadata"])
 
