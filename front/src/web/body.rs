@@ -54,6 +54,17 @@ pub enum BodyError {
     /// There is no memory for it.
     #[error(transparent)]
     Refused(#[from] Error),
+    /// The checksum in this field is malformed, or is not that of the body.
+    #[error("the request body does not match its {0}: correct the checksum, or send it again")]
+    Checksum(&'static str),
+}
+
+impl BodyError {
+    /// Returns why a frame cannot be read. A body that verifies another one gives its own reason.
+    fn of(error: axum::Error) -> Self {
+        let own = error.into_inner().downcast();
+        own.map_or(Self::Truncated, |error| *error)
+    }
 }
 
 /// Reads a short body as a whole. The bytes keep their part of the budget while anybody has them.
@@ -86,7 +97,7 @@ pub async fn receive(
         };
         // Trailers have no meaning here.
         let data = frame
-            .map_err(|_| BodyError::Truncated)?
+            .map_err(BodyError::of)?
             .into_data()
             .unwrap_or_default();
         if bytes.len() + data.len() > max_len {
@@ -169,7 +180,7 @@ impl Source {
             match frame {
                 None => return Poll::Ready(Ok(Bytes::new())),
                 Some(Ok(frame)) => self.rest = frame.into_data().unwrap_or_default(),
-                Some(Err(_)) => return Poll::Ready(Err(BodyError::Truncated)),
+                Some(Err(error)) => return Poll::Ready(Err(BodyError::of(error))),
             }
             self.due = self.due.saturating_sub(self.rest.len());
             if self.due == 0 {

@@ -2,6 +2,7 @@
 
 mod accept;
 pub(crate) mod attributes;
+pub(crate) mod checksums;
 mod conditions;
 pub(crate) mod headers;
 pub(crate) mod operation_id;

@@ -12,7 +12,7 @@ use dunlin_front::Pass;
 use super::{App, access, session, unheeded};
 use crate::keyspace_id::Naming;
 use crate::problem::Problem;
-use crate::request::operation_id;
+use crate::request::{checksums, operation_id};
 
 /// Checks a request, gives it its rights and its session, and counts its answer.
 pub(super) async fn pass(State(app): State<App>, mut request: Request, next: Next) -> Response {
@@ -27,6 +27,7 @@ pub(super) async fn pass(State(app): State<App>, mut request: Request, next: Nex
         let body = std::mem::take(request.body_mut());
         *request.body_mut() = Pass::of(request.extensions()).guard(body);
         unheeded::refuse(&app, &mut request).await?;
+        checksums::verify(&mut request)?;
         let naming = Naming::of(request.headers())?;
         session::begin(&app, &mut request).map(|session| (session, naming))
     };

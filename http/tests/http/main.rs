@@ -2,6 +2,7 @@
 
 mod access;
 mod attributes;
+mod checksums;
 mod client;
 mod conditions;
 mod health;
