@@ -30,8 +30,9 @@ pub struct StorageSection {
     pub memtable_bytes: Option<u64>,
     /// Memory for the cache, and for the filters and indexes of tables, 64 KiB to 1 TiB. The cache
     /// takes only as much as the data needs. Beyond 96 MiB it grows only while an eighth of the
-    /// machine's memory stays available. The nodes of a file share it equally. Default: half of the
-    /// machine's or container's memory after subtracting 1 GiB per node, and at least 96 MiB.
+    /// machine's memory stays available, and shrinks while less than a sixteenth is. The nodes of a
+    /// file share it equally. Default: half of the machine's or container's memory after
+    /// subtracting 1 GiB per node, and at least 96 MiB.
     #[serde(
         skip_serializing_if = "Option::is_none",
         deserialize_with = "field::size::<_, u64, _>"
