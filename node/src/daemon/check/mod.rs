@@ -4,6 +4,8 @@
 
 mod certificates;
 mod disk;
+mod sandbox;
+mod unit;
 
 use std::io;
 use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
@@ -16,6 +18,7 @@ use crate::ServeError;
 use crate::admin::counted;
 use crate::config::{Config, check_public_address};
 use crate::transport::Socket;
+use sandbox::Sandbox;
 
 /// The result of one check.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -104,12 +107,17 @@ pub fn check(configs: &[Config], may_run: bool) -> Vec<Finding> {
         return report.findings;
     };
     settings(first, configs, &mut report);
+    let sandbox = Sandbox::find(first);
+    let grants = |error: &io::Error| sandbox.as_ref().is_some_and(|it| it.grants_port(error));
     let mut any_runs = false;
     for config in configs {
         report.node = Some(config.id);
         certificates::check(config, &mut report);
         let runs = disk::check(config, may_run, &mut report) && may_run;
         any_runs |= runs;
+        if let Some(sandbox) = &sandbox {
+            sandbox.check_node(config, &mut report);
+        }
         let address = config.listen;
         match Socket::try_bind(address) {
             Ok(warning) => {
@@ -119,15 +127,20 @@ pub fn check(configs: &[Config], may_run: bool) -> Vec<Finding> {
                     .for_each(|it| report.warn("buffers", it));
             }
             Err(error) if runs && is_taken(&error) => report.pass("port", held(address, "UDP")),
+            Err(error) if grants(&error) => report.pass("port", granted(address)),
             Err(source) => report.fail("port", ServeError::Bind { address, source }),
         }
     }
     report.node = None;
+    if let Some(sandbox) = &sandbox {
+        sandbox.check_process(first, &mut report);
+    }
     for (front_end, section) in first.listeners() {
         let address = section.listen;
         match TcpListener::bind(address) {
             Ok(_) => report.pass("port", format!("{address} (TCP) is free")),
             Err(error) if any_runs && is_taken(&error) => report.pass("port", held(address, "TCP")),
+            Err(error) if grants(&error) => report.pass("port", granted(address)),
             Err(source) => report.fail("port", DaemonError::listen(front_end, address, source)),
         }
     }
@@ -140,6 +153,10 @@ fn is_taken(error: &io::Error) -> bool {
 
 fn held(address: SocketAddr, protocol: &str) -> String {
     format!("{address} ({protocol}) is taken, probably by the running node")
+}
+
+fn granted(address: SocketAddr) -> String {
+    format!("this user may not bind {address}, but the service may")
 }
 
 /// Looks for settings that are valid, but probably not what was meant.

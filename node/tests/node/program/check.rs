@@ -3,12 +3,15 @@
 use std::fs;
 use std::net::TcpListener;
 
-use super::Home;
+use super::{Home, Ran};
 
 /// Runs the check, and returns its findings that are not `ok`, as `CHECK:CODE` or `CHECK:warning`.
 #[track_caller]
 fn check(home: &Home, options: &str, code: i32) -> Vec<String> {
-    let ran = home.dunlin(&format!("serve --check --json --config {options}"));
+    let mut program = home.program();
+    program.args(format!("serve --check --json --config {options}").split(' '));
+    program.env("SYSTEMD_UNIT_PATH", home.path("units"));
+    let ran = Ran::from(program.output().expect("it runs"));
     let told = ran.expect(code).json();
     assert_eq!(told["code"] == "OK", code == 0, "{told}");
     let findings = told["checks"].as_array().expect("a list").iter();
@@ -113,4 +116,40 @@ fn the_check_knows_a_node_that_runs_and_data_that_do_not_fit() {
     assert_eq!(files(), before);
     fs::remove_file(home.path("d/n1/data/CLOCK")).expect("ours");
     assert_eq!(check(&home, "d/n1/own.toml", 8), ["format:CORRUPTION"]);
+}
+
+#[test]
+fn the_check_applies_the_sandbox_of_the_installed_service() {
+    let home = Home::new();
+    home.dunlin("certificate authority").expect(0);
+    home.dunlin("certificate node 1 --hosts 192.0.2.1")
+        .expect(0);
+    fs::write(home.path("node.toml"), CONFIG).expect("written");
+    fs::create_dir_all(home.path("units/dunlin.service.d")).expect("created");
+    let unit = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../packaging/deb/dunlin.service"
+    );
+    fs::copy(unit, home.path("units/dunlin.service")).expect("copied");
+    let here = home.path("").display().to_string();
+    let visible = "[Service]\nPrivateTmp=no\nProtectHome=no\nEnvironmentFile=\n";
+    let ours = format!("{visible}EnvironmentFile=-{here}default\n");
+    let default = format!("#DUNLIN_CONFIG=/a\nDUNLIN_CONFIG={here}node.toml\n");
+    fs::write(home.path("default"), default).expect("written");
+    let writable = format!("{ours}ReadWritePaths={here}\n");
+    for (drop_in, code, expected) in [
+        (writable.clone(), 0, ""),
+        (ours, 1, "sandbox:LOCAL sandbox:warning"),
+        (
+            format!("{writable}InaccessiblePaths={here}ca.pem"),
+            1,
+            "sandbox:LOCAL",
+        ),
+        // The service starts with another configuration.
+        (visible.to_owned(), 0, "sandbox:warning sandbox:warning"),
+    ] {
+        fs::write(home.path("units/dunlin.service.d/override.conf"), &drop_in).expect("written");
+        let found = check(&home, "node.toml", code).join(" ");
+        assert_eq!(found, expected, "{drop_in}");
+    }
 }
