@@ -1,6 +1,7 @@
 //! `Door`: where a node admits the clients of its own process.
 
 use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use dunlin_protocol::NodeId;
 use dunlin_protocol::message::{Hello, Welcome};
@@ -15,7 +16,7 @@ const MAX_KNOCKS: usize = 8;
 /// The nodes that run in a client's process, which it reaches without QUIC. Clones lead to the same
 /// nodes.
 #[derive(Clone, Debug, Default)]
-pub struct Doors(BTreeMap<NodeId, mpsc::Sender<Knock>>);
+pub struct Doors(Arc<Mutex<BTreeMap<NodeId, mpsc::Sender<Knock>>>>);
 
 /// A node's side of one of the [`Doors`]. Once it is dropped, clients look for the node in the
 /// network.
@@ -31,25 +32,26 @@ pub struct Knock {
 }
 
 impl Doors {
-    /// Adds a node. Clients wait for it until the returned door is served or dropped.
+    /// Adds a node, or replaces the door of one that starts again. Clients wait for it until the
+    /// returned door is served or dropped.
     pub fn add(&mut self, node: NodeId) -> Door {
         let (knocks, door) = mpsc::channel(MAX_KNOCKS);
-        self.0.insert(node, knocks);
+        self.lock().insert(node, knocks);
         Door(door)
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.lock().is_empty()
     }
 
     /// Returns whether a node runs in this process, or is about to.
     pub(crate) fn has(&self, node: NodeId) -> bool {
-        self.0.get(&node).is_some_and(|door| !door.is_closed())
+        self.lock().get(&node).is_some_and(|door| !door.is_closed())
     }
 
     /// Asks a node for a link. Returns `None` if it is not in this process, or admits nobody.
     pub(super) async fn knock(&self, node: NodeId, hello: &Hello) -> Option<Connection> {
-        let door = self.0.get(&node)?;
+        let door = self.lock().get(&node)?.clone();
         let (link, guest) = DirectLink::pair();
         let (answer, answered) = oneshot::channel();
         let knock = Knock {
@@ -60,6 +62,10 @@ impl Doors {
         door.send(knock).await.ok()?;
         let (welcome, certificate) = answered.await.ok()?;
         Some(Connection::direct(&welcome, link.start(certificate)))
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, mpsc::Sender<Knock>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

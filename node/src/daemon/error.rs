@@ -61,6 +61,16 @@ impl DaemonError {
         }
     }
 
+    /// Returns whether a node that has failed with this error may simply be started again. If its
+    /// data is in doubt, an operator has to look first.
+    pub(super) fn is_transient(&self) -> bool {
+        use Status::{AddressInUse, DataDirInUse, DiskFull, Local};
+        match self {
+            Self::Node(ServeError::ReadTls { .. } | ServeError::Tls { .. }) => true,
+            _ => [AddressInUse, DataDirInUse, DiskFull, Local].contains(&self.status()),
+        }
+    }
+
     pub(super) fn listen(front_end: FrontEnd, address: SocketAddr, source: io::Error) -> Self {
         match front_end {
             FrontEnd::Http => Self::Http { address, source },

@@ -40,7 +40,7 @@ pub struct Daemon {
     dropped_log_lines: Option<fn() -> u64>,
 }
 
-/// Makes the nodes of a [`Daemon`] look at their certificates at once.
+/// Makes the nodes of a [`Daemon`] look at their certificates at once, and restarts failed ones.
 #[derive(Clone)]
 pub struct Reloader(watch::Sender<()>);
 
@@ -113,6 +113,7 @@ impl Daemon {
 
 impl Reloader {
     /// Each node reads its certificate files again, and renews its certificate if that is due.
+    /// Nodes that have failed start again.
     pub fn reload(&self) {
         self.0.send_replace(());
     }

@@ -7,9 +7,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use dunlin_client::Doors;
-use dunlin_protocol::{ClusterId, NodeId};
+use dunlin_protocol::{ClusterId, NodeId, Status};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
+use tokio::time::{Instant, MissedTickBehavior, interval_at};
 
 use super::node::{self, Orders};
 use super::traces::{SpanCounts, SpanQueue};
@@ -22,15 +23,28 @@ const THREAD_STALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// It is also stuck if one write to its disk takes this long.
 const DISK_STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The nodes of this process. If one stops for a reason of its own, the others go on.
+/// Time between two attempts to start a failed node. systemd waits as long for a process.
+const RESTART_PERIOD: Duration = Duration::from_secs(5);
+
+/// The nodes of this process. If one fails, the others continue, and it is started again.
 pub(super) struct Nodes {
     pub(super) running: Running,
-    threads: JoinSet<(NodeId, Result<(), DaemonError>)>,
-    /// Hears of each node that has opened its data directory.
+    threads: JoinSet<(Config, Result<(), DaemonError>)>,
+    /// The nodes that wait for a restart, and whether each gets one without a reload.
+    failed: Vec<(Config, bool)>,
+    /// The last failure of each node.
+    failures: BTreeMap<NodeId, String>,
+    /// How the last node has ended.
+    last: Result<(), DaemonError>,
+    /// Hears of each node that has opened its data directory at the first attempt.
     opened: mpsc::UnboundedReceiver<()>,
     stop: watch::Sender<bool>,
     /// Where a client of this process reaches the nodes.
     pub(super) doors: Doors,
+    file: PathBuf,
+    reloader: Reloader,
+    reloads: watch::Receiver<()>,
+    spans: Option<SpanQueue>,
 }
 
 /// A node that runs.
@@ -60,28 +74,38 @@ impl Nodes {
         spans: Option<SpanQueue>,
     ) -> Self {
         let (opened, hear_opened) = mpsc::unbounded_channel();
-        let (stop, stopping) = watch::channel(false);
-        let (running, mut threads) = (Running::default(), JoinSet::new());
-        let mut doors = Doors::default();
-        for config in configs {
-            let orders = Orders {
-                file: file.to_owned(),
-                spans: spans.clone(),
-                running: running.clone(),
-                opened: opened.clone(),
-                stopping: stopping.clone(),
-                reloader: reloader.clone(),
-                door: doors.add(config.id),
-            };
-            threads.spawn_blocking(move || (config.id, node::run(config, orders)));
-        }
-        Self {
-            running,
-            threads,
+        let mut nodes = Self {
+            running: Running::default(),
+            threads: JoinSet::new(),
+            failed: Vec::new(),
+            failures: BTreeMap::new(),
+            last: Ok(()),
             opened: hear_opened,
-            stop,
-            doors,
+            stop: watch::Sender::new(false),
+            doors: Doors::default(),
+            file: file.to_owned(),
+            reloader: reloader.clone(),
+            reloads: reloader.0.subscribe(),
+            spans,
+        };
+        for config in configs {
+            nodes.spawn(config, opened.clone());
         }
+        nodes
+    }
+
+    fn spawn(&mut self, config: Config, opened: mpsc::UnboundedSender<()>) {
+        let orders = Orders {
+            file: self.file.clone(),
+            spans: self.spans.clone(),
+            running: self.running.clone(),
+            opened,
+            stopping: self.stop.subscribe(),
+            reloader: self.reloader.clone(),
+            door: self.doors.add(config.id),
+        };
+        let run = move || (config.clone(), node::run(config, orders));
+        self.threads.spawn_blocking(run);
     }
 
     /// Waits for the first node that runs. Returns the list, or `None` if all have failed.
@@ -100,21 +124,61 @@ impl Nodes {
         self.stop.send_replace(true);
     }
 
-    /// Waits until no node is left. Returns how the last one ended.
+    /// Restarts failed nodes until no node runs. Returns how the last one ended.
     pub(super) async fn ended(&mut self) -> Result<(), DaemonError> {
-        while let Some(joined) = self.threads.join_next().await {
-            // A bug of one node could have harmed the others.
-            let (node, ended) =
-                joined.unwrap_or_else(|join| std::panic::resume_unwind(join.into_panic()));
-            if self.threads.is_empty() {
-                return ended;
-            }
-            if let Err(error) = ended {
-                let code = error.status().code();
-                tracing::error!(%node, error = error.to_string(), code, "a node has stopped; the other nodes of this process keep running");
+        let mut due = interval_at(Instant::now() + RESTART_PERIOD, RESTART_PERIOD);
+        due.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            tokio::select! {
+                biased;
+                joined = self.threads.join_next() => match joined {
+                    Some(Ok((config, ended))) => self.note_end(config, ended),
+                    // A bug of one node could have harmed the others.
+                    Some(Err(join)) => std::panic::resume_unwind(join.into_panic()),
+                    None => return std::mem::replace(&mut self.last, Ok(())),
+                },
+                Ok(()) = self.reloads.changed() => self.restart(true),
+                _ = due.tick() => self.restart(false),
             }
         }
-        Ok(())
+    }
+
+    fn note_end(&mut self, config: Config, ended: Result<(), DaemonError>) {
+        if let Err(failure) = &ended {
+            let (node, error, status) = (config.id, failure.to_string(), failure.status());
+            let next = if status == Status::LeftCluster {
+                ""
+            } else if failure.is_transient() {
+                self.failed.push((config, true));
+                ", and retry it every 5 s"
+            } else {
+                self.failed.push((config, false));
+                ". Fix the cause, and send SIGHUP to start it again"
+            };
+            // A retry that fails in the same way is no news.
+            if self.failures.insert(node, error.clone()).as_ref() == Some(&error) {
+                return;
+            }
+            if !self.threads.is_empty() {
+                let code = status.code();
+                tracing::error!(%node, error, code, "a node has stopped; the other nodes of this process keep running{next}");
+            }
+        }
+        self.last = ended;
+    }
+
+    fn restart(&mut self, is_reload: bool) {
+        for (config, is_transient) in std::mem::take(&mut self.failed) {
+            if !is_transient && !is_reload || *self.stop.borrow() {
+                self.failed.push((config, is_transient));
+                continue;
+            }
+            if is_reload {
+                // The operator waits for the result.
+                self.failures.remove(&config.id);
+            }
+            self.spawn(config, mpsc::unbounded_channel().0);
+        }
     }
 }
 

@@ -324,8 +324,8 @@ pub(crate) struct RawDev {
 
 /// Run a node until SIGTERM or Ctrl-C
 ///
-/// If the configuration lists several nodes, each runs on its own thread. If one stops, the others
-/// keep running.
+/// If the configuration lists several nodes, each runs on its own thread. If one fails, the others
+/// keep running, and SIGHUP starts it again.
 ///
 /// The node logs to stderr. Set DUNLIN_LOG to `error`, `warn`, `info` or `debug`, or to per-module
 /// levels, such as `info,dunlin_node=debug`.
