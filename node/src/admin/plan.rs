@@ -30,6 +30,22 @@ pub struct Site {
 }
 
 impl Site {
+    /// Names the region of a new node that replaces none, so that a forgotten option never creates
+    /// an unnamed region. Fails if the cluster has several named regions to choose from.
+    pub fn within(mut self, topology: &Topology) -> Result<Self, AdminError> {
+        match *topology.regions() {
+            _ if self.region.is_some() => {}
+            [] | ["", ..] => {}
+            [only] => self.region = Some(only.to_owned()),
+            ref several => {
+                return Err(AdminError::InvalidChange(format!(
+                    "the cluster has the regions {several:?}: name that of the new node with --region"
+                )));
+            }
+        }
+        Ok(self)
+    }
+
     /// Returns the new member, for which the cluster chooses the id. What was not named is as in
     /// `like`.
     pub fn member(self, address: &str, data: DataId, like: Option<&Member>) -> Member {
@@ -87,9 +103,41 @@ impl Plan {
         change: &Change,
         statuses: &Statuses,
     ) -> Result<Self, AdminError> {
+        Self::of_changes(topology, std::slice::from_ref(change), statuses)
+    }
+
+    /// Plans the join of a machine with so many nodes. The first one replaces `gone`.
+    pub fn of_machine(
+        topology: &Topology,
+        site: &Site,
+        nodes: u16,
+        gone: Option<NodeId>,
+        statuses: &Statuses,
+    ) -> Result<Self, AdminError> {
+        let like = gone.and_then(|gone| topology.member(gone));
+        let change = |at: u16| {
+            // The machine names its address when it joins. The plan does not depend on it.
+            let address = format!("new-node:{}", 7_400 + u32::from(at));
+            let by = site.clone().member(&address, DataId((1 + at).into()), like);
+            match gone.filter(|_| at == 0) {
+                Some(gone) => Change::Replace { gone, by },
+                None => Change::Join(by),
+            }
+        };
+        Self::of_changes(topology, &Vec::from_iter((0..nodes).map(change)), statuses)
+    }
+
+    fn of_changes(
+        topology: &Topology,
+        changes: &[Change],
+        statuses: &Statuses,
+    ) -> Result<Self, AdminError> {
         let refused = |e: &dyn ToString| AdminError::InvalidChange(e.to_string());
-        let next = next_topology(topology, change).map_err(|e| refused(&e))?;
-        let next = next.unwrap_or_else(|| topology.clone());
+        let mut next = topology.clone();
+        for change in changes {
+            let changed = next_topology(&next, change).map_err(|e| refused(&e))?;
+            next = changed.unwrap_or(next);
+        }
         // A new node gets its share once it runs.
         let new = next.newcomers.keys().copied();
         let new = new.filter(|node| !topology.newcomers.contains_key(node));

@@ -8,10 +8,13 @@ use super::or_dash;
 use crate::cli::failure::Failure;
 use crate::cli::terminal::output::{Output, counted, human_bytes, say};
 
+/// Maximum number of nodes on a machine.
+pub(crate) const MAX_NODES: u16 = 64;
+
 #[derive(clap::Args, Debug)]
 #[command(arg = crate::cli::syntax::args::other_region())]
 pub(crate) struct RawSite {
-    /// Region of the new node
+    /// Region of the new node. Required if the cluster has several, unless the node replaces one
     #[arg(long, value_name = "NAME")]
     region: Option<String>,
     /// Zone of the new node. The replicas of a key are spread over zones
@@ -25,14 +28,25 @@ pub(crate) struct RawSite {
     /// can vote on topology changes [default: 256]
     #[arg(long, value_name = "N")]
     weight: Option<u16>,
+    /// Number of nodes on the new machine. Each takes its own share of the data [default: 1]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=MAX_NODES as i64))]
+    nodes: Option<u16>,
 }
 
-impl From<RawSite> for Site {
+/// Where a new machine is, and how many nodes it runs.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Machine {
+    pub(crate) site: Site,
+    pub(crate) nodes: u16,
+}
+
+impl From<RawSite> for Machine {
     fn from(raw: RawSite) -> Self {
-        let mut site = Self::default();
+        let mut site = Site::default();
         (site.region, site.zone) = (raw.region, raw.zone);
         (site.host, site.weight) = (raw.host, raw.weight);
-        site
+        let nodes = raw.nodes.unwrap_or(1);
+        Self { site, nodes }
     }
 }
 

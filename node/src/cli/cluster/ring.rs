@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use dunlin_client::NodeId;
 use dunlin_membership::{HashRing, rebuilders};
-use dunlin_node::admin::{Moves, Plan, Site};
-use dunlin_protocol::{Change, DataId, Keyspace, KeyspaceId, Status, Topology};
+use dunlin_node::admin::{Moves, Plan};
+use dunlin_protocol::{Change, Keyspace, KeyspaceId, Status, Topology};
 use serde_json::{Map, Value, json};
 
-use super::plan::{self, RawSite, node_id};
+use super::plan::{self, Machine, RawSite, node_id};
 use super::{ask_all, moves, or_dash};
 use crate::cli::context::with_client;
 use crate::cli::failure::Failure;
@@ -73,9 +73,9 @@ pub(crate) enum Ring {
 /// A change of which only the plan is wanted.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Planned {
-    Join(Site),
+    Join(Machine),
     Leave(NodeId),
-    Replace(NodeId, Site),
+    Replace(NodeId, Machine),
 }
 
 impl TryFrom<RawRing> for Ring {
@@ -103,20 +103,18 @@ pub(crate) async fn ring(common: &Common, ring: Ring, output: &mut Output) -> Re
 }
 
 async fn show_plan(common: &Common, planned: Planned, output: &mut Output) -> Result<(), Failure> {
-    // Neither is used, because nothing changes.
-    let (address, data) = ("new-node:7400", DataId(1));
     let plan = with_client(common, async |client| {
         let topology = client.refresh_topology().await?;
         let statuses = ask_all(common, client).await?;
-        let change = match planned {
-            Planned::Join(site) => Change::Join(site.member(address, data, None)),
-            Planned::Leave(node) => Change::Leave(node),
-            Planned::Replace(gone, site) => {
-                let by = site.member(address, data, topology.member(gone));
-                Change::Replace { gone, by }
+        Ok(match planned {
+            Planned::Join(Machine { site, nodes }) => {
+                Plan::of_machine(&topology, &site.within(&topology)?, nodes, None, &statuses)
             }
-        };
-        Ok(Plan::new(&topology, &change, &statuses)?)
+            Planned::Leave(node) => Plan::new(&topology, &Change::Leave(node), &statuses),
+            Planned::Replace(gone, Machine { site, nodes }) => {
+                Plan::of_machine(&topology, &site, nodes, Some(gone), &statuses)
+            }
+        }?)
     });
     let plan = plan.await?;
     if output.is_json() {

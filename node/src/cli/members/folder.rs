@@ -278,7 +278,7 @@ fn settings(entered: &Enrolled) -> Result<ConfigFile, Failure> {
         None if host_of(address).eq_ignore_ascii_case("localhost") => Ipv4Addr::LOCALHOST.into(),
         None => wildcard_for(address, like),
     };
-    // `dunlin dev --open-to-everybody` lasts for one run, but this configuration stays.
+    // Release 0.1.1 stores `dunlin dev --open-to-everybody`, which should last for one run.
     let is_open = like.http.as_ref().is_some_and(|it| it.open_to_everybody);
     let is_dev = is_open && like.trust_clock_steps && like.listen.ip().is_loopback();
     let listeners = [

@@ -6,12 +6,13 @@ use std::time::Duration;
 
 use dunlin_client::{Client, Context, NodeId};
 use dunlin_node::admin::invitations::{self, Purpose};
-use dunlin_node::admin::{AdminError, JoinToken, Plan, Site, issuer};
+use dunlin_node::admin::{AdminError, JoinToken, Plan, issuer};
 use dunlin_node::transport::tls::ClusterCa;
-use dunlin_protocol::{Change, DataId, Millis, Topology};
+use dunlin_protocol::{Millis, Topology};
 
 use super::confirm;
 use crate::cli::access::certificate::load;
+use crate::cli::cluster::plan::Machine;
 use crate::cli::cluster::{ask_all, plan};
 use crate::cli::context::find;
 use crate::cli::failure::Failure;
@@ -21,7 +22,7 @@ use crate::cli::terminal::output::{Output, counted, done, say};
 /// An invitation to create.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Invite {
-    pub(super) site: Site,
+    pub(super) machine: Machine,
     /// The member that the new one replaces, and whether to do so although it is alive.
     pub(crate) gone: Option<(NodeId, bool)>,
     pub(super) lifetime: Duration,
@@ -35,31 +36,32 @@ pub(super) async fn invite(
     output: &mut Output,
 ) -> Result<(), Failure> {
     let Invite {
-        site,
+        machine: Machine { site, nodes },
         gone,
         lifetime,
         yes,
     } = invite;
     let topology = client.refresh_topology().await?;
     let statuses = ask_all(common, client).await?;
-    // The new machine names its address when it joins. The plan does not depend on it.
-    let (address, data) = ("new-node:7400", DataId(1));
-    let (purpose, change, question) = match gone {
+    let new = match nodes {
+        1 => "a new node".to_owned(),
+        _ => format!("a machine with {nodes} new nodes"),
+    };
+    let (plan, purpose, question) = match gone {
         None => {
-            let change = Change::Join(site.clone().member(address, data, None));
-            (Purpose::Join(site), change, "Invite a new node".to_owned())
+            let site = site.within(&topology)?;
+            let plan = Plan::of_machine(&topology, &site, nodes, None, &statuses)?;
+            (plan, Purpose::Join(site), format!("Invite {new}"))
         }
         Some((gone, force)) => {
             if statuses.is_alive(gone) && !force {
                 return Err(AdminError::StillAlive(gone).into());
             }
-            let by = site.clone().member(address, data, topology.member(gone));
-            let purpose = Purpose::Replace { gone, site, force };
-            let question = format!("Invite a new node that replaces node {gone}");
-            (purpose, Change::Replace { gone, by }, question)
+            let plan = Plan::of_machine(&topology, &site, nodes, Some(gone), &statuses)?;
+            let question = format!("Invite {new} that replaces node {gone}");
+            (plan, Purpose::Replace { gone, site, force }, question)
         }
     };
-    let plan = Plan::new(&topology, &change, &statuses)?;
     let context = find(common.context.as_deref())?;
     let known = issuer::find(client).await?;
     // Without an issuer, this needs the operator's authority. Find out before asking.
@@ -85,7 +87,11 @@ pub(super) async fn invite(
         // Shells take brackets for a pattern.
         address = format!("'{address}'");
     }
-    let command = format!("dunlin node join --address {address} {}", token.text());
+    let mut command = format!("dunlin node join --address {address} ");
+    if nodes > 1 {
+        command += &format!("--nodes {nodes} ");
+    }
+    command += &token.text();
     if output.is_json() {
         let mut object = done("a new node is invited");
         object.insert("token".to_owned(), token.text().into());

@@ -8,21 +8,22 @@ use std::{fs, io};
 
 use bytes::Bytes;
 use dunlin_client::{Client, ConnectError, Credentials, NodeId, Options};
-use dunlin_node::admin::JoinToken;
 use dunlin_node::admin::enrolment::{check_address, enrol_beside};
 use dunlin_node::admin::members::await_topology;
+use dunlin_node::admin::{JoinToken, Plan, Statuses};
 use dunlin_node::config::{Config, host_of};
 use dunlin_node::transport::tls::{CertifiedKey, draw_key, hosts_of, public_key};
 use dunlin_node::{install_authorities, install_certificate};
-use dunlin_protocol::Status;
 use dunlin_protocol::forms::{read_pem, read_text};
 use dunlin_protocol::message::{Admission, Joining};
+use dunlin_protocol::{Change, Status};
 
 use super::folder::{Enrolled, Folder, key_file, with_resume_hint};
 use crate::cli::access::certificate::write_new;
+use crate::cli::cluster::plan;
 use crate::cli::failure::Failure;
 use crate::cli::syntax::command::Common;
-use crate::cli::terminal::output::{Output, done};
+use crate::cli::terminal::output::{Output, done, say};
 
 /// A machine that joins.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -239,8 +240,24 @@ async fn enrol(
         Ok(entered)
     });
     let enrolled = enrolled.await;
+    if let Ok(entered) = &enrolled
+        && !common.json
+        && let Some(plan) = Box::pin(plan_start(common, &member, entered)).await
+    {
+        let (count, moves) = (entered.nodes.len(), plan::summary(&plan));
+        say(&format!("note: once these {count} nodes run, {moves}"));
+    }
     member.close().await;
     enrolled.map_err(|failure| with_resume_hint(node, failure))
+}
+
+/// Plans what moves when the new nodes start. The invitation may have planned for fewer nodes.
+async fn plan_start(common: &Common, member: &Client, entered: &Enrolled) -> Option<Plan> {
+    let start = Change::Settle(entered.nodes.iter().map(|(node, _)| *node).collect());
+    let mut seen = member.status().await.ok()?;
+    seen.members.retain(|it| it.alive);
+    let statuses = Statuses::ask(member, seen, common.timeout).await.ok()?;
+    Plan::new(&entered.topology, &start, &statuses).ok()
 }
 
 /// Returns this address, then the same with the next port, and so on.
@@ -297,7 +314,7 @@ async fn renew(
     fs::remove_file(&next).map_err(cannot)?;
     let start = match configs.len() {
         1 => "can be started",
-        _ => "starts with the whole process: restart the process if it is running",
+        _ => "starts with its process, or within seconds if that is running",
     };
     let line = format!("node {node} has a new certificate, and {start}");
     output.result(&line, [("node", node.0.into())])?;

@@ -30,6 +30,7 @@ use self::invite::{Invite, invite, renew};
 use self::join::{Join, JoinKind, New, join};
 use self::setting::{RawSet, Set, set};
 use self::waiting::wait;
+use super::cluster::plan::MAX_NODES;
 use super::cluster::{RawSite, ask_all, node_id, plan};
 use super::context::with_client;
 use super::failure::Failure;
@@ -39,9 +40,6 @@ use crate::cli::terminal::question::ask;
 
 /// How long an invitation is valid, unless `--expires` says otherwise.
 const INVITATION_LIFETIME: Duration = Duration::from_secs(3_600);
-
-/// Maximum number of nodes on a machine.
-const MAX_NODES: u16 = 64;
 
 /// Add, remove and replace nodes
 ///
@@ -268,7 +266,7 @@ impl RawNew {
     /// `gone` is the member to replace.
     fn invite(self, gone: Option<(NodeId, bool)>) -> Result<Invite, Failure> {
         Ok(Invite {
-            site: self.site.into(),
+            machine: self.site.into(),
             gone,
             lifetime: lifetime(self.expires)?,
             yes: self.yes,

@@ -5,10 +5,11 @@ use std::net::{TcpListener, UdpSocket};
 use std::process::{Child, Stdio};
 
 use dunlin_client::NodeId;
+use rustix::process::{Signal, kill_process};
 use serde_json::json;
 
 use super::metrics::get;
-use super::{Home, LOOKS};
+use super::{Home, LOOKS, pid};
 
 /// Returns the first of three ports that are free.
 fn free_ports() -> u16 {
@@ -143,8 +144,78 @@ fn machine_joins_with_three_nodes_and_goes_on_when_one_leaves() {
 }
 
 #[test]
+fn the_plan_counts_all_nodes_of_a_machine() {
+    let home = Home::new();
+    let dev = home.dev(3);
+    let ask = |line: &str| home.dunlin(&format!("{line} --json")).expect(0).json();
+    let told = ask("node invite --nodes 3 --yes");
+    let members = told["members"].as_array().expect("a list");
+    assert_eq!(members.len(), 6);
+    assert!(members.iter().all(|it| it["then"] != 0), "{told}");
+    assert_eq!(ask("ring plan join --nodes 3")["members"], told["members"]);
+    assert!(told["join"].to_string().contains(" --nodes 3 "), "{told}");
+
+    // The machine may choose another number than the invitation.
+    let (token, port) = (home.invite("invite --host big"), free_ports());
+    let join = format!("node join {token} --address 127.0.0.1:{port} --nodes 3 --out big");
+    let note = home.dunlin(&join).expect(0).err;
+    let moves = format!("3 nodes run, {} replicas", told["copied_replicas"]);
+    assert!(note.contains(&moves), "{moves}: {note}");
+    dev.stop();
+}
+
+#[test]
+fn a_failed_node_starts_again_beside_the_others() {
+    let home = Home::new();
+    let port = prepare_founders(&home);
+    let machine = home.serve("node.toml");
+    await_all(&home);
+    stop(machine);
+
+    let taken = UdpSocket::bind(("127.0.0.1", port)).expect("it is free again");
+    fs::rename(home.path("data-3/CLOCK"), home.path("CLOCK")).expect("moved");
+    let mut program = home.program();
+    program.args(["serve", "--stop-with-stdin", "--config", "node.toml"]);
+    let log = fs::File::create(home.path("log")).expect("created");
+    let machine = program.stdin(Stdio::piped()).stderr(log).spawn();
+    let machine = machine.expect("it starts");
+    let await_log = |part: &str, count: usize| {
+        let is_logged = |_| {
+            home.dunlin("--context context.toml status --timeout 100ms");
+            let log = fs::read_to_string(home.path("log")).expect("there");
+            log.matches(part).count() == count
+        };
+        assert!((0..LOOKS / 4).any(is_logged), "no `{part}` in the log");
+    };
+    await_log("a node has stopped", 2);
+    fs::rename(home.path("CLOCK"), home.path("data-3/CLOCK")).expect("moved");
+    drop(taken);
+    await_log("serving node=1", 1);
+    // Damaged data waits for the operator.
+    await_log("serving node=3", 0);
+    kill_process(pid(machine.id()), Signal::HUP).expect("it runs");
+    await_log("serving node=3", 1);
+    await_all(&home);
+    stop(machine);
+}
+
+#[test]
 fn one_process_founds_a_cluster() {
     let home = Home::new();
+    prepare_founders(&home);
+    let machine = home.serve("node.toml");
+    await_all(&home);
+    stop(machine);
+}
+
+/// Waits until all nodes accept a write.
+fn await_all(home: &Home) {
+    let put = || home.dunlin("--context context.toml put a 1 --level all");
+    assert!((0..LOOKS).any(|_| put().code == Some(0)), "{}", put().err);
+}
+
+/// Writes the files of three founders in one process. Returns the port of the first one.
+fn prepare_founders(home: &Home) -> u16 {
     home.dunlin("certificate authority").expect(0);
     home.dunlin("certificate client").expect(0);
     let port = free_ports();
@@ -168,11 +239,5 @@ fn one_process_founds_a_cluster() {
         address(1)
     );
     fs::write(home.path("context.toml"), context).expect("written");
-    let machine = home.serve("node.toml");
-    let put = || {
-        home.dunlin("--context context.toml put a 1 --level all")
-            .code
-    };
-    assert!((0..LOOKS).any(|_| put() == Some(0)), "it is not founded");
-    stop(machine);
+    port
 }

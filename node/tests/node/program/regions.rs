@@ -341,3 +341,32 @@ fn regions_serve_their_levels_alone_and_go_on_without_a_lost_one() {
         assert!(node.wait().expect("it ends").success());
     }
 }
+
+#[test]
+fn a_forgotten_region_never_creates_an_unnamed_one() {
+    let home = Home::new();
+    let dev = home.dev_with("d", 1, &["--regions", "eu"]);
+    let planned = home.dunlin("ring plan join --json").expect(0).json();
+    assert!(
+        !planned["notes"].to_string().contains("region"),
+        "{planned}"
+    );
+    let mut sockets = Vec::new();
+    for (invite, at, region) in [("invite", 1, "eu"), ("invite --region us", 2, "us")] {
+        // The node never runs, so the test keeps its port.
+        let socket = std::net::UdpSocket::bind("127.0.0.1:0").expect("there is a port");
+        let address = socket.local_addr().expect("bound");
+        sockets.push(socket);
+        let token = home.invite(invite);
+        let join = format!("node join {token} --address {address}");
+        home.dunlin(&join).expect(0);
+        let members = home.await_status(|members| members.len() == at + 1);
+        assert_eq!(members[at]["region"], region);
+    }
+    for line in ["node invite --yes", "ring plan join"] {
+        home.dunlin(line).expect(2).says("--region");
+    }
+    home.dunlin("ring plan join --region=").expect(0);
+    home.dunlin("ring plan replace 3").expect(0);
+    dev.stop();
+}

@@ -126,7 +126,7 @@ fn the_page_has_the_real_limits() {
         ("Delimiters in the prefix of `--partition-by`", count(KeyPrefix::MAX_DEPTH), ""),
         ("Name of the cluster, a region or a zone, and an address", bytes(Founders::MAX_TEXT), ""),
         ("Topology, with all members, keyspaces and placements", bytes(MAX_TOPOLOGY_BYTES), "A change that would exceed it is refused"),
-        ("Nodes that `dunlin node join` gives one machine", count(constant("node/src/cli/members", "MAX_NODES")), ""),
+        ("Nodes that `dunlin node join` gives one machine", count(constant("node/src/cli/cluster", "MAX_NODES")), ""),
     ]);
     section(page, "A node", &[
         ("Client connections", count(network.max_clients), "`network.max_clients`. A new connection evicts an idle one"),
