@@ -21,7 +21,6 @@ use crate::cli::terminal::output::{Output, say};
 pub(super) struct FrontEnds {
     s3: Vec<SocketAddr>,
     redis: Vec<SocketAddr>,
-    is_exposed: bool,
 }
 
 impl FrontEnds {
@@ -42,7 +41,6 @@ impl FrontEnds {
         Self {
             s3: choose("S3", S3_OFFSET),
             redis: choose("Redis", REDIS_OFFSET),
-            is_exposed,
         }
     }
 
@@ -55,11 +53,11 @@ impl FrontEnds {
     }
 
     pub(super) fn s3_section(&self, node: u64) -> Option<S3Section> {
-        Some(S3Section::new(listen(self.s3(node)?, self.is_exposed)))
+        Some(S3Section::new(self.s3(node)?))
     }
 
     pub(super) fn redis_section(&self, node: u64, splits: bool) -> Option<RedisSection> {
-        let mut section = RedisSection::new(listen(self.redis(node)?, self.is_exposed));
+        let mut section = RedisSection::new(self.redis(node)?);
         section.scripts = true;
         if splits {
             section.cross_key = CrossKey::Split;

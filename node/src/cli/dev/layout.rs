@@ -339,7 +339,7 @@ impl Node {
             http: self.http.map(|address| HttpSection {
                 tls: !is_local,
                 open_to_everybody: is_local,
-                ..HttpSection::new(ports::listen(address, dev.is_exposed))
+                ..HttpSection::new(address)
             }),
             s3: front_ends.s3_section(self.id),
             redis: front_ends.redis_section(self.id, dev.redis_split),
@@ -487,29 +487,6 @@ mod tests {
             Context::load(&first.context).expect("usable").cluster,
             Some(loaded.founders.cluster())
         );
-    }
-
-    #[test]
-    fn only_front_ends_are_exposed_and_only_for_one_run() {
-        let root = tempfile::tempdir().expect("a folder");
-        for (is_exposed, ip) in [(true, "0.0.0.0"), (false, "127.0.0.1")] {
-            let layout = Layout::prepare(
-                &Dev {
-                    is_exposed,
-                    ..dev()
-                },
-                root.path(),
-                FREE,
-            );
-            let file = &layout.expect("made").nodes[1].config;
-            let config = Config::load(file, None).expect("usable").remove(0);
-            assert!(config.listen.ip().is_loopback());
-            assert_eq!(config.listeners().len(), 3);
-            for (_, listener) in config.listeners() {
-                assert_eq!(listener.listen.ip().to_string(), ip);
-                assert!(listener.open_to_everybody && !listener.tls);
-            }
-        }
     }
 
     #[test]

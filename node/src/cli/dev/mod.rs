@@ -4,7 +4,7 @@ mod certificates;
 mod front_ends;
 mod joined;
 mod layout;
-mod ports;
+pub(super) mod ports;
 mod processes;
 mod strangers;
 mod traces;
@@ -51,7 +51,7 @@ pub(crate) async fn run(dev: &Dev, output: &mut Output) -> Result<(), Failure> {
              authentication or TLS. Anyone who can connect can read and change all data",
         );
     }
-    let mut processes = Processes::start(&layout, dev.log_format)?;
+    let mut processes = Processes::start(&layout, dev)?;
     let served = tokio::select! {
         biased;
         () = signals.stop() => Ok(()),

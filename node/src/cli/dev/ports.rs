@@ -36,7 +36,7 @@ pub(super) fn probe(protocol: Protocol, address: SocketAddr) -> io::Result<()> {
 }
 
 /// Returns where a front end listens that this machine reaches at `address`.
-pub(super) fn listen(mut address: SocketAddr, is_exposed: bool) -> SocketAddr {
+pub(crate) fn listen(mut address: SocketAddr, is_exposed: bool) -> SocketAddr {
     if is_exposed {
         address.set_ip(match address {
             SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),

@@ -17,6 +17,7 @@ use tokio::task::JoinSet;
 
 use super::layout::{Layout, Node, cannot};
 use crate::cli::failure::Failure;
+use crate::cli::syntax::command::Dev;
 use crate::cli::terminal::output::{counted, say};
 
 /// How long the nodes may take to stop in order.
@@ -45,7 +46,7 @@ struct Ended {
 }
 
 impl Processes {
-    pub(super) fn start(layout: &Layout, format: LogFormat) -> Result<Self, Failure> {
+    pub(super) fn start(layout: &Layout, dev: &Dev) -> Result<Self, Failure> {
         let program = std::env::current_exe()
             .map_err(|e| Failure::local(format!("cannot find this binary: {e}")))?;
         let mut processes = Self {
@@ -53,17 +54,20 @@ impl Processes {
             ids: Vec::new(),
             kills: Vec::new(),
         };
-        for node in &layout.nodes {
-            let (child, log_start) = spawn(&program, node, format)?;
+        for (at, node) in layout.nodes.iter().enumerate() {
+            // This is in no file, so that it ends with the run.
+            let exposure = (dev.is_exposed && at < layout.founders).then_some("--expose");
+            let (child, log_start) = spawn(&program, node, dev.log_format, exposure)?;
             // The id is available because nobody has waited for the process yet.
             let pid = child.id().unwrap_or_default();
             processes.ids.push(pid);
             let (kill, killed) = tokio::sync::oneshot::channel();
             processes.kills.push(kill);
             let restart = format!(
-                "dunlin serve --config {} --pid-file {}",
+                "dunlin serve --config {} --pid-file {}{}",
                 node.config.display(),
-                node.pid.display()
+                node.pid.display(),
+                exposure.map(|it| format!(" {it}")).unwrap_or_default()
             );
             let (node, log, pid_file) = (node.id, node.log.clone(), node.pid.clone());
             processes.running.spawn(boxed(async move {
@@ -193,6 +197,7 @@ fn spawn(
     program: &std::path::Path,
     node: &Node,
     format: LogFormat,
+    exposure: Option<&str>,
 ) -> Result<(Child, u64), Failure> {
     let log = OpenOptions::new()
         .create(true)
@@ -209,6 +214,7 @@ fn spawn(
         .arg(&node.config)
         .arg("--pid-file")
         .arg(&node.pid)
+        .args(exposure)
         // A node that has joined has a configuration of its own.
         .args((format == LogFormat::Json).then_some("--log-format=json"))
         // This process holds the pipe open. Nodes stop when it closes, however this process ends.

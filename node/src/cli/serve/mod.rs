@@ -19,6 +19,7 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
 use super::context::Running;
+use super::dev::ports;
 use super::failure::Failure;
 use crate::cli::syntax::command::Serve;
 use crate::cli::terminal::json_log::JsonLayer;
@@ -41,6 +42,14 @@ pub(crate) fn run(serve: &Serve, output: &mut Output) -> Result<(), Failure> {
     }
     for config in &mut configs {
         config.bootstrap.is_dev = serve.stop_with_stdin;
+        let listeners = [
+            config.http.as_mut().map(|it| &mut it.listen),
+            config.s3.as_mut().map(|it| &mut it.listen),
+            config.redis.as_mut().map(|it| &mut it.listen),
+        ];
+        for address in listeners.into_iter().flatten() {
+            *address = ports::listen(*address, serve.is_exposed);
+        }
     }
     if serve.only_checks {
         return check::run(serve, &configs, output);

@@ -404,6 +404,9 @@ pub(crate) struct RawServe {
     /// Stop when stdin closes, which means that the parent process has exited
     #[arg(long, hide = true)]
     pub(crate) stop_with_stdin: bool,
+    /// Serve HTTP, S3 and Redis on all addresses, as `dunlin dev --open-to-everybody` does
+    #[arg(long, hide = true)]
+    pub(crate) expose: bool,
 }
 
 /// Store a value and print its version

@@ -132,6 +132,8 @@ pub(crate) struct Serve {
     pub(crate) listen: Option<SocketAddr>,
     pub(crate) pid_file: Option<PathBuf>,
     pub(crate) stop_with_stdin: bool,
+    /// Whether the front ends listen on all addresses.
+    pub(crate) is_exposed: bool,
     pub(crate) log_format: Option<LogFormat>,
     pub(crate) only_checks: bool,
     /// Whether the check accepts that the node runs.
@@ -407,6 +409,7 @@ impl TryFrom<RawServe> for Serve {
             pid_file,
             stop_with_stdin,
             log_format: raw.log_format.map(log_format),
+            is_exposed: raw.expose,
             only_checks: raw.check,
             may_run: raw.running,
         })

@@ -6,6 +6,7 @@ use std::net::{SocketAddr, TcpStream, UdpSocket};
 use std::process::{Child, Stdio};
 use std::sync::Arc;
 
+use dunlin_node::config::Config;
 use rustix::process::{Signal, kill_process};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -223,5 +224,26 @@ fn a_limited_certificate_lists_only_its_keyspaces() {
         );
     }
     assert_eq!(limited("keyspace show secret").json()["code"], "FORBIDDEN");
+    dev.stop();
+}
+
+#[test]
+fn dev_exposes_only_front_ends_and_only_for_one_run() {
+    let home = Home::new();
+    let dev = home.dev_with("d", 1, &["--open-to-everybody"]);
+    let config = Config::load(&home.path("d/n1/config.toml"), None);
+    let config = config.expect("usable").remove(0);
+    assert!(config.listen.ip().is_loopback());
+    assert_eq!(config.listeners().len(), 3);
+    for (_, listener) in config.listeners() {
+        // A socket that is bound to 127.0.0.1 does not answer there.
+        TcpStream::connect(("127.0.0.2", listener.listen.port())).expect("it is exposed");
+        assert!(
+            listener.listen.ip().is_loopback(),
+            "`serve` would expose it"
+        );
+    }
+    let page = super::metrics::get(&config.listeners()[0].1.listen.to_string(), "/v1/keyspaces");
+    assert!(page.contains("default"), "{page}");
     dev.stop();
 }
