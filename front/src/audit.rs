@@ -23,7 +23,8 @@ pub struct AuditEntry {
 }
 
 impl AuditEntry {
-    /// Begins an entry. `by` names the client, as in `token:shop`.
+    /// Begins an entry, and logs the attempt, so that no crash hides the change. `by` names the
+    /// client, as in `token:shop`.
     pub fn begin(
         interface: &'static str,
         action: &'static str,
@@ -31,7 +32,7 @@ impl AuditEntry {
         by: &str,
         address: Option<IpAddr>,
     ) -> Self {
-        Self {
+        let entry = Self {
             interface,
             action,
             subject: short(subject),
@@ -40,7 +41,17 @@ impl AuditEntry {
             address: address.map(|ip| ip.to_canonical()),
             code: Status::OutcomeUnknown.code(),
             answer: Some("the client did not get the answer".to_owned()),
-        }
+        };
+        tracing::info!(
+            target: "dunlin::audit::attempt",
+            action,
+            subject = entry.subject,
+            by = entry.by,
+            address = entry.address.map(tracing::field::display),
+            interface,
+            "a change is requested"
+        );
+        entry
     }
 
     /// Adds the settings, once they are known to be nothing else.

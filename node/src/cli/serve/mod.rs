@@ -2,6 +2,7 @@
 
 mod check;
 mod log_format;
+mod refusals;
 mod systemd;
 
 use std::fs;
@@ -13,8 +14,10 @@ use dunlin_node::config::{Config, LogFormat};
 use dunlin_node::daemon::Daemon;
 use tokio::io::AsyncReadExt;
 use tokio::signal::unix::{Signal, SignalKind, signal};
+use tracing::Metadata;
 use tracing_subscriber::Layer;
 use tracing_subscriber::filter::{LevelFilter, Targets};
+use tracing_subscriber::fmt::writer::MakeWriterExt;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
@@ -24,14 +27,16 @@ use super::failure::Failure;
 use crate::cli::syntax::command::Serve;
 use crate::cli::terminal::json_log::JsonLayer;
 use crate::cli::terminal::output::Output;
-use crate::cli::terminal::spool;
+use crate::cli::terminal::spool::{self, Audited};
+use refusals::{RefusalLimit, is_audit};
 
 pub(crate) fn run(serve: &Serve, output: &mut Output) -> Result<(), Failure> {
     let text = Config::read(&serve.config);
     // A check is for people, unless the command itself says otherwise.
     let named = text.as_deref().ok().filter(|_| !serve.only_checks);
     let format = serve.log_format.or(named.map(LogFormat::of_config));
-    log_to_stderr(format.unwrap_or_default())?;
+    let refusals = RefusalLimit::default();
+    log_to_stderr(format.unwrap_or_default(), refusals.clone())?;
     let mut configs = Config::parse(&text?, &serve.config, serve.listen)?;
     if let Some(data) = &serve.data {
         let [config] = configs.as_mut_slice() else {
@@ -61,7 +66,9 @@ pub(crate) fn run(serve: &Serve, output: &mut Output) -> Result<(), Failure> {
         .thread_name("dunlin-node")
         .build()
         .map_err(|e| Failure::local(format!("cannot start: {e}")))?;
+    runtime.spawn(boxed(refusals.clone().run()));
     let served = runtime.block_on(Box::pin(run_daemon(serve, daemon)) as Running<'_>);
+    refusals.end_period();
     // Dropping the runtime would wait for the thread that reads stdin.
     runtime.shutdown_background();
     served
@@ -118,7 +125,7 @@ async fn stdin_ends() {
     while stdin.read(&mut bytes).await.is_ok_and(|read| read > 0) {}
 }
 
-fn log_to_stderr(format: LogFormat) -> Result<(), Failure> {
+fn log_to_stderr(format: LogFormat, refusals: RefusalLimit) -> Result<(), Failure> {
     let spool = spool::stderr().expect("`serve` is started with a spool");
     if format == LogFormat::Json {
         spool.use_json();
@@ -130,8 +137,9 @@ fn log_to_stderr(format: LogFormat) -> Result<(), Failure> {
         })?,
         Err(_) => Targets::new().with_default(LevelFilter::INFO),
     };
+    let audited = MakeWriterExt::with_filter(move || Audited(spool), is_audit);
     // Use colours only on a terminal. The library respects NO_COLOR.
-    let log = tracing_subscriber::fmt::layer().with_writer(move || spool);
+    let log = tracing_subscriber::fmt::layer().with_writer(audited.or_else(move || spool));
     // The library would print its own errors past the spool.
     let log = log.log_internal_errors(false);
     let log = log.fmt_fields(log_format::fields());
@@ -141,12 +149,21 @@ fn log_to_stderr(format: LogFormat) -> Result<(), Failure> {
         log.with_ansi(false)
     };
     let log = if spool.is_json() {
-        JsonLayer(|line: String| spool.push(line.into_bytes())).boxed()
+        let push = |about: &Metadata<'_>, line: String| {
+            if is_audit(about) {
+                spool.push_audit(line.into_bytes());
+            } else {
+                spool.push(line.into_bytes());
+            }
+        };
+        JsonLayer(push).boxed()
     } else {
         log.boxed()
     };
     tracing_subscriber::registry()
-        .with(log.with_filter(filter))
+        .with(log)
+        .with(refusals)
+        .with(filter)
         .init();
     Ok(())
 }

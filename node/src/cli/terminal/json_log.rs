@@ -9,7 +9,7 @@ use dunlin_protocol::forms::is_unprintable;
 use serde_json::{Map, Value};
 use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id};
-use tracing::{Event, Level, Subscriber};
+use tracing::{Event, Level, Metadata, Subscriber};
 use tracing_subscriber::Layer;
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
@@ -29,7 +29,7 @@ struct Fields(Map<String, Value>);
 impl<S, W> Layer<S> for JsonLayer<W>
 where
     S: Subscriber + for<'a> LookupSpan<'a>,
-    W: Fn(String) + 'static,
+    W: Fn(&Metadata<'_>, String) + 'static,
 {
     fn on_new_span(&self, attributes: &Attributes<'_>, id: &Id, cx: Context<'_, S>) {
         let mut fields = Fields::default();
@@ -52,7 +52,10 @@ where
         }
         let message = fields.0.shift_remove("message").unwrap_or_default();
         let (message, about) = (message.as_str().unwrap_or_default(), event.metadata());
-        (self.0)(line(*about.level(), about.target(), message, fields.0));
+        (self.0)(
+            about,
+            line(*about.level(), about.target(), message, fields.0),
+        );
     }
 }
 
@@ -146,7 +149,7 @@ mod tests {
     fn an_event_is_one_object_whatever_its_texts_have() {
         const ODD: &str = "\"}\n\x1b[2J\u{9b}\u{202e}Zürich";
         let (sender, lines) = mpsc::channel();
-        let layer = JsonLayer(move |line| sender.send(line).expect("heard"));
+        let layer = JsonLayer(move |_: &Metadata<'_>, line| sender.send(line).expect("heard"));
         tracing::subscriber::with_default(tracing_subscriber::registry().with(layer), || {
             let _span = tracing::error_span!("node", id = 7).entered();
             let long = "ü".repeat(1 << 20);

@@ -3,6 +3,9 @@
 //! A write to a full pipe, or to a terminal that is paused, blocks. So `serve` and `dev` queue what
 //! they print, and a thread writes it. tracing-appender does the same, but bounds lines instead of
 //! bytes, and drops the newest ones, which explain an exit.
+//!
+//! Audit lines have a queue of their own, so no other line displaces them. While the reader keeps
+//! up, they are also written before the caller continues, so no crash loses them.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::collections::VecDeque;
@@ -19,6 +22,10 @@ use super::json_log;
 
 /// Maximum size of the lines that wait. Beyond it, the oldest ones are dropped.
 const MAX_BYTES: usize = 1 << 20;
+/// The same for audit lines.
+const MAX_AUDIT_BYTES: usize = 16 << 20;
+/// How long an audit line waits for the reader. After that, none waits until it has caught up.
+const AUDIT_TIMEOUT: Duration = Duration::from_millis(100);
 /// How long a process that ends waits for a reader that takes nothing.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// Pause before another write to a full pipe that somebody has made non-blocking.
@@ -44,14 +51,26 @@ struct Shared {
 
 #[derive(Default)]
 struct Queue {
-    lines: VecDeque<Vec<u8>>,
-    bytes: usize,
+    ordinary: Lane,
+    audit: Lane,
+    /// Whether an audit line has timed out since the queue was last empty.
+    is_behind: bool,
     /// Number of lines that were ever queued. They are numbered from 1.
     queued: u64,
     /// Number of the last line that the thread is done with.
     done: u64,
     dropped: u64,
 }
+
+/// Lines with their numbers.
+#[derive(Default)]
+struct Lane {
+    lines: VecDeque<(u64, Vec<u8>)>,
+    bytes: usize,
+}
+
+/// Writes audit lines to a spool.
+pub(crate) struct Audited<'a>(pub(crate) &'a Spool);
 
 /// Spools stdout and stderr from now on, also the message of a panic.
 pub(crate) fn start() -> io::Result<()> {
@@ -120,20 +139,21 @@ impl Spool {
     }
 
     /// Queues a line. Never waits for the reader.
-    pub(crate) fn push(&self, mut line: Vec<u8>) {
-        if line.len() > MAX_BYTES {
-            line.truncate(MAX_BYTES - 1);
-            line.push(b'\n');
-        }
-        let mut queue = self.lock();
-        while queue.bytes + line.len() > MAX_BYTES && queue.pop().is_some() {
-            queue.dropped += 1;
-        }
-        queue.bytes += line.len();
-        queue.queued += 1;
-        queue.lines.push_back(line);
-        drop(queue);
+    pub(crate) fn push(&self, line: Vec<u8>) {
+        self.lock().push(line, false);
         self.0.queued.notify_one();
+    }
+
+    /// Queues an audit line, and waits until it is written, unless the reader is behind.
+    pub(crate) fn push_audit(&self, line: Vec<u8>) {
+        let mut queue = self.lock();
+        queue.push(line, true);
+        self.0.queued.notify_one();
+        let number = queue.queued;
+        let waits = |q: &mut Queue| q.done < number && !q.is_behind;
+        let waited = self.0.done.wait_timeout_while(queue, AUDIT_TIMEOUT, waits);
+        let mut queue = waited.unwrap_or_else(PoisonError::into_inner).0;
+        queue.is_behind |= queue.done < number;
     }
 
     /// Waits until all lines so far are written, or none was for `stall_timeout`.
@@ -157,13 +177,9 @@ impl Spool {
     fn run(&self, mut sink: impl Write) {
         let mut told = 0;
         loop {
-            let waited = self
-                .0
-                .queued
-                .wait_while(self.lock(), |q| q.lines.is_empty());
+            let waited = self.0.queued.wait_while(self.lock(), |q| q.is_empty());
             let mut queue = waited.unwrap_or_else(PoisonError::into_inner);
-            let line = queue.pop().unwrap_or_default();
-            let (number, dropped) = (queue.queued - queue.lines.len() as u64, queue.dropped);
+            let ((number, line), dropped) = (queue.pop().unwrap_or_default(), queue.dropped);
             drop(queue);
             if dropped > told
                 && write_all(&mut sink, gap(dropped - told, self.is_json()).as_bytes())
@@ -174,6 +190,7 @@ impl Spool {
             let mut queue = self.lock();
             queue.dropped += u64::from(!is_written);
             queue.done = number;
+            queue.is_behind &= !queue.is_empty();
             drop(queue);
             self.0.done.notify_all();
         }
@@ -185,16 +202,57 @@ impl Spool {
 }
 
 impl Queue {
-    fn pop(&mut self) -> Option<Vec<u8>> {
-        let line = self.lines.pop_front()?;
+    fn push(&mut self, mut line: Vec<u8>, is_audit: bool) {
+        if line.len() > MAX_BYTES {
+            line.truncate(MAX_BYTES - 1);
+            line.push(b'\n');
+        }
+        let (lane, max_bytes) = if is_audit {
+            (&mut self.audit, MAX_AUDIT_BYTES)
+        } else {
+            (&mut self.ordinary, MAX_BYTES)
+        };
+        while lane.bytes + line.len() > max_bytes && lane.pop().is_some() {
+            self.dropped += 1;
+        }
+        self.queued += 1;
+        lane.bytes += line.len();
+        lane.lines.push_back((self.queued, line));
+    }
+
+    fn is_empty(&self) -> bool {
+        self.ordinary.lines.is_empty() && self.audit.lines.is_empty()
+    }
+
+    /// Removes the oldest line.
+    fn pop(&mut self) -> Option<(u64, Vec<u8>)> {
+        let first = |lane: &&mut Lane| lane.lines.front().map_or(u64::MAX, |it| it.0);
+        std::cmp::min_by_key(&mut self.ordinary, &mut self.audit, first).pop()
+    }
+}
+
+impl Lane {
+    fn pop(&mut self) -> Option<(u64, Vec<u8>)> {
+        let (number, line) = self.lines.pop_front()?;
         self.bytes -= line.len();
-        Some(line)
+        Some((number, line))
     }
 }
 
 impl Write for &Spool {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         self.push(line.to_vec());
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl Write for Audited<'_> {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        self.0.push_audit(line.to_vec());
         Ok(line.len())
     }
 
@@ -248,7 +306,7 @@ mod tests {
             let spool = Spool::start("test", writer).expect("it starts");
             for number in 1..=LINES {
                 spool.push(format!("{number:0>999}\n").into_bytes());
-                assert!(spool.lock().bytes <= MAX_BYTES);
+                assert!(spool.lock().ordinary.bytes <= MAX_BYTES);
             }
             // Nobody reads, and it returns all the same.
             spool.drain(Duration::from_millis(1));
@@ -265,6 +323,28 @@ mod tests {
             }
             assert!(told > 0 && told == spool.dropped(), "{told}");
         }
+    }
+
+    #[test]
+    fn audit_lines_are_written_at_once_and_outlast_a_stalled_reader() {
+        let (reader, writer) = UnixStream::pair().expect("made");
+        let spool = Spool::start("test", writer).expect("it starts");
+        spool.push_audit(b"audit 0\n".to_vec());
+        let queue = spool.lock();
+        assert!(queue.done == 1 || queue.is_behind);
+        drop(queue);
+        for number in 1..=500 {
+            (0..10).for_each(|_| spool.push(format!("{number:0>999}\n").into_bytes()));
+            spool.push_audit(format!("audit {number}\n").into_bytes());
+        }
+        assert!(spool.dropped() > 0 && spool.lock().is_behind);
+        let lines = BufReader::new(reader).lines().map(|it| it.expect("text"));
+        let mut audited = lines.filter(|line| line.starts_with("audit"));
+        for number in 0..=500 {
+            assert_eq!(audited.next(), Some(format!("audit {number}")));
+        }
+        spool.drain(Duration::from_secs(60));
+        assert!(!spool.lock().is_behind);
     }
 
     #[test]

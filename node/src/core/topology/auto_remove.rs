@@ -128,6 +128,13 @@ impl Reconfigurer {
         }
         Mark::ProposesRemoval.meet();
         self.outage.proposed = Some(removal.0);
+        tracing::info!(
+            target: "dunlin::audit::attempt",
+            action = "member.leave",
+            subject = removal.0.to_string(),
+            by = "auto-remove",
+            "a change is requested"
+        );
         Ok(())
     }
 

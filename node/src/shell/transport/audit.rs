@@ -1,7 +1,8 @@
 //! [`Audit`]: logs who has changed members, keyspaces and tokens.
 //!
 //! Only the transport knows the certificate and the address of a client. So it notes each request
-//! for a change, and logs it with the reply. No entry has the value of a record or an invitation.
+//! for a change, and logs it twice: as an attempt before the node sees it, so that no crash hides
+//! the change, and with the reply. No entry has the value of a record or an invitation.
 
 use std::cell::RefCell;
 use std::net::IpAddr;
@@ -89,12 +90,14 @@ impl Audit {
             request => (vec![of_request(request, &name)?], None),
         };
         let (by, address) = client();
-        Some(Box::new(Noted {
+        let noted = Box::new(Noted {
             by: format!("certificate:{}", short(&by)),
             address: address.to_canonical(),
             entries,
             record,
-        }))
+        });
+        noted.log_attempt(None);
+        Some(noted)
     }
 
     /// Logs a request with its reply.
@@ -113,8 +116,8 @@ impl Audit {
         let is_record = noted.record.is_some();
         match outcome.status {
             // Nothing has changed, and the client tries again by itself.
-            Status::StaleEpoch | Status::Redraw => noted.entries.clear(),
-            Status::PreconditionFailed if is_record => noted.entries.clear(),
+            Status::StaleEpoch | Status::Redraw => noted.dismiss(outcome.status),
+            Status::PreconditionFailed if is_record => noted.dismiss(outcome.status),
             status if is_record => noted.log(status, ""),
             status => noted.log(status, &outcome.message),
         }
@@ -170,13 +173,35 @@ impl Audit {
 }
 
 impl Noted {
+    /// Logs that the request has arrived, or with a status that it had no effect.
+    fn log_attempt(&self, status: Option<Status>) {
+        let message = status.map_or("a change is requested", |_| "an attempt had no effect");
+        for entry in &self.entries {
+            tracing::info!(
+                target: "dunlin::audit::attempt",
+                action = entry.action,
+                subject = shown(&entry.subject),
+                details = shown(&entry.details),
+                by = self.by,
+                address = %self.address,
+                interface = "quic",
+                code = status.map(Status::code),
+                "{message}"
+            );
+        }
+    }
+
+    fn dismiss(&mut self, status: Status) {
+        self.log_attempt(Some(status));
+        self.entries.clear();
+    }
+
     fn log(&mut self, status: Status, answer: &str) {
         let message = match status {
             Status::Ok => "a change is done",
             status if status.is_indefinite() => "a change may have been made",
             _ => "a change was refused",
         };
-        let shown = |text: &str| Some(short(text)).filter(|text| !text.is_empty());
         for entry in self.entries.drain(..) {
             tracing::info!(
                 target: "dunlin::audit",
@@ -369,6 +394,10 @@ fn keyspace(settings: &[Setting], extended: &ExtendedSettings) -> String {
 /// Joins words by spaces. A client may send far more than an entry can show.
 fn words(words: impl Iterator<Item = String>) -> String {
     words.take(MAX_CHARS).collect::<Vec<_>>().join(" ")
+}
+
+fn shown(text: &str) -> Option<String> {
+    Some(short(text)).filter(|text| !text.is_empty())
 }
 
 /// Returns the beginning of a text that a client may have made long.

@@ -1,7 +1,8 @@
 //! The log as JSON, and what it says of those who change the cluster.
 
 use std::fs;
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
 use std::process::Stdio;
 
 use serde_json::Value;
@@ -116,4 +117,65 @@ fn dev_logs_json_and_so_does_a_node_that_cannot_start() {
     let log = objects(&fs::read_to_string(home.path("d/n1/log")).expect("there"));
     let serving = log.iter().find(|line| line["message"] == "serving");
     assert_eq!(serving.expect("it is logged")["node_id"], "1");
+}
+
+#[test]
+fn a_crash_hides_no_change() {
+    let home = Home::new();
+    let dev = home.dev_with("d", 3, &["--log-format", "json"]);
+    let config = fs::read_to_string(home.path("d/n1/config.toml")).expect("there");
+    let config: toml::Table = config.parse().expect("it is TOML");
+    // Without its peers, the node cannot finish the change.
+    (1..3).for_each(|node| dev.pause(node));
+    let http = config["http"]["listen"].as_str().expect("set");
+    let mut stream = TcpStream::connect(http).expect("it listens");
+    let create = b"PUT /v1/keyspaces/web HTTP/1.1\r\nHost: localhost\r\n\r\n";
+    stream.write_all(create).expect("it reads");
+    let lines = || {
+        let log = fs::read_to_string(home.path("d/n1/log")).expect("there");
+        let mut lines = objects(log.rsplit_once('\n').expect("some lines").0);
+        lines.retain(|it| it["subject"] == "web");
+        lines
+    };
+    let is_logged = (0..LOOKS / 20).any(|_| {
+        home.dunlin("status --timeout 100ms");
+        lines().len() >= 2
+    });
+    dev.kill(0);
+    (1..3).for_each(|node| dev.resume(node));
+    assert!(is_logged);
+    for (line, interface) in lines().iter().zip(["http", "quic"]) {
+        assert_eq!(line["target"], "dunlin::audit::attempt");
+        assert_eq!(line["interface"], interface);
+    }
+    dev.stop();
+}
+
+#[test]
+fn refusals_are_counted_beyond_a_limit_and_hide_no_change() {
+    const REFUSALS: u64 = 300;
+    const CREATE: &str = "PUT /v1/keyspaces/web?x=1 HTTP/1.1\r\nHost: localhost\r\n\r\n";
+    let home = Home::new();
+    let dev = home.dev_with("d", 1, &["--log-format", "json"]);
+    let config = fs::read_to_string(home.path("d/n1/config.toml")).expect("there");
+    let config: toml::Table = config.parse().expect("it is TOML");
+    let [http, redis] = ["http", "redis"].map(|it| config[it]["listen"].as_str().expect("set"));
+    let ask = |address: &str, request: &str| {
+        let mut stream = TcpStream::connect(address).expect("it listens");
+        stream.write_all(request.as_bytes()).expect("it reads");
+        let line = BufReader::new(stream).lines().next();
+        line.expect("it answers").expect("text")
+    };
+    (0..REFUSALS).for_each(|_| assert!(ask(http, CREATE).contains(" 400 ")));
+    assert_eq!(ask(redis, "FLUSHDB\r\n"), "+OK");
+    dev.stop();
+    let mut log = objects(&fs::read_to_string(home.path("d/n1/log")).expect("there"));
+    log.retain(|line| line["by"] == "anonymous");
+    assert!(log.len() < REFUSALS as usize, "{}", log.len());
+    log.retain(|line| line["target"] == "dunlin::audit");
+    let (done, refused): (Vec<_>, Vec<_>) = log.iter().partition(|line| line["code"] == "OK");
+    let counts = refused
+        .iter()
+        .map(|it| it["refusals"].as_u64().unwrap_or(1));
+    assert_eq!((done.len(), counts.sum()), (1, REFUSALS));
 }
