@@ -55,14 +55,22 @@ struct Interruption {
 
 /// How a command has ended.
 #[derive(Clone, Copy)]
-pub(super) struct End {
-    pub(super) code: u8,
-    pub(super) is_by_signal: bool,
+pub(super) enum End {
+    Code(u8),
+    Signal(i32),
+    /// The reaper has ended before it reported the command's start.
+    Unknown,
 }
 
-/// Returns the exit code that shells have for a program which a signal has ended.
-pub(super) fn code_of(signal: i32) -> u8 {
-    u8::try_from(128 + signal).unwrap_or(u8::MAX)
+impl End {
+    /// Returns the exit code that a shell would report.
+    pub(super) fn code(self) -> u8 {
+        match self {
+            Self::Code(code) => code,
+            Self::Signal(signal) => u8::try_from(128 + signal).unwrap_or(u8::MAX),
+            Self::Unknown => CANNOT_RUN,
+        }
+    }
 }
 
 impl Job {
@@ -87,10 +95,7 @@ impl Job {
     pub(super) async fn run(&mut self, signals: &mut Signals) -> End {
         self.command = self.report().await.and_then(Pid::from_raw);
         if self.command.is_none() {
-            return End {
-                code: CANNOT_RUN,
-                is_by_signal: true,
-            };
+            return End::Unknown;
         }
         signals.start_witness();
         let status = loop {
@@ -126,10 +131,9 @@ impl Job {
             }
         }
         let code = status.code().and_then(|it| u8::try_from(it).ok());
-        End {
-            code: status.signal().map(code_of).or(code).unwrap_or(u8::MAX),
-            is_by_signal: status.signal().is_some(),
-        }
+        status
+            .signal()
+            .map_or(End::Code(code.unwrap_or(u8::MAX)), End::Signal)
     }
 
     /// Waits for the reaper's next report. Returns `None` once it has ended. This is cancel-safe.

@@ -17,7 +17,7 @@ use dunlin_client::{Client, Status};
 use rustix::process::Pid;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use self::job::Job;
+use self::job::{End, Job};
 pub(crate) use self::reaper::run_as_child;
 use self::signals::Signals;
 use super::context::{connect, with_client};
@@ -76,6 +76,10 @@ pub(crate) struct RawLock {
     /// Holder name shown to other clients [default: host name and process id]
     #[arg(long, value_name = "TEXT")]
     holder: Option<String>,
+    /// If SIGINT, SIGTERM or SIGHUP kills the command or ends the wait, die from that signal after
+    /// releasing the lock. Ctrl-C then stops a calling script, too
+    #[arg(long)]
+    reraise: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -85,6 +89,7 @@ pub(crate) struct Lock {
     ttl: Option<Duration>,
     wait: Duration,
     holder: Option<String>,
+    reraise: bool,
 }
 
 impl TryFrom<RawLock> for Lock {
@@ -102,6 +107,7 @@ impl TryFrom<RawLock> for Lock {
             ttl: raw.ttl.map(|text| duration("--ttl", &text)).transpose()?,
             wait,
             holder: raw.holder,
+            reraise: raw.reraise,
         })
     }
 }
@@ -129,10 +135,20 @@ impl Loss {
 
 /// Runs the command under its lock, and returns the exit code.
 pub(crate) async fn run(common: &Common, task: &Lock) -> Result<u8, Failure> {
+    let end = run_to_end(common, task).await?;
+    if task.reraise
+        && let End::Signal(signal) = end
+    {
+        signals::reraise(signal);
+    }
+    Ok(end.code())
+}
+
+async fn run_to_end(common: &Common, task: &Lock) -> Result<End, Failure> {
     let mut signals = Signals::listen()?;
     let client = tokio::select! {
         biased;
-        signal = signals.ending() => return Ok(job::code_of(signal)),
+        signal = signals.ending() => return Ok(End::Signal(signal)),
         client = Box::pin(connect(common)) => client?,
     };
     let connected = Common {
@@ -142,7 +158,7 @@ pub(crate) async fn run(common: &Common, task: &Lock) -> Result<u8, Failure> {
     let ended = with_client(&connected, async |client| {
         let lock = tokio::select! {
             biased;
-            signal = signals.ending() => return Ok(Ok(job::code_of(signal))),
+            signal = signals.ending() => return Ok(Ok(End::Signal(signal))),
             lock = Box::pin(acquire(client, task)) => lock?,
         };
         let ended = match Job::start(&task.command, lock.token(), signals.inherited) {
@@ -151,7 +167,7 @@ pub(crate) async fn run(common: &Common, task: &Lock) -> Result<u8, Failure> {
                 say(&format!(
                     "error: cannot start the command through /proc/self/exe: {error}"
                 ));
-                Ok(reaper::CANNOT_RUN)
+                Ok(End::Code(reaper::CANNOT_RUN))
             }
         };
         // A cluster that took no renewal would only keep the message waiting.
@@ -178,7 +194,7 @@ pub(crate) async fn run(common: &Common, task: &Lock) -> Result<u8, Failure> {
             // The exit code matters more than a stdout that nobody reads.
             let _ = Output::new(true).object(fields.into_iter().collect());
         }
-        Ok(LOST)
+        Ok(End::Code(LOST))
     })
 }
 
@@ -228,7 +244,7 @@ fn this_process() -> String {
     format!("{} pid {}", host.trim(), std::process::id())
 }
 
-/// Waits for the end of the command, and returns its exit code. If the lock is lost or about to be,
+/// Waits for the end of the command, and returns how it ended. If the lock is lost or about to be,
 /// stops the command and returns the reason.
 ///
 /// Nothing is printed meanwhile: a stderr that blocks would hold up the renewals and the stop.
@@ -236,7 +252,7 @@ async fn supervise(
     mut job: Job,
     lock: &dunlin_client::Lock,
     signals: &mut Signals,
-) -> Result<u8, Loss> {
+) -> Result<End, Loss> {
     // A renewal begins after a third of the lease, and has until three quarters.
     let term_at = || lock.valid_until() - lock.ttl() / 4;
     let kill_at = || (lock.valid_until() - lock.ttl() / 20).min(Instant::now() + lock.ttl() / 5);
@@ -261,11 +277,11 @@ async fn supervise(
     signals.stop_witness();
     let why = match ended {
         Ok(end) => {
-            if end.is_by_signal {
+            if !matches!(end, End::Code(_)) {
                 job.stop(kill_at()).await;
             }
             job.leave();
-            return Ok(end.code);
+            return Ok(end);
         }
         Err(why) => why,
     };

@@ -11,7 +11,7 @@ use nix::libc::{
     SIGCHLD, SIGCONT, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGTSTP, SIGTTIN, SIGTTOU, SIGURG, SIGUSR1,
     SIGUSR2, SIGWINCH,
 };
-use nix::sys::signal::SigSet;
+use nix::sys::signal::{SigSet, Signal, raise};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 use rustix::process::{Pid, WaitOptions, getpid, wait};
 use tokio::io::unix::AsyncFd;
@@ -49,6 +49,17 @@ pub(super) struct Received {
 /// Whether a signal asks a program to end.
 pub(super) fn is_ending(signal: i32) -> bool {
     [SIGHUP, SIGINT, SIGQUIT, SIGTERM].contains(&signal)
+}
+
+/// Ends this process by a signal, as a shell expects of a command that did not handle Ctrl-C.
+/// Returns if the signal is ignored, or is no plain request to end: `SIGQUIT` would dump core.
+pub(super) fn reraise(signal: i32) {
+    if [SIGHUP, SIGINT, SIGTERM].contains(&signal)
+        && let Ok(signal) = Signal::try_from(signal)
+    {
+        // After an error, the exit code still names the signal.
+        let _ = raise(signal).and_then(|()| SigSet::from(signal).thread_unblock());
+    }
 }
 
 impl Signals {

@@ -2,7 +2,7 @@
 
 use std::os::unix::process::CommandExt;
 
-use rustix::process::{Signal, kill_process};
+use rustix::process::{Signal, kill_process, kill_process_group};
 
 use super::terminal::Terminal;
 use super::watches::Running;
@@ -96,6 +96,41 @@ fn a_daemon_outlives_a_command_that_has_reloaded_on_sighup() {
     holder.signal(Signal::HUP);
     holder.end().expect(0);
     kill_process(pid(daemon), Signal::KILL).expect("it lives");
+    dev.stop();
+}
+
+#[test]
+fn ctrl_c_stops_the_calling_script_only_with_reraise() {
+    let home = Home::new();
+    let dev = home.dev(1);
+    let interrupt = |option: &str, command: &str, is_waiting: bool| {
+        let script = format!("echo $$; \"$0\" lock a {option} -- sh -c \"$1\"; echo then $?");
+        let mut shell = home.command("bash");
+        shell.args(["-c", &script, env!("CARGO_BIN_EXE_dunlin"), command]);
+        let mut script = Running::of(shell.process_group(0));
+        let group = pid(script.line().trim().parse().expect("an id"));
+        if is_waiting {
+            assert!(script.said().starts_with("waiting"));
+        } else {
+            assert_eq!(script.line(), "up\n");
+        }
+        kill_process_group(group, Signal::INT).expect("it runs");
+        script.line()
+    };
+    let plain = "echo up; exec sleep 600";
+    let handling = "trap 'exit 130' INT; echo up; while :; do sleep 0.1; done";
+    for (option, command, rest) in [
+        ("", plain, "then 130\n"),
+        ("--reraise", plain, ""),
+        ("--reraise", handling, "then 130\n"),
+    ] {
+        assert_eq!(interrupt(option, command, false), rest);
+        home.dunlin("get lock:a").expect(3);
+    }
+    let mut holder = Running::start(&home, &["lock", "a", "--", "sh", "-c", plain]);
+    holder.line();
+    assert_eq!(interrupt("--reraise", plain, true), "");
+    drop(holder);
     dev.stop();
 }
 
