@@ -30,6 +30,8 @@ pub(crate) const READS: usize = 16;
 const DELETES: usize = 1_000;
 /// How often a list or a delete is begun.
 const ATTEMPTS: u32 = 3;
+/// The folders whose files are read although no other file refers to them.
+const ROOTS: [&str; 3] = [RunName::FOLDER, LeaseName::FOLDER, KeyName::FOLDER];
 
 /// A file in a list.
 #[derive(Clone, Copy, Debug)]
@@ -148,6 +150,10 @@ impl Store {
 
     pub(crate) async fn put(&self, name: impl Name, bytes: Vec<u8>) -> Result<(), Error> {
         let path = name.path();
+        // A renewed lease replaces its file. See `dunlin_durable::change_name`.
+        let name = path.to_string();
+        let hold = move |root: &std::path::Path| Ok(dunlin_durable::hold(&root.join(name)));
+        let _old = self.in_folder("write the backup", hold).await?;
         let (place, bytes) = (&path, &Bytes::from(bytes));
         let put = |objects: Arc<dyn ObjectStore>| async move {
             objects.put(place, bytes.clone().into()).await
@@ -194,6 +200,21 @@ impl Store {
 
     /// Deletes files. It is no error if one is gone already.
     pub(crate) async fn delete<N: Name>(&self, names: &[N]) -> Result<(), Error> {
+        if self.folder.is_some() && ROOTS.contains(&N::FOLDER) {
+            // A crash must not bring one back trimmed, which would look like corruption.
+            let paths: Vec<_> = names.iter().map(|it| it.path().to_string()).collect();
+            let parent = N::FOLDER;
+            let remove = move |root: &std::path::Path| {
+                for path in paths {
+                    folder::optional(dunlin_durable::remove(&root.join(path)))?;
+                }
+                // This fails unless it is empty.
+                let _ = std::fs::remove_dir(root.join(parent));
+                Ok(())
+            };
+            let action = format!("delete in the backup's {parent}");
+            return self.in_folder(&action, remove).await;
+        }
         for names in names.chunks(DELETES) {
             let attempt = |objects: Arc<dyn ObjectStore>| {
                 let paths: Vec<_> = names.iter().map(|name| Ok(name.path())).collect();
@@ -206,11 +227,11 @@ impl Store {
         Ok(())
     }
 
-    /// Makes deletes of manifests, leases and keys durable. In a folder, a crash could undo them.
+    /// Makes deletes of manifests, leases and keys durable, also those of a killed process.
     pub(crate) async fn sync_deletes(&self) -> Result<(), Error> {
         self.in_folder("sync the backup's folder", |root| {
             // A folder goes with its last file, which changes the top one.
-            for name in [RunName::FOLDER, LeaseName::FOLDER, KeyName::FOLDER, "."] {
+            for name in ROOTS.into_iter().chain(["."]) {
                 folder::optional(File::open(root.join(name)).and_then(|it| it.sync_all()))?;
             }
             Ok(())

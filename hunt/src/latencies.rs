@@ -15,7 +15,8 @@ pub(crate) fn report(seed: u64, folder: &Path) -> Result<(), String> {
     }
     let write = |name: &str, svg: String| {
         let path = folder.join(name);
-        std::fs::write(&path, svg).map_err(|error| format!("{}: {error}", path.display()))
+        dunlin_durable::write(&path, svg, dunlin_durable::Kind::Output)
+            .map_err(|error| format!("{}: {error}", path.display()))
     };
     let (latencies, outage) = thread::scope(|scope| {
         let outage = scope.spawn(|| Outage::measure(seed));

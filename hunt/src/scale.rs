@@ -62,7 +62,8 @@ pub(crate) fn report(options: &Options, seed: u64, is_json: bool) -> Result<(), 
     };
     let (mut page, old) = read_page(path)?;
     page.replace_range(old, &format!("\n{tables}\n"));
-    std::fs::write(path, page).map_err(|error| format!("{}: {error}", path.display()))
+    dunlin_durable::write(path, page, dunlin_durable::Kind::Output)
+        .map_err(|error| format!("{}: {error}", path.display()))
 }
 
 fn cpu_time() -> Duration {

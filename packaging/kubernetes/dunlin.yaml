@@ -39,6 +39,14 @@ data:
     secret=/etc/dunlin/certificates
     number=${POD##*-}
     cd /var/lib/dunlin
+    # replace MODE SOURCE FILE. A power cut leaves the old file or the new one.
+    replace() {
+      install -m "$1" "$2" "$3.next"
+      sync "$3.next"
+      # The old file stays open, or ext4 may trim it before the rename is durable.
+      [ -e "$3" ] && old=$3 || old=/dev/null
+      { mv "$3.next" "$3"; sync .; } <"$old"
+    }
     if [ ! -e node.toml ] && [ -e "$secret/invitation-$number" ]; then
       dunlin node join --address "$POD.dunlin.$NAMESPACE.svc:7400" \
         --hosts "dunlin-http.$NAMESPACE.svc" --out . "$secret/invitation-$number"
@@ -49,10 +57,9 @@ data:
     # The node renews its certificate, and cannot write a Secret. So it gets a copy, and another one
     # only if the Secret has changed.
     if [ -e "$secret/node-$id.pem" ] && ! cmp -s "$secret/node-$id.pem" copied.pem; then
-      install -m 600 "$secret/node-$id-key.pem" key.pem
-      install -m 644 "$secret/node-$id.pem" cert.pem
-      sync key.pem cert.pem
-      install -m 644 cert.pem copied.pem
+      replace 600 "$secret/node-$id-key.pem" key.pem
+      replace 644 "$secret/node-$id.pem" cert.pem
+      replace 644 cert.pem copied.pem
     fi
     if [ ! -e cert.pem ]; then
       echo "the Secret dunlin-certificates has neither node-$id.pem nor invitation-$number" >&2
@@ -68,9 +75,7 @@ data:
     { echo "id = $id"; cat /etc/dunlin/settings/node.toml; } >/tmp/node.toml
     # Without a change nothing is written, so a node also starts on a full disk.
     if ! cmp -s /tmp/node.toml node.toml; then
-      cp /tmp/node.toml node.toml.next
-      sync node.toml.next
-      mv node.toml.next node.toml
+      replace 644 /tmp/node.toml node.toml
     fi
 ---
 # Gives each pod a name that outlives its address. Nodes and Rust clients need to reach each pod, so

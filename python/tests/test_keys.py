@@ -204,6 +204,20 @@ def test_files_stream_in_and_out(db: Client, tmp_path: Path) -> None:
     assert sorted(os.listdir(tmp_path)) == ["in.zip", "out.zip"]
 
 
+def test_a_download_is_synced_before_and_after_its_rename(
+    db: Client, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    db.put("a", "new")
+    file = tmp_path / "file"
+    file.write_text("old")
+    file.chmod(0o640)
+    syncs: list[tuple[int, str]] = []
+    monkeypatch.setattr(os, "fsync", lambda it: syncs.append((os.stat(it)[1], file.read_text())))
+    db.get_file("a", file)
+    assert syncs == [(file.stat().st_ino, "old"), (tmp_path.stat().st_ino, "new")]
+    assert file.stat().st_mode & 0o777 == 0o640
+
+
 def test_a_session_goes_on_in_another_client(cluster: Cluster, flaky: Client, network: Any) -> None:
     session = flaky.session()
     tokens = [session.session_token]

@@ -4,9 +4,9 @@ mod http;
 mod tls;
 
 use std::ffi::OsStr;
-use std::fs::{self, DirBuilder, File};
-use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
-use std::path::{Path, PathBuf};
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
@@ -79,7 +79,8 @@ impl Target {
     /// Fails likewise.
     pub fn create(&self) -> Result<Store, Error> {
         if let Place::Folder(folder) = &self.0 {
-            create_folder(folder).map_err(|e| Error::store(format!("create {self}"), &e))?;
+            dunlin_durable::create_folders(folder, 0o700)
+                .map_err(|e| Error::store(format!("create {self}"), &e))?;
         }
         self.open()
     }
@@ -172,18 +173,6 @@ fn variables() -> impl Iterator<Item = (String, String)> {
 fn endpoint(builder: &AmazonS3Builder) -> Option<String> {
     let value = |key| builder.get_config_value(&key);
     value(AmazonS3ConfigKey::S3Endpoint).or(value(AmazonS3ConfigKey::Endpoint))
-}
-
-/// Creates a folder, and syncs the entries that lead to it.
-fn create_folder(folder: &Path) -> io::Result<()> {
-    let folder = std::path::absolute(folder)?;
-    let missing = folder.ancestors().take_while(|it| !it.exists()).count();
-    DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(&folder)?;
-    let mut parents = folder.ancestors().skip(1).take(missing);
-    parents.try_for_each(|parent| File::open(parent)?.sync_all())
 }
 
 /// Returns the settings that these variables make.

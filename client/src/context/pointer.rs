@@ -3,7 +3,7 @@
 //! The pointer file has a line for each running cluster, in the order in which they became ready.
 //! The last one is the default.
 
-use std::fs::{self, File, TryLockError};
+use std::fs::{File, TryLockError};
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -82,7 +82,7 @@ enum Edit {
 
 /// Adds or removes a context. Also removes the contexts of clusters that were killed.
 fn change(folder: &Path, context: &Path, edit: Edit) -> io::Result<()> {
-    fs::create_dir_all(folder)?;
+    dunlin_durable::create_folders(folder, 0o777)?;
     // `lock` would be that of a cluster, whose data may lie in the same folder.
     let lock = File::create(folder.join("context.lock"))?;
     lock.lock()?;
@@ -91,7 +91,7 @@ fn change(folder: &Path, context: &Path, edit: Edit) -> io::Result<()> {
     contexts.retain(|other| other != context && runs(other));
     contexts.extend(matches!(edit, Edit::Add).then(|| context.to_owned()));
     if contexts.is_empty() {
-        return match fs::remove_file(&file) {
+        return match dunlin_durable::remove(&file) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Ok(()),
         };
@@ -100,9 +100,7 @@ fn change(folder: &Path, context: &Path, edit: Edit) -> io::Result<()> {
         .iter()
         .map(|context| format!("{}\n", context.display()))
         .collect();
-    let next = folder.join(format!("{NAME}.next"));
-    fs::write(&next, lines)?;
-    fs::rename(&next, &file)
+    dunlin_durable::write(&file, lines, dunlin_durable::Kind::Own(0o666))
 }
 
 fn read(file: &Path) -> Vec<PathBuf> {
@@ -124,7 +122,7 @@ mod tests {
     #[test]
     fn an_edited_pointer_names_the_same_contexts() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        fs::write(&file, "\u{feff}/a\r\n/b \r\n\r\n").unwrap();
+        std::fs::write(&file, "\u{feff}/a\r\n/b \r\n\r\n").unwrap();
         assert_eq!(read(file.path()), ["/a", "/b"].map(PathBuf::from));
     }
 

@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use dunlin_client::Client;
+use dunlin_durable::{Draft, Kind};
 use dunlin_protocol::forms::{read_text, trim};
 
 use super::failure::Failure;
-use crate::cli::data::destination::Destination;
 
 /// Where the token of a session is between two commands.
 #[derive(Clone, Debug)]
@@ -64,12 +64,12 @@ async fn run_with_file<T>(
         ))
     })?;
     // A file that cannot be written shows before anything is sent.
-    let destination = Destination::open(path).map_err(cannot)?;
+    let destination = Draft::open(path, Kind::Output).map_err(cannot)?;
     let done = work(&client).await;
     let token = client.session_token();
     let save = || {
         writeln!(destination.writer()?, "{token}")?;
-        destination.finish()
+        destination.commit()
     };
     let saved = if token == trim(&before) {
         Ok(())

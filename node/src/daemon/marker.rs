@@ -3,8 +3,8 @@
 //! An empty directory cannot tell a first start from a volume that is not mounted. The marker can.
 
 use std::convert::Infallible;
-use std::fs::{self, File};
-use std::io::{self, ErrorKind, Write};
+use std::fs;
+use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
@@ -97,12 +97,7 @@ impl Marker {
         if fs::read(file).is_ok_and(|it| it == bytes) {
             return Ok(());
         }
-        let folder = file.parent().ok_or(ErrorKind::InvalidInput)?;
-        let mut next = tempfile::NamedTempFile::new_in(folder)?;
-        next.write_all(&bytes)?;
-        next.as_file().sync_all()?;
-        next.persist(file)?;
-        File::open(folder)?.sync_all()
+        dunlin_durable::write(file, bytes, dunlin_durable::Kind::Own(0o600))
     }
 }
 

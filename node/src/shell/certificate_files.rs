@@ -1,11 +1,11 @@
 //! The files of a node's certificates. They may be replaced while the node runs.
 
 use std::convert::Infallible;
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
+use std::fs::File;
+use std::io;
 use std::path::Path;
 
+use dunlin_durable::{Kind, write};
 use dunlin_protocol::NodeId;
 use dunlin_protocol::forms::{clean_pem, read_pem, read_text};
 
@@ -62,45 +62,20 @@ pub fn install_certificate(files: &TlsSection, new: &CertifiedKey) -> io::Result
         read => read.map(|text| clean_pem(&text)),
     };
     if files.cert == files.key {
-        return replace(&files.key, &[&*new.cert_pem, &new.key_pem].concat(), 0o600);
+        return write(
+            &files.key,
+            [&*new.cert_pem, &new.key_pem].concat(),
+            Kind::Own(0o600),
+        );
     }
     let old = fitting_key(&read(&files.cert)?, &read(&files.key)?);
-    replace(&files.key, &[&*new.key_pem, &old].concat(), 0o600)?;
-    replace(&files.cert, &new.cert_pem, 0o644)
+    write(&files.key, [&*new.key_pem, &old].concat(), Kind::Own(0o600))?;
+    write(&files.cert, &new.cert_pem, Kind::Own(0o644))
 }
 
 /// Puts the certificates of the cluster's authorities into the file of a node.
 pub fn install_authorities(files: &TlsSection, ca_pem: &str) -> io::Result<()> {
-    replace(&files.ca, ca_pem, 0o644)
-}
-
-/// Replaces a file durably. `mode` is for a new one.
-fn replace(file: &Path, text: &str, mode: u32) -> io::Result<()> {
-    // What a link points to is replaced, not the link.
-    let file = fs::canonicalize(file).unwrap_or_else(|_| file.to_owned());
-    let next = file.with_added_extension("next");
-    let mut open = OpenOptions::new();
-    let mut written = open
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(mode)
-        .open(&next)?;
-    if let Ok(present) = fs::metadata(&file) {
-        // Root may replace the files of a node that runs as another user. Nobody else can give
-        // files away, and a node can read its own.
-        if rustix::process::geteuid().is_root() {
-            fchown(&written, Some(present.uid()), Some(present.gid()))?;
-        }
-        written.set_permissions(present.permissions())?;
-    }
-    written.write_all(text.as_bytes())?;
-    written.sync_all()?;
-    fs::rename(&next, &file)?;
-    let folder = file
-        .parent()
-        .filter(|folder| !folder.as_os_str().is_empty());
-    File::open(folder.unwrap_or(Path::new(".")))?.sync_all()
+    write(&files.ca, ca_pem, Kind::Own(0o644))
 }
 
 /// Reads the certificates of a running node now, and again each time that `wake` returns.
@@ -173,6 +148,9 @@ pub async fn follow_certificates(
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+    use std::os::unix::fs::MetadataExt;
+
     use super::*;
 
     #[test]

@@ -70,9 +70,9 @@ pub(crate) fn write(file: &str, page: &str) -> io::Result<PathBuf> {
     let target = program.ancestors().skip(1).find(is_target);
     let folder = target.map_or_else(std::env::temp_dir, Path::to_owned);
     let folder = folder.join("dunlin");
-    std::fs::create_dir_all(&folder)?;
+    dunlin_durable::create_folders(&folder, 0o777)?;
     let file = folder.join(file);
-    std::fs::write(&file, page)?;
+    dunlin_durable::write(&file, page, dunlin_durable::Kind::Output)?;
     Ok(file)
 }
 

@@ -10,8 +10,8 @@
 //! | 16.. | contents |
 //!
 //! To replace a blob, a new file is written beside it, synced and renamed, and then the directory
-//! is synced. So the old or the new contents are there at any time, complete, and a wrong checksum
-//! is never caused by a crash.
+//! is synced while the old file is still open. So the old or the new contents are there at any
+//! time, complete, and a wrong checksum is never caused by a crash.
 
 use std::io;
 use std::sync::Arc;
@@ -51,11 +51,11 @@ pub(crate) fn write_blob(disk: &dyn Disk, name: &str, contents: &[u8]) -> Result
 
 /// Does the second half of [`store_blob`]: the new file takes the name.
 pub(crate) fn replace_blob(disk: &dyn Disk, name: &str) -> Result<(), FileError> {
-    let replace = || {
-        disk.rename(&temporary(name), name)?;
-        disk.sync_dir(name.rsplit_once('/').map_or("", |(dir, _)| dir))
-    };
-    replace().map_err(FileError::io(name))
+    // A file that cannot be opened must still be replaced.
+    let old = disk.open(name).ok();
+    let rename = || disk.rename(&temporary(name), name);
+    let sync = || disk.sync_dir(name.rsplit_once('/').map_or("", |(dir, _)| dir));
+    dunlin_durable::change_name(old, rename, sync).map_err(FileError::io(name))
 }
 
 /// The name of the file that takes the place of `name` once it is whole.

@@ -1,11 +1,11 @@
 //! `FileDisk`: a directory of the file system.
 
-use std::fs::{DirBuilder, File, Metadata, OpenOptions, Permissions, TryLockError};
+use std::fs::{File, Metadata, OpenOptions, Permissions, TryLockError};
 use std::io;
 #[cfg(target_os = "linux")]
 use std::io::IoSliceMut;
 use std::num::NonZeroU64;
-use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -126,7 +126,7 @@ fn free_gradually(file: &File) -> io::Result<()> {
 }
 
 fn make_private_dir(dir: &Path) -> io::Result<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(dir)
+    dunlin_durable::create_folders(dir, 0o700)
 }
 
 /// Options to open or create files that only their owner may read.

@@ -39,6 +39,9 @@ struct State {
     habits: Habits,
     /// Number of open handles.
     open_files: u64,
+    /// Whether the last sync of a directory has failed. No blocks are freed until one succeeds, as
+    /// after ext4 has aborted its journal.
+    is_journal_stuck: bool,
     operations: u64,
     capacity: Option<u64>,
     /// The percentage of reads that would have to wait, of those that must not.
@@ -61,6 +64,10 @@ struct Inode {
     /// Changes that a failed sync left behind. No later sync makes them durable, but a crash may
     /// keep them.
     stranded: Vec<Change>,
+    /// Number of open handles.
+    handles: u64,
+    /// The file has neither a name nor a handle, so its blocks were freed.
+    is_trimmed: bool,
 }
 
 impl MemoryDisk {
@@ -71,8 +78,9 @@ impl MemoryDisk {
 
     /// Simulates a loss of power. Each change that was not synced is lost, kept or torn, as the
     /// seed says. Changes of names that were not synced are lost either from some change on, or
-    /// each at random. Older handles no longer work, planned faults are cancelled, and a stop is
-    /// over.
+    /// each at random. A replaced or removed file that so gets its name back may be all zeros,
+    /// unless it was still open: ext4 with `data=writeback,discard` trims it at once. Older handles
+    /// no longer work, planned faults are cancelled, and a stop is over.
     pub fn crash(&self, seed: u64) {
         let state = &mut *self.lock();
         let random = &mut Random(seed);
@@ -101,7 +109,14 @@ impl MemoryDisk {
         }
         state.names.clone_from(&state.synced_names);
         state.remove_unnamed();
-        (state.generation, state.open_files) = (state.generation + 1, 0);
+        for inode in state.files.values_mut() {
+            if std::mem::take(&mut inode.is_trimmed) && random.below(2) == 0 {
+                inode.bytes.fill(0);
+                inode.synced.fill(0);
+            }
+        }
+        state.close_all();
+        state.is_journal_stuck = false;
         state.faults = Faults::default();
     }
 
@@ -110,7 +125,7 @@ impl MemoryDisk {
     /// that was reached is over.
     pub fn kill(&self) {
         let mut state = self.lock();
-        (state.generation, state.open_files) = (state.generation + 1, 0);
+        state.close_all();
         if std::mem::take(&mut state.faults.is_stopped) {
             state.faults.stop_at = None;
         }
@@ -228,6 +243,7 @@ impl MemoryDisk {
 
     fn handle(&self, state: &mut State, file: u64) -> Arc<dyn DiskFile> {
         state.open_files += 1;
+        state.files.get_mut(&file).expect("it has a name").handles += 1;
         Arc::new(MemoryFile {
             disk: self.clone(),
             file,
@@ -244,8 +260,16 @@ impl MemoryDisk {
         {
             return Err(io::Error::other(error.to_string()));
         }
+        let old = match &change {
+            NameChange::Unlink(name) | NameChange::Rename(_, name, _) => state.names.get(name),
+            NameChange::Link(..) => None,
+        };
+        let old = old.copied();
         change.apply(&mut state.names);
         state.unsynced_names.push((dir, change));
+        if let Some(old) = old {
+            state.trim_if_unused(old);
+        }
         stopped
     }
 }
@@ -255,6 +279,20 @@ impl State {
         self.next_file += 1;
         self.files.insert(self.next_file, Inode::default());
         self.next_file
+    }
+
+    fn close_all(&mut self) {
+        (self.generation, self.open_files) = (self.generation + 1, 0);
+        self.files.values_mut().for_each(|inode| inode.handles = 0);
+    }
+
+    fn trim_if_unused(&mut self, file: u64) {
+        if let Some(inode) = self.files.get_mut(&file)
+            && inode.handles == 0
+            && !self.is_journal_stuck
+        {
+            inode.is_trimmed = !self.names.values().any(|named| *named == file);
+        }
     }
 
     fn remove_unnamed(&mut self) {
@@ -435,12 +473,14 @@ impl Disk for MemoryDisk {
 
     fn sync_dir(&self, dir: &str) -> io::Result<()> {
         let state = &mut *self.lock();
+        state.is_journal_stuck = true;
         // Syncing a directory opens it.
         state.check_descriptors()?;
         state.operate()?;
         if is_due(&mut state.faults.sync) {
             return Err(failed("a sync"));
         }
+        state.is_journal_stuck = false;
         let changes = std::mem::take(&mut state.unsynced_names);
         for (of, change) in changes {
             if of == dir {

@@ -8,3 +8,4 @@ mod purity;
 mod text;
 mod waits;
 mod workspace;
+mod writes;

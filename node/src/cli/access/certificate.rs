@@ -1,8 +1,7 @@
 //! `dunlin certificate`: creates the certificates of a cluster.
 
-use std::fs::{self, File, Permissions};
-use std::io::{self, Write};
-use std::os::unix::fs::PermissionsExt;
+use std::fs::File;
+use std::io;
 use std::path::{Path, PathBuf};
 
 use dunlin_client::{Client, Context};
@@ -262,13 +261,13 @@ pub(crate) fn run(command: &Certificate, output: &mut Output) -> Result<(), Fail
         out.join(format!("{name}.pem")),
         out.join(format!("{name}-key.pem")),
     );
-    fs::create_dir_all(out)
+    dunlin_durable::create_folders(out, 0o777)
         .map_err(|e| Failure::local(format!("cannot create {}: {e}", out.display())))?;
     // The key is written first: if it exists already, no certificate is left beside a key that does
     // not match.
     write_new(&key, &made.key_pem, 0o600)?;
     if let Err(failure) = write_new(&cert, &made.cert_pem, 0o644) {
-        fs::remove_file(&key).map_err(|e| {
+        dunlin_durable::remove(&key).map_err(|e| {
             Failure::local(format!("{failure}; cannot delete {}: {e}", key.display()))
         })?;
         return Err(failure);
@@ -320,21 +319,7 @@ pub(crate) fn load(folder: &Path) -> Result<ClusterCa, Failure> {
 
 /// Creates a file with `text` as its content, or nothing at all. Fails if the file exists.
 pub(crate) fn write_new(file: &Path, text: &str, mode: u32) -> Result<(), Failure> {
-    let write = || {
-        let folder = file
-            .parent()
-            .filter(|folder| !folder.as_os_str().is_empty())
-            .unwrap_or(Path::new("."));
-        let mut new = tempfile::Builder::new()
-            .permissions(Permissions::from_mode(mode))
-            .tempfile_in(folder)?;
-        new.write_all(text.as_bytes())?;
-        new.as_file().sync_all()?;
-        new.persist_noclobber(file).map_err(|e| e.error)?;
-        // A folder that may be written but not read cannot be synced.
-        fs::File::open(folder).map_or(Ok(()), |it| it.sync_all())
-    };
-    match write() {
+    match dunlin_durable::write(file, text, dunlin_durable::Kind::New(mode)) {
         Ok(()) => Ok(()),
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Err(Failure::local(format!(
             "{} exists and is not overwritten: pass another folder as --out",

@@ -8,6 +8,8 @@ use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
+use dunlin_durable::create_folders;
+
 /// An entry of a folder.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Found {
@@ -110,7 +112,7 @@ pub(crate) struct Target {
 
 impl Target {
     pub(crate) fn new(root: &Path) -> io::Result<Self> {
-        fs::create_dir_all(root)?;
+        create_folders(root, 0o777)?;
         Ok(Self {
             root: root.to_owned(),
             known: BTreeSet::new(),
@@ -138,7 +140,9 @@ impl Target {
                             full.display()
                         )));
                     }
-                    Err(error) if error.kind() == io::ErrorKind::NotFound => fs::create_dir(&full)?,
+                    Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                        create_folders(&full, 0o777)?
+                    }
                     Err(error) => return Err(error),
                 }
                 self.known.insert(folder.clone());
@@ -167,7 +171,6 @@ impl Target {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::data::values::replace;
 
     #[test]
     fn a_walk_finds_files_in_order_and_follows_no_links() {
@@ -240,7 +243,7 @@ mod tests {
         let mut target = Target::new(&root).expect("made");
         for _ in 0..2 {
             let file = target.create_parents(Path::new("a/b/c")).expect("made");
-            replace(&file, b"text").expect("written");
+            fs::write(&file, b"text").expect("written");
             assert_eq!(fs::read(root.join("a/b/c")).expect("there"), b"text");
         }
         assert_eq!(
@@ -255,7 +258,7 @@ mod tests {
             "a file is in the way"
         );
         assert!(
-            replace(&root.join("a"), b"").is_err(),
+            dunlin_durable::write(&root.join("a"), b"", dunlin_durable::Kind::Output).is_err(),
             "a folder is in the way"
         );
         // A symbolic link in place of the file is followed only within the target.

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use dunlin_protocol::Key;
 
-use crate::cli::data::destination::is_stdout;
+use crate::cli::data::values::is_stdout;
 use crate::cli::failure::Failure;
 use crate::cli::syntax::command::key;
 

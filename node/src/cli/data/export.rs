@@ -7,11 +7,11 @@ use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 
+use dunlin_durable::{Draft, Kind};
 use dunlin_exchange::{ExportError, ExportOptions, Exported, Format, Writer, export};
 use dunlin_protocol::forms::unquote;
 
-use super::destination::{Destination, is_stdout};
-use super::values::blocking;
+use super::values::{blocking, is_stdout};
 use crate::cli::context::with_client;
 use crate::cli::failure::Failure;
 use crate::cli::syntax::command::{Common, level};
@@ -95,6 +95,8 @@ pub(crate) async fn run(common: &Common, task: Export, output: &mut Output) -> R
         // The rows have stdout to themselves, also with `--json`.
         let exported = write(common, &task, stdout()?, is_quiet, Failure::from).await;
         let exported = exported.map_err(Failure::reported)?;
+        // The shell may have redirected it to a file.
+        dunlin_durable::sync(&stdout()?)?;
         if !is_quiet {
             say(&summary(exported));
         }
@@ -102,7 +104,7 @@ pub(crate) async fn run(common: &Common, task: Export, output: &mut Output) -> R
     };
     let cannot = |e| Failure::local(format!("cannot write {}: {e}", path.display()));
     let own = path.to_owned();
-    let destination = blocking(move || Destination::open(&own))
+    let destination = blocking(move || Draft::open(&own, Kind::Output))
         .await
         .map_err(cannot)?;
     let file = destination.writer().map_err(cannot)?;
@@ -111,18 +113,13 @@ pub(crate) async fn run(common: &Common, task: Export, output: &mut Output) -> R
         exported = write(common, &task, file, common.json, cannot) => exported,
         failure = interruption(common) => Err(failure),
     };
-    let exported = exported.map_err(|failure| match destination {
-        Destination::Stream(_) => failure,
-        _ => failure.advice(&format!("Nothing was written to {}.", path.display())),
-    })?;
-    let finish = move || {
-        if let Destination::New(file, _) = &destination {
-            // After a power cut, the name must not stand for half of the rows.
-            file.as_file().sync_data()?;
+    let exported = exported.map_err(|failure| {
+        if destination.is_stream() {
+            return failure;
         }
-        destination.finish()
-    };
-    blocking(finish).await.map_err(cannot)?;
+        failure.advice(&format!("Nothing was written to {}.", path.display()))
+    })?;
+    blocking(|| destination.commit()).await.map_err(cannot)?;
     let facts = [
         ("count", exported.keys.into()),
         ("bytes", exported.bytes.into()),

@@ -6,8 +6,8 @@ use dunlin_client::{Download, PutStream, Uploaded, Write, Written};
 use dunlin_protocol::{Key, Status};
 use serde_json::{Map, Value};
 
-use super::destination::is_stdout;
 use super::receipt;
+use super::values::is_stdout;
 use super::values::{Input, for_json, hex, print, save, send};
 use crate::cli::context::with_client;
 use crate::cli::failure::Failure;

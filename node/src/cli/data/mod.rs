@@ -2,7 +2,6 @@
 
 pub(crate) mod batch;
 pub(crate) mod delete;
-pub(crate) mod destination;
 pub(crate) mod edit;
 pub(crate) mod export;
 pub(crate) mod key;

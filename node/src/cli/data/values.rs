@@ -2,18 +2,19 @@
 
 use std::io;
 use std::os::fd::AsFd;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use dunlin_client::{Client, Download, Key, PutStream, Uploaded};
+use dunlin_durable::{Draft, Kind};
 use dunlin_protocol::{CHUNK_LEN, Status, WHOLE_LEN};
 use rustix::fs::{FileType, fstat};
 use tokio::fs::File;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt, ReadBuf};
 
-use super::destination::{Destination, temporary_sibling};
 use super::receipt;
 use crate::cli::failure::Failure;
 use crate::cli::syntax::command::{Common, Source};
@@ -177,16 +178,16 @@ fn is_piped() -> bool {
     })
 }
 
-/// Writes a value into a file, see [`Destination`].
+/// Writes a value into a file, see [`Kind::Output`].
 pub(crate) async fn save(value: &mut Download, path: &Path, meter: &Meter) -> Result<(), Failure> {
     let cannot = |e| unwritable(path, &e);
     // A pipe opens only when it has a reader, and the connections must stay alive meanwhile.
     let own = path.to_owned();
-    let destination = blocking(move || Destination::open(&own))
+    let destination = blocking(move || Draft::open(&own, Kind::Output))
         .await
         .map_err(cannot)?;
     write_to_file(value, destination.writer().map_err(cannot)?, meter, cannot).await?;
-    blocking(|| destination.finish()).await.map_err(cannot)
+    blocking(|| destination.commit()).await.map_err(cannot)
 }
 
 /// Runs work that may block on another thread.
@@ -243,12 +244,14 @@ pub(crate) async fn for_json(value: Download) -> Result<Bytes, Failure> {
     Ok(value.into_bytes().await?)
 }
 
-/// Replaces a file atomically.
-pub(crate) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let mut next = temporary_sibling(path)?;
-    io::Write::write_all(&mut next, bytes)?;
-    next.persist(path).map_err(|e| e.error)?;
-    Ok(())
+/// Returns whether a path is `-`, or another name of stdout, such as /dev/stdout.
+pub(crate) fn is_stdout(path: &Path) -> bool {
+    let is_same = || {
+        let stdout = super::export::stdout()?.metadata()?;
+        let named = std::fs::metadata(path)?;
+        io::Result::Ok((named.dev(), named.ino()) == (stdout.dev(), stdout.ino()))
+    };
+    path.as_os_str() == "-" || is_same().unwrap_or(false)
 }
 
 /// Formats a BLAKE3 in hexadecimal, as `b3sum` prints it.

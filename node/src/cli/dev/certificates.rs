@@ -1,15 +1,14 @@
 //! The CA and the certificates of a dev cluster.
 
-use std::fs::{self, File};
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::fs::File;
 use std::path::Path;
 
+use dunlin_durable::Kind;
 use dunlin_node::transport::tls::{CertifiedKey, ClusterCa, TlsError};
 use dunlin_protocol::Status;
 use dunlin_protocol::forms::read_pem;
 
-use super::layout::{cannot, store};
+use super::layout::{cannot, remove, store};
 use crate::cli::failure::Failure;
 
 /// Returns the cluster's authority. Creates one at the first start, and again when it expires soon.
@@ -28,8 +27,7 @@ pub(super) fn authority(root: &Path) -> Result<ClusterCa, Failure> {
         }
     }
     let ca = ClusterCa::create().map_err(|e| Failure::local(e.to_string()))?;
-    store_secret(&key, &ca.key_pem())?;
-    store(&cert, ca.cert_pem().as_bytes())?;
+    store_pair(&cert, ca.cert_pem(), &key, &ca.key_pem())?;
     Ok(ca)
 }
 
@@ -48,23 +46,13 @@ pub(super) fn certify(
         return Ok(());
     }
     let made = issue().map_err(|e| Failure::local(e.to_string()))?;
-    store_secret(key, &made.key_pem)?;
-    store(cert, made.cert_pem.as_bytes())
+    store_pair(cert, &made.cert_pem, key, &made.key_pem)
 }
 
-/// Writes a file that only its owner can read.
-fn store_secret(file: &Path, text: &str) -> Result<(), Failure> {
-    let write = || {
-        match fs::remove_file(file) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
-        fs::OpenOptions::new()
-            .write(true)
-            .create_new(true)
-            .mode(0o600)
-            .open(file)?
-            .write_all(text.as_bytes())
-    };
-    write().map_err(|e| cannot("write", file, &e))
+/// Stores a certificate and its key. A crash leaves no certificate beside another key, so the next
+/// start makes both again.
+fn store_pair(cert: &Path, cert_pem: &str, key: &Path, key_pem: &str) -> Result<(), Failure> {
+    remove(cert)?;
+    dunlin_durable::write(key, key_pem, Kind::Secret).map_err(|e| cannot("write", key, &e))?;
+    store(cert, cert_pem.as_bytes())
 }

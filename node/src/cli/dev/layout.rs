@@ -17,6 +17,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use dunlin_client::Context;
+use dunlin_durable::{Kind, create_folders};
 use dunlin_node::config::{
     ClusterSection, ConfigFile, FounderSection, HttpSection, Ids, NetworkSection, StorageSection,
     TlsSection, ValuesSection, WanSection, host_of, ip_of,
@@ -35,7 +36,6 @@ use super::front_ends::FrontEnds;
 use super::joined::joined;
 use super::ports::{self, Ports, Probe};
 use super::wan;
-use crate::cli::data::values::replace;
 use crate::cli::failure::Failure;
 use crate::cli::syntax::command::{Dev, MAX_NODES, Port};
 
@@ -291,7 +291,7 @@ impl Node {
         front_ends: &FrontEnds,
         dev: &Dev,
     ) -> Result<ConfigFile, Failure> {
-        fs::create_dir_all(&self.folder).map_err(|e| cannot("create", &self.folder, &e))?;
+        create_folders(&self.folder, 0o777).map_err(|e| cannot("create", &self.folder, &e))?;
         let listen: SocketAddr = self
             .address
             .parse()
@@ -351,8 +351,8 @@ impl Node {
     }
 }
 
-fn remove(file: &Path) -> Result<(), Failure> {
-    match fs::remove_file(file) {
+pub(super) fn remove(file: &Path) -> Result<(), Failure> {
+    match dunlin_durable::remove(file) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
             Err(cannot("remove", file, &error))
         }
@@ -369,7 +369,7 @@ pub(super) fn store(file: &Path, bytes: &[u8]) -> Result<(), Failure> {
     if fs::read(file).is_ok_and(|found| found == bytes) {
         return Ok(());
     }
-    replace(file, bytes).map_err(|e| cannot("write", file, &e))
+    dunlin_durable::write(file, bytes, Kind::Own(0o666)).map_err(|e| cannot("write", file, &e))
 }
 
 pub(super) fn store_toml<T: Serialize>(file: &Path, value: &T) -> Result<(), Failure> {

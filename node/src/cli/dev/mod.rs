@@ -293,7 +293,7 @@ impl Folder {
         };
         let cannot =
             |e: std::io::Error| Failure::local(format!("cannot use {}: {e}", data.display()));
-        std::fs::create_dir_all(data).map_err(cannot)?;
+        dunlin_durable::create_folders(data, 0o777).map_err(cannot)?;
         // Other commands use the path from any working directory.
         Ok(Self::Kept(data.canonicalize().map_err(cannot)?))
     }

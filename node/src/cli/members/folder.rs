@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use dunlin_client::{Context, NodeId};
+use dunlin_durable::{Kind, create_folders};
 use dunlin_node::config::{Config, ConfigFile, Ids, TlsSection, host_of, ip_of, wildcard_for};
 use dunlin_node::data_directory::own_files;
 use dunlin_node::prepare_member;
@@ -27,7 +28,6 @@ use dunlin_storage::{Disk, FileDisk};
 use super::join::New;
 use crate::cli::access::certificate::write_new;
 use crate::cli::context::find;
-use crate::cli::data::values::replace;
 use crate::cli::failure::Failure;
 use crate::cli::syntax::command::Common;
 
@@ -122,7 +122,7 @@ impl Folder {
             Out::Named(folder) => folder.clone(),
             Out::Dev(_) | Out::Here => expected.with_file_name(&key_file),
         };
-        fs::create_dir_all(&begun).map_err(|e| cannot("create", &begun, &e))?;
+        create_folders(&begun, 0o777).map_err(|e| cannot("create", &begun, &e))?;
         let file = begun.join(&key_file);
         if !file.exists() {
             let keys: Result<String, _> = (0..count).map(|_| draw_key()).collect();
@@ -165,7 +165,7 @@ impl Folder {
         // A folder that exists may be a mount point, or have files of others. It has to stay.
         let key_file = out.join(&self.key_file);
         if is_elsewhere && out.is_dir() {
-            let copied = fs::copy(folder.join(&self.key_file), &key_file);
+            let copied = dunlin_durable::write(&key_file, self.keys.concat(), Kind::Secret);
             copied.map_err(|e| again(cannot("write", &key_file, &e)))?;
             folder = &out;
         }
@@ -179,18 +179,18 @@ impl Folder {
             fill(config, key, certificate, &entered.topology).map_err(again)?;
         }
         for (name, text) in [("ca.pem", &entered.authorities), ("node.toml", &text)] {
-            let file = folder.join(name);
-            replace(&file, text.as_bytes()).map_err(|e| again(cannot("write", &file, &e)))?;
+            store(&folder.join(name), text).map_err(again)?;
         }
         let advice = "Delete it yourself. Everything else is done, and the machine can serve";
         if *folder != out {
-            fs::rename(folder, &out).map_err(|e| again(cannot("create", &out, &e)))?;
+            dunlin_durable::rename(folder, &out).map_err(|e| again(cannot("create", &out, &e)))?;
         } else if is_elsewhere {
             let removed = fs::remove_dir_all(&self.begun);
             removed.map_err(|e| cannot("remove", &self.begun, &e).advice(advice))?;
         }
         // Another attempt needs the keys in this file, so it goes last.
-        fs::remove_file(&key_file).map_err(|e| cannot("remove", &key_file, &e).advice(advice))?;
+        dunlin_durable::remove(&key_file)
+            .map_err(|e| cannot("remove", &key_file, &e).advice(advice))?;
         Ok(out)
     }
 }
@@ -226,7 +226,11 @@ fn fill(config: &Config, key: &str, certificate: &str, topology: &Topology) -> R
     if !file.exists() {
         write_new(file, key, 0o600)?;
     }
-    replace(cert, certificate.as_bytes()).map_err(|e| cannot("write", cert, &e))
+    store(cert, certificate)
+}
+
+fn store(file: &Path, text: &str) -> Result<(), Failure> {
+    dunlin_durable::write(file, text, Kind::Own(0o666)).map_err(|e| cannot("write", file, &e))
 }
 
 fn cannot(what: &str, file: &Path, error: &io::Error) -> Failure {

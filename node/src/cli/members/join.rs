@@ -1,10 +1,10 @@
 //! `dunlin node join`: gives this machine the nodes of a cluster that has invited it.
 
 use std::fs::File;
+use std::io;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::{fs, io};
 
 use bytes::Bytes;
 use dunlin_client::{Client, ConnectError, Credentials, NodeId, Options};
@@ -311,7 +311,7 @@ async fn renew(
     // The authority may have been replaced since the node ran.
     install_authorities(files, &admission.authorities).map_err(cannot)?;
     install_certificate(files, &made).map_err(cannot)?;
-    fs::remove_file(&next).map_err(cannot)?;
+    dunlin_durable::remove(&next).map_err(cannot)?;
     let start = match configs.len() {
         1 => "can be started",
         _ => "starts with its process, or within seconds if that is running",

@@ -99,7 +99,7 @@ impl Prompt {
             self.link.clone(),
             self.runtime.clone(),
         )));
-        let history = history::file().filter(|file| match history::prepare(file) {
+        let history = history::file().filter(|file| match history::add(file, "") {
             Ok(()) => editor.load_history(file).is_ok(),
             Err(error) => {
                 say(&format!(
@@ -122,7 +122,7 @@ impl Prompt {
                 Err(error) => return Err(cannot(error)),
             };
             if let Some(file) = &history
-                && let Err(error) = editor.append_history(file)
+                && let Err(error) = history::add(file, &line)
             {
                 say(&format!("note: cannot write {}: {error}", file.display()));
             }

@@ -173,10 +173,13 @@ struct PidFile(PathBuf);
 
 impl PidFile {
     fn write(file: PathBuf) -> Result<Self, Failure> {
-        match fs::write(&file, format!("{}\n", std::process::id())) {
+        let line = format!("{}\n", std::process::id());
+        match dunlin_durable::write(&file, line, dunlin_durable::Kind::Output) {
             // The node starts all the same: on a full disk it still serves reads and deletes.
             Err(error) if error.kind() == io::ErrorKind::StorageFull => {
                 tracing::warn!(file = %file.display(), %error, "cannot write the pid file");
+                // An earlier process may have left its id there.
+                drop(Self(file.clone()));
             }
             written => written
                 .map_err(|e| Failure::local(format!("cannot write {}: {e}", file.display())))?,

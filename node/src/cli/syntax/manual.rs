@@ -1,12 +1,12 @@
 //! `dunlin manual`.
 
-use std::fs;
-use std::io::{self, Write};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use clap::Command;
 use clap_mangen::Man;
 use clap_mangen::roff::{Roff, roman};
+use dunlin_durable::{Kind, create_folders};
 
 use super::args::Args;
 use crate::cli::failure::Failure;
@@ -30,7 +30,7 @@ pub(crate) fn run(folder: &Path, output: &mut Output) -> Result<(), Failure> {
     let mut dunlin = Args::definition().disable_help_subcommand(true);
     dunlin.build();
     let shown = folder.display().to_string();
-    let pages = fs::create_dir_all(folder).and_then(|()| write_all(&dunlin, folder));
+    let pages = create_folders(folder, 0o777).and_then(|()| write_all(&dunlin, folder));
     let pages = pages.map_err(|e| Failure::local(format!("cannot write into {shown}: {e}")))?;
     let line = format!("wrote {} into {shown}", counted(pages, "page"));
     output.result(&line, [("pages", pages.into()), ("folder", shown.into())])
@@ -53,7 +53,7 @@ fn write_all(command: &Command, folder: &Path) -> io::Result<u64> {
         }
         roff.control("fi", []).to_writer(&mut page)?;
     }
-    fs::File::create(folder.join(man.get_filename()))?.write_all(&page)?;
+    dunlin_durable::write(&folder.join(man.get_filename()), page, Kind::Output)?;
     let mut inner = command.get_subcommands().filter(|it| !it.is_hide_set());
     inner.try_fold(1, |pages, inner| Ok(pages + write_all(inner, folder)?))
 }

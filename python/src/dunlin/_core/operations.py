@@ -5,8 +5,6 @@ from __future__ import annotations
 import errno
 import inspect
 import os
-import secrets
-import shutil
 from collections.abc import AsyncIterable, Callable, Iterable, Mapping, Set
 from contextlib import suppress
 from functools import partial
@@ -15,6 +13,7 @@ from pathlib import Path
 from typing import IO, Any, Unpack, cast
 
 from .. import op
+from .._draft import Draft
 from ..errors import ConditionFailed, DunlinError, NotFound, OutcomeUnknown, invalid
 from ..op import Conditions, Item, PutConditions
 from ..results import Entry, Written
@@ -389,20 +388,12 @@ async def get_file(
         if not isinstance(target, str | os.PathLike):
             await copy(target)
             return download.version
-        # A device or a pipe must not be replaced.
-        is_special = os.path.exists(target) and not os.path.isfile(target)
-        path = Path(target) if is_special else Path(target).resolve()
-        draft = path if is_special else path.with_name(f".dunlin-{secrets.token_hex(8)}")
+        draft = await io.call(partial(Draft, target))
         try:
-            with await io.call(lambda: draft.open("wb")) as file:
-                if not is_special and path.exists():
-                    shutil.copymode(path, draft)
-                await copy(file)
-            if not is_special:
-                await io.call(lambda: draft.replace(path))
+            await copy(draft.file)
+            await io.call(draft.commit)
         finally:
-            if not is_special:
-                draft.unlink(missing_ok=True)
+            draft.close()
         return download.version
     finally:
         await download.close()

@@ -97,6 +97,13 @@ impl Drop for MemoryFile {
         // Handles of a killed process are closed already.
         if state.generation == self.generation {
             state.open_files -= 1;
+            if let Some(inode) = state.files.get_mut(&self.file) {
+                inode.handles -= 1;
+            }
+            // A disk that has stopped takes no trim either.
+            if !state.faults.is_stopped {
+                state.trim_if_unused(self.file);
+            }
         }
     }
 }

@@ -88,21 +88,43 @@ fn names_are_durable_only_when_their_directory_is_synced() {
         assert_eq!(disk.names(), ["a"]);
     };
     let synced = |disk: &MemoryDisk, dir: &str| disk.sync_dir(dir).expect("syncs");
-    assert_eq!(outcomes(rename), set(&[b"old", b"new"]));
+    let unsynced = set(&[b"old", b"new", &[0; 3]]);
+    assert_eq!(outcomes(rename), unsynced);
     assert_eq!(
         outcomes(|disk| (rename(disk), synced(disk, "other")).1),
-        set(&[b"old", b"new"])
+        unsynced
     );
     assert_eq!(
         outcomes(|disk| (rename(disk), synced(disk, "")).1),
         set(&[b"new"])
     );
     let remove = |disk: &MemoryDisk| disk.remove("a").expect("removes");
-    assert_eq!(outcomes(remove), [None, Some(b"old".to_vec())].into());
+    assert_eq!(
+        outcomes(remove),
+        [None, Some(b"old".to_vec()), Some(vec![0; 3])].into()
+    );
     assert_eq!(
         outcomes(|disk| (remove(disk), synced(disk, "")).1),
         [None].into()
     );
+}
+
+#[test]
+fn a_file_is_trimmed_only_once_it_has_neither_a_name_nor_a_handle() {
+    let is_trimmed = |prepare: fn(&MemoryDisk)| outcomes(prepare).contains(&Some(vec![0; 3]));
+    assert!(is_trimmed(|disk| {
+        let _old = disk.open("a");
+        disk.remove("a").expect("removes");
+    }));
+    assert!(!is_trimmed(|disk| {
+        let _old = disk.open("a");
+        disk.stop_at(disk.operations() + 1);
+        assert!(disk.remove("a").is_err());
+    }));
+    assert!(!is_trimmed(|disk| {
+        disk.link("a", "b").expect("links");
+        disk.remove("a").expect("removes");
+    }));
 }
 
 #[test]
