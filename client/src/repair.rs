@@ -3,8 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use dunlin_protocol::message::{ClientRequest, RepairStatus, ReplyBody};
-use dunlin_protocol::{Epoch, Extension, Keyspace, KeyspaceId, NodeId, Status, Topology, Version};
+use dunlin_protocol::message::{ClientRequest, RecoveryStatus, RepairStatus, ReplyBody, Unit};
+use dunlin_protocol::{
+    Epoch, Extension, Key, Keyspace, KeyspaceId, NodeId, Status, Topology, Version,
+};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
@@ -46,6 +48,27 @@ impl Client {
         timeout: Duration,
     ) -> Result<RepairStatus, Error> {
         Ok(self.ask_repair(node, timeout).await?.0)
+    }
+
+    /// Asks a node what bears on a recovery, with the undecided keys after this one. Returns `None`
+    /// if the node runs an older release.
+    ///
+    /// # Errors
+    /// Fails if the node does not answer in time.
+    #[doc(hidden)]
+    pub async fn recovery_status_of(
+        &self,
+        node: NodeId,
+        after: Option<(Unit, Key)>,
+        timeout: Duration,
+    ) -> Result<Option<RecoveryStatus>, Error> {
+        let request = ClientRequest::Recovery(after);
+        match self.core.ask(&request, vec![node], timeout).await?.body {
+            ReplyBody::Recovery(status) => Ok(Some(*status)),
+            ReplyBody::Outcome(it) if it.status == Status::VersionMismatch => Ok(None),
+            ReplyBody::Outcome(outcome) => Err(Error::of(outcome)),
+            _ => Err(Error::refused(Status::BadFrame, "the answer has no status")),
+        }
     }
 
     /// Waits until every write that was acknowledged before this call is on all its replicas, in

@@ -24,7 +24,7 @@ use crate::topology_codec::{MAX_TOPOLOGY_BYTES, encode_topology};
 pub use self::chore::{Chore, give_up_damaged};
 use self::invariants::debug_assert_follows;
 use self::recovery::give_up;
-pub use self::recovery::{impose, is_void};
+pub use self::recovery::{follows_imposition, impose, is_void};
 pub use self::region::{leave_region, without_region};
 
 /// Why the topology cannot change like this.

@@ -38,8 +38,8 @@ mod topology_codec;
 
 pub use bootstrap::{Bootstrap, Encounter};
 pub use changing::{
-    ChangeError, Chore, give_up_damaged, impose, is_void, leave_region, next_topology,
-    next_topology_with, rename_keyspace, without_region,
+    ChangeError, Chore, follows_imposition, give_up_damaged, impose, is_void, leave_region,
+    next_topology, next_topology_with, rename_keyspace, without_region,
 };
 pub use dunlin_protocol::abridge;
 pub use first_format::decode_first_format;

@@ -63,6 +63,14 @@ pub enum Canary {
     RedisIgnoresVersion,
     /// A node removes a member that it cannot reach, whatever the others report.
     RemovalTrustsOneView,
+    /// A node offers no topology to a member that does not know it.
+    NoTopologyIsOffered,
+    /// `recover` ignores running nodes that its topology lacks, and they are evicted.
+    RecoverEvictsStrangers,
+    /// After an accepted loss, empty replicas count against a fast proposal.
+    RecoveryDropsFastWrite,
+    /// A proposer refuses an operation while a replica holds its proposal.
+    RefusalLeavesProposal,
 }
 
 thread_local! {
@@ -96,6 +104,10 @@ impl Canary {
         Self::FastIgnoresBase,
         Self::RedisIgnoresVersion,
         Self::RemovalTrustsOneView,
+        Self::NoTopologyIsOffered,
+        Self::RecoverEvictsStrangers,
+        Self::RecoveryDropsFastWrite,
+        Self::RefusalLeavesProposal,
     ];
 
     /// Whether this build has the bugs.

@@ -333,6 +333,7 @@ impl ClientRequest {
             Self::Join(_) => Opcode::ClientJoin,
             Self::AcceptClock => Opcode::ClientAcceptClock,
             Self::LearnTopology(_) => Opcode::ClientLearnTopology,
+            Self::Recovery(_) => Opcode::ClientRecovery,
             Self::Drain(_) => Opcode::ClientDrain,
             Self::Upgrade(_) => Opcode::ClientUpgrade,
             Self::RepairStatus => Opcode::ClientRepair,
@@ -376,6 +377,7 @@ impl ClientRequest {
             Self::Change { change, epoch } => encode_body(out, &(change, epoch)),
             Self::Join(joining) => encode_body(out, joining),
             Self::LearnTopology(encoded) => encode_body(out, encoded),
+            Self::Recovery(after) => encode_body(out, after),
             Self::Drain(is_drained) => encode_body(out, is_drained),
             Self::Upgrade(step) => encode_body(out, step),
             Self::ReplicaScan(scan) => encode_body(out, scan),
@@ -468,6 +470,7 @@ impl ClientRequest {
             Opcode::ClientEditKeyspace => decode_body(opcode, &frame.body)
                 .map(|(keyspace, edit, epoch)| Self::EditKeyspace(keyspace, edit, epoch)),
             Opcode::ClientAcceptClock => empty(frame).map(|()| Self::AcceptClock),
+            Opcode::ClientRecovery => decode_body(opcode, &frame.body).map(Self::Recovery),
             Opcode::ClientLearnTopology => {
                 decode_body(opcode, &frame.body).map(Self::LearnTopology)
             }

@@ -10,6 +10,9 @@ pub const KEYSPACE_CHANGED: &str = "was renamed or dropped after this work began
 pub const CLIENT_OVERLOADED: &str = "this client has too many requests in flight: wait for some of them, or raise `max_bytes_in_flight`";
 /// The log line from which `dunlin dev` learns that a node has left.
 pub const LEFT_CLUSTER: &str = "left the cluster: the data directory can be deleted";
+/// The same for a node that was removed in its absence. A peer that refuses a node with these words
+/// knows that the node was a member of its own topology.
+pub const REMOVED: &str = "was removed from the cluster";
 
 // The simulator's operator reads these, as a person would.
 
@@ -21,3 +24,5 @@ pub const SECOND_BOOTSTRAP: &str = "a second bootstrap";
 pub const REWRITE_VALUES: &str = "store again or delete";
 /// Advice for a node that blocks a recovery.
 pub const STOP_NODE: &str = "or stop it";
+/// Follows the ids of running nodes that the topology lacks.
+pub const STRANGERS: &str = "running, and missing from this topology";

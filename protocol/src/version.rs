@@ -14,7 +14,7 @@ impl Version {
     /// The oldest version that this program supports.
     pub const OLDEST: Self = Self(1);
     /// The newest version that this program supports.
-    pub const NEWEST: Self = Self(3);
+    pub const NEWEST: Self = Self(4);
 
     /// The version that brought the [`Extension`](crate::Extension) of a topology.
     pub const EXTENSION: Self = Self(2);
@@ -65,6 +65,9 @@ impl Version {
     pub const DEFAULT_LEVELS: Self = Self(3);
     /// The first version with [`AutoRemove`](crate::AutoRemove).
     pub const AUTO_REMOVE: Self = Self(3);
+    /// The first version with [`RecoveryStatus`](crate::message::RecoveryStatus), and in which a
+    /// salvage makes quorums [need all replicas](crate::Replicas::need_all).
+    pub const RECOVERY: Self = Self(4);
 
     /// Returns the newest version that both sides support, or `None` if there is none. Each pair
     /// has the oldest and the newest version of one side.

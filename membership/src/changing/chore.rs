@@ -22,6 +22,9 @@ pub enum Chore {
         /// The partitions.
         partitions: Vec<Moving>,
     },
+    /// Replicas are being salvaged, so quorums need all replicas until the partitions are copied.
+    /// A placement that has needed all since after the number stays as it is.
+    NeedAll(Vec<Moving>),
     /// An operator gives up damaged replicas that cannot heal. A replica that began after the
     /// number is a new one already. Deprecated: nodes salvage such replicas instead.
     GiveUpDamaged(Vec<(NodeId, Moving)>),
@@ -34,6 +37,7 @@ impl Chore {
             match self {
                 Self::EndDrops(ids) => ids.iter().for_each(|id| keyspaces::end_drop(next, *id)),
                 Self::DoWithout { gone, partitions } => do_without(next, gone, partitions),
+                Self::NeedAll(partitions) => need_all(next, partitions),
                 Self::GiveUpDamaged(damaged) => give_up_damaged(next, damaged),
             }
             Ok(())
@@ -47,6 +51,17 @@ fn do_without(next: &mut Topology, gone: &[NodeId], partitions: &[Moving]) {
         let replicas = replicas_of(next, *moving).filter(|r| r.number == moving.number);
         if let Some(replicas) = replicas.filter(|r| r.meets_every_quorum(|n| !gone.contains(&n))) {
             replicas.give_up(epoch, gone);
+        }
+    }
+}
+
+fn need_all(next: &mut Topology, partitions: &[Moving]) {
+    let epoch = next.epoch;
+    for moving in partitions {
+        if let Some(replicas) = replicas_of(next, *moving)
+            && !replicas.is_fit_for_salvage(moving.number)
+        {
+            replicas.need_all(epoch);
         }
     }
 }

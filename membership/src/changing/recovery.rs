@@ -53,6 +53,11 @@ pub fn is_void(proposed: Epoch, own: Epoch) -> bool {
     proposed.0 / ERA < own.0 / ERA
 }
 
+/// Whether the topology of this epoch is imposed, or follows one that was. Node ids then have gaps.
+pub fn follows_imposition(epoch: Epoch) -> bool {
+    epoch.0 >= ERA
+}
+
 /// Returns the topology that the other members impose if the keepers of the present one have lost
 /// their majority for good, so that nobody can decide the next one.
 ///

@@ -1,9 +1,12 @@
 //! [`AdminError`]: why an operation on a cluster failed.
 
+use std::collections::BTreeSet;
+
 use dunlin_client::{ConnectError, Error};
 use dunlin_protocol::phrase::STOP_NODE;
 use dunlin_protocol::{NodeId, Status, TokenError};
 
+use crate::core::Strangers;
 use crate::shell::transport::tls::TlsError;
 
 /// Why an operation on a cluster failed. The message says what to do.
@@ -97,6 +100,9 @@ pub enum AdminError {
         "node {0} does not answer, but other nodes still reach it: wait some seconds, {STOP_NODE}"
     )]
     StillReached(NodeId),
+    /// These nodes run as members, and the topology that would be recovered lacks them.
+    #[error("{}", Strangers::explain(.0))]
+    Strangers(BTreeSet<NodeId>),
     /// The region that should be given up has a node that is alive.
     #[error(
         "the region {region:?} is not lost: node {node} is alive, or was a moment ago. To retire a running region, take it out of each keyspace with `dunlin keyspace alter NAME --replicas`, and remove each of its nodes with `dunlin node leave`. That loses nothing"
@@ -146,6 +152,7 @@ impl AdminError {
             Self::Token(TokenError::Taken)
             | Self::StillAlive(_)
             | Self::StillReached(_)
+            | Self::Strangers(_)
             | Self::RegionAlive { .. } => Status::PreconditionFailed,
             Self::Token(TokenError::TooMany) => Status::ValueTooLarge,
             Self::QuorumAtRisk(_) => Status::Unavailable,

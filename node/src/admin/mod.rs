@@ -21,6 +21,7 @@ pub mod recovery;
 pub mod region_loss;
 pub mod regions;
 mod statuses;
+mod survey;
 pub mod tokens;
 mod wording;
 

@@ -10,12 +10,18 @@ use dunlin_protocol::{Change, Epoch, Replicas, Status, Topology, Version};
 use tokio::time::{Instant, sleep};
 
 use super::members::{CHANGE_TIMEOUT, POLL_INTERVAL};
+use super::survey::Survey;
+pub use super::survey::Undecided;
 use super::{AdminError, Statuses};
 
 /// Time after which all members know that a replica is salvaged, and have compared theirs with it.
 const SPREAD: Duration = Duration::from_secs(5);
 /// How long a member has to report its status.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
+/// Time between two looks at the survivors.
+const LOOK: Duration = Duration::from_millis(500);
+/// Maximum number of salvages in one recovery. A disk that needs more keeps failing.
+const MAX_SALVAGES: usize = 8;
 
 /// What is wrong with a cluster.
 #[derive(Debug)]
@@ -33,10 +39,54 @@ pub struct Damage {
     pub gone: BTreeSet<NodeId>,
     /// The members with damaged replicas, and what they say of them.
     pub damaged: BTreeMap<NodeId, String>,
+    /// The keys whose last write may take effect although it was refused.
+    pub undecided: Undecided,
+    /// The members that answer.
+    pub(super) survivors: BTreeSet<NodeId>,
 }
 
-/// Finds the members that are down or damaged. Fails if that is not certain at the moment.
+/// A step of [`accept_loss_with`].
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum Progress<'a> {
+    /// The members are given up, and the damaged replicas are being salvaged.
+    Accepted,
+    /// The recovery has uncovered more replicas that cannot heal, and salvages them, too.
+    MoreDamage(&'a Damage),
+}
+
+/// Finds the members that are down or damaged. Fails if that is not certain at the moment, or if
+/// nodes run that the newest topology lacks.
 pub async fn assess(client: &Client, statuses: &Statuses) -> Result<Damage, AdminError> {
+    let mut damage = look(client, statuses).await?;
+    let until = Instant::now() + CHANGE_TIMEOUT;
+    while !(damage.gone.is_empty() && damage.damaged.is_empty()) {
+        let survey = Survey::ask(client, damage.survivors.iter().copied()).await?;
+        if !survey.any(|it| it.is_starting) {
+            survey.refuse_strangers(&damage.topology)?;
+            let is_healthy = |it| !damage.gone.contains(&it) && !damage.damaged.contains_key(&it);
+            damage.undecided = survey
+                .undecided(client, &damage.topology, is_healthy)
+                .await?;
+            break;
+        }
+        if Instant::now() >= until {
+            let message = "a node keeps restarting: try again once it stays up";
+            return Err(AdminError::Unfinished(message.to_owned()));
+        }
+        // Members that a node has never heard of need a moment to call it.
+        sleep(LOOK).await;
+        damage = look(client, &statuses_by(client, damage.by).await?).await?;
+    }
+    Ok(damage)
+}
+
+async fn statuses_by(client: &Client, first: NodeId) -> Result<Statuses, AdminError> {
+    let seen = client.status_of(first, STATUS_TIMEOUT).await?;
+    Statuses::ask(client, seen, STATUS_TIMEOUT).await
+}
+
+async fn look(client: &Client, statuses: &Statuses) -> Result<Damage, AdminError> {
     let wider = ask_unlisted(client, statuses).await?;
     let statuses = wider.as_ref().unwrap_or(statuses);
     let newest = statuses.answering().max_by_key(|status| status.epoch);
@@ -50,6 +100,10 @@ pub async fn assess(client: &Client, statuses: &Statuses) -> Result<Damage, Admi
     }
     if topology.epoch != epoch {
         return Err(AdminError::TopologyChanging);
+    }
+    if statuses.epoch < epoch {
+        // The client may not have known all members when it asked them.
+        return Box::pin(look(client, &statuses_by(client, by).await?)).await;
     }
     let is_silent = |node: &NodeId| !statuses.answers.get(node).is_some_and(Result::is_ok);
     let members = topology.members.iter().map(|member| member.id);
@@ -81,6 +135,12 @@ pub async fn assess(client: &Client, statuses: &Statuses) -> Result<Damage, Admi
     Ok(Damage {
         unaware: unaware.map(|status| status.node).collect(),
         damaged: damaged.collect(),
+        undecided: Undecided::default(),
+        survivors: (statuses.answering().map(|status| status.node))
+            .filter(|node| {
+                topology.member(*node).is_some() && !topology.newcomers.contains_key(node)
+            })
+            .collect(),
         topology,
         by,
         is_old_release: current.is_none(),
@@ -91,6 +151,66 @@ pub async fn assess(client: &Client, statuses: &Statuses) -> Result<Damage, Admi
 /// Gives up the members that are down with all that only they had, and the unreadable records of
 /// replicas that cannot heal.
 pub async fn accept_loss(client: &Client, damage: &Damage) -> Result<(), AdminError> {
+    accept_loss_with(client, damage, |_| ()).await
+}
+
+/// Like [`accept_loss`], and reports its steps.
+pub async fn accept_loss_with(
+    client: &Client,
+    damage: &Damage,
+    mut report: impl FnMut(Progress<'_>),
+) -> Result<(), AdminError> {
+    boxed(give_up(client, damage)).await?;
+    report(Progress::Accepted);
+    for _ in 0..MAX_SALVAGES {
+        let Some(more) = boxed(await_copies(client, damage)).await? else {
+            return Ok(());
+        };
+        report(Progress::MoreDamage(&more));
+        boxed(give_up(client, &more)).await?;
+    }
+    let message = "the survivors keep finding damage: check their disks with `dunlin status`";
+    Err(AdminError::Unfinished(message.to_owned()))
+}
+
+/// Waits for the salvages, and a while for the copies that depend on every survivor. Both read data
+/// that may prove damaged. Returns such damage if it cannot heal.
+async fn await_copies(client: &Client, damage: &Damage) -> Result<Option<Damage>, AdminError> {
+    let (until, mut was_stuck) = (Instant::now() + CHANGE_TIMEOUT, false);
+    let is_fragile =
+        |it: &Replicas| it.relies_on_followers() || it.new.is_some() && it.old.len() < 2;
+    loop {
+        // The loss is accepted, so a member that does not answer now is no reason to fail.
+        let (mut is_stuck, mut salvaging) = (false, None);
+        for node in &damage.survivors {
+            let survey = Survey::ask(client, [*node].into_iter()).await;
+            is_stuck |= survey.is_ok_and(|it| it.any(|it| it.is_stuck));
+            let repair = client.repair_status_of(*node, STATUS_TIMEOUT).await;
+            if repair.is_ok_and(|it| it.tasks(RepairStatus::SALVAGE) > 0) {
+                salvaging = Some(*node);
+            }
+        }
+        // A node takes a moment to adopt the topology that ends the damage of a keeper.
+        if std::mem::replace(&mut was_stuck, is_stuck)
+            && is_stuck
+            && let Ok(statuses) = statuses_by(client, damage.by).await
+            && let Ok(mut more) = boxed(assess(client, &statuses)).await
+        {
+            more.gone.clear();
+            return Ok(Some(more));
+        }
+        let topology = (client.refresh_topology().await).unwrap_or_else(|_| client.topology());
+        let mut partitions = topology.assignments.iter().flat_map(|it| &it.partitions);
+        match (salvaging, Instant::now() >= until) {
+            (Some(node), true) => return Err(still_salvaging(node)),
+            (None, true) => return Ok(None),
+            (None, false) if !is_stuck && !partitions.any(is_fragile) => return Ok(None),
+            (_, false) => sleep(LOOK).await,
+        }
+    }
+}
+
+async fn give_up(client: &Client, damage: &Damage) -> Result<(), AdminError> {
     let epoch = if damage.gone.is_empty() {
         damage.topology.epoch
     } else {
@@ -103,14 +223,14 @@ pub async fn accept_loss(client: &Client, damage: &Damage) -> Result<(), AdminEr
     for node in &current {
         give_up_damage(client, *node, epoch).await?;
     }
-    if !current.is_empty() {
+    if !current.is_empty() && client.cluster_version() < Version::RECOVERY {
         on_each(&(&current | &copying(damage)), |node| {
             await_salvage(client, node)
         })
         .await?;
         sleep(SPREAD).await;
-        // Until then a quorum may miss a record that one replica has kept. The salvage has
-        // succeeded even if a replica is away, or the catch-up takes longer.
+        // Until then a quorum of such a cluster may miss a record that one replica has kept. The
+        // salvage has succeeded even if a replica is away, or the catch-up takes longer.
         let _ = client
             .await_repair(None, Some(CHANGE_TIMEOUT), |_| {})
             .await;
@@ -189,13 +309,17 @@ async fn await_salvage(client: &Client, node: NodeId) -> Result<(), AdminError> 
         > 0
     {
         if Instant::now() >= until {
-            return Err(AdminError::Unfinished(format!(
-                "node {node} is still reading its damaged replicas: run this command again later"
-            )));
+            return Err(still_salvaging(node));
         }
         sleep(POLL_INTERVAL).await;
     }
     Ok(())
+}
+
+fn still_salvaging(node: NodeId) -> AdminError {
+    AdminError::Unfinished(format!(
+        "node {node} is still reading its damaged replicas: run this command again later"
+    ))
 }
 
 /// Gives up members that are down. Returns a topology that says so.
@@ -204,6 +328,9 @@ pub(super) async fn give_up_nodes(
     damage: &Damage,
     gone: &BTreeSet<NodeId>,
 ) -> Result<Arc<Topology>, AdminError> {
+    // The operator may have read the plan for a long time.
+    let survey = Survey::ask(client, damage.survivors.iter().copied()).await?;
+    survey.refuse_strangers(&damage.topology)?;
     introduce_survivors(client, damage).await?;
     restore_fallbacks(client, damage, gone).await?;
     let epoch = damage.topology.epoch;
@@ -227,13 +354,7 @@ pub(super) async fn give_up_nodes(
 
 /// Whether these members all leave, and nothing counts on them any more.
 pub(super) fn is_given_up(topology: &Topology, gone: &BTreeSet<NodeId>) -> bool {
-    let mut members = gone.iter().filter_map(|node| topology.member(*node));
-    let partitions = topology.assignments.iter().flat_map(|it| &it.partitions);
-    let mut voters = partitions.flat_map(Replicas::voters);
-    gone.is_empty()
-        || members.all(|member| member.is_leaving)
-            && topology.keepers.has_quorum(|node| !gone.contains(&node))
-            && voters.all(|holder| !gone.contains(&holder.node))
+    gone.is_empty() || topology.has_given_up(|node| gone.contains(&node))
 }
 
 /// Passes the newest topology to the survivors that were away when its holder joined. They refuse

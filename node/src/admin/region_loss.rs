@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 
 pub use super::loss::{KeyspaceLoss, Loss};
 use super::members::{CHANGE_TIMEOUT, POLL_INTERVAL};
-use super::recovery::{self, Damage, give_up_nodes, is_given_up};
+use super::recovery::{self, Damage, Undecided, give_up_nodes, is_given_up};
 use super::regions::members_of;
 use super::{AdminError, Statuses};
 
@@ -27,6 +27,8 @@ pub struct RegionLoss {
     pub keyspaces: Vec<KeyspaceLoss>,
     /// Whether the other regions have no majority of the members that keep the topology.
     pub has_keepers: bool,
+    /// The keys whose last write may take effect although it was refused.
+    pub undecided: Undecided,
 }
 
 impl RegionLoss {
@@ -69,6 +71,7 @@ impl RegionLoss {
             region: region.to_owned(),
             keyspaces: keyspaces.collect(),
             is_given_up: is_given_up(topology, &gone),
+            undecided: damage.undecided.clone(),
             has_keepers: !topology.keepers.has_quorum(|node| !gone.contains(&node)),
             gone,
         }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use dunlin_client::boxed;
 use dunlin_client::{Client, ClusterStatus, Error, NodeId};
-use dunlin_protocol::Version;
+use dunlin_protocol::{Epoch, Version};
 use tokio::task::JoinSet;
 
 use super::AdminError;
@@ -25,6 +25,8 @@ pub struct Statuses {
     pub answers: BTreeMap<NodeId, Result<ClusterStatus, Error>>,
     /// The cluster version, as the client knows it.
     pub(crate) version: Version,
+    /// The older of the epochs that `seen` and the client had when the members were asked.
+    pub(crate) epoch: Epoch,
 }
 
 impl Statuses {
@@ -35,7 +37,7 @@ impl Statuses {
         seen: ClusterStatus,
         timeout: Duration,
     ) -> Result<Self, AdminError> {
-        let mut asked = JoinSet::new();
+        let (mut asked, epoch) = (JoinSet::new(), seen.epoch.min(client.topology().epoch));
         for member in &seen.members {
             let onward = Duration::from_micros(member.round_trip_micros.into());
             let timeout = timeout.min(ANSWER_TIMEOUT + (client.distance() + onward) * TRIPS);
@@ -52,6 +54,7 @@ impl Statuses {
         Ok(Self {
             seen,
             answers,
+            epoch,
             version: client.cluster_version(),
         })
     }

@@ -62,6 +62,7 @@ impl RequestKind {
             | ClientRequest::Upgrade(_)
             | ClientRequest::AcceptClock
             | ClientRequest::LearnTopology(_)
+            | ClientRequest::Recovery(_)
             | ClientRequest::Drain(_) => None,
         }
     }

@@ -49,6 +49,11 @@ pub enum Input {
         /// The life that ended.
         life: Life,
     },
+    /// A node with a certificate of the cluster was refused, because the topology lacks it.
+    Stranger {
+        /// The caller.
+        node: NodeId,
+    },
     /// A peer refuses this node because of its data directory.
     Disowned {
         /// The peer.

@@ -110,6 +110,11 @@ impl Lives {
         ))
     }
 
+    /// Whether a node has ever connected as a member.
+    pub(crate) fn has_seen(&self, node: NodeId) -> bool {
+        self.seen.contains_key(&node)
+    }
+
     /// Notes the life of a node that was judged and connected.
     pub(crate) fn see(&mut self, node: NodeId, life: Life) {
         let seen = self.seen.entry(node).or_default();

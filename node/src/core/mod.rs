@@ -36,6 +36,9 @@ mod tracer;
 pub use computation::{Computation, Computed};
 pub use coordinator::CoordinatorConfig;
 pub use counters::{Counters, Durations, RequestCounts, RequestKind};
+pub use gossip::Membership;
+#[cfg(feature = "admin")]
+pub(crate) use gossip::Strangers;
 pub use holdings::Standing;
 pub use input::Input;
 pub use job::JobStatus;

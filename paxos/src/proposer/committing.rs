@@ -1,5 +1,6 @@
 //! The steps after the decision: the chosen record goes to all replicas, also if the next round
-//! begins. Only operations that need more than a quorum wait for the answers.
+//! begins. Only operations that need more than a quorum wait for the answers, and refusals that a
+//! replica could undo.
 
 use dunlin_protocol::register::{RegisterReply, RegisterRequest};
 use dunlin_protocol::{Answer, ReplicaSet, Tick};
@@ -24,6 +25,7 @@ impl Proposer {
         self.memory.chosen(&self.config, cx.now.wall);
         let accepted = self.tally.yes();
         debug_assert!(self.quorums.is_quorum(accepted), "only a quorum chooses");
+        self.batch.iter_mut().for_each(|it| it.withdraw(accepted));
         let contested = self.line_up(cx, &record, accepted.len());
         self.finish_decided(accepted.len());
         if let Some(record) = contested {
@@ -179,6 +181,12 @@ impl Proposer {
         if commit.committing.is_empty() {
             self.state = State::Rest(None);
         }
+        // This replica has failed the Commit, so refusals would wait for it in vain.
+        let is_stuck = |it: &&Item| {
+            it.awaits_withdrawal() && it.exposed.without(it.committed).contains(replica)
+        };
+        let stuck = Vec::from_iter(self.owed.iter().filter(is_stuck).map(|it| it.number));
+        stuck.into_iter().for_each(|number| self.give_up(number));
     }
 
     /// Counts a replica that has carried out the Commit of this round, and answers the operations
@@ -194,7 +202,10 @@ impl Proposer {
         };
         let paid: Vec<Item> = self.owed.extract_if(.., is_paid).collect();
         for mut item in paid {
-            item.confirmed = item.committed.len();
+            if !item.awaits_withdrawal() {
+                item.confirmed = item.committed.len();
+            }
+            item.withdraw(item.committed);
             self.finish_judged(item);
         }
     }

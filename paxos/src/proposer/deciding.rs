@@ -104,8 +104,9 @@ impl Proposer {
                     ending,
                     is_sure: is_so,
                 }) => {
-                    is_sure &= is_so;
                     item.ending = Some(item.with_number(ending));
+                    // An Accept replaces what the replicas hold of the operation.
+                    is_sure &= is_so && !item.awaits_withdrawal();
                 }
                 Ok(Step::Follows { record, answer }) => {
                     present = record;
@@ -318,7 +319,8 @@ impl Proposer {
     }
 
     /// Ends the operations of the round as they were judged. Those that need more than a quorum
-    /// wait for Commits. `holders` is 0 if nothing had to be proposed.
+    /// wait for Commits, as do refusals that a replica could undo. `holders` is 0 if nothing had to
+    /// be proposed.
     pub(super) fn finish_decided(&mut self, holders: usize) {
         let winners = std::mem::take(&mut self.winners);
         let is_contested = holders > 0 && self.queue.iter().any(Item::is_conditional);
@@ -326,7 +328,7 @@ impl Proposer {
             item.confirmed = if holders > 0 { holders } else { self.promised };
             // The other answers say that the operation changed nothing.
             let is_stored = matches!(item.ending, Some(Ending::Applied { .. }));
-            if is_stored && item.attempt.need > self.quorums.size() {
+            if is_stored && item.attempt.need > self.quorums.size() || item.awaits_withdrawal() {
                 item.accept_round = self.round;
                 self.owed.push(item);
                 continue;

@@ -67,7 +67,7 @@ impl Proposer {
         let item = undecided
             .chain(self.turns.iter())
             .find(|item| item.number == number);
-        item.is_none_or(Item::is_tried)
+        item.is_none_or(|it| it.is_tried() || it.in_doubt)
     }
 
     /// The versions that proposals gave an operation, each with its sum or length. Another proposer
@@ -163,8 +163,10 @@ impl Proposer {
     pub(super) fn leave_accept(&mut self) {
         if let State::Accept { .. } = self.state {
             let is_void = self.tally.is_void(&self.quorums);
-            for item in &mut self.batch {
-                item.in_doubt |= std::mem::take(&mut item.is_proposed) && !is_void;
+            let holders = self.quorums.all().without(self.tally.untouched());
+            for item in self.batch.iter_mut().filter(|it| it.is_proposed) {
+                (item.is_proposed, item.in_doubt) = (false, item.in_doubt || !is_void);
+                item.expose(holders);
             }
             self.state = State::BackOff;
         }

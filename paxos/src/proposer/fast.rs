@@ -133,8 +133,8 @@ impl Proposer {
             self.finish_decided(0);
             return self.begin(cx);
         }
-        let applies_all =
-            !self.batch.is_empty() && self.batch.iter().all(|it| it.is_proposed && !it.sent);
+        let is_first = |it: &Item| it.is_proposed && !it.sent && !it.in_doubt;
+        let applies_all = !self.batch.is_empty() && self.batch.iter().all(is_first);
         // An upload waits only for a quorum, so the last replica often lacks a manifest's chunks.
         let record = result
             .to_record()
@@ -239,8 +239,8 @@ impl Proposer {
         }
     }
 
-    /// Whether an operation is likely to fail. If the remaining answers void the proposal, that
-    /// failure is definite and needs no Accept.
+    /// Whether an operation is likely to fail. If the remaining answers void the proposal, the
+    /// operation is not tried, so its outcome cannot become unknown.
     fn needs_certainty(&self) -> bool {
         let State::Fast(round) = &self.state else {
             return false;
@@ -262,12 +262,17 @@ impl Proposer {
 
     /// Whether a quorum will never store the proposal, so that F2 always leaves it out.
     fn is_void(&self, round: &FastRound) -> bool {
+        self.quorums.is_quorum(self.unaffected(round))
+    }
+
+    /// The replicas that have not stored the proposal, and never will.
+    fn unaffected(&self, round: &FastRound) -> ReplicaSet {
         #[cfg(test)]
         if self.broken == Some(Rule::FastIsTried) {
-            return true;
+            return self.quorums.all();
         }
         let declined: ReplicaSet = round.declined.iter().map(|(replica, _)| *replica).collect();
-        self.quorums.is_quorum(declined.or(self.tally.untouched()))
+        declined.or(self.tally.untouched())
     }
 
     /// Stops waiting for the replicas that have not answered a fast round or its guess.
@@ -289,8 +294,10 @@ impl Proposer {
         if is_void {
             Mark::FastIsVoid.meet();
         }
+        let holders = self.quorums.all().without(self.unaffected(&round));
         for item in &mut self.batch {
             (item.is_proposed, item.sent, item.in_doubt) = (false, !is_void, !is_void);
+            item.expose(holders);
         }
         if self.quorums.is_quorum(self.tally.yes()) {
             Mark::FastFallsBack.meet();

@@ -1,6 +1,6 @@
 //! `Item`: an operation in the hands of a proposer.
 
-use dunlin_protocol::{Action, Failure, Quorums, ReplicaSet, Stamp, Tick};
+use dunlin_protocol::{Action, Canary, Failure, Quorums, ReplicaSet, Stamp, Tick};
 
 use crate::attempt::Attempt;
 use crate::effect::Ending;
@@ -21,6 +21,9 @@ pub(super) struct Item {
     pub(super) sent: bool,
     /// Whether such a proposal may have been accepted, and is not known to be decided.
     pub(super) in_doubt: bool,
+    /// The replicas that may still hold an abandoned proposal that applies it. One of them could
+    /// survive alone, so a refusal waits for them (docs/protocol.md 1.5).
+    pub(super) exposed: ReplicaSet,
     /// Whether the present proposal applies it.
     pub(super) is_proposed: bool,
     /// The numbers that its proposals made, if it is an increment. A later round may find one of
@@ -46,6 +49,7 @@ impl Item {
             repaired: false,
             sent: false,
             in_doubt: false,
+            exposed: ReplicaSet::EMPTY,
             is_proposed: false,
             numbers: Vec::new(),
             ending: None,
@@ -59,10 +63,34 @@ impl Item {
     /// these have.
     pub(super) fn count_commits(&self, quorums: &Quorums) -> (usize, usize) {
         match self.attempt.need {
+            _ if self.awaits_withdrawal() => {
+                (self.exposed.len(), self.exposed.and(self.committed).len())
+            }
             usize::MAX => (quorums.all().len(), self.committed.len()),
             Attempt::EACH_REGION => quorums.in_each_region().count_quorum(self.committed),
             need => (need, self.committed.len()),
         }
+    }
+
+    /// Notes that these replicas may hold an abandoned proposal that applies it.
+    pub(super) fn expose(&mut self, holders: ReplicaSet) {
+        if !Canary::RefusalLeavesProposal.is_planted() {
+            self.exposed = self.exposed.or(holders);
+            self.in_doubt |= !holders.is_empty();
+        }
+    }
+
+    /// Notes that these replicas have replaced such proposals.
+    pub(super) fn withdraw(&mut self, replicas: ReplicaSet) {
+        self.exposed = self.exposed.without(replicas);
+        // A void fast proposal was the only doubt.
+        self.in_doubt &= self.sent || !self.exposed.is_empty();
+    }
+
+    /// Whether its answer says that it has no effect, while a replica may hold a proposal for it.
+    pub(super) fn awaits_withdrawal(&self) -> bool {
+        let is_open = matches!(self.ending, Some(Ending::Applied { .. } | Ending::Unknown));
+        !self.exposed.is_empty() && !is_open
     }
 
     /// Whether the operation competes with others for its condition.
@@ -80,9 +108,11 @@ impl Item {
         self.contends() && self.is_proposed
     }
 
-    /// Whether it is a contender whose condition was found false.
+    /// Whether it is a contender whose condition was found false, and that may be told so.
     pub(super) fn has_lost(&self) -> bool {
-        self.contends() && matches!(self.ending, Some(Ending::ConditionFailed { .. }))
+        self.contends()
+            && matches!(self.ending, Some(Ending::ConditionFailed { .. }))
+            && !self.awaits_withdrawal()
     }
 
     /// Whether the operation may have been tried before (docs/protocol.md 1.2).
@@ -104,7 +134,7 @@ impl Item {
                 Failure::TimedOut { indefinite, .. } | Failure::Refused { indefinite, .. },
             ) => *indefinite || !self.may_take_effect(),
             Ending::Failed(Failure::Unavailable { .. }) => !self.may_take_effect(),
-            Ending::Redraw { .. } => !self.is_tried(),
+            Ending::Redraw { .. } => !self.is_tried() && self.exposed.is_empty(),
             Ending::Crowded => !self.sent,
             _ => true,
         }

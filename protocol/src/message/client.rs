@@ -15,7 +15,8 @@ use crate::message::gather::{Counted, Direction};
 use crate::message::hot::{AskHot, HotReport};
 use crate::message::joining::{Admission, Joining};
 use crate::message::peer::{ReplicaPage, ReplicaScan};
-use crate::message::repair::RepairStatus;
+use crate::message::recovery::RecoveryStatus;
+use crate::message::repair::{RepairStatus, Unit};
 use crate::message::upgrade::{Upgrade, Versions};
 use crate::operation::{Action, Operation, Outcome, Terms};
 use crate::receipt::RegionalReceipt;
@@ -170,6 +171,8 @@ pub enum ClientRequest {
     AutoRemove,
     /// Set the delay of auto-remove in milliseconds, or turn it off with 0, in this epoch only.
     SetAutoRemove(u64, Epoch),
+    /// Tell what bears on a recovery, with the undecided keys after this one.
+    Recovery(Option<(Unit, Key)>),
 }
 
 impl ClientRequest {
@@ -225,6 +228,7 @@ impl ClientRequest {
             | Self::AcceptClock
             | Self::SetAutoRemove(..)
             | Self::LearnTopology(_)
+            | Self::Recovery(_)
             | Self::Upgrade(_)
             | Self::ReplicaScan(_)
             | Self::EditKeyspace(..)
@@ -345,6 +349,8 @@ pub enum ReplyBody {
     DiskSpace(Option<DiskSpace>),
     /// The reply to [`ClientRequest::AutoRemove`].
     AutoRemove(Box<AutoRemoveStatus>),
+    /// The reply to [`ClientRequest::Recovery`].
+    Recovery(Box<RecoveryStatus>),
     /// The reply to [`ClientRequest::Batch`].
     #[serde(skip)]
     Batch(BatchReply),

@@ -22,6 +22,7 @@ mod hot;
 mod joining;
 mod origin;
 mod peer;
+mod recovery;
 mod repair;
 mod upgrade;
 
@@ -48,6 +49,7 @@ pub use peer::{
     PageDigest, PageEntry, PageHasher, Partitions, PeerReply, PeerReplyBody, PeerRequest,
     RegisterCall, Relay, ReplicaPage, ReplicaScan,
 };
+pub use recovery::RecoveryStatus;
 pub use repair::{
     AskChanges, AskRoots, AskSurvey, Changes, Cut, KeyspaceRepair, Load, RepairReply,
     RepairRequest, RepairStatus, Roots, Unit,
@@ -109,13 +111,14 @@ pub enum Opcode {
     ClientFollow = 0x58,
     ClientAutoRemove = 0x59,
     ClientSetAutoRemove = 0x5a,
+    ClientRecovery = 0x5b,
     ClientActivity = 0x5c,
     ClientDiskSpace = 0x5d,
     ClientConfigureKeyspace = 0x5e,
 }
 
 impl Opcode {
-    const ALL: [Self; 50] = [
+    const ALL: [Self; 51] = [
         Self::Hello,
         Self::Welcome,
         Self::Trace,
@@ -166,6 +169,7 @@ impl Opcode {
         Self::PeerOutage,
         Self::ClientAutoRemove,
         Self::ClientSetAutoRemove,
+        Self::ClientRecovery,
     ];
 
     /// The first version that has this kind of message.
@@ -217,6 +221,7 @@ impl Opcode {
             Self::ClientScanAttributes => Version::S3,
             Self::ClientConfigureKeyspace => Version::DEFAULT_LEVELS,
             Self::ClientFollow => Version::WITNESSES,
+            Self::ClientRecovery => Version::RECOVERY,
             Self::PeerOutage | Self::ClientAutoRemove | Self::ClientSetAutoRemove => {
                 Version::AUTO_REMOVE
             }

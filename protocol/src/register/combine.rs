@@ -1,6 +1,7 @@
 //! What the views of several replicas say together: P2 of docs/protocol.md 1.5, and the judgement
 //! of a quorum read (1.6).
 
+use crate::canary::Canary;
 use crate::record::RecordHead;
 use crate::time::{Ballot, Stamp};
 use crate::topology::{Quorums, ReplicaSet};
@@ -37,7 +38,8 @@ impl Current {
 /// The result of P2: the current record, and whether it is stable.
 ///
 /// The **top entry** is the record with a ballot, or the pending, that has the highest ballot in
-/// the views. A fast pending proposal counts only if a quorum of the old replicas shows it.
+/// the views. A fast pending proposal counts only if a quorum of the old replicas shows it, or by
+/// F7 after an accepted loss.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Combination {
     /// The current record: `cur` in P2.
@@ -63,7 +65,11 @@ pub struct Combination {
 /// # Panics
 /// If there is no view.
 pub fn combine(views: &[(usize, View)], quorums: &Quorums) -> Combination {
-    let entry = highest_entry(views, quorums).filter(|entry| !was_dropped_in_part(entry, views));
+    let mut entry =
+        highest_entry(views, quorums).filter(|entry| !was_dropped_in_part(entry, views));
+    if quorums.needs_all_survivors() && !Canary::RecoveryDropsFastWrite.is_planted() {
+        entry = fast_successor(entry.unwrap_or_else(|| newest_plain(views)), views).or(entry);
+    }
     let seen = views
         .iter()
         .map(|(_, v)| v.highest_stamp())
@@ -164,6 +170,21 @@ fn highest_entry(views: &[(usize, View)], quorums: &Quorums) -> Option<Current> 
         }
     }
     best
+}
+
+/// Returns the latest fast proposal that follows `base` (F7 of 1.13). A survivor that lacks it may
+/// be empty or salvaged, and so proves nothing: the proposal may have been acknowledged.
+fn fast_successor(base: Current, views: &[(usize, View)]) -> Option<Current> {
+    let following = views.iter().filter_map(|(replica, view)| {
+        let pending = view.pending.as_ref().filter(|it| it.ballot.is_fast())?;
+        (view.record.head.stamp == base.stamp && pending.ballot > base.ballot).then_some(Current {
+            replica: *replica,
+            pending: true,
+            ballot: pending.ballot,
+            stamp: pending.record.head.stamp,
+        })
+    });
+    following.max_by_key(|it| it.ballot)
 }
 
 /// Whether the top entry is a tombstone that some replicas have dropped, and the key was written

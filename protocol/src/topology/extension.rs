@@ -74,6 +74,9 @@ impl Extended {
             );
             self.extension.require(Version::GROUPS, &feature)?;
         }
+        if self.extension.version < Version::RECOVERY && self.topology.is_being_salvaged() {
+            return self.extension.require(Version::RECOVERY, "this salvage");
+        }
         self.extension.validate()
     }
 }

@@ -213,6 +213,9 @@ impl Topology {
         if replicas.nodes().count() > MAX_REPLICAS {
             return Some("a partition has too many replicas");
         }
+        if !replicas.target().is_empty() && replicas.target().iter().all(|h| h.is_follower) {
+            return Some("a partition has only followers");
+        }
         for holders in [Some(&replicas.old), replicas.new.as_ref()]
             .into_iter()
             .flatten()
@@ -220,9 +223,6 @@ impl Topology {
             let is_repeated = |at: usize| holders[..at].iter().any(|h| h.node == holders[at].node);
             if holders.is_empty() || (1..holders.len()).any(is_repeated) {
                 return Some("a partition has no replica, or one twice");
-            }
-            if holders.iter().all(|h| h.is_follower) {
-                return Some("a partition has only followers");
             }
             if holders.iter().any(|h| h.since > replicas.number) {
                 return Some("a replica is newer than the last change of its partition");
@@ -232,6 +232,22 @@ impl Topology {
             }
         }
         None
+    }
+
+    /// Whether these members are all given up: they leave, and nothing counts on them any more.
+    pub fn has_given_up(&self, is_gone: impl Fn(NodeId) -> bool) -> bool {
+        let mut members = self.members.iter().filter(|member| is_gone(member.id));
+        let partitions = self.assignments.iter().flat_map(|it| &it.partitions);
+        let mut voters = partitions.flat_map(Replicas::voters);
+        members.all(|member| member.is_leaving)
+            && self.keepers.has_quorum(|node| !is_gone(node))
+            && voters.all(|holder| !is_gone(holder.node))
+    }
+
+    /// Whether a salvage has placed some partition in a way that older versions reject.
+    pub fn is_being_salvaged(&self) -> bool {
+        let mut partitions = self.assignments.iter().flat_map(|it| &it.partitions);
+        partitions.any(Replicas::has_only_followers)
     }
 
     /// Returns the keyspace with this id. For a [keyspace for chunks](KeyspaceId::chunks) this is

@@ -224,6 +224,11 @@ impl Quorums {
         set.and(old).len() >= need
     }
 
+    /// Whether every quorum has all old replicas, because a loss was accepted (2.5, H5).
+    pub fn needs_all_survivors(&self) -> bool {
+        !self.old.is_empty() && self.old.without(self.followers[0]).is_empty()
+    }
+
     /// Whether `set` is enough for a level, where each key has this number of replicas.
     pub fn meets(&self, level: Level, replicas: usize, set: ReplicaSet) -> bool {
         let missing = self.all().without(set).len();

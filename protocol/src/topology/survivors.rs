@@ -89,6 +89,33 @@ impl Replicas {
 
     /// Makes every replica that may have data a part of each quorum: followers and `new` ones, too.
     fn need_all_survivors(&mut self, new: &[Holder]) {
+        self.count_as_old(new);
+        if self.voters().count() < 2 {
+            return self.promote_followers();
+        }
+        // Levels count the old replicas, so no more stay than a majority would need.
+        self.old.iter_mut().for_each(|it| it.is_follower = false);
+        self.need_all_deciding();
+        self.demote_voters();
+    }
+
+    /// Makes every quorum need all replicas until the partition is copied, because some are about
+    /// to vote again with less than they have acknowledged.
+    pub fn need_all(&mut self, epoch: Epoch) {
+        let new = self.target().to_vec();
+        self.count_as_old(&new);
+        self.demote_voters();
+        (self.number, self.new) = (epoch, Some(new));
+    }
+
+    /// Whether a replica may vote again whose salvage began in this epoch: no quorum can miss what
+    /// another replica holds, and no copy from before the salvage counts.
+    pub fn is_fit_for_salvage(&self, began: Epoch) -> bool {
+        let holders = self.nodes().filter(|node| self.since(*node).is_some());
+        holders.count() < 2 || self.relies_on_followers() && self.number > began
+    }
+
+    fn count_as_old(&mut self, new: &[Holder]) {
         for holder in new {
             // Replicas that are still copying come last.
             if self.voters().all(|it| it.node != holder.node) {
@@ -96,13 +123,17 @@ impl Replicas {
                 self.old.push(*holder);
             }
         }
-        if self.old.len() + 1 >= 2 * self.voters().count() {
-            return self.promote_followers();
-        }
-        // Too few are silenced to express this as a majority.
+    }
+
+    fn demote_voters(&mut self) {
         for holder in &mut self.old {
             holder.is_follower = holder.since != NEVER;
         }
+    }
+
+    /// Whether the old replicas are all followers, which only [`need_all`](Self::need_all) makes.
+    pub fn has_only_followers(&self) -> bool {
+        self.old.iter().all(|holder| holder.is_follower)
     }
 
     /// Lets all old replicas decide, by the largest majority that the silenced ones can make.

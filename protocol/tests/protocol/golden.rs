@@ -19,6 +19,7 @@ mod version_3_levels;
 mod version_3_names;
 mod version_3_origins;
 mod version_3_topology;
+mod version_4_recovery;
 
 use std::fmt::Debug;
 

@@ -136,6 +136,10 @@ fn without_unchosen_fast(
     views: &[(usize, View)],
     target: &Target,
 ) -> (Vec<(usize, View)>, Option<Ballot>) {
+    if target.quorums.needs_all_survivors() {
+        // F7: a survivor that lacks a proposal proves nothing.
+        return (views.to_vec(), None);
+    }
     let deciding = target.quorums.of_old(false).deciding();
     let voters = views
         .iter()

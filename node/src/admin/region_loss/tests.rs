@@ -44,6 +44,8 @@ fn damage(old: &[u64], new: &[u64]) -> Damage {
         unaware: Vec::new(),
         gone: ids(&[4, 5, 6]),
         damaged: Default::default(),
+        undecided: Default::default(),
+        survivors: ids(&[1, 2, 3]),
     }
 }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use dunlin_client::boxed;
 use dunlin_node::config::LogFormat;
 use dunlin_protocol::Status;
-use dunlin_protocol::phrase::LEFT_CLUSTER;
+use dunlin_protocol::phrase::{LEFT_CLUSTER, REMOVED};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tokio::process::{Child, Command};
@@ -173,7 +173,8 @@ impl Ended {
         let tail = tail(&self.log, self.log_start);
         let left = format!("({})", Status::LeftCluster.code());
         let is_in_order = self.status.as_ref().is_ok_and(ExitStatus::success);
-        tail.ends_with(&left) || is_in_order && tail.contains(LEFT_CLUSTER)
+        tail.ends_with(&left)
+            || is_in_order && [LEFT_CLUSTER, REMOVED].iter().any(|it| tail.contains(it))
     }
 
     /// Returns why the node has ended, from its log.

@@ -1,6 +1,7 @@
 //! What `dunlin recover` and `dunlin region remove` say of each keyspace.
 
 use dunlin_node::admin::loss::{Doubt, KeyspaceLoss, Loss};
+use dunlin_node::admin::recovery::Undecided;
 use dunlin_protocol::{KeyspaceId, NodeList};
 use serde_json::{Value, json};
 
@@ -26,6 +27,36 @@ pub(crate) fn to_json(keyspaces: &[KeyspaceLoss]) -> Value {
         })
     });
     each.collect()
+}
+
+/// Names the undecided keys, one per line.
+pub(crate) fn undecided_lines(undecided: &Undecided) -> Vec<String> {
+    let mut lines = Vec::new();
+    for (keyspace, keys) in &undecided.keys {
+        lines.push(format!(
+            "`{keyspace}`: a serial write to each of these keys was in flight. It may have been acknowledged, so it is kept unless a survivor has a newer one. It may also have been refused: check these keys afterwards"
+        ));
+        lines.extend(keys.iter().map(|key| format!("  {key}")));
+    }
+    if undecided.has_unlisted {
+        lines.push("Some survivors cannot list all keys with a serial write in flight. Such a write may take effect even if it was refused".to_owned());
+    }
+    lines
+}
+
+pub(crate) fn undecided_json(undecided: &Undecided) -> Value {
+    let each = undecided.keys.iter().flat_map(|(keyspace, keys)| {
+        keys.iter()
+            .map(move |key| match str::from_utf8(key.as_bytes()) {
+                Ok(text) => json!({ "keyspace": keyspace, "key": text }),
+                Err(_) => {
+                    let hex =
+                        String::from_iter(key.as_bytes().iter().map(|it| format!("{it:02x}")));
+                    json!({ "keyspace": keyspace, "key_hex": hex })
+                }
+            })
+    });
+    json!({ "keys": each.collect::<Value>(), "complete": !undecided.has_unlisted })
 }
 
 /// Says what a keyspace may lose, and what becomes of its settings.

@@ -6,7 +6,7 @@ use dunlin_client::NodeId;
 use dunlin_membership::{Losses, name_keyspaces};
 use dunlin_node::admin::Obstacles;
 use dunlin_node::admin::loss::KeyspaceLoss;
-use dunlin_node::admin::recovery::{Damage, accept_loss, assess};
+use dunlin_node::admin::recovery::{Damage, Progress, Undecided, accept_loss_with, assess};
 use dunlin_protocol::NodeList;
 
 use super::loss;
@@ -62,14 +62,15 @@ pub(crate) async fn recover(
         }
         let keyspaces = KeyspaceLoss::assess(client, &found, common.timeout).await;
         let report = report(&losses, &obstacles, &keyspaces, &found);
-        let facts = [
+        let facts = |undecided: &Undecided| [
             ("keyspaces", loss::to_json(&keyspaces)),
+            ("undecided", loss::undecided_json(undecided)),
             ("gone", found.gone.iter().map(|node| node.0).collect()),
             ("damaged", found.damaged.keys().map(|node| node.0).collect()),
         ];
         if !recover.accept_loss {
             let line = format!("{report}\nTo continue without them, add --accept-loss");
-            return output.result(&line, facts);
+            return output.result(&line, facts(&found.undecided));
         }
         if !recover.yes || !output.is_json() {
             say(&report);
@@ -77,12 +78,22 @@ pub(crate) async fn recover(
         if !recover.yes {
             confirm_loss()?;
         }
-        accept_loss(client, &found).await?;
+        let (is_quiet, mut undecided) = (output.is_json(), found.undecided.clone());
+        let progress = |step: Progress<'_>| {
+            let lines = if let Progress::MoreDamage(more) = step {
+                undecided.add(&more.undecided);
+                [damage_lines(more), loss::undecided_lines(&more.undecided)].concat()
+            } else {
+                vec!["Waiting up to 30 s for the survivors to merge their data".to_owned()]
+            };
+            lines.iter().filter(|_| !is_quiet).for_each(|it| say(it));
+        };
+        accept_loss_with(client, &found, progress).await?;
         let mut line = "the damaged replicas that could not heal go on with all that is still readable";
         if !found.gone.is_empty() {
-            line = "the cluster goes on without them. Never start these nodes again: delete their data directories";
+            line = "the cluster goes on without them. Never start these nodes again: they stop on contact, but until then they accept writes that are lost";
         }
-        output.result(line, facts)
+        output.result(line, facts(&undecided))
     })
     .await
 }
@@ -107,16 +118,20 @@ fn report(
     if !found.gone.is_empty() {
         lines = report_nodes(losses, obstacles, keyspaces, &found.gone);
     }
-    for (node, reason) in &found.damaged {
-        lines.push(format!("Node {node} has damaged replicas: {reason}"));
-    }
+    lines.extend(damage_lines(found));
     if !found.damaged.is_empty() {
         lines.push(
             "Damaged replicas that cannot heal would keep every record that they can still read. A key that no replica can read is lost, or returns to an older value. Nodes of releases before 0.1.1 erase such replicas instead, so upgrade those first"
                 .to_owned(),
         );
     }
+    lines.extend(loss::undecided_lines(&found.undecided));
     lines.join("\n")
+}
+
+fn damage_lines(found: &Damage) -> Vec<String> {
+    let line = |(node, reason)| format!("Node {node} has damaged replicas: {reason}");
+    found.damaged.iter().map(line).collect()
 }
 
 fn report_nodes(

@@ -36,6 +36,7 @@ pub(super) async fn run(
             ("region", name.into()),
             ("gone", ids(&loss.gone)),
             ("keyspaces", loss::to_json(&loss.keyspaces)),
+            ("undecided", loss::undecided_json(&loss.undecided)),
             ("removed", is_removed.into()),
         ]
     };
@@ -60,7 +61,7 @@ pub(super) async fn run(
     let accepted = loss.accept(client, common.timeout).await;
     accepted.map_err(|error| Failure::from(error).advice("Run the command again to resume."))?;
     let line = format!(
-        "the cluster goes on without the region {name:?}. Never start its nodes again: delete their data directories. `dunlin node wait` returns once all data have moved"
+        "the cluster goes on without the region {name:?}. Never start its nodes again. `dunlin node wait` returns once all data have moved"
     );
     output.result(&line, to_json(true))
 }
@@ -72,6 +73,7 @@ fn report(name: &str, loss: &RegionLoss) -> String {
         format!("The region {name:?} is down, with {}", NodeList(&loss.gone))
     }];
     lines.extend(loss::lines(&loss.keyspaces));
+    lines.extend(loss::undecided_lines(&loss.undecided));
     if loss.has_keepers {
         lines.push("The other regions have no majority of the nodes that keep the topology. The latest changes of members and keyspaces may be undone".to_owned());
     }

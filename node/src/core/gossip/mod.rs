@@ -6,6 +6,7 @@
 mod clocks;
 mod founding;
 mod leaving;
+mod outsiders;
 mod polls;
 mod spreading;
 mod topology_store;
@@ -19,6 +20,8 @@ use dunlin_protocol::message::{Life, PeerReply, PeerReplyBody, PeerRequest};
 use dunlin_protocol::{DataId, Epoch, Extended, Keyspace, Millis, NodeId, Now, Status, Tick};
 
 use self::founding::Founding;
+pub use self::outsiders::Membership;
+pub(crate) use self::outsiders::Strangers;
 use self::polls::Polls;
 use self::spreading::Received;
 use self::topology_store::TopologyStore;
@@ -123,19 +126,11 @@ impl Gossip {
         by: NodeId,
         status: Status,
         why: &str,
+        peers: &Peers,
         out: &mut dyn Outbox,
     ) {
         if status == Status::LeftCluster {
-            // A member that was given up goes by an older topology when it comes back.
-            let by = self.placement().topology().member(by);
-            if by.is_some_and(|member| member.is_leaving) {
-                return;
-            }
-            if let Some(removal) = self.removal.take() {
-                return self.topologies.learn_decided(removal);
-            }
-            self.is_disowned = true;
-            return out.stop(status, "the node has left the cluster");
+            return self.handle_removed(by, why, peers);
         }
         let why = format!("node {by} refuses it, because {why}");
         // An old copy stays an old copy. A copy beside the running node may be needed later.

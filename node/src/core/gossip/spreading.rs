@@ -8,7 +8,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use dunlin_membership::{Exchange, ExchangeError, decode_extended, exchange_extended};
 use dunlin_protocol::message::{PeerReplyBody, PeerRequest};
-use dunlin_protocol::{Epoch, Extended, KeyspaceId, NodeId, Now, Outcome, Size, Status, Tick};
+use dunlin_protocol::{
+    Epoch, Extended, KeyspaceId, NodeId, Now, Outcome, Size, Status, Tick, Version,
+};
 
 use super::{EAGER_ROUND, Gossip, ROUND};
 use crate::core::computation::{Computation, Product};
@@ -108,9 +110,9 @@ impl Gossip {
         PeerReplyBody::Topology { topology, sizes }
     }
 
-    /// Stores a newer topology that an administrator has brought from a member which this node does
-    /// not know, and so refuses as a peer.
-    pub(crate) fn learn_relayed(&mut self, encoded: &Bytes) -> Outcome {
+    /// Stores a newer topology from a member which this node does not know, and so refuses as a
+    /// peer. That member or an administrator brings it, as a client of this version.
+    pub(crate) fn learn_relayed(&mut self, encoded: &Bytes, version: Version) -> Outcome {
         let refuse = |why: String| Outcome::because(Status::InvalidArgument, why);
         let own = self.placement().topology();
         let exchanged = decode_extended(encoded)
@@ -123,6 +125,10 @@ impl Gossip {
                 }
                 if whole.extension.version < self.topologies.version() {
                     return refuse("the topology has an older cluster version".into());
+                }
+                // An older client gets the topology in its own terms.
+                if version < whole.extension.version {
+                    return refuse("this client is older than the cluster: upgrade it".into());
                 }
                 self.topologies.learn_decided(*whole);
             }

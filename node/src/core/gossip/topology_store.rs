@@ -5,9 +5,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use dunlin_membership::{Placement, encode_extended, encode_topology};
-use dunlin_protocol::{Epoch, Extended, Extension, KeyspaceId, NodeId, PartitionId, Version};
+use dunlin_protocol::{
+    Epoch, Extended, Extension, KeyspaceId, NodeId, PartitionId, Topology, Version,
+};
 use dunlin_storage::Engine;
 
+use super::outsiders::Fate;
 use crate::core::computation::{Computation, Prepared, Product};
 use crate::core::holdings::{Holdings, Standing};
 use crate::core::outbox::Outbox;
@@ -23,6 +26,8 @@ pub(crate) struct TopologyStore {
     submitted: Option<Prepared>,
     /// A newer topology that arrived while another was being stored.
     pub(super) next: Option<Extended>,
+    /// Whether the node was removed in its absence. It then stores no further topology.
+    pub(super) is_removed: bool,
     /// The epoch whose members the outbox connects to.
     connected: Option<Epoch>,
     /// Whether the engine was searched for leftovers under the present holdings.
@@ -49,6 +54,7 @@ impl TopologyStore {
             storing: None,
             submitted: None,
             next: None,
+            is_removed: false,
             connected: None,
             is_searched: false,
             searching: None,
@@ -131,18 +137,20 @@ impl TopologyStore {
 
     /// Stores a topology that the cluster has decided, if it is later than all that this node has.
     pub(crate) fn learn_decided(&mut self, whole: Extended) {
-        if whole.topology.epoch <= self.latest() {
+        if whole.topology.epoch <= self.latest() || self.is_removed {
             return;
         }
-        match &self.storing {
-            None => self.stage(whole),
+        match Fate::of(self.me, self.placement().topology(), &whole) {
+            Fate::Ignores => {}
             // The outbox may be storing that one, and then says so.
-            Some(_) => self.next = Some(whole),
+            _ if self.is_storing() => self.next = Some(whole),
+            Fate::Adopts => self.stage(whole),
+            Fate::Stops => self.is_removed = true,
         }
     }
 
     /// Returns the whole topology, or nothing. Every peer knows the cluster's version.
-    pub(super) fn for_peer(&self) -> Bytes {
+    pub(crate) fn for_peer(&self) -> Bytes {
         self.current.encoded_whole.clone()
     }
 
@@ -150,6 +158,18 @@ impl TopologyStore {
     pub(crate) fn for_client(&self, version: Version, known: Epoch) -> Bytes {
         if known >= self.placement().epoch() {
             Bytes::new()
+        } else if version < Version::RECOVERY && self.placement().topology().is_being_salvaged() {
+            // The client would reject the topology, and needs no quorums to route requests.
+            let mut topology = Topology::clone(self.placement().topology());
+            let all = topology.assignments.iter_mut();
+            let all = all.flat_map(|it| &mut it.partitions);
+            for replicas in all.filter(|it| it.has_only_followers()) {
+                replicas.old = replicas.target().to_vec();
+            }
+            match self.placement().extension() {
+                Some(it) if version >= Version::EXTENSION => encode_extended(&topology, it),
+                _ => encode_topology(&topology),
+            }
         } else if self.is_whole() && version >= Version::EXTENSION {
             self.for_peer()
         } else {

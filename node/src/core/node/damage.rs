@@ -1,5 +1,6 @@
 //! The steps of a node that deal with damaged and missing data.
 
+use dunlin_membership::Chore;
 use dunlin_protocol::Now;
 use dunlin_protocol::message::{Health, RepairStatus};
 use dunlin_protocol::phrase::REWRITE_VALUES;
@@ -37,7 +38,7 @@ impl Node {
     }
 
     /// Begins the checks, salvages and audits that are due. Call it every round.
-    pub(super) fn inspect(&mut self, now: Now) {
+    pub(super) fn inspect(&mut self, now: Now, out: &mut dyn Outbox) {
         let (jobs, topology) = (&mut self.machines.jobs, self.gossip.placement().topology());
         self.healing.recheck(&mut self.replica);
         let sources = jobs.topology.soundness().sources(self.id, topology);
@@ -54,7 +55,11 @@ impl Node {
             .for_each(|unit| jobs.catch_up.start_over(unit));
         // A salvage raises a durable mark to this time.
         if self.clock.is_confirmed() {
-            salvage.handle_round(now.wall, &mut self.gossip, &mut self.replica);
+            let unfit = salvage.handle_round(now.wall, &mut self.gossip, &mut self.replica);
+            if !unfit.is_empty() {
+                let chore = Chore::NeedAll(unfit);
+                self.with_jobs(now, out, |jobs, cx| jobs.topology.want_chore(chore, cx));
+            }
         }
     }
 

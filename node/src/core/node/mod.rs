@@ -9,6 +9,7 @@ mod hot;
 mod machines;
 mod metrics;
 mod observation;
+mod recovery;
 mod repair;
 mod replica_scan;
 mod requests;
@@ -316,6 +317,7 @@ impl Node {
             out.read(read);
         }
         self.gossip.topologies.connect(out);
+        self.gossip.stop_if_removed(out);
         if self.tracer.is_on() {
             self.tracer.flush(now.tick, out);
         }
@@ -379,8 +381,10 @@ impl Node {
                 }
             }
             Input::Disowned { by, status, why } => {
-                self.gossip.handle_disowned(by, status, &why, out)
+                self.gossip
+                    .handle_disowned(by, status, &why, &self.peers, out)
             }
+            Input::Stranger { node } => self.machines.jobs.topology.strangers.note(node, now.tick),
             Input::PeerWithdrawn { node, life } => self.gossip.lives.withdraw(node, &life),
             Input::PeerLost { node } => {
                 self.peers.disconnect(node);
@@ -475,7 +479,7 @@ impl Node {
         if self.next_round() <= now.tick {
             self.with_machines(judging, out, Machines::handle_round);
             self.heal(judging, out);
-            self.inspect(judging);
+            self.inspect(judging, out);
             self.watch_outage(judging, out);
         }
         // Nothing is removed by a time that no majority has confirmed.

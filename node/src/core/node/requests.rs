@@ -307,8 +307,12 @@ impl Node {
             },
             ClientRequest::Upgrade(step) => self.upgrade(now, to, step, out),
             ClientRequest::LearnTopology(encoded) => {
-                let outcome = self.gossip.learn_relayed(&encoded);
+                let outcome = self.gossip.learn_relayed(&encoded, version);
                 self.reply_client(now, to, ReplyBody::Outcome(outcome), out);
+            }
+            ClientRequest::Recovery(after) => {
+                let status = self.recovery_status(after, now.tick);
+                self.reply_client(now, to, ReplyBody::Recovery(status.into()), out);
             }
             ClientRequest::AcceptClock => {
                 let outcome = self.accept_clock(now);

@@ -185,7 +185,9 @@ impl Node {
             return (Health::Starting, why);
         }
         if !self.is_ready() {
-            return (Health::Starting, self.unconfirmed_clock());
+            let strangers = self.lasting_strangers(now.tick);
+            let reason = strangers.unwrap_or_else(|| self.unconfirmed_clock());
+            return (Health::Starting, reason);
         }
         if self.is_drained {
             let reason = format!(
@@ -210,6 +212,9 @@ impl Node {
         }
         if let Some(trouble) = self.unreadable_data() {
             return trouble;
+        }
+        if let Some(reason) = self.lasting_strangers(now.tick) {
+            return (Health::Lagging, reason);
         }
         if !self.clock.is_confirmed() {
             let reason = format!(

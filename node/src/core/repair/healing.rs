@@ -75,7 +75,8 @@ impl Healing {
 
     /// Begins to salvage replicas. They are no longer reported, so nobody makes them forget.
     pub(crate) fn accept(&mut self, accepted: &BTreeSet<Moving>, gossip: &Gossip) {
-        units_of(accepted, gossip).for_each(|unit| self.salvage.add(unit));
+        let epoch = gossip.placement().epoch();
+        units_of(accepted, gossip).for_each(|unit| self.salvage.add(unit, epoch));
     }
 
     /// Begins to restore the fallbacks of replicas that have lost their sources.

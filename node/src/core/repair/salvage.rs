@@ -1,10 +1,10 @@
 //! [`Salvage`]: damaged replicas that cannot heal continue with what they can still read, once an
 //! operator has accepted the loss (docs/protocol.md 2.5).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use dunlin_protocol::Millis;
 use dunlin_protocol::message::Unit;
+use dunlin_protocol::{Epoch, Millis, Moving, Version};
 
 use crate::core::gossip::Gossip;
 use crate::core::holdings::Holdings;
@@ -14,14 +14,14 @@ use crate::core::replica::{Inspection, Replica, Work};
 /// so neither answer nor store.
 #[derive(Default)]
 pub(crate) struct Salvage {
-    /// Whether the engine is done with each one.
-    units: BTreeMap<Unit, bool>,
+    /// The epoch in which each one began, and whether the engine is done with it.
+    units: BTreeMap<Unit, (Epoch, bool)>,
     is_running: bool,
 }
 
 impl Salvage {
-    pub(super) fn add(&mut self, unit: Unit) {
-        self.units.insert(unit, false);
+    pub(super) fn add(&mut self, unit: Unit, epoch: Epoch) {
+        self.units.insert(unit, (epoch, false));
     }
 
     pub(super) fn has(&self, unit: Unit) -> bool {
@@ -32,18 +32,22 @@ impl Salvage {
         self.units.keys().copied()
     }
 
+    /// Takes the next step. Returns the partitions that wait for a placement whose quorums need all
+    /// replicas.
     pub(crate) fn handle_round(
         &mut self,
         wall: Millis,
         gossip: &mut Gossip,
         replica: &mut Replica,
-    ) {
+    ) -> Vec<Moving> {
         if self.units.is_empty() || self.is_running {
-            return;
+            return Vec::new();
         }
+        let mut unfit = BTreeSet::new();
         let suspects = replica.engine().suspect_partitions();
         let (mut cleared, mut units) = (Holdings::clone(gossip.holdings()), Vec::new());
-        self.units.retain(|unit, is_done| {
+        self.units.retain(|unit, (began, is_done)| {
+            let waiting = unfit_placement(*unit, *began, gossip);
             let is_marked = gossip.holdings().is_damaged(unit.keyspace, unit.partition);
             if suspects.contains(unit.partition) {
                 *is_done = false;
@@ -53,11 +57,12 @@ impl Salvage {
                 replica.pendings.doubt(*unit);
                 replica.audit.start_over();
                 return false;
-            } else if *is_done {
-                cleared.clear_damage(unit.keyspace, unit.partition);
-            } else {
+            } else if !*is_done {
                 units.push(*unit);
+            } else if waiting.is_none() {
+                cleared.clear_damage(unit.keyspace, unit.partition);
             }
+            unfit.extend(waiting);
             true
         });
         if !units.is_empty() {
@@ -66,11 +71,26 @@ impl Salvage {
         } else if cleared != **gossip.holdings() {
             gossip.topologies.hold(cleared);
         }
+        Vec::from_iter(unfit)
     }
 
     /// Takes the replicas that the engine is done with.
     pub(crate) fn take(&mut self, done: Vec<Unit>) {
         self.is_running = false;
-        self.units.extend(done.into_iter().map(|unit| (unit, true)));
+        for unit in done {
+            self.units.entry(unit).and_modify(|it| it.1 = true);
+        }
     }
+}
+
+/// Returns the unit's partition if a quorum with this replica could miss what another one holds.
+fn unfit_placement(unit: Unit, began: Epoch, gossip: &Gossip) -> Option<Moving> {
+    let topology = gossip.placement().topology();
+    let moving = Moving {
+        assignment: topology.keyspace(unit.keyspace)?.assignment,
+        partition: unit.partition,
+        number: began,
+    };
+    let is_unfit = !topology.replicas_at(moving)?.is_fit_for_salvage(began);
+    (is_unfit && gossip.topologies.version() >= Version::RECOVERY).then_some(moving)
 }

@@ -4,6 +4,7 @@
 //! vouches only for the time before the oldest of them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 
 use dunlin_protocol::message::Unit;
 use dunlin_protocol::register::Register;
@@ -115,6 +116,17 @@ impl Pendings {
     /// Whether a key is known to have a pending.
     pub(crate) fn has(&self, unit: Unit, key: &Key) -> bool {
         self.keys.contains_key(&(unit, key.clone()))
+    }
+
+    /// Whether some pendings may not be tracked.
+    pub(crate) fn has_unknown(&self) -> bool {
+        !self.unknown.is_empty()
+    }
+
+    /// Returns the keys after this one, in order.
+    pub(crate) fn after(&self, last: Option<(Unit, Key)>) -> impl Iterator<Item = &(Unit, Key)> {
+        let start = last.map_or(Bound::Unbounded, Bound::Excluded);
+        self.keys.range((start, Bound::Unbounded)).map(|(it, _)| it)
     }
 
     /// Returns the units that may have a fast pending proposal.

@@ -33,11 +33,11 @@ use self::drops::DropWaiter;
 use self::outage::Outage;
 use self::planning::Plan;
 use self::recovery::is_superseded;
-use self::recovery::refuse_recovery;
 pub(crate) use self::soundness::{Prospect, Soundness};
 use crate::core::computation::{Computation, Product};
 use crate::core::coordinator::{OwnOperation, Route, tell};
 use crate::core::dispatch::{JobKind, Owner, RequestId};
+use crate::core::gossip::Strangers;
 use crate::core::job::{Job, JobContext, JobStatus};
 use crate::core::reply_to::ReplyTo;
 
@@ -94,6 +94,7 @@ pub(crate) struct Reconfigurer {
     copied: BTreeMap<Moving, BTreeSet<NodeId>>,
     soundness: Soundness,
     pub(crate) outage: Outage,
+    pub(crate) strangers: Strangers,
     /// This node's damaged replicas whose loss an operator has just accepted.
     pub(crate) accepted: BTreeSet<Moving>,
     /// Its copying replicas whose sources an operator has just given up.
@@ -233,7 +234,7 @@ impl Reconfigurer {
     }
 
     /// Takes a chore, unless one of its kind waits already.
-    fn want_chore(&mut self, chore: Chore, cx: &mut JobContext<'_, '_>) {
+    pub(crate) fn want_chore(&mut self, chore: Chore, cx: &mut JobContext<'_, '_>) {
         let is_alike = |wanted: &Wanted| matches!(&wanted.task, Task::Chore(other) if discriminant(other) == discriminant(&chore));
         if !self.wanted.iter().any(is_alike) {
             let task = Task::Chore(chore);
@@ -447,7 +448,7 @@ impl Reconfigurer {
             return self.end_change(Outcome::because(Status::Timeout, message), cx);
         }
         if let Task::Change(Change::Recover { gone, epoch }, _) = &wanted.task
-            && let Some(refusal) = refuse_recovery(present, gone, *epoch, cx)
+            && let Some(refusal) = self.refuse_recovery(present, gone, *epoch, cx)
         {
             return self.end_change(refusal, cx);
         }

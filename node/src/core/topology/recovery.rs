@@ -1,30 +1,15 @@
 //! Goes on after members were lost for good, and a majority with them (docs/protocol.md 2.5).
 
+use std::time::Duration;
+
 use dunlin_membership::{Losses, impose, is_void};
 use dunlin_protocol::message::PeerRequest;
 use dunlin_protocol::{Change, Epoch, NodeId, Outcome, Status, Topology};
 
 use super::Reconfigurer;
 use crate::core::context::Context;
+use crate::core::gossip::Strangers;
 use crate::core::job::JobContext;
-
-/// Returns why these members cannot be given up now. The request names the epoch in which somebody
-/// has looked at what is lost with them.
-pub(super) fn refuse_recovery(
-    topology: &Topology,
-    gone: &[NodeId],
-    epoch: Epoch,
-    cx: &Context<'_>,
-) -> Option<Outcome> {
-    let message = if epoch != topology.epoch {
-        let own = topology.epoch;
-        format!("the topology has epoch {own} here, not {epoch}: try again")
-    } else {
-        let alive = gone.iter().find(|node| cx.peers.is_alive(**node))?;
-        format!("node {alive} is alive")
-    };
-    Some(Outcome::because(Status::PreconditionFailed, message))
-}
 
 /// Whether a proposal does not count, because it precedes an imposed topology. Two survivors may
 /// each impose one in the same era. The higher one wins, also against what followed the other.
@@ -33,6 +18,28 @@ pub(super) fn is_superseded(proposed: Epoch, own: &Topology) -> bool {
 }
 
 impl Reconfigurer {
+    /// Returns why these members cannot be given up now. The request names the epoch in which
+    /// somebody has looked at what is lost with them.
+    pub(super) fn refuse_recovery(
+        &self,
+        topology: &Topology,
+        gone: &[NodeId],
+        epoch: Epoch,
+        cx: &Context<'_>,
+    ) -> Option<Outcome> {
+        let strangers = self.strangers.since(Duration::ZERO, topology, cx.now.tick);
+        let message = if epoch != topology.epoch {
+            let own = topology.epoch;
+            format!("the topology has epoch {own} here, not {epoch}: try again")
+        } else if !strangers.is_empty() {
+            Strangers::explain(&strangers)
+        } else {
+            let alive = gone.iter().find(|node| cx.peers.is_alive(**node))?;
+            format!("node {alive} is alive")
+        };
+        Some(Outcome::because(Status::PreconditionFailed, message))
+    }
+
     /// Notes what this node has to save if these members are given up, or without any, the damage.
     fn accept_loss(&mut self, me: NodeId, gone: &[NodeId], topology: &Topology) {
         self.stranded
@@ -58,7 +65,7 @@ impl Reconfigurer {
             self.accept_loss(cx.me, gone, topology);
             return Some(accepted());
         }
-        if let Some(refusal) = refuse_recovery(topology, gone, epoch, cx) {
+        if let Some(refusal) = self.refuse_recovery(topology, gone, epoch, cx) {
             return Some(refusal);
         }
         if gone.is_empty() {

@@ -299,14 +299,11 @@ impl Receiver for Driver {
     }
 
     fn membership(&self, node: NodeId) -> Membership {
-        let own = self.node.borrow();
-        let topology = own.placement().topology();
-        // Ids rise, and none is used twice.
-        match topology.member(node) {
-            Some(_) => Membership::Member,
-            None if node < topology.next_node => Membership::Left,
-            None => Membership::Unknown,
-        }
+        self.node.borrow().membership(node)
+    }
+
+    fn offer(&self) -> Bytes {
+        self.node.borrow().offer()
     }
 
     fn judge(&self, node: NodeId, life: &Life) -> Result<(), String> {

@@ -31,7 +31,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_protocol::message::{ClientRequest, Origin, RepairStatus, ReplyBody, Unit};
-use dunlin_protocol::phrase::LEFT_CLUSTER;
+use dunlin_protocol::phrase::{LEFT_CLUSTER, REMOVED};
 use dunlin_protocol::{
     Change, ClusterId, DataId, KeyspaceId, NodeId, Now, PartitionId, Rights, Status, Tick,
     Topology, Version,
@@ -267,10 +267,17 @@ impl Server {
         let node = driver.node.borrow().id();
         match driver.disowned.take() {
             Some((Status::AlreadyRunning, why)) => Err(ServeError::AlreadyRunning { node, why }),
-            Some((Status::LeftCluster, _)) => {
+            Some((Status::LeftCluster, why)) => {
+                let what = if why == REMOVED {
+                    &format!(
+                        "{REMOVED} in its absence, by an operator or auto-remove. Its data directory is kept, and may have writes that the cluster lacks. Do not start it again"
+                    )
+                } else {
+                    LEFT_CLUSTER
+                };
                 tracing::warn!(
                     %node,
-                    "{LEFT_CLUSTER}. An operator or auto-remove has removed this node. To add the machine again, run `dunlin node invite`, and then `dunlin node join` here with a new data directory"
+                    "{what}. To add the machine again, run `dunlin node invite`, and then `dunlin node join` here with a new data directory"
                 );
                 Ok(())
             }

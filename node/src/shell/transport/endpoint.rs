@@ -152,6 +152,16 @@ pub(super) fn dial_config(
     Ok(config)
 }
 
+/// Like [`dial_config`], for a connection on which the node is another node's client.
+pub(super) fn client_config(
+    tls: &NodeTls,
+    settings: &TransportSettings,
+) -> io::Result<quinn::ClientConfig> {
+    let mut config = quinn::ClientConfig::new(tls.client.clone());
+    config.transport_config(Arc::new(transport(settings)?));
+    Ok(config)
+}
+
 /// Returns the window that a connection needs for its delay, at most `max`. More would only wait in
 /// the socket at the other end, and small requests behind it.
 pub(super) fn window(connection: &quinn::Connection, max: u32) -> u32 {

@@ -40,5 +40,7 @@ pub use crate::config::{ETHERNET_MTU, LARGEST_MTU, TransportSettings};
 pub use carrier::{Local, Transport};
 pub use connection_limits::TransportMetrics;
 pub use ending::refusal;
-pub use receiver::{Membership, Receiver};
+pub use receiver::Receiver;
+
+pub use crate::core::Membership;
 pub use socket::Socket;

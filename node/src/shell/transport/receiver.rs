@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use dunlin_protocol::message::{Hello, Life};
 use dunlin_protocol::{Epoch, KeyspaceId, Millis, NodeId, Status};
 
-use crate::core::Input;
+use crate::core::{Input, Membership};
 
 /// Takes what arrives. Called on the transport's thread, and never from within a method of
 /// [`Transport`](super::Transport); may call these methods.
@@ -28,6 +29,10 @@ pub trait Receiver {
     /// Returns whether a node belongs to the cluster. Others are refused, even if the cluster's
     /// authority has certified them.
     fn membership(&self, node: NodeId) -> Membership;
+    /// Returns the topology for a member that does not know this node, or nothing.
+    fn offer(&self) -> Bytes {
+        Bytes::new()
+    }
     /// Returns the reason if a peer runs on an old copy of its data directory and must be refused.
     fn judge(&self, node: NodeId, life: &Life) -> Result<(), String>;
     /// Adds to the hello for a peer what identifies this node's bootstrap.
@@ -43,17 +48,6 @@ pub trait Receiver {
     fn keyspace_name(&self, _keyspace: KeyspaceId) -> Option<String> {
         None
     }
-}
-
-/// Whether a node belongs to the cluster.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Membership {
-    /// It does.
-    Member,
-    /// It did, and never will again.
-    Left,
-    /// This node has not heard of it, or not yet.
-    Unknown,
 }
 
 /// When a message arrived.

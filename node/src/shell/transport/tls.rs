@@ -117,6 +117,7 @@ fn advice(node: NodeId, error: &rustls::Error) -> String {
 pub struct NodeTls {
     pub(super) server: Arc<QuicServerConfig>,
     pub(super) peer: Arc<QuicClientConfig>,
+    pub(super) client: Arc<QuicClientConfig>,
     clients: Arc<dyn ClientCertVerifier>,
     /// A secret derived from the node's key. It identifies the node's packets across restarts.
     pub(super) secret: [u8; 32],
@@ -174,11 +175,14 @@ impl NodeTls {
             .with_client_auth_cert(chain, key)?;
         peer.alpn_protocols = vec![ALPN_PEER.to_vec()];
         peer.resumption = Resumption::disabled();
+        let mut client = peer.clone();
+        client.alpn_protocols = vec![ALPN_CLIENT.to_vec()];
         let unsuited =
             |_| rustls::Error::General("the provider lacks QUIC's initial cipher suite".to_owned());
         Ok(Self {
             server: Arc::new(QuicServerConfig::try_from(server).map_err(unsuited)?),
             peer: Arc::new(QuicClientConfig::try_from(peer).map_err(unsuited)?),
+            client: Arc::new(QuicClientConfig::try_from(client).map_err(unsuited)?),
             clients,
             secret,
             expiry,

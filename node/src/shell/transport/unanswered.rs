@@ -130,6 +130,7 @@ pub(super) fn is_dispensable(reply: &ClientReply) -> bool {
         | ReplyBody::Feed(_)
         | ReplyBody::Topology(_)
         | ReplyBody::Hot(_)
+        | ReplyBody::Recovery(_)
         | ReplyBody::Status { .. } => true,
         ReplyBody::Admission(_)
         | ReplyBody::Versions(_)

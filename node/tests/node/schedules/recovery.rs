@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 
 use dunlin_node::Input;
+use dunlin_node::transport::Membership;
 use dunlin_protocol::message::PeerRequest;
+use dunlin_protocol::phrase::REMOVED;
 use dunlin_protocol::register::RegisterRequest;
 use dunlin_protocol::{Change, Epoch, KeyspaceId, Level, NodeId, Status};
 
@@ -97,16 +99,29 @@ fn members_that_come_back_answer_for_nothing() {
     cut(&mut net, &[1, 2]);
     let change = give_up(&net, &[2, 3]);
     assert_eq!(net.change(0, change).status, Status::Ok);
+    // An older release may say this of a member that it never knew. A majority outvotes it.
+    let (by, status, why) = (NodeId(1), Status::LeftCluster, String::new());
+    net.input(1, Input::Disowned { by, status, why });
+    assert!(net.stopped.is_empty());
     let changed = net.change(1, Change::Leave(NodeId(1)));
     assert_eq!(changed.status, Status::Ok, "{}", changed.message);
     assert!(epoch(&net, 1) > Epoch(1) && epoch(&net, 0) > epoch(&net, 1));
     let written = net.operate(0, swap("a", "1", "2"));
     assert_eq!(written.status, Status::Ok, "{}", written.message);
 
+    let own = epoch(&net, 1);
     reunite(&mut net);
-    let newest = epoch(&net, 0);
-    assert_eq!([epoch(&net, 1), epoch(&net, 2)], [newest; 2]);
-    assert_eq!((members(&net, 1), &net.stopped), (vec![1], &[1, 2].into()));
+    for node in [1, 2] {
+        let membership = net.nodes[0].membership(NodeId(node as u64 + 1));
+        assert_eq!(membership, Membership::Left);
+        let (by, status, why) = (NodeId(1), Status::LeftCluster, REMOVED.to_owned());
+        net.input(node, Input::Disowned { by, status, why });
+    }
+    // The lost nodes may have given this id to a member that still runs.
+    assert_eq!(net.nodes[0].membership(NodeId(4)), Membership::Unknown);
+    // With the imposed topology, they would delete their data.
+    assert_eq!([epoch(&net, 1), epoch(&net, 2)], [own; 2]);
+    assert_eq!((members(&net, 0), &net.stopped), (vec![1], &[1, 2].into()));
     for level in [Level::One, Level::Quorum, Level::Serial] {
         let found = net.operate(0, read("a", level));
         assert_eq!(value(&found), Some(&b"2"[..]), "{level}: {}", found.message);

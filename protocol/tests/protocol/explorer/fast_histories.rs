@@ -296,6 +296,9 @@ fn an_operation_that_a_quorum_declines_is_not_tried() {
     let mut p = key.start(Put(1), Some(A));
     key.write(7, &[B, C]);
     key.trip(&mut p, ALL);
+    // A still holds the proposal.
+    assert_eq!(p.ending, None);
+    key.finish(&mut p, ALL);
     assert!(matches!(p.ending, Some(Ending::Redraw { .. })));
     assert_eq!(key.value(&[A, B]), 7);
 }

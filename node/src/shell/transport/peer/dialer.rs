@@ -4,18 +4,23 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
-use dunlin_protocol::NodeId;
-use quinn::Connection;
+use dunlin_protocol::{Canary, NodeId, Status};
+use quinn::{ClientConfig, Connection};
 use tokio::sync::Notify;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::HandshakeError;
-use super::handshake::introduce;
+use super::handshake::{introduce, offer};
 use crate::shell::reminder::Reminder;
 use crate::shell::thread::spawn_local;
 use crate::shell::transport::carrier::Shared;
+use crate::shell::transport::endpoint::client_config;
+use crate::shell::transport::frames::close;
 use crate::shell::transport::tls;
+
+/// Time for a topology of several megabytes to cross a slow link.
+const OFFER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Dials a peer whenever there is no connection to it. Stops when dropped.
 pub(in super::super) struct Dialer {
@@ -80,7 +85,13 @@ async fn keep_dialling(
             connected = connect(&shared, node, address, attempt) => connected,
         };
         let introduced = match connected {
-            Ok(connection) => introduce(&shared, node, &connection).await,
+            Ok(connection) => {
+                let introduced = introduce(&shared, node, &connection).await;
+                if let Err(HandshakeError::Refused(Status::Unauthenticated, _)) = introduced {
+                    offer_topology(&shared, node, connection.remote_address(), attempt).await;
+                }
+                introduced
+            }
             Err(error) => Err(error),
         };
         let error = match introduced {
@@ -109,6 +120,26 @@ async fn keep_dialling(
     }
 }
 
+/// Connects as a client to a member that refuses this node as a peer, and offers the topology.
+async fn offer_topology(shared: &Shared, node: NodeId, target: SocketAddr, time: Duration) {
+    let has_none = shared.receiver().is_none_or(|it| it.offer().is_empty());
+    let canaries = [Canary::NoTopologyIsOffered, Canary::RecoverEvictsStrangers];
+    if has_none || canaries.into_iter().any(Canary::is_planted) {
+        return;
+    }
+    let offered = async {
+        let config = client_config(&shared.tls.borrow(), &shared.settings);
+        let config = config.map_err(HandshakeError::Socket)?;
+        let connection = connect_at(shared, config, node, target, time).await?;
+        let offered = timeout(OFFER_TIMEOUT, offer(shared, node, &connection)).await;
+        close(&connection, Status::Ok, "the topology was offered");
+        offered.unwrap_or(Err(HandshakeError::Timeout))
+    };
+    if let Err(error) = Box::pin(offered).await {
+        tracing::debug!(peer = %node, %error, "cannot offer the topology");
+    }
+}
+
 /// Connects to a peer, before the handshake. Tries all addresses of a name, each a little later
 /// than the one before (RFC 8305).
 async fn connect(
@@ -117,18 +148,19 @@ async fn connect(
     address: &str,
     time: Duration,
 ) -> Result<Connection, HandshakeError> {
+    let config = shared.dial_config.borrow().clone();
     if let Ok(target) = address.parse() {
-        return connect_at(shared, node, target, time).await;
+        return connect_at(shared, config, node, target, time).await;
     }
     let found = tokio::net::lookup_host(address).await;
     let targets: Vec<_> = found.map_err(HandshakeError::Resolve)?.collect();
     let stagger = time / 2 / u32::try_from(targets.len()).unwrap_or(u32::MAX).max(1);
     let mut attempts = JoinSet::new();
     for (turn, target) in (0..).zip(targets) {
-        let shared = shared.clone();
+        let (shared, config) = (shared.clone(), config.clone());
         attempts.spawn_local(async move {
             sleep(stagger * turn).await;
-            (turn, connect_at(&shared, node, target, time).await)
+            (turn, connect_at(&shared, config, node, target, time).await)
         });
     }
     let mut errors = Vec::new();
@@ -154,6 +186,7 @@ async fn connect(
 
 async fn connect_at(
     shared: &Shared,
+    config: ClientConfig,
     node: NodeId,
     target: SocketAddr,
     time: Duration,
@@ -166,7 +199,7 @@ async fn connect_at(
         .other_family
         .or(&shared.endpoint, target, &shared.settings, emulation);
     let connecting = endpoint.map_err(HandshakeError::Socket)?.connect_with(
-        shared.dial_config.borrow().clone(),
+        config,
         target,
         &tls::node_name(node),
     )?;

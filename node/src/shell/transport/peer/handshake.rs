@@ -3,15 +3,16 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
-use dunlin_protocol::message::{Hello, Life, Welcome};
+use dunlin_protocol::message::{ClientRequest, Hello, Life, Welcome};
+use dunlin_protocol::phrase::REMOVED;
 use dunlin_protocol::{NodeId, Outgoing, Status, Version};
 use quinn::{Connection, RecvStream, SendStream};
 use tokio::time::timeout;
 
 use super::{HandshakeError, PeerLink};
+use crate::core::{Input, Membership};
 use crate::shell::transport::carrier::{HANDSHAKE_TIME, Shared};
 use crate::shell::transport::frames::{FrameReader, ReadError};
-use crate::shell::transport::receiver::Membership;
 use crate::shell::transport::tls;
 
 /// One of the two streams of a connection.
@@ -105,14 +106,17 @@ async fn accept_lane(
         .welcome(&hello)
         .map_err(|(status, what)| HandshakeError::Refuse(status, what))?;
     let standing = shared.receiver().map(|receiver| receiver.membership(node));
-    let status = match standing.unwrap_or(Membership::Unknown) {
-        Membership::Member => Status::Ok,
-        Membership::Left => Status::LeftCluster,
-        Membership::Unknown => Status::Unauthenticated,
-    };
-    if status != Status::Ok {
-        let sentence = format!("node {node} is not a member of this cluster");
-        return Err(HandshakeError::Refuse(status, sentence));
+    match standing.unwrap_or(Membership::Unknown) {
+        Membership::Member => {}
+        Membership::Left => {
+            let sentence = format!("node {node} {REMOVED}");
+            return Err(HandshakeError::Refuse(Status::LeftCluster, sentence));
+        }
+        Membership::Unknown => {
+            shared.deliver(Input::Stranger { node });
+            let sentence = format!("node {node} is not a member of this cluster");
+            return Err(HandshakeError::Refuse(Status::Unauthenticated, sentence));
+        }
     }
     let mut out = Outgoing::default();
     welcome.write(&mut out, frame.request_id)?;
@@ -165,6 +169,26 @@ async fn greet(
         small,
         bulk,
     })
+}
+
+/// Offers this node's topology to a member that does not know this node, over a client's
+/// connection. That member may have been away while all the peers that it knows were replaced.
+pub(super) async fn offer(
+    shared: &Shared,
+    node: NodeId,
+    connection: &Connection,
+) -> Result<(), HandshakeError> {
+    let lane = open_lane(shared, node, connection).await?;
+    let ((mut send, mut frames), welcome) = hear_welcome(shared, node, lane).await?;
+    let newer = shared.receiver().filter(|it| it.epoch() > welcome.epoch);
+    if let Some(receiver) = newer.filter(|_| welcome.version >= Version::LEARN_TOPOLOGY) {
+        let mut out = Outgoing::default();
+        ClientRequest::LearnTopology(receiver.offer()).write(&mut out, 1)?;
+        send.write_all(&out.to_vec()).await?;
+        // The next dial shows whether the member has adopted it.
+        frames.next(welcome.version).await?;
+    }
+    Ok(())
 }
 
 /// Opens one stream and says hello on it.

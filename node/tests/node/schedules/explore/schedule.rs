@@ -289,6 +289,7 @@ impl World {
         let node = self.draw_node();
         self.forget_asked(|_, asked| asked == node);
         self.net.restart(node);
+        self.disconnect_lost();
         self.late
             .retain(|(_, message)| message.from != node && message.to != node);
         self.lose_connections(node);

@@ -1,5 +1,8 @@
 //! `History`: what clients wrote and read, and what a key may hold after that.
 
+use std::collections::BTreeMap;
+
+use dunlin_protocol::register::Register;
 use dunlin_protocol::{Ballot, Consistency, Level, Millis, OpId, RecordHead, ReplicaSet, Stamp};
 
 use super::super::world::TIMES;
@@ -69,6 +72,12 @@ pub(super) struct Seen {
 pub(super) struct History {
     pub(super) writes: Vec<Written>,
     reads: Vec<Seen>,
+    /// The writes that were refused for good.
+    pub(super) refused: Vec<OpId>,
+    /// The writes that a replica has accepted, by the version that they made.
+    pub(super) accepted: BTreeMap<Stamp, OpId>,
+    /// Whether a loss was accepted. Local reads may then meet replicas that still copy.
+    pub(super) has_lost: bool,
     /// Whether a proposer ever worked on each key.
     pub(super) was_serial: [bool; KEYS],
     /// When a replica last dropped each key.
@@ -86,6 +95,34 @@ impl History {
         }
     }
 
+    /// Checks that a replica holds no refused write, which would take effect if it survived alone.
+    pub(super) fn hold(&mut self, register: &Register<usize>) {
+        let pending = register.pending.map(|(_, it)| it.head);
+        let written = pending.filter(|it| !it.op_id.is_zero());
+        self.accepted
+            .extend(written.map(|it| (it.version, it.op_id)));
+        let mut held = pending
+            .into_iter()
+            .chain([register.head()])
+            .map(|it| it.op_id);
+        let holds = held.all(|it| !self.refused.contains(&it));
+        self.require(holds, Violation::Refusal);
+    }
+
+    /// Returns the write whose content a record has. One that rules an operation out names none.
+    pub(super) fn write_of(&self, head: &RecordHead) -> OpId {
+        *self.accepted.get(&head.version).unwrap_or(&head.op_id)
+    }
+
+    /// Voids the acknowledgments of all writes but these, and what reads have seen.
+    pub(super) fn lose_all_but(&mut self, kept: &[OpId]) {
+        for write in self.writes.iter_mut() {
+            write.acknowledged.take_if(|_| !kept.contains(&write.op_id));
+        }
+        self.reads.clear();
+        self.has_lost = true;
+    }
+
     /// Whether a record is as new as every write that `counts` and was acknowledged before `at`.
     pub(super) fn allows(
         &self,
@@ -99,10 +136,11 @@ impl History {
         let done = writes().filter(is_done).filter(|write| counts(write));
         let last_began = done.map(|write| write.began).max();
         let mut left = writes().filter(|write| Some(write.is_over_at()) >= last_began);
-        if head.op_id.is_zero() {
+        let op_id = self.write_of(head);
+        if op_id.is_zero() {
             return last_began.is_none() || left.any(|write| write.may_have_ended(now));
         }
-        left.find(|write| write.op_id == head.op_id)
+        left.find(|write| write.op_id == op_id)
             .is_some_and(|write| !head.tombstone || write.may_have_ended(now))
     }
 
@@ -133,7 +171,7 @@ impl History {
             is_known && (is_local || write.consistency == Consistency::EachQuorum)
         };
         let is_new = self.allows(seen.key, head, (seen.began, seen.answered), counts);
-        self.require(is_new, Violation::LocalRead);
+        self.require(is_new || self.has_lost, Violation::LocalRead);
     }
 
     /// Checks a read at a quorum or above that found this record.

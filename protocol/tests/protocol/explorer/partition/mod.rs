@@ -11,11 +11,12 @@
 //! without any read, and must forget every key that has no value.
 //!
 //! `schedule.rs` draws random schedules. `needed.rs` and `needed_in_regions.rs` have, for each
-//! [`Rule`], a schedule that goes wrong without it.
+//! [`Rule`], a schedule that goes wrong without it. `losses.rs` gives up and salvages replicas.
 
 mod catch_up;
 mod ending;
 mod history;
+mod losses;
 mod needed;
 mod needed_for_fast;
 mod needed_in_regions;
@@ -124,6 +125,8 @@ enum Violation {
     LocalRead,
     /// An operation needed a proposer in a keyspace without serial operations.
     Proposer,
+    /// A replica holds a write that was refused.
+    Refusal,
 }
 
 /// How many schedules a plain `cargo test` runs.

@@ -8,25 +8,25 @@ use super::regions::Serial;
 use super::world::World;
 use super::{Rule, Violation};
 
-const A: usize = 0;
-const B: usize = 1;
-const C: usize = 2;
-const D: usize = 3;
+pub(super) const A: usize = 0;
+pub(super) const B: usize = 1;
+pub(super) const C: usize = 2;
+pub(super) const D: usize = 3;
 const E: usize = 4;
 
-fn set(nodes: &[usize]) -> ReplicaSet {
+pub(super) fn set(nodes: &[usize]) -> ReplicaSet {
     nodes.iter().copied().collect()
 }
 
 impl World {
-    fn fast(nodes: &[usize], broken: Option<Rule>) -> Self {
+    pub(super) fn fast(nodes: &[usize], broken: Option<Rule>) -> Self {
         let mut world = Self::in_regions((set(nodes), Serial::Global), broken, true);
         world.has_fast_rounds = true;
         world
     }
 
     /// Has a put chosen by a fast round, whose Commits reach only these replicas.
-    fn choose_fast(&mut self, committed: &[usize]) {
+    pub(super) fn choose_fast(&mut self, committed: &[usize]) {
         let task = self.start(A, KEY, Put, Level::Serial);
         self.flow(|it| !is_commit(it));
         assert!(self.nodes[A].view(KEY).fast_ballot().is_some());
@@ -39,12 +39,12 @@ impl World {
         self.only(task, committed);
     }
 
-    fn move_to(&mut self, nodes: &[usize]) {
+    pub(super) fn move_to(&mut self, nodes: &[usize]) {
         self.retarget(set(nodes), Serial::Global);
         self.spread();
     }
 
-    fn verdict(mut self) -> Option<Violation> {
+    pub(super) fn verdict(mut self) -> Option<Violation> {
         self.end();
         self.history.violation
     }
@@ -126,33 +126,5 @@ fn a_chosen_proposal_survives_while_any_deciding_replica_does() {
         w.make_move(|replicas, epoch| replicas.give_up(epoch, &gone));
         w.move_to(&Vec::from_iter(lost..count));
         assert_eq!(w.verdict(), None, "{lost} of {count} are lost");
-    }
-}
-
-/// A salvage (2.5) lets any replicas forget the key and keep voting.
-#[test]
-fn a_salvage_loses_a_chosen_proposal_only_if_no_intact_replica_has_committed_it() {
-    let subsets = || (0..8).map(|bits| Vec::from_iter((A..=C).filter(|it| bits >> it & 1 == 1)));
-    for (committed, salvaged) in subsets().flat_map(|a| subsets().map(move |b| (a.clone(), b))) {
-        let mut w = World::fast(&[A, B, C], None);
-        w.choose_fast(&committed);
-        for node in &salvaged {
-            w.nodes[*node].salvage(KEY);
-        }
-        for (node, peer) in (A..=C).flat_map(|node| (A..=C).map(move |peer| (node, peer))) {
-            w.round(node, peer);
-        }
-        w.end();
-        let held = [A, B, C].map(|it| w.nodes[it].registers[KEY].head().op_id);
-        let is_safe = salvaged.is_empty() || committed.iter().any(|it| !salvaged.contains(it));
-        let expected = if is_safe {
-            w.history.writes[0].op_id
-        } else {
-            held[A]
-        };
-        assert_eq!(
-            held, [expected; 3],
-            "{committed:?} committed, {salvaged:?} salvaged"
-        );
     }
 }

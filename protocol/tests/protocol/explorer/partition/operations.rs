@@ -5,8 +5,8 @@ use std::time::Duration;
 use dunlin_paxos::{Attempt, Config, Context, Ending, Proposer};
 use dunlin_protocol::register::{RegisterReply, RegisterRequest};
 use dunlin_protocol::{
-    Action, Answer, Attributes, Consistency, Content, Level, Millis, Mutation, Now, OpId, Quorums,
-    Record, RecordHead, ReplicaSet, Stamp, Tick,
+    Action, Answer, Attributes, Condition, Consistency, Content, Level, Millis, Mutation, Now,
+    OpId, Quorums, Record, RecordHead, ReplicaSet, Stamp, Tick,
 };
 use dunlin_quorum::{Effect, Read, ReadEnding, Scope, Target, Write, WriteEnding};
 
@@ -23,6 +23,8 @@ const PATIENCE: Tick = Tick(2_000_000_000);
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Does {
     Put,
+    /// Puts a value if there is none. Its level must be `serial`.
+    Create,
     /// Puts a value with this time to live.
     Lease(Duration),
     Delete,
@@ -39,7 +41,7 @@ impl Does {
             ttl_millis: ttl.as_millis() as u64,
         };
         match self {
-            Self::Put => Some(put(Duration::ZERO)),
+            Self::Put | Self::Create => Some(put(Duration::ZERO)),
             Self::Lease(ttl) => Some(put(ttl)),
             Self::Delete => Some(Mutation::Delete),
             Self::Get | Self::Settle(_) => None,
@@ -245,7 +247,7 @@ impl World {
         self.history
             .require(!self.placement.is_off, Violation::Proposer);
         let write = |mutation| Action::Write {
-            conditions: Vec::new(),
+            conditions: Vec::from_iter((it.does == Does::Create).then_some(Condition::Absent)),
             mutation,
         };
         let read = Action::Read { value: true };
@@ -390,6 +392,14 @@ impl World {
             (Ending::Read { record }, _) => {
                 self.answer(task, it, &record.head, !record.head.tombstone)
             }
+            (Ending::ConditionFailed { .. } | Ending::Redraw { .. }, Does::Create) => {
+                if self.history.accepted.values().any(|id| *id == it.op_id) {
+                    self.meet(Case::Withdrawn);
+                }
+                self.history.refused.push(it.op_id);
+                let registers = self.nodes.iter().map(|node| &node.registers[it.key]);
+                registers.for_each(|register| self.history.hold(register));
+            }
             (Ending::Reused, _) => panic!("no operation id was reused"),
             _ => {}
         }
@@ -412,7 +422,7 @@ impl World {
             answered: self.now,
             is_serial: it.target.level == Level::Serial,
             is_everywhere: it.consistency == Consistency::EachQuorum,
-            value_of: is_live.then_some(head.op_id),
+            value_of: is_live.then_some(self.history.write_of(head)),
         };
         self.log(format_args!("{seen:?} of {head:?}"));
         match it.target.scope {

@@ -15,12 +15,15 @@ use super::{FAST, KEYS, NODES, Rule};
 const STEPS: usize = 700;
 /// In seeds with this bit, copies also get blocks.
 pub(super) const BLOCKS: u64 = 1 << 36;
+/// In seeds with this bit, replicas are given up or salvaged, and some writes are conditional.
+pub(super) const LOSSES: u64 = 1 << 37;
 
 /// How often things happen in a schedule.
 struct Schedule {
     rng: Rng,
     has_fast_rounds: bool,
     has_blocks: bool,
+    has_losses: bool,
     /// Percent of the messages.
     lost: u64,
     slow: u64,
@@ -65,6 +68,7 @@ impl Schedule {
         Self {
             has_fast_rounds,
             has_blocks: seed & BLOCKS != 0,
+            has_losses: seed & LOSSES != 0,
             lost: rng.pick(&[2, 10, 20]),
             slow: rng.pick(&[0, 5, 15]),
             serial: rng.pick(&[0, 0, 15, 60]) + 35 * u64::from(has_fast_rounds),
@@ -81,14 +85,62 @@ impl Schedule {
         world.has_fast_rounds = self.has_fast_rounds;
         world.history.checks_cursors = true;
         (0..world.nodes.len()).for_each(|node| world.confirm(node, self.skew()));
-        for _ in 0..steps {
+        // Fast rounds need a placement that stays.
+        let calm = if self.has_losses {
+            self.rng.below(steps)
+        } else {
+            0
+        };
+        let changes = self.changes;
+        for step in 0..steps {
+            self.changes = if step < calm { 0 } else { changes };
             world.pass(Duration::from_millis(self.rng.below(8) as u64));
             if self.rng.chance(10) || !self.deliver(&mut world) {
                 self.begin(&mut world);
             }
+            if self.has_losses {
+                self.create_blindly(&mut world);
+            }
+            if self.has_losses && step >= calm {
+                self.lose(&mut world);
+            }
         }
         world.end();
         world
+    }
+
+    /// Now and then creates a key at a replica that has missed its value.
+    fn create_blindly(&mut self, world: &mut World) {
+        let members = Vec::from_iter(world.placement.members().iter());
+        let (node, key) = (self.rng.pick(&members), self.rng.below(KEYS));
+        let has_value = |node: &usize| !world.nodes[*node].registers[key].head().tombstone;
+        let can_work = world.nodes[node].confirmed.is_some() && !world.placement.is_changing;
+        if can_work && !has_value(&node) && members.iter().any(has_value) && self.rng.chance(25) {
+            let task = world.start(node, key, Does::Create, Level::Serial);
+            // Few operations get through all their rounds by chance. One replica may lag.
+            let slow = self.rng.pick(&members);
+            if self.rng.chance(50) {
+                world.flow(|it| it.task == task && it.replica == node);
+                world.flow(|it| it.task == task && it.replica != slow);
+            }
+        }
+    }
+
+    /// Loses any replicas but one now and then, mostly while a fast proposal awaits its Commit.
+    fn lose(&mut self, world: &mut World) {
+        let members = world.placement.members();
+        let per_mille = if world.has_uncommitted_fast() { 200 } else { 1 };
+        if self.rng.below(1_000) >= per_mille {
+            return;
+        }
+        let survivor = self.rng.pick(&Vec::from_iter(members.iter()));
+        let others = members.iter().filter(|it| *it != survivor);
+        let lost: ReplicaSet = others.filter(|_| self.rng.chance(60)).collect();
+        if self.rng.chance(40) {
+            world.salvage(lost);
+        } else {
+            world.give_up(lost);
+        }
     }
 
     /// Draws the error of a confirmed clock.
@@ -202,6 +254,10 @@ impl Schedule {
     }
 
     fn write(&mut self, world: &mut World, node: usize, key: usize) {
+        if self.has_losses && self.rng.chance(30) {
+            world.start(node, key, Does::Create, Level::Serial);
+            return;
+        }
         let ttl = self.rng.pick(&[Duration::from_millis(200), TIMES.grace]);
         let does = self.rng.pick(&[Does::Put, Does::Lease(ttl), Does::Delete]);
         let level = match self.rng.chance(self.serial) {
@@ -251,7 +307,7 @@ impl Schedule {
         let serial = match regions[..] {
             [] => return self.draw_replicas(present, is_off),
             _ if is_off => Serial::Off,
-            _ if self.rng.chance(30) => Serial::Global,
+            _ if self.rng.chance(if self.has_losses { 70 } else { 30 }) => Serial::Global,
             _ => Serial::Home(self.rng.pick(&regions)),
         };
         (nodes, serial)
@@ -273,6 +329,7 @@ impl Schedule {
         } else if !placement.is_changing
             && near.contains(node)
             && near.len() > 1
+            && !world.history.has_lost
             && self.rng.chance(15)
         {
             // It has lost its data. The others of its region have all that the region confirmed.

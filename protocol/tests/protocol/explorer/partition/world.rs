@@ -99,6 +99,10 @@ pub(super) enum Case {
     FastAccepted,
     /// F5 kept a member from reporting its copy.
     CopyAwaitsFast,
+    /// A write was refused after a replica had accepted it.
+    Withdrawn,
+    /// Only some survivors of a loss held an acknowledged fast proposal.
+    FastSurvived,
 }
 
 impl Case {
@@ -304,6 +308,7 @@ impl World {
         let (fresh, complete) = (node.fresh(), node.complete());
         for key in 0..KEYS {
             let head = node.registers[key].head();
+            history.hold(&node.registers[key]);
             let holds = |at: Option<Millis>, counts: &dyn Fn(&Written) -> bool| {
                 at.is_none_or(|at| history.allows(key, &head, (at, self.now), counts))
             };

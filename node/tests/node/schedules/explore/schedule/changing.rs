@@ -42,7 +42,7 @@ impl World {
         }
         for node in self.nodes() {
             let topology = self.net.nodes[node].placement().topology();
-            if topology.member(id(node)).is_none() {
+            if topology.member(id(node)).is_none() || self.net.stopped.contains(&node) {
                 self.lose(node);
             }
         }
@@ -150,13 +150,18 @@ impl World {
         members.asked = Some((request, asked));
     }
 
+    /// A node that starts is connected to all others, but a lost machine accepts no connection.
+    pub(super) fn disconnect_lost(&mut self) {
+        let lost = self.members.iter().flat_map(|it| it.lost.clone());
+        for node in Vec::from_iter(lost) {
+            self.net.lose(node);
+        }
+    }
+
     /// Tells everybody about a node that has started.
     fn begun(&mut self, new: usize) {
-        let members = self.members.get_or_insert_default();
-        members.joining = None;
-        for lost in members.lost.clone() {
-            self.net.lose(lost);
-        }
+        self.members.get_or_insert_default().joining = None;
+        self.disconnect_lost();
         let (now, wall) = (self.net.now(0).tick, self.net.wall());
         for client in &mut self.clients {
             client.session.welcomed(id(new), now, now, wall);
@@ -204,6 +209,7 @@ impl World {
             let asked = asked.find(|node| *node != away).expect("several nodes");
             self.check(asked, read(KEY, Level::Quorum));
             self.net.restart(away);
+            self.disconnect_lost();
             self.net.let_go();
             self.recover();
         }

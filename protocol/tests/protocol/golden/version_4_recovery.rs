@@ -1,0 +1,38 @@
+//! The bytes of the messages for a recovery, which wire version 4 adds.
+
+use dunlin_protocol::message::{ClientReply, ClientRequest, RecoveryStatus, ReplyBody, Unit};
+use dunlin_protocol::{Epoch, Key, KeyspaceId, Millis, NodeId, PartitionId};
+
+use super::check;
+
+const GOLDEN: &str = include_str!("../../../../compat/snapshots/wire-4-recovery.txt");
+
+#[test]
+fn messages_are_what_they_were() {
+    let unit = Unit {
+        keyspace: KeyspaceId(5),
+        partition: PartitionId(6),
+    };
+    let key = (unit, Key::new("k").expect("short"));
+    check(
+        (GOLDEN, "ClientRecovery"),
+        &[None, Some(key.clone())].map(ClientRequest::Recovery),
+        ClientRequest::write,
+        ClientRequest::read,
+    );
+    let mut status = RecoveryStatus::default();
+    (status.strangers, status.is_stuck, status.undecided) = (vec![NodeId(7)], true, vec![key]);
+    let reply = ClientReply {
+        now: Millis(1),
+        held_micros: 2,
+        quorum_micros: 3,
+        epoch: Epoch(4),
+        body: ReplyBody::Recovery(status.into()),
+    };
+    check(
+        (GOLDEN, "RecoveryReply"),
+        &[reply],
+        ClientReply::write,
+        ClientReply::read,
+    );
+}
