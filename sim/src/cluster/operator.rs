@@ -80,6 +80,23 @@ impl Net {
         Ok(world.join(Some(node)).await.ok_or(NO_SPARE)?)
     }
 
+    /// Lets the next spare machine take the place of a running member, and waits until that has
+    /// left.
+    #[doc(hidden)]
+    pub async fn exchange_node(&self, node: usize) {
+        self.note(format!("an operator exchanges node {node}"));
+        self.world().take_over(Some(node), false).await;
+        while self.world().members().contains(&node) {
+            self.sleep(LOOK).await;
+        }
+    }
+
+    /// Returns the machines that have not stopped for good, whatever the topology says.
+    #[doc(hidden)]
+    pub fn running(&self) -> Vec<usize> {
+        self.world().members()
+    }
+
     /// Waits until no data moves between nodes. Unlike [`healed`](Self::healed), it ends no fault.
     pub async fn rebalanced(&self) {
         while !self.world().is_settled() {

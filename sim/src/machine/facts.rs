@@ -45,6 +45,8 @@ pub(crate) struct Facts {
     pub(crate) collections: Vec<Collected>,
     pub(crate) adoptions: Vec<Adoption>,
     pub(crate) overloaded_at: Option<Tick>,
+    /// When a proposer last made a record that can rule an operation out, as for a retry.
+    pub(crate) ruled_out_at: Option<Tick>,
     /// The proposals that have not been checked yet.
     pub(crate) removals: Vec<Removal>,
     /// The free space that all disks report, if any.
@@ -118,7 +120,10 @@ impl Machine {
         }
     }
 
-    pub(super) fn note_overload(&self, was_met: impl Fn(Mark) -> bool) {
+    pub(super) fn note_marks(&self, was_met: impl Fn(Mark) -> bool) {
+        if was_met(Mark::DecidedNever) || was_met(Mark::DecidedExpiry) {
+            self.facts.borrow_mut().ruled_out_at = Some(self.clock.now());
+        }
         let marks = [
             Mark::TooManyOperations,
             Mark::TooManyAnswers,
@@ -169,6 +174,10 @@ impl Machine {
 
     /// Returns whether a bit has really flipped on the node's volume.
     pub(crate) fn has_flipped(&self) -> bool {
-        self.has_flipped.get()
+        self.flips() > 0
+    }
+
+    pub(crate) fn flips(&self) -> u32 {
+        self.flips.get()
     }
 }

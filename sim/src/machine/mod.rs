@@ -99,8 +99,8 @@ pub(crate) struct Machine {
     refused: RefCell<Option<String>>,
     /// The latest fault that may explain a failure of the disk.
     excuse: Cell<By>,
-    /// Whether a bit has really flipped on the disk.
-    has_flipped: Cell<bool>,
+    /// How many bits have really flipped on the disk.
+    flips: Cell<u32>,
     /// Whether the node may have seen something that looks like rot.
     has_rotted: Cell<bool>,
     /// Since when the node runs on an empty volume.
@@ -175,7 +175,7 @@ impl Machine {
             refused: RefCell::new(None),
             excuse: Cell::new(None),
             has_rotted: Cell::new(false),
-            has_flipped: Cell::new(false),
+            flips: Cell::new(0),
             emptied_at: Cell::new(None),
             was_impersonated: Cell::new(false),
             is_locked_out: Cell::new(false),
@@ -294,7 +294,7 @@ impl Machine {
     pub(crate) fn rot(&self) -> bool {
         self.has_rotted.set(true);
         let has_flipped = self.hardware().rot();
-        self.has_flipped.set(self.has_flipped.get() || has_flipped);
+        self.flips.update(|it| it + u32::from(has_flipped));
         has_flipped
     }
 
@@ -337,7 +337,7 @@ impl Machine {
                 if was_met(Mark::TopologyAdopted) {
                     self.remark_topology();
                 }
-                self.note_overload(&was_met);
+                self.note_marks(&was_met);
                 let hit = self.hunted.borrow().iter().position(|(m, _)| was_met(*m));
                 if let Some(hit) = hit {
                     let (_, fault) = self.hunted.borrow_mut().remove(hit);

@@ -172,7 +172,7 @@ impl Machine {
         let bit = 8 * place.offset() + hardware.random.between(bits / 2, bits - 1);
         hardware.disk().flip_bit(&segment.file_name(), bit);
         self.has_rotted.set(true);
-        self.has_flipped.set(true);
+        self.flips.update(|it| it + 1);
         true
     }
 }

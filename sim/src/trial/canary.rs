@@ -34,10 +34,12 @@ fn catchers(canary: Canary) -> &'static [Invariant] {
         }
         Canary::HalfIsEnough => &[Invariant::QuorumsMeet],
         Canary::RenameHasNoFence => &[Invariant::NamesHold],
-        Canary::LossIsUnderstated | Canary::EmptyVolumeFounds => {
+        Canary::LossIsUnderstated | Canary::EmptyVolumeFounds | Canary::RecoveryDropsFastWrite => {
             &[Invariant::WritesLast, Invariant::StaysDeleted]
         }
-        Canary::FailedReadIsDamage => &[Invariant::Recovers],
+        Canary::FailedReadIsDamage | Canary::NoTopologyIsOffered => &[Invariant::Recovers],
+        Canary::RecoverEvictsStrangers => &[Invariant::RecoverIsRight],
+        Canary::RefusalLeavesProposal => &[Invariant::RefusalsHold],
         Canary::ChunksStayRotten => &[Invariant::AllIsWell],
         Canary::ClockStepIsAdopted => &[Invariant::TimeHolds],
         Canary::RemovalTrustsOneView => &[Invariant::RemovalsAreJustified],
@@ -57,6 +59,20 @@ pub(super) fn needs(canary: Canary) -> &'static [Part] {
         Canary::RemovalTrustsOneView => &[Part::AutoRemove],
         _ => &[],
     }
+}
+
+/// Returns the only parts of the seeds with a canary whose chance is too rare in the ordinary mix.
+pub(super) fn only(canary: Canary) -> Option<&'static [Part]> {
+    Some(match canary {
+        Canary::NoTopologyIsOffered | Canary::RecoverEvictsStrangers => {
+            &[Part::Plain, Part::Members]
+        }
+        Canary::RecoveryDropsFastWrite => &[Part::Serial, Part::Recover],
+        Canary::RefusalLeavesProposal => {
+            &[Part::Plain, Part::Serial, Part::Partitions, Part::Crashes]
+        }
+        _ => return None,
+    })
 }
 
 /// Returns the violation by which a canary's own check has caught it. Others do not count.

@@ -50,6 +50,10 @@ pub(super) enum Invariant {
     RemovalsAreJustified,
     /// It does take such a node.
     DeadNodesGo,
+    /// A write that was refused never takes effect.
+    RefusalsHold,
+    /// `recover` gives up nothing while members that it lacks can reach it, and one run is enough.
+    RecoverIsRight,
 }
 
 impl Invariant {
@@ -78,6 +82,8 @@ impl Invariant {
             Self::QuorumsMeet => "successive quorums do not intersect",
             Self::TimeHolds => "the cluster adopts a wrong time",
             Self::RemovalsAreJustified => "a node is removed although that is forbidden",
+            Self::RefusalsHold => "a refused write takes effect",
+            Self::RecoverIsRight => "recover does the wrong thing",
             Self::DeadNodesGo => "a dead node is not removed",
         }
     }

@@ -114,7 +114,11 @@ impl Trial {
     /// Plants a bug.
     pub fn with_canary(mut self, canary: Canary) -> Self {
         self.canary = Some(canary);
-        self.with(canary::needs(canary))
+        let Some(only) = canary::only(canary) else {
+            return self.with(canary::needs(canary));
+        };
+        let others = Vec::from_iter(Part::ALL.iter().copied().filter(|it| !only.contains(it)));
+        self.with(only).without(&others)
     }
 
     /// Takes the bug out again. Seeds keep the parts that it gave them.

@@ -5,11 +5,12 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
-use dunlin_protocol::{Tick, Times};
+use dunlin_protocol::{OpId, Status, Tick, Times};
 
 use super::invariant::Invariant;
 use super::journal::Journal;
 use super::journal::facts::{Facts, Look, Move};
+use super::journal::op_record::OpRecord;
 use crate::faults::Kind;
 use crate::machine::clock::EPOCH;
 use crate::world::World;
@@ -196,4 +197,17 @@ fn unsynced_since(world: &World, node: usize, at: Tick, interval: Duration) -> T
         };
     }
     since
+}
+
+/// Checks that no replica holds a write that its only proposer has just refused. That replica could
+/// survive alone (docs/protocol.md 1.5).
+pub(super) fn check_withdrawn(journal: &Journal, write: &OpRecord, id: OpId) {
+    if write.outcome.status != Status::PreconditionFailed || write.may_be_retried || id.is_zero() {
+        return;
+    }
+    let seen = journal.observations(write.intent.key).into_iter();
+    for holder in seen.filter(|it| it.pending.is_some_and(|(_, head)| head.op_id == id)) {
+        let how = format!("node {} still holds it: {write}", holder.node);
+        journal.fail(Invariant::RefusalsHold.broken(how));
+    }
 }

@@ -69,7 +69,12 @@ pub(super) async fn verify(journal: &Journal, client: &Client, space: usize) {
     let attempt = async || -> Result<Vec<usize>> {
         // An acknowledged serial write may exist only as pendings, which are no records yet.
         let mut decided = keys.clone();
-        decided.retain(|key| journal.observations(*key).iter().all(|it| !it.has_pending));
+        decided.retain(|key| {
+            journal
+                .observations(*key)
+                .iter()
+                .all(|it| it.pending.is_none())
+        });
         let found = client
             .compare_replicas(Some(&journal.name_of(space)), |_| ())
             .await?;

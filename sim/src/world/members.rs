@@ -91,9 +91,18 @@ impl World {
     /// its place. Returns the number of the new node, or `None` if none [can join](Self::can_join).
     /// If that turns out only after the member was lost, it is asked to leave.
     pub(crate) async fn join(self: &Rc<Self>, gone: Option<usize>) -> Option<usize> {
+        self.take_over(gone, true).await
+    }
+
+    /// Like [`join`](Self::join). Unless the member `is_lost`, it hands its data over.
+    pub(crate) async fn take_over(
+        self: &Rc<Self>,
+        gone: Option<usize>,
+        is_lost: bool,
+    ) -> Option<usize> {
         let _turn = self.joining.lock().await;
         let node = self.next_spare()?;
-        if let Some(gone) = gone {
+        if let Some(gone) = gone.filter(|_| is_lost) {
             self.machine(gone).lose();
         }
         let gone = gone.map(|it| NodeId(it as u64));

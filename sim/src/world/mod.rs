@@ -244,6 +244,11 @@ impl World {
         }
     }
 
+    /// Returns when a proposer last made a record that can rule an operation out.
+    pub(crate) fn ruled_out_at(&self) -> Option<Tick> {
+        self.facts.borrow().ruled_out_at
+    }
+
     /// Returns each Drop that a replica has carried out, in order.
     pub(crate) fn collections(&self) -> Vec<Collected> {
         self.facts.borrow().collections.clone()

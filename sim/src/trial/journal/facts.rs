@@ -16,6 +16,8 @@ pub(in crate::trial) struct Facts {
     pub(in crate::trial) keys: Vec<KeyFacts>,
     /// When an operator has accepted that any keyspace, or the topology, loses writes at a quorum.
     pub(in crate::trial) upheavals: Vec<Range<Tick>>,
+    /// When the cluster could first continue after each of these.
+    pub(in crate::trial) resumptions: Vec<Tick>,
     /// For each loss of power, the time in which plain writes may not have been synced yet.
     pub(in crate::trial) unsynced: Vec<Range<Tick>>,
     /// Which virtual machines were paused, and when.
@@ -112,6 +114,8 @@ pub(in crate::trial) struct Loss {
     pub(in crate::trial) is_unrecorded: bool,
     /// The versions that the survivors held.
     pub(in crate::trial) kept: Vec<Stamp>,
+    /// Whether the command said that a refused write to the key may take effect.
+    pub(in crate::trial) is_undecided: bool,
     /// Whether another region has kept all its replicas.
     pub(in crate::trial) spares_a_region: bool,
 }

@@ -24,7 +24,8 @@ pub(in crate::trial) struct Observation {
     /// The record. A pending does not count.
     pub(in crate::trial) head: RecordHead,
     pub(in crate::trial) ballot: Ballot,
-    pub(in crate::trial) has_pending: bool,
+    /// The ballot and the record of the pending proposal.
+    pub(in crate::trial) pending: Option<(Ballot, RecordHead)>,
 }
 
 /// Looks at all running nodes that take themselves for replicas of a key, and can read it.
@@ -67,7 +68,7 @@ pub(in crate::trial) fn observations_in(
             complete: time(complete),
             head: register.head(),
             ballot: register.ballot,
-            has_pending: register.pending.is_some(),
+            pending: register.pending.map(|(ballot, held)| (ballot, held.head)),
         })
     };
     // The watermarks of a paused virtual machine do not age.

@@ -33,6 +33,8 @@ pub(in crate::trial) struct OpRecord {
     pub(in crate::trial) outcome: Outcome,
     /// How often the client sent it.
     pub(in crate::trial) attempts: u64,
+    /// Whether it may have had several proposers, because one has ruled an operation out meanwhile.
+    pub(in crate::trial) may_be_retried: bool,
     /// The outcome query that the user made afterwards.
     pub(in crate::trial) asked: Option<Asked>,
     /// Whether it has to succeed: the cluster was healthy, had room, and allows its level.
@@ -69,6 +71,7 @@ impl OpRecord {
             returned,
             outcome,
             attempts: 1,
+            may_be_retried: false,
             asked: None,
             must_succeed: false,
             is_at_quorum: false,

@@ -42,6 +42,7 @@ impl Findings {
         for key in &facts.keys {
             let case = Case { facts, key };
             case.check_success(&mut findings);
+            case.check_refusals(&mut findings);
             case.check_promises(&mut findings);
             case.check_quorums(&mut findings);
             case.check_grants(&mut findings);

@@ -8,6 +8,7 @@ use super::{Case, Findings};
 use crate::machine::clock::EPOCH;
 use crate::trial::invariant::Invariant;
 use crate::trial::journal::op_record::{OpRecord, is_acknowledged, is_decided, is_told};
+use crate::trial::plan::keys::Usage;
 
 /// How long it may take until all replicas know that a key is serial, in a healthy cluster.
 const TURN: Duration = Duration::from_secs(1);
@@ -47,13 +48,65 @@ impl Case<'_> {
             }
             let contradicts = match status {
                 Status::NotApplied => told == Status::Ok && !self.may_be_lost(op, asked.returned),
-                Status::Ok => told != Status::Ok && is_decided(told),
+                Status::Ok => {
+                    told != Status::Ok && is_decided(told) && !self.may_return(op, asked.returned)
+                }
                 _ => false,
             };
-            if contradicts && !self.key.lost_quorum(&(op.invoked..asked.returned)) {
+            if contradicts {
                 findings.add(Invariant::OutcomesHold, self, op.to_string());
             }
         }
+    }
+
+    /// Checks that no read returns the value of a refused write. The history has a gap at each
+    /// accepted loss, and this check has none.
+    pub(super) fn check_refusals(self, findings: &mut Findings) {
+        let is_refused = |it: &&OpRecord| {
+            it.bytes().is_some() && it.settled() != Status::Ok && !it.settled().is_indefinite()
+        };
+        // Edits make values that a put may have, too.
+        let reads = self.key.ops.iter().filter(|it| it.has_read());
+        let reads = reads
+            .filter(|_| !self.key.losses.is_empty() && self.key.subject.usage != Usage::Edited);
+        for read in reads {
+            let writes = self.key.ops.iter().filter(|it| it.mutation().is_some());
+            let same = Vec::from_iter(writes.filter(|it| it.bytes() == read.bytes()));
+            if let [write] = same[..]
+                && is_refused(&write)
+                && !self.may_return(write, read.returned)
+                && !self.was_undone(write, read)
+            {
+                findings.add(Invariant::RefusalsHold, self, format!("{write}\n{read}"));
+            }
+        }
+    }
+
+    /// Whether a refusal may have been lost by this time, while its write was pending.
+    fn may_return(self, write: &OpRecord, by: Tick) -> bool {
+        let is_queried = write.outcome.status.is_indefinite();
+        let asked = write.asked.as_ref().filter(|_| is_queried);
+        let refused = asked.map_or(write.returned, |it| it.returned);
+        let losses = self.key.losses.iter();
+        let mut losses = losses.filter(|it| it.time.start <= by && write.invoked <= it.time.end);
+        losses.any(|it| {
+            if it.is_rollback() {
+                (write.invoked..refused).contains(&it.fresh)
+            } else {
+                // Only another proposer can refuse a write that a replica still holds (1.5).
+                it.is_undecided && (write.may_be_retried || is_queried)
+            }
+        })
+    }
+
+    /// Whether a read shows what lost replicas had applied, before the survivors refused a retry.
+    fn was_undone(self, write: &OpRecord, read: &OpRecord) -> bool {
+        let refused = write
+            .asked
+            .as_ref()
+            .map_or(write.returned, |it| it.returned);
+        let mut losses = self.key.losses.iter();
+        losses.any(|it| it.has_quorum && read.invoked <= it.time.end && it.time.start <= refused)
     }
 
     /// Returns whether the key may have become serial during a plain write, or so shortly before it

@@ -355,6 +355,26 @@ fn a_write_that_a_survivor_holds_is_not_lost() {
 }
 
 #[test]
+fn a_refused_write_returns_only_after_a_retry_and_if_its_key_was_named() {
+    for (may_be_retried, is_undecided) in [(false, true), (true, false), (true, true)] {
+        let refused = OpRecord {
+            outcome: Outcome::of(Status::PreconditionFailed),
+            may_be_retried,
+            ..write(5, Level::Serial, vec![Condition::Absent], value(5, 0))
+        };
+        let mut facts = facts(vec![put(1, Level::Serial), refused, read(30, Some(5))]);
+        facts.keys[0].losses.push(Loss {
+            is_undecided,
+            regions: [String::new()].into(),
+            ..loss(true, 0)
+        });
+        let found = Findings::of(&facts).violations;
+        let is_caught = found.iter().any(|it| RefusalsHold.is_broken_in(&it.what));
+        assert_eq!(is_caught, !(may_be_retried && is_undecided));
+    }
+}
+
+#[test]
 fn a_loss_of_power_takes_only_plain_writes_that_were_not_synced() {
     for (level, since, broken) in [
         (Level::Quorum, 4, None),

@@ -1,5 +1,7 @@
 //! `Operator`: changes members and keyspaces while the cluster is in use and in trouble.
 
+mod absence;
+mod accidents;
 mod auto_remove;
 mod lost_values;
 mod recovery;
@@ -12,7 +14,8 @@ use std::rc::Rc;
 use dunlin_client::Client;
 use dunlin_protocol::{KeyspaceId, KeyspaceSettings, NodeId, Serial, Status, Version};
 
-use self::recovery::Accident;
+use self::accidents::Accident;
+use self::recovery::Run;
 use super::journal::Journal;
 use super::part::Part;
 use super::plan::rule::Rule;
@@ -22,8 +25,12 @@ use crate::world::World;
 pub(super) struct Operator {
     journal: Rc<Journal>,
     pub(super) client: Client,
-    /// The first loss of machines in this round.
+    /// The first loss of machines in this round that no recovery has followed.
     accident: RefCell<Option<Accident>>,
+    /// Whether machines were lost in this round.
+    has_lost: Cell<bool>,
+    /// What the last successful `recover` has dealt with.
+    last_run: RefCell<Option<Run>>,
     /// Held during a recovery or a rollback.
     recovering: tokio::sync::Mutex<()>,
     /// The number of names that were made up.
@@ -61,6 +68,8 @@ impl Operator {
             journal,
             client,
             accident: RefCell::default(),
+            has_lost: Cell::default(),
+            last_run: RefCell::default(),
             recovering: Default::default(),
             names: Cell::default(),
         })
@@ -77,6 +86,7 @@ impl Operator {
     /// Makes the changes of a round. One that takes long puts the next ones off.
     pub(super) async fn work(self: Rc<Self>, mut random: Random) {
         self.accident.take();
+        self.has_lost.set(false);
         for (at, part) in &self.journal.round().changes {
             self.journal.until(*at).await;
             if Box::pin(self.change(*part, &mut random)).await {
@@ -147,6 +157,9 @@ impl Operator {
         let has_neighbour = holders
             .iter()
             .any(|it| *it != node && world.region_of(*it) == world.region_of(node));
+        if self.can_strand() && random.chance(0.5) {
+            return Box::pin(self.strand(node)).await;
+        }
         // A cluster that only grew would take ever longer to simulate.
         let has_grown =
             self.journal.plan.is_long && holders.len() > self.journal.plan.layout.founders;

@@ -1,148 +1,43 @@
-//! Machines are lost, and the operator follows the runbooks with the code of the real commands.
+//! After a loss, the operator follows the runbooks with the code of the real commands.
 //! What these say may be lost is noted. All else must survive.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_client::Client;
 use dunlin_node::Node;
 use dunlin_node::admin::loss::{self, Doubt, KeyspaceLoss};
+use dunlin_node::admin::recovery::{Damage, Progress, Undecided};
 use dunlin_node::admin::region_loss::RegionLoss;
 use dunlin_node::admin::{AdminError, Statuses, recovery};
-use dunlin_protocol::phrase::STOP_NODE;
-use dunlin_protocol::{KeyspaceId, NodeId, PartitionId, Replicas, Serial, Tick, Topology};
+use dunlin_protocol::phrase::{STOP_NODE, STRANGERS};
+use dunlin_protocol::{KeyspaceId, NodeId, PartitionId, Replicas, Serial, Stamp, Tick, Version};
 
 use super::Operator;
+use super::accidents::Accident;
 use crate::cluster::Result;
-use crate::faults::Fault;
 use crate::machine::clock::RESYNC;
 use crate::machine::member::Role;
-use crate::random::Random;
+use crate::trial::invariant::Invariant;
 use crate::trial::journal::facts::Loss;
+use crate::trial::journal::observation::Observation;
 use crate::trial::part::Part;
 
 /// The time limit of one request of a command.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(3);
 /// A node that has adopted a time names it if its own clock is 5 s off, which may be off by 1.5 s.
 const NAMED_DEVIATION: Duration = Duration::from_secs(3);
-/// The time after the faults in which most nodes learn their watermarks.
-const WATERMARKS_WITHIN: Duration = Duration::from_secs(5);
 
-/// A loss of machines.
-pub(super) struct Accident {
-    at: Tick,
-    /// The topologies that the nodes had, including the lost ones.
-    known: Vec<Arc<Topology>>,
+/// The damage that a successful `recover` has seen.
+pub(super) struct Run {
+    /// The number of bits that had flipped on all disks when it began.
+    flips: u32,
+    /// The members and their damaged partitions.
+    damaged: BTreeSet<(usize, PartitionId)>,
 }
 
 impl Operator {
-    /// Call this right before machines are lost.
-    pub(super) fn note_accident(&self) {
-        let (at, mut accident) = (self.journal.now(), self.accident.borrow_mut());
-        let accident = accident.get_or_insert(Accident {
-            at,
-            known: Vec::new(),
-        });
-        accident
-            .known
-            .extend(self.world().machines.iter().filter_map(|it| it.topology()));
-        accident
-            .known
-            .extend(self.world().adoptions().pop().map(|it| it.after));
-    }
-
-    pub(in crate::trial) fn has_lost_machines(&self) -> bool {
-        self.accident.borrow().is_some()
-    }
-
-    fn is_lost(&self, node: NodeId) -> bool {
-        self.world()
-            .machines
-            .get(node.0 as usize - 1)
-            .is_none_or(|it| it.role() != Role::Member)
-    }
-
-    /// Whether a replica knows of damage, and a bit has really flipped on its disk.
-    fn is_rotten(&self, node: NodeId, keyspace: KeyspaceId, partition: PartitionId) -> bool {
-        let machine = self
-            .world()
-            .machines
-            .get(node.0 as usize - 1)
-            .filter(|it| it.has_flipped());
-        machine
-            .and_then(|it| it.probe())
-            .is_some_and(|it| it.is_damaged(keyspace, partition))
-    }
-
-    /// Loses machines for good. They may be cut off first, so that only they have the last writes.
-    async fn lose(&self, nodes: &[usize], cut: Fault, random: &mut Random) {
-        // A node that restarts has no watermarks, so under faults the commands seldom vouch.
-        let is_sudden = random.chance(0.4);
-        if is_sudden {
-            let left = self.journal.healed_at().since(self.journal.now());
-            self.journal.net.sleep(left + WATERMARKS_WITHIN).await;
-        }
-        if is_sudden || random.chance(0.5) {
-            let length = random.millis(500, 3_000);
-            self.journal.net.inject(cut.lasting(length));
-            self.journal.net.sleep(length).await;
-        }
-        self.world()
-            .note(format!("the machines {nodes:?} are lost for good"));
-        self.note_accident();
-        nodes.iter().for_each(|it| self.world().machine(*it).lose());
-    }
-
-    pub(super) async fn lose_region(&self, random: &mut Random) -> bool {
-        let regions = self.regions();
-        if regions.len() < 2 {
-            return false;
-        }
-        let (region, _) = regions[random.index(regions.len())];
-        self.lose(
-            &self.world().nodes_in(region),
-            Fault::cut_off(region),
-            random,
-        )
-        .await;
-        self.journal
-            .insist("remove a region", async || self.remove_region(region).await)
-            .await;
-        true
-    }
-
-    pub(super) async fn lose_nodes(&self, random: &mut Random) -> bool {
-        let (mut nodes, regions) = (self.holders(), self.regions());
-        if nodes.len() < 2 {
-            return false;
-        }
-        random.shuffle(&mut nodes);
-        let any = 1 + random.index(nodes.len() - 1);
-        nodes.truncate(random.weighted(&[(1, nodes.len().div_ceil(2)), (1, any)]));
-        // Clients mostly stay with the doomed nodes, which otherwise acknowledge nothing alone.
-        let (members, keeps_clients) = (self.world().members().into_iter(), random.chance(0.75));
-        let cut = Fault::partition(members.filter(|it| nodes.contains(it) != keeps_clients));
-        self.lose(&nodes, cut, random).await;
-        self.journal
-            .insist("recover", async || self.recover().await)
-            .await;
-        for (region, _) in regions {
-            if self
-                .world()
-                .members()
-                .iter()
-                .all(|it| self.world().region_of(*it) != region)
-            {
-                self.journal
-                    .insist("remove a region", async || self.remove_region(region).await)
-                    .await;
-            }
-        }
-        true
-    }
-
     /// Connects anew, as each real command does. An older client may know only lost nodes, or an
     /// epoch that was lost with them.
     pub(super) async fn start_command(&self) -> Result<Client> {
@@ -150,12 +45,13 @@ impl Operator {
     }
 
     /// `dunlin region remove --accept-loss`.
-    async fn remove_region(&self, region: &str) -> Result {
+    pub(super) async fn remove_region(&self, region: &str) -> Result {
         let _alone = self.recovering.lock().await;
         let client = &self.start_command().await?;
-        let loss = Box::pin(RegionLoss::assess(client, region, TIMEOUT)).await?;
+        let loss = Box::pin(RegionLoss::assess(client, region, TIMEOUT)).await;
+        let loss = loss.inspect_err(|it| self.heed(it))?;
         self.say(format!("removes a region: {loss:?}"));
-        self.note_loss(&loss.keyspaces, loss.has_keepers);
+        self.note_loss(&loss.keyspaces, &loss.undecided, loss.has_keepers);
         Box::pin(loss.accept(client, TIMEOUT))
             .await
             .inspect_err(|it| self.heed(it))?;
@@ -164,11 +60,12 @@ impl Operator {
     }
 
     /// `dunlin recover --accept-loss`, if it names only what is really lost.
-    async fn recover(&self) -> Result {
+    pub(super) async fn recover(&self) -> Result {
         let _alone = self.recovering.lock().await;
         let client = &self.start_command().await?;
         let statuses = Statuses::ask(client, client.status().await?, TIMEOUT).await?;
-        let damage = Box::pin(recovery::assess(client, &statuses)).await?;
+        let damage = Box::pin(recovery::assess(client, &statuses)).await;
+        let damage = damage.inspect_err(|it| self.heed(it))?;
         let has_flipped = |node: &NodeId| self.world().machine(node.0 as usize).has_flipped();
         if !damage.gone.iter().all(|it| self.is_lost(*it))
             || !damage.damaged.keys().all(has_flipped)
@@ -184,17 +81,59 @@ impl Operator {
             "gives up {:?} and {:?}: {losses:?}",
             damage.gone, damage.damaged
         ));
-        let salvages = !damage.damaged.is_empty();
-        self.note_loss(
-            &losses,
-            salvages || !damage.topology.keepers.has_quorum(|it| !self.is_lost(it)),
-        );
-        Box::pin(recovery::accept_loss(client, &damage))
+        let (mut run, mut salvages) = (self.begin_run(&damage), !damage.damaged.is_empty());
+        let has_keepers = damage.topology.keepers.has_quorum(|it| !self.is_lost(it));
+        self.note_loss(&losses, &damage.undecided, salvages || !has_keepers);
+        let progress = |step: Progress<'_>| {
+            if let Progress::MoreDamage(more) = step {
+                self.say(format!("also gives up {:?}", more.damaged));
+                self.note_loss(&[], &more.undecided, true);
+                salvages = true;
+            } else if !salvages {
+                self.conclude(client, false);
+            }
+            run.damaged.extend(self.damaged_partitions());
+        };
+        Box::pin(recovery::accept_loss_with(client, &damage, progress))
             .await
             .inspect_err(|it| self.heed(it))?;
-        self.conclude(client, salvages);
+        if salvages {
+            self.conclude(client, true);
+        }
+        self.last_run.replace(Some(run));
         self.journal.act(Part::Recover);
         Ok(())
+    }
+
+    /// Checks that a run of `recover` has a cause that the last one did not have.
+    fn begin_run(&self, damage: &Damage) -> Run {
+        let run = Run {
+            flips: self.world().machines.iter().map(|it| it.flips()).sum(),
+            damaged: self.damaged_partitions(),
+        };
+        if let Some(last) = &*self.last_run.borrow()
+            && damage.gone.is_empty()
+            && last.flips == run.flips
+            && !run.damaged.is_empty()
+            && run.damaged.is_subset(&last.damaged)
+        {
+            let how = format!("it needs a second run for {:?}", damage.damaged);
+            self.journal.fail(Invariant::RecoverIsRight.broken(how));
+        }
+        run
+    }
+
+    fn damaged_partitions(&self) -> BTreeSet<(usize, PartitionId)> {
+        let topology = self.journal.topology();
+        let ids = topology.live_keyspaces().map(|it| it.id);
+        let ids = Vec::from_iter(ids.chain([KeyspaceId::TOPOLOGY]));
+        let members = self.world().members().into_iter();
+        let all = members.flat_map(|node| topology.partitioning.all().map(move |it| (node, it)));
+        all.filter(|(node, partition)| {
+            let is_rotten = |id: &KeyspaceId| self.is_rotten(NodeId(*node as u64), *id, *partition);
+            ids.iter().any(is_rotten)
+        })
+        .collect()
     }
 
     /// Stops new nodes if a command says so. Only the lost nodes may have known of them.
@@ -210,9 +149,27 @@ impl Operator {
         }
     }
 
+    /// Stops the nodes that only lost members knew, once `status` names them.
+    fn stop_strangers(&self) {
+        let (world, topology) = (self.world(), self.journal.topology());
+        let is_listed = |node: &usize| topology.member(NodeId(*node as u64)).is_some();
+        let (members, others): (Vec<_>, Vec<_>) = world.members().into_iter().partition(is_listed);
+        let complaints = members
+            .iter()
+            .filter_map(|it| world.machine(*it).complaint());
+        for complaint in complaints {
+            let named = complaint.split_once(STRANGERS).map_or("", |it| it.0);
+            let named = Vec::from_iter(named.split([' ', ',', ':']).flat_map(str::parse::<usize>));
+            for node in others.iter().filter(|it| named.contains(it)) {
+                self.say(format!("stops node {node}, which the topology lacks"));
+                world.machine(*node).lose();
+            }
+        }
+    }
+
     /// Notes what a command has announced. A key may lose writes at a quorum only if the command
     /// says so of its keyspace, and the key's own replicas bear that out.
-    fn note_loss(&self, told: &[KeyspaceLoss], is_upheaval: bool) {
+    fn note_loss(&self, told: &[KeyspaceLoss], undecided: &Undecided, is_upheaval: bool) {
         let (journal, world) = (&self.journal, self.world());
         self.note_accident();
         let accident = self.accident.borrow();
@@ -220,7 +177,9 @@ impl Operator {
         let has_quorum =
             |it: &KeyspaceLoss| matches!(it.loss, loss::Loss::Home | loss::Loss::Majority);
         if is_upheaval || told.iter().any(has_quorum) {
-            journal.facts.borrow_mut().upheavals.push(*at..Tick::NEVER);
+            let mut facts = journal.facts.borrow_mut();
+            facts.upheavals.push(*at..Tick::NEVER);
+            facts.resumptions.push(journal.now());
         }
         for (key, subject) in journal.plan.keys.iter().enumerate() {
             let (id, topology) = (journal.keyspace_of(key), journal.topology());
@@ -246,7 +205,7 @@ impl Operator {
             let region_of = |node: &NodeId| world.region_of(node.0 as usize);
             let regions =
                 BTreeSet::from_iter(nodes.iter().filter(|it| !is_left(**it)).map(region_of));
-            let vouched = |millis: Option<u64>| match millis.filter(|_| !has_rot) {
+            let vouched = |millis: Option<u64>| match millis {
                 Some(millis) => {
                     Tick(0)
                         + journal
@@ -257,13 +216,20 @@ impl Operator {
                 None => Tick(0),
             };
             let is_old = told.is_some_and(|it| it.doubt == Some(Doubt::OldRelease));
-            let seen = journal.observations(key).into_iter();
-            let sound = seen
-                .filter(|it| it.is_up_to_date && !world.machine(it.node.0 as usize).has_flipped());
+            let mut seen = journal.observations(key);
+            seen.retain(|it| it.is_up_to_date);
+            let is_sound = |it: &&Observation| !world.machine(it.node.0 as usize).has_flipped();
+            let kept = seen
+                .iter()
+                .filter(is_sound)
+                .flat_map(|it| versions_of(it, &seen));
+            let named = undecided.keys.get(&journal.name_of(subject.space));
             let is_unrecorded = *at < journal.facts.borrow().upgraded_at;
             journal.key(key).losses.push(Loss {
                 is_unrecorded,
-                kept: sound.map(|it| it.head.version).collect(),
+                kept: kept.collect(),
+                is_undecided: undecided.has_unlisted
+                    || named.is_some_and(|it| it.contains(&subject.name)),
                 time: *at..Tick::NEVER,
                 has_quorum: is_old || is_harmed && (has_rot || told.is_some_and(has_quorum)),
                 fresh: vouched(told.and_then(|it| it.fresh_millis)),
@@ -274,25 +240,18 @@ impl Operator {
         }
     }
 
-    /// Ends a recovery. After a salvage, and before version 3, a quorum may miss a record until the
+    /// Ends a recovery. In a cluster of an older version, a quorum may miss a record until the
     /// replicas are in sync (docs/protocol.md 2.5).
     fn conclude(&self, client: &Client, has_salvaged: bool) {
         self.say("has recovered the cluster");
         let (now, mut facts) = (self.journal.stamp(), self.journal.facts.borrow_mut());
-        let is_upgraded = self
-            .accident
-            .borrow()
+        let mut accident = self.accident.borrow_mut();
+        let is_upgraded = accident
             .as_ref()
             .is_some_and(|it| facts.upgraded_at < it.at);
-        if is_upgraded && !has_salvaged {
+        if is_upgraded && (!has_salvaged || client.cluster_version() >= Version::RECOVERY) {
             facts.close_losses(now);
-        }
-        // Only the lost nodes may have known that a machine has joined.
-        let topology = client.topology();
-        for node in self.world().members() {
-            if topology.member(NodeId(node as u64)).is_none() {
-                self.world().machine(node).lose();
-            }
+            accident.take_if(|_| client.topology().has_given_up(|it| self.is_lost(it)));
         }
     }
 
@@ -355,8 +314,9 @@ impl Operator {
         loop {
             journal.net.sleep(RESYNC * 2).await;
             self.unlock_volumes().await;
+            self.stop_strangers();
             self.delete_lost_values().await;
-            Box::pin(self.give_up_misled()).await;
+            Box::pin(self.replace_misled()).await;
             // `recover` leaves a member alone that has never run.
             let newcomers = journal.topology().newcomers.clone().into_keys();
             for node in newcomers.filter(|it| {
@@ -425,9 +385,9 @@ impl Operator {
         }
     }
 
-    /// Gives up a node that has used a wrong time which the others never adopted, if its status
-    /// advises to replace it (docs/clocks.md).
-    async fn give_up_misled(&self) {
+    /// Replaces a node that has used a wrong time which the others never adopted, if its status
+    /// advises that (docs/clocks.md).
+    async fn replace_misled(&self) {
         let is_advised = |node: &usize| {
             self.world()
                 .machine(*node)
@@ -447,9 +407,13 @@ impl Operator {
             ));
             self.note_accident();
             self.world().machine(node).lose();
-            self.journal
-                .insist("recover", async || self.recover().await)
-                .await;
+            // If its keys have no other quorum, the change waits for `recover`.
+            let world = self.world().clone();
+            tokio::task::spawn_local(async move {
+                if world.join(Some(node)).await.is_none() {
+                    world.leave(node).await;
+                }
+            });
         }
     }
 
@@ -458,4 +422,18 @@ impl Operator {
         let facts = self.journal.facts.borrow();
         facts.misled_at.is_some() || facts.lead.max(facts.lag) > NAMED_DEVIATION
     }
+}
+
+/// Returns the versions that a recovery must keep of a survivor. A fast proposal may give way to
+/// another survivor's newer record or other proposal, which may be the acknowledged one (1.13, F7).
+fn versions_of(own: &Observation, all: &[Observation]) -> impl Iterator<Item = Stamp> + use<> {
+    let agrees = |other: &Observation| {
+        (other.ballot, other.head.stamp) <= (own.ballot, own.head.stamp)
+            && (other.pending.is_none() || other.pending == own.pending)
+    };
+    let pending = own
+        .pending
+        .filter(|(ballot, _)| !ballot.is_fast() || all.iter().all(agrees));
+    let heads = pending.map(|(_, head)| head).into_iter().chain([own.head]);
+    heads.map(|it| it.version)
 }

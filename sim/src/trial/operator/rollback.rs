@@ -45,6 +45,7 @@ impl Operator {
             .keys
             .iter_mut()
             .for_each(|it| it.losses.push(loss.clone()));
+        facts.resumptions.push(time.end);
         facts.upheavals.push(time);
         true
     }

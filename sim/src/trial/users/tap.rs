@@ -26,6 +26,8 @@ struct State {
 pub(super) struct Heard {
     /// The version of the last operation. The client returns none for a deleted key.
     pub(super) version: Stamp,
+    /// Its id. The client returns none for a failed condition.
+    pub(super) op_id: OpId,
     /// The last id that was ruled out. After a rename, the library itself asks for outcomes.
     pub(super) ruled_out: OpId,
 }
@@ -79,7 +81,7 @@ impl Observer for Tap {
             .remove(&number)
             .expect("an operation ends once");
         let heard = state.heard.entry(key).or_default();
-        heard.version = outcome.version;
+        (heard.version, heard.op_id) = (outcome.version, op_id);
         if outcome.status == Status::NotApplied {
             heard.ruled_out = op_id;
         }

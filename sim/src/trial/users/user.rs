@@ -19,6 +19,7 @@ use crate::trial::journal::op_record::{
 };
 use crate::trial::journal::value::verified;
 use crate::trial::journal::{CHUNK_LEN, Journal, RETRY};
+use crate::trial::observer::check_withdrawn;
 use crate::trial::part::Part;
 use crate::trial::plan::keys::Usage;
 
@@ -294,9 +295,13 @@ impl User {
                 op_id: op_id.max(own_id),
                 has_own_id,
                 attempts,
+                // Stamps run ahead of the time by some nanoseconds.
+                may_be_retried: (journal.net.world().ruled_out_at())
+                    .is_some_and(|at| invoked <= at + Duration::from_millis(1)),
                 must_succeed: self.must_succeed(invoked, status) && !is_refused,
                 ..self.op(intent, (invoked, journal.stamp()), outcome, was_outdated)
             };
+            check_withdrawn(&journal, &op, heard.op_id);
             self.conclude(op, invoked, heard.ruled_out, &mut doubted);
         }
         for op in doubted {

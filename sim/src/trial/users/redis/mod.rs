@@ -197,9 +197,11 @@ impl Callers {
         let first = history.iter().map(|it| it.invoked_at).min();
         let losses = facts.upheavals.iter().filter(|it| Some(it.end.0) >= first);
         let end = losses.map(|it| it.start.0).min().unwrap_or(u64::MAX);
-        // A refusal after the loss describes the survivors. The lost nodes may have applied it.
+        // A refusal after the recovery describes the survivors. The lost nodes may have applied it.
+        let resumed = facts.resumptions.iter().find(|it| it.0 >= end);
+        let resumed = Some(resumed.map_or(u64::MAX, |it| it.0));
         let refused = self.refused.borrow_mut().remove(&key).into_iter().flatten();
-        history.extend(refused.filter(|it| it.returned_at >= Some(end)));
+        history.extend(refused.filter(|it| it.returned_at >= resumed));
         history.retain(|it| it.invoked_at < end);
         for open in history.iter_mut().filter(|it| it.returned_at >= Some(end)) {
             (open.operation.1, open.returned_at, open.is_certain) = (None, None, false);
