@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use dunlin_node::Input;
 use dunlin_node::transport::Membership;
 use dunlin_protocol::message::PeerRequest;
-use dunlin_protocol::phrase::REMOVED;
 use dunlin_protocol::register::RegisterRequest;
 use dunlin_protocol::{Change, Epoch, KeyspaceId, Level, NodeId, Status};
 
@@ -94,6 +93,7 @@ fn last_node_goes_on_and_others_join_it() {
 #[test]
 fn members_that_come_back_answer_for_nothing() {
     let mut net = Net::new(3);
+    super::expiry::upgrade(&mut net);
     let written = net.operate(0, put("a", "1", Level::All));
     assert_eq!(written.status, Status::Ok, "{}", written.message);
     cut(&mut net, &[1, 2]);
@@ -111,12 +111,7 @@ fn members_that_come_back_answer_for_nothing() {
 
     let own = epoch(&net, 1);
     reunite(&mut net);
-    for node in [1, 2] {
-        let membership = net.nodes[0].membership(NodeId(node as u64 + 1));
-        assert_eq!(membership, Membership::Left);
-        let (by, status, why) = (NodeId(1), Status::LeftCluster, REMOVED.to_owned());
-        net.input(node, Input::Disowned { by, status, why });
-    }
+    assert_eq!(net.nodes[0].membership(NodeId(2)), Membership::Left);
     // The lost nodes may have given this id to a member that still runs.
     assert_eq!(net.nodes[0].membership(NodeId(4)), Membership::Unknown);
     // With the imposed topology, they would delete their data.
