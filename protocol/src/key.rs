@@ -30,6 +30,10 @@ impl Key {
     /// Maximum length of a key in bytes.
     pub const MAX_LEN: usize = 4096;
 
+    /// The prefix of the keys of locks.
+    #[doc(hidden)]
+    pub const LOCK: &[u8] = b"lock:";
+
     /// The prefix of *internal keys*, which hold multipart uploads. They share the replicas and
     /// quotas of their keyspace. None of its bytes occurs in UTF-8, so it contains no delimiter.
     #[doc(hidden)]

@@ -11,7 +11,7 @@ use crate::found::{Entry, Found};
 use crate::request::{HOLDER, TOKEN, Write};
 
 /// What stands before the name of a lock in its key.
-pub(super) const PREFIX: &[u8] = b"lock:";
+pub(super) const PREFIX: &[u8] = dunlin_protocol::Key::LOCK;
 /// Attribute with the length of the lease.
 const LEASE: &str = "lock-lease-millis";
 

@@ -135,9 +135,17 @@ impl Call<'_> {
             let mut read = self
                 .ask(keyspace, Action::Read { value: true }, OpId::ZERO)
                 .await;
+            if read.outcome.status == Status::Forbidden {
+                // The right to the former name reveals the version and the expiry of a lock.
+                let head = Action::Read { value: false };
+                read = self.ask(keyspace, head, OpId::ZERO).await;
+                let expires = read.outcome.expires_at.is_some();
+                read.outcome.content = expires.then(claim_without_lease);
+            }
             match read.outcome.status {
                 Status::Ok => {}
                 Status::NotFound | Status::UnknownKeyspace | Status::InvalidLevel => continue,
+                // Nodes before 0.1.2 reveal nothing.
                 Status::Forbidden => {
                     read.outcome = presumed_claim(former, attributes, *ttl_millis);
                     if self.draft.client.cluster_time() > Some(read.outcome.expires_at) {
@@ -202,6 +210,12 @@ impl Call<'_> {
 
 fn has(attributes: &Attributes, wanted: &str) -> bool {
     attributes.0.iter().any(|(name, _)| name == wanted)
+}
+
+/// Returns another holder's claim, which lasts until its key expires.
+fn claim_without_lease() -> Content {
+    let attributes = Attributes(vec![(HOLDER.to_owned(), String::new())]);
+    Content::Value(Bytes::new(), attributes)
 }
 
 /// Returns the claim that a client assumes in a keyspace which it may not read: one with its own

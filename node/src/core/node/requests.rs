@@ -7,7 +7,7 @@ use dunlin_protocol::message::{
     ReplyBody,
 };
 use dunlin_protocol::register::RegisterRequest;
-use dunlin_protocol::{Action, Consistency, Right, Terms};
+use dunlin_protocol::{Action, Consistency, Key, Right, Terms};
 use dunlin_protocol::{
     Change, Epoch, KeyspaceId, NodeId, Now, Operation, Outcome, Rights, Status, Version,
 };
@@ -429,19 +429,23 @@ impl Node {
     }
 
     /// Whether a request asks for the outcome of a write that its client had the right to make,
-    /// under a former name of the keyspace.
+    /// under a former name of the keyspace, or for the version and expiry of a lock there.
     fn settles_under_former_name(&self, rights: &Rights, request: &ClientRequest) -> bool {
         let ClientRequest::Operate(operation) = request else {
             return false;
         };
         let extension = self.gossip.placement().extension();
         let mut names = extension.into_iter().flat_map(|it| &it.former_names);
-        operation.action == Action::Outcome
-            && names.any(|former| {
-                former.keyspace == operation.keyspace
-                    && former.may_cover(operation.op_id.wall())
-                    && rights.check(&former.name, Right::Write).is_ok()
-            })
+        names.any(|former| {
+            let is_covered = match operation.action {
+                Action::Outcome => former.may_cover(operation.op_id.wall()),
+                Action::Read { value: false } => operation.key.as_bytes().starts_with(Key::LOCK),
+                _ => false,
+            };
+            is_covered
+                && former.keyspace == operation.keyspace
+                && rights.check(&former.name, Right::Write).is_ok()
+        })
     }
 
     /// Returns the refusal of a request for which the client lacks the right.

@@ -134,3 +134,30 @@ fn the_lock_is_held_until_all_processes_have_ended() {
     assert!(said.contains("(KEYSPACE_FULL)"), "{said}");
     dev.stop();
 }
+
+#[test]
+fn a_longer_lease_is_respected_after_a_swap_without_access_to_the_old_keyspace() {
+    let home = Home::new();
+    let dev = home.dev(1);
+    for line in [
+        "keyspace create live",
+        "keyspace create restored",
+        "certificate client tenant --write live --authority d --out d",
+    ] {
+        home.dunlin(line).expect(0);
+    }
+    let context = std::fs::read_to_string(home.path("d/context.toml")).expect("it is there");
+    let context = context.replace("client", "tenant");
+    std::fs::write(home.path("d/tenant.toml"), context).expect("written");
+    let (mut holder, _) = hold(&home, "--keyspace live --ttl 10m", "TOKEN; sleep 600");
+    home.dunlin("keyspace rename live old").expect(0);
+    home.dunlin("keyspace rename restored live").expect(0);
+    let tenant = "--context d/tenant.toml --keyspace live --ttl 2s";
+    home.dunlin(&format!("lock a {tenant} --wait 5s -- true"))
+        .expect(4);
+    home.dunlin(&format!("lock b {tenant} --no-wait -- true"))
+        .expect(0);
+    holder.signal(Signal::TERM);
+    holder.end();
+    dev.stop();
+}

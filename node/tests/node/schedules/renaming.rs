@@ -195,12 +195,17 @@ fn no_quorum_answers_under_a_name_that_is_free() {
 }
 
 #[test]
-fn the_right_to_a_former_name_only_settles_writes_from_before() {
+fn the_right_to_a_former_name_only_settles_earlier_writes_and_dates_locks() {
     let mut net = at_version(1, Version::FORMER_NAMES);
     let keyspace = net.create_keyspace("live", 1);
     assert_eq!(rename(&mut net, keyspace, "old").status, Status::Ok);
     let query = || operation("k", Action::Outcome, Level::Serial);
+    let head = |key| operation(key, Action::Read { value: false }, Level::Serial);
     let cases = [
+        (0, "live", head("lock:k"), Status::NotFound),
+        (0, "other", head("lock:k"), Status::Forbidden),
+        (0, "live", head("k"), Status::Forbidden),
+        (0, "live", read("lock:k", Level::Serial), Status::Forbidden),
         (0, "live", query(), Status::NotApplied),
         (0, "other", query(), Status::Forbidden),
         (0, "live", increment("k"), Status::Forbidden),
