@@ -132,6 +132,7 @@ impl Client {
 
 impl DeletePrefix {
     /// Sets the consistency level of the deletes. The default is the keyspace's write level.
+    /// The keys are listed at least as strongly, whatever the keyspace's read level is.
     pub fn consistency(mut self, consistency: impl Into<Option<Consistency>>) -> Self {
         self.deletion.consistency = consistency.into();
         self
@@ -140,9 +141,7 @@ impl DeletePrefix {
     /// Lists the keys that [`run`](Self::run) would delete.
     #[doc(hidden)]
     pub fn keys(&self) -> Result<Pages, Error> {
-        // An isolated region can list its keys only at a region-aware level.
-        let regional = self.deletion.consistency.filter(|it| it.level().is_none());
-        Ok(self.scan()?.consistency(regional).pages())
+        Ok(self.scan()?.pages())
     }
 
     /// Deletes all keys in any order, also for an empty prefix.
@@ -177,8 +176,7 @@ impl DeletePrefix {
     ) -> DeleteReport {
         self.deletion.client.is_background |= timeout >= PACED_SLICE;
         let scanned = async {
-            let scan = narrow(self.scan()?).consistency(self.deletion.consistency);
-            let pages = scan.sorted().timeout(timeout).pages();
+            let pages = narrow(self.scan()?).sorted().timeout(timeout).pages();
             self.deletion.slice(pages, timeout, hooks).await
         };
         self.deletion.report.scan_error = scanned.await.err();
@@ -187,6 +185,7 @@ impl DeletePrefix {
 
     fn scan(&self) -> Result<Scan, Error> {
         let scan = self.deletion.client.scan().prefix(self.prefix.clone()?);
+        let scan = scan.consistency(self.deletion.consistency).before_writes();
         Ok(scan.keys_only().page_size(PAGE))
     }
 }

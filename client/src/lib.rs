@@ -164,6 +164,7 @@ mod hot;
 mod inspection;
 mod jitter;
 mod keyspaces;
+mod levels;
 #[cfg(feature = "load")]
 pub mod load;
 mod lock;

@@ -1,23 +1,20 @@
 //! `Scan`: lists the keys of a keyspace, one by one or page by page.
 
+mod fetching;
+
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
-use dunlin_protocol::message::{
-    ClientRequest, Direction, ReplyBody, ScanCursor, ScanPage, ScanRequest,
-};
-use dunlin_protocol::{Action, Consistency, Version};
-use dunlin_protocol::{Canary, Epoch, KeyspaceId, Level, Stamp, Status};
+use dunlin_protocol::message::{Direction, ScanCursor, ScanRequest};
+use dunlin_protocol::{Consistency, KeyspaceId, Level, Stamp, Status, Version};
 use futures_core::Stream;
 use tokio::time::Instant;
 
-use crate::Boxed;
 use crate::background::bytes_of;
 use crate::client::Client;
-use crate::core::Core;
 use crate::count::Count;
 use crate::error::Error;
 use crate::found::Entry;
@@ -81,6 +78,7 @@ pub struct Pages {
     turn: Option<usize>,
     /// `None` for the keyspace's default.
     consistency: Option<Consistency>,
+    purpose: Purpose,
     /// Number of entries that may still come.
     left: u64,
     timeout: Duration,
@@ -101,6 +99,15 @@ enum Kind {
     Sorted(Direction),
     /// No entries. This is the number of keys so far.
     Count(u64),
+}
+
+/// What the consistency of a scan applies to.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Purpose {
+    /// The scan itself.
+    Read,
+    /// The writes that depend on the scan.
+    Write,
 }
 
 /// Where a scan's next entry comes from.
@@ -143,6 +150,7 @@ impl Scan {
             has_own_size: false,
             turn: None,
             consistency: None,
+            purpose: Purpose::Read,
             left: u64::MAX,
             timeout,
             has_own_timeout: false,
@@ -178,6 +186,14 @@ impl Scan {
     #[deprecated(note = "use `consistency`")]
     pub fn level(self, level: impl Into<Option<Level>>) -> Self {
         self.consistency(level.into().map(Consistency::from))
+    }
+
+    /// Reads strongly enough for writes that depend on the result, such as deletes of the listed
+    /// keys. The scan's [consistency](Self::consistency) is then that of the writes.
+    #[doc(hidden)]
+    pub fn before_writes(mut self) -> Self {
+        self.pages.purpose = Purpose::Write;
+        self
     }
 
     /// Returns only keys with this prefix.
@@ -443,136 +459,6 @@ impl Pages {
             Kind::Count(keys) => keys,
             Kind::Unsorted | Kind::Sorted(_) => 0,
         }
-    }
-
-    async fn fetch(&mut self, deadline: Instant) -> Result<ScanPage, Error> {
-        // A scan stays with its keyspace under any name, unless its client is pinned.
-        if self.known && self.client.pin.is_none() {
-            return self.fetch_once(deadline, false).await;
-        }
-        let client = self.client.clone();
-        loop {
-            let binding = client.bind(time_until(deadline)).await?;
-            self.request.keyspace = binding.keyspace;
-            let page = self.fetch_once(deadline, true).await;
-            if page.is_ok() {
-                self.known = true;
-                binding.fix();
-            } else if self.has_lost_name() {
-                continue;
-            }
-            return page;
-        }
-    }
-
-    fn has_lost_name(&self) -> bool {
-        self.client.core.names().holder(self.client.keyspace()) != Some(self.request.keyspace)
-            && !Canary::RenameHasNoFence.is_planted()
-    }
-
-    /// Fails unless the keyspace had the client's name at a node that answered in this epoch. The
-    /// request for a page names no epoch, so the node cannot check that.
-    async fn check_name(&self, epoch: Epoch, deadline: Instant) -> Result<(), Error> {
-        let core = &self.client.core;
-        if epoch > core.topology().epoch {
-            core.saw_epoch(epoch);
-            Box::pin(core.catch_up(time_until(deadline))).await;
-        }
-        if self.has_lost_name() {
-            return Err(Error::keyspace_changed(self.client.keyspace()));
-        }
-        if epoch <= core.topology().epoch {
-            Ok(())
-        } else {
-            Err(Error::refused(
-                Status::ReadTimeout,
-                "the newer topology did not arrive",
-            ))
-        }
-    }
-
-    fn fetch_once(
-        &mut self,
-        deadline: Instant,
-        needs_name: bool,
-    ) -> Boxed<'_, Result<ScanPage, Error>> {
-        Box::pin(async move {
-            let core = &self.client.core;
-            let (keyspace, read) = (self.request.keyspace, Action::Read { value: true });
-            let options = self
-                .client
-                .request_options(self.consistency, keyspace, &read);
-            let consistency = options.consistency;
-            core.check_region(consistency)?;
-            self.request.level =
-                (!options.is_default).then(|| consistency.level().unwrap_or(Level::One));
-            let nodes = match self.kind {
-                Kind::Sorted(_) => core.route_to_sorted(&self.request, consistency, &mut self.turn),
-                Kind::Unsorted | Kind::Count(_) => core.route_to_page(&self.request, consistency),
-            };
-            self.request.seen = core.seen();
-            // Within this time the node sends what it has read so far.
-            let timeout = time_until(deadline);
-            let attempt_timeout = Core::attempt_timeout(timeout, nodes.len());
-            self.request.timeout_millis =
-                u32::try_from(attempt_timeout.as_millis()).unwrap_or(u32::MAX);
-            let mut limit = u32::try_from(self.left).unwrap_or(u32::MAX);
-            if matches!(self.kind, Kind::Unsorted) {
-                limit = limit.min(self.client.step_keys());
-            }
-            let request = ScanRequest {
-                limit: self.request.limit.min(limit),
-                ..self.request.clone()
-            };
-            let observer = core.options().observer.as_deref();
-            let number = observer.map_or(0, |observer| observer.page_began(&request));
-            let request = match (self.kind, consistency.regional()) {
-                (Kind::Unsorted, Some(consistency)) => ClientRequest::ScanAt(request, consistency),
-                (Kind::Unsorted, None) => ClientRequest::Scan(request),
-                (Kind::Sorted(direction), at) if self.attributes_only => {
-                    ClientRequest::ScanAttributes(request, at, direction)
-                }
-                (Kind::Sorted(direction), at) => ClientRequest::ScanSorted(request, at, direction),
-                (Kind::Count(_), at) => ClientRequest::Count(request, at),
-            };
-            let reply = match self.kind {
-                // A count uses the time that it has, so a late answer says nothing about the node.
-                Kind::Count(_) => core.ask(&request, nodes, timeout).await,
-                Kind::Unsorted | Kind::Sorted(_) => core.ask_page(&request, nodes, timeout).await,
-            };
-            let reply = match reply {
-                Ok(reply) if needs_name => {
-                    self.check_name(reply.epoch, deadline).await.map(|()| reply)
-                }
-                reply => reply,
-            };
-            let page = match reply.map(|reply| reply.body) {
-                Ok(ReplyBody::Page(page)) => Ok(page),
-                Ok(ReplyBody::Counted(counted)) if matches!(self.kind, Kind::Count(_)) => {
-                    let keys = counted.keys.min(self.left);
-                    self.kind = Kind::Count(self.counted() + keys);
-                    self.left -= keys;
-                    Ok(ScanPage {
-                        entries: Vec::new(),
-                        next: counted.next,
-                        seen: counted.seen,
-                    })
-                }
-                Ok(ReplyBody::Outcome(outcome)) => Err(Error::of(outcome)),
-                Ok(_) => Err(Error::refused(Status::BadFrame, "the answer is not a page")),
-                Err(error) => Err(error),
-            };
-            if let (Ok(page), Consistency::Session) = (&page, consistency) {
-                let mut history = self.client.history();
-                for entry in &page.entries {
-                    history.note_read((self.request.keyspace, &entry.key), entry.version);
-                }
-            }
-            if let Some(observer) = observer {
-                observer.page_ended(number, page.as_ref().map(|page| page.entries.len()));
-            }
-            page
-        })
     }
 }
 

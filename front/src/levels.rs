@@ -26,6 +26,11 @@ impl Levels {
         self.or(Level::Serial, client)
     }
 
+    /// Returns the consistency of a read on which an unconditional write depends.
+    pub fn read_before_write(self, client: &Client) -> Option<Consistency> {
+        Some(client.level_before_write(self.write(client)))
+    }
+
     fn or(self, default: Level, client: &Client) -> Option<Consistency> {
         self.0
             .or_else(|| (!is_serial_off(client)).then_some(default.into()))

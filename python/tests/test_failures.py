@@ -320,3 +320,15 @@ def test_attributes_survive_a_failover_to_an_old_node(flaky: Client, network: An
     network.faults = [lambda _: httpx.Response(400, json=problem)]
     flaky.put("a", "2", attributes={"user_id": "7"})
     assert network.requests[-1].headers["x-dunlin-attr-user_id"] == "7"
+
+
+def test_a_delete_by_prefix_lists_as_strongly_as_it_writes(cluster: Cluster) -> None:
+    cluster.create_keyspace("strict", "--read-level", "one", "--write-level", "all")
+    with cluster.client("strict", timeout=2) as db:
+        cluster.nodes[2].kill()
+        assert list(db.keys("a")) == []
+        # The dead node may hold a key that the others lack.
+        with pytest.raises(dunlin.DunlinError, match=r"UNAVAILABLE|TIMEOUT"):
+            db.delete_prefix("a")
+    cluster.heal()
+    cluster.drop_keyspace("strict")

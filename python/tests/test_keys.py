@@ -95,6 +95,18 @@ def test_an_update_begins_again_if_somebody_was_faster(db: Client) -> None:
     assert db.get("a") is None
 
 
+def test_an_update_can_keep_the_expiry(db: Client) -> None:
+    db.put("lasting", "1")
+    db.update("brief", lambda _: "1", ttl="1h", keep_ttl=True)
+    for key in ("lasting", "brief"):
+        before = db.get_entry(key).expires_at
+        assert (before is None) == (key == "lasting")
+        assert db.update(key, lambda _: "2", ttl="2h", keep_ttl=True) == b"2"
+        assert db.get_entry(key).expires_at == before
+    db.update("brief", lambda _: "3")
+    assert db.get_entry("brief").expires_at is None
+
+
 def test_mistakes_are_named(db: Client) -> None:
     db.put("text", "abc")
     for mistake, code in [

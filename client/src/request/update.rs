@@ -41,7 +41,7 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_m
 /// ```
 ///
 /// Attributes stay. The new value expires like any other of its keyspace, unless
-/// [`ttl`](Self::ttl) says something else.
+/// [`ttl`](Self::ttl) or [`keep_ttl`](Self::keep_ttl) says something else.
 ///
 /// # Errors
 /// [`Error::Value`] if the value is not a `T`, [`Error::Indefinite`] if nobody can tell whether the
@@ -53,6 +53,7 @@ pub struct Update<'a, T> {
     key: Result<Bytes, ValueError>,
     apply: Box<dyn FnMut(Option<T>) -> Option<T> + Send + 'a>,
     ttl: Option<Duration>,
+    keeps_ttl: bool,
     timeout: Duration,
 }
 
@@ -77,6 +78,7 @@ impl<'a, T> Update<'a, T> {
             key: key.into_bytes(),
             apply: Box::new(apply),
             ttl: None,
+            keeps_ttl: false,
             timeout: client.core.timeout(),
         }
     }
@@ -84,6 +86,13 @@ impl<'a, T> Update<'a, T> {
     /// Lets the new value expire after this time. Zero means never.
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = Some(ttl);
+        self
+    }
+
+    /// Keeps the expiry time of an existing value, or its lack of one. [`ttl`](Self::ttl) then
+    /// applies only if the update creates the value.
+    pub fn keep_ttl(mut self) -> Self {
+        self.keeps_ttl = true;
         self
     }
 
@@ -128,7 +137,10 @@ impl<'a, T: FromBytes + IntoBytes + PartialEq + Send + 'a> Update<'a, T> {
             let write = match new {
                 Some(new) => {
                     let put = self.client.put(&key, new);
-                    self.ttl.into_iter().fold(put, Write::ttl)
+                    match found.as_ref().filter(|_| self.keeps_ttl) {
+                        Some(found) => put.expires_at(found.expires_at),
+                        None => self.ttl.into_iter().fold(put, Write::ttl),
+                    }
                 }
                 None => self.client.delete(&key),
             };

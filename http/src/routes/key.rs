@@ -181,6 +181,12 @@ pub(super) async fn get(
             Query,
             description = "TTL of the value, such as `10s`, or `never`"
         ),
+        (
+            "expires_at_millis" = Option<u64>,
+            Query,
+            minimum = 1,
+            description = "When the value expires, as a read reports it. Excludes `ttl`"
+        ),
         Conditional,
     ),
     request_body(content = Vec<u8>, content_type = "*/*", description = "At most 2 GiB"),
@@ -199,7 +205,11 @@ pub(super) async fn put(
 ) -> Result<Response, Problem> {
     let (head, body) = request.into_parts();
     let mut query = Query::of(head.uri.query())?;
-    let ttl = query.ttl()?;
+    let (ttl, expiry) = (query.ttl()?, query.integer::<u64>("expires_at_millis")?);
+    if expiry.is_some_and(|it| it == 0 || ttl.is_some()) {
+        let message = "give either `ttl`, or an `expires_at_millis` above 0";
+        return Err(Problem::invalid(message));
+    }
     let target = Target::of(head.uri.path())?;
     let mut plan = Plan::of(&app, target.key, &head, query)?;
     let attributes = attributes::of(&head.headers)?;
@@ -220,6 +230,9 @@ pub(super) async fn put(
     }
     if let Some(ttl) = ttl {
         write = write.ttl(ttl);
+    }
+    if let Some(time) = expiry {
+        write = write.expires_at(dunlin_client::Millis(time));
     }
     let mut receipt = None;
     let done = plan.carry_out(&client, write, &mut receipt).await;

@@ -23,6 +23,9 @@ use crate::json::{self, Attribute};
 use crate::problem::{Problem, json_line};
 use crate::request::{Query, Target, prefers, session};
 
+/// Unlike a parameter, a header is ignored by nodes that do not know it.
+const FOR_DELETE: &str = "dunlin-for-delete";
+
 /// Memory for a page and its JSON. A page has 1 MiB, and control characters take six times their
 /// size in JSON.
 const PAGE_BYTES: usize = 8 << 20;
@@ -119,6 +122,10 @@ pub(super) struct Entry {
             "summary" = Option<bool>, Query,
             description = "Only for a stream: with `true`, its last line says that it is complete"
         ),
+        (
+            "Dunlin-For-Delete" = Option<bool>, Header,
+            description = "With `true`, lists the keys like a delete by prefix at `consistency`"
+        ),
     ),
     responses(
         (status = 200, description = "The keys", body = Page),
@@ -160,7 +167,12 @@ pub(super) async fn list(
     let client = session::enter(request.extensions(), client);
     let pass = Pass::bind(request.extensions(), &client, Right::Read);
     bounds.check_keyspace(&client)?;
-    let scan = bounds.scan(&client).consistency(level);
+    let mut scan = bounds.scan(&client).consistency(level);
+    match request.headers().get(FOR_DELETE).map(HeaderValue::as_bytes) {
+        None | Some(b"false") => {}
+        Some(b"true") => scan = scan.before_writes(),
+        Some(_) => return Err(Problem::invalid("Dunlin-For-Delete is `true` or `false`")),
+    }
     let mut scan = match order {
         Some(Order::Ascending) => scan.sorted(),
         Some(Order::Descending) => scan.reverse(),

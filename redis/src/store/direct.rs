@@ -78,7 +78,7 @@ impl Target {
             .client
             .get(key.clone())
             .head_only()
-            .consistency(self.read_level)
+            .consistency(self.client.level_before_write(self.write_level))
             .await?;
         self.settle(self.write(key, None).consistency(self.write_level).await)
             .await?;

@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+use dunlin_client::{Consistency, KeyspaceSettings, RegionSettings, Serial};
+use dunlin_sim::Cluster;
+
 use crate::{ask, check, connect, simulate};
 
 #[test]
@@ -49,6 +52,34 @@ fn a_connection_follows_the_name_of_its_keyspace() {
         check(redis, &table).await;
         admin.drop_keyspace("live").await?;
         check(redis, "GET a => -ERR UNKNOWN_KEYSPACE..").await;
+        Ok(())
+    });
+}
+
+#[test]
+fn deletes_find_a_key_that_the_near_replica_lacks() {
+    let cluster = Cluster::new(3).regions(["eu-west-1", "ap-southeast-1"]);
+    cluster.steady().seeds(0..1).run(async |net| {
+        let (eu, far) = ("eu-west-1", "ap-southeast-1");
+        let regions = RegionSettings::default().serial(Serial::Off);
+        let regions = regions.replicas_in(eu, 2).replicas_in(far, 1);
+        let settings = KeyspaceSettings::default().regions(regions);
+        let settings = settings.read_level(Consistency::LocalOne);
+        let near = net.client_in(eu).await?.in_keyspace("off");
+        near.create_keyspace_with("off", &settings).await?;
+        net.sleep(Duration::from_secs(5)).await;
+        let redis = &mut connect(&net.client_in(far).await?, |it| {
+            it.databases = vec!["off".into()]
+        });
+        check(redis, "GET a => nil").await;
+        for (key, delete) in [("a", "DEL a => :1"), ("b", "FLUSHDB => +OK")] {
+            near.put(key, "crosses the WAN").await?;
+            check(redis, &format!("GET {key} => nil\n{delete}")).await;
+            assert_eq!(
+                near.get(key).consistency(Consistency::EachQuorum).await?,
+                None
+            );
+        }
         Ok(())
     });
 }

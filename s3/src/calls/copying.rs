@@ -113,7 +113,7 @@ impl Call {
             .ok_or_else(|| Code::InvalidArgument.because("x-amz-copy-source must be BUCKET/KEY"))?;
         let bucket = self.bucket(name, Right::Read).await?;
         let mut reserved = self.budget.reserve(Budget::LITTLE).await?;
-        let object = bucket.get(key).await?.ok_or_else(Error::no_such_key)?;
+        let object = bucket.source(key).await?.ok_or_else(Error::no_such_key)?;
         if !is_wanted(&self.head, CONDITIONS, &object)? {
             return Err(Code::PreconditionFailed.because("the source has not changed"));
         }

@@ -124,7 +124,8 @@ impl Bucket {
             .sorted()
             .keys_only()
             .limit(1)
-            .consistency(level);
+            .consistency(level)
+            .before_writes();
         Ok(scan.next().await.transpose()?.is_none())
     }
 

@@ -109,6 +109,12 @@ impl Bucket {
         self.read(key, self.levels.read(&self.client)).await
     }
 
+    /// Like [`get`](Self::get), for the source of a copy.
+    pub async fn source(&self, key: &str) -> Result<Option<Object>> {
+        self.read(key, self.levels.read_before_write(&self.client))
+            .await
+    }
+
     pub(super) async fn read(
         &self,
         key: impl IntoBytes,

@@ -1,6 +1,8 @@
 //! Conditional writes.
 
-use dunlin_client::{Attributes, KeyspaceSettings, RegionSettings, Serial};
+use std::time::Duration;
+
+use dunlin_client::{Attributes, Consistency, KeyspaceSettings, RegionSettings, Serial};
 use dunlin_s3::store::{Bucket, Conditions, Content};
 use dunlin_s3::{Code, Error};
 use dunlin_sim::Cluster;
@@ -97,6 +99,26 @@ fn a_keyspace_without_paxos_refuses_only_conditions() {
             upload.complete(&request).await?
         );
         assert!(!bucket.is_empty().await?);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_copy_reads_its_source_as_strongly_as_it_writes() {
+    let cluster = Cluster::new(3).regions(["eu-west-1", "ap-southeast-1"]);
+    cluster.steady().seeds(0..1).run(async |net| {
+        let (eu, far) = ("eu-west-1", "ap-southeast-1");
+        let regions = RegionSettings::default().serial(Serial::Off);
+        let regions = regions.replicas_in(eu, 2).replicas_in(far, 1);
+        let settings = KeyspaceSettings::default().regions(regions);
+        let settings = settings.read_level(Consistency::LocalOne);
+        let near = net.client_in(eu).await?.in_keyspace("off");
+        near.create_keyspace_with("off", &settings).await?;
+        net.sleep(Duration::from_secs(5)).await;
+        let bucket = Bucket::new(&net.client_in(far).await?.in_keyspace("off"), None);
+        near.put("k", "crosses the WAN").await?;
+        assert!(bucket.get("k").await?.is_none());
+        assert!(bucket.source("k").await?.is_some());
         Ok(())
     });
 }

@@ -278,3 +278,24 @@ fn rare_requests_for_the_topology_get_past_lost_nodes() {
         Err("the client asks only the lost nodes".into())
     });
 }
+
+#[test]
+fn an_update_can_keep_the_expiry() {
+    Cluster::new(1).seeds(0..1).run(async |net| {
+        let (client, hour) = (net.client().await?, Duration::from_secs(3_600));
+        let add = |old: Option<i64>| Some(old.unwrap_or(0) + 1);
+        let expiry = async |key| client.get(key).await.map(|it| it.map(|it| it.expires_at));
+        client.put("lasting", 1).await?;
+        client.update("brief", add).keep_ttl().ttl(hour).await?;
+        for key in ["lasting", "brief"] {
+            let before = expiry(key).await?;
+            assert_eq!(before.map(|it| it.is_some()), Some(key == "brief"));
+            net.sleep(Duration::from_secs(5)).await;
+            let updated = client.update(key, add).keep_ttl().ttl(hour).await?;
+            assert_eq!((updated.value, expiry(key).await?), (Some(2), before));
+        }
+        client.update("brief", add).await?;
+        assert_eq!(expiry("brief").await?, Some(dunlin_client::Millis::NONE));
+        Ok(())
+    });
+}

@@ -87,7 +87,7 @@ const FLOORS: &[(&str, &[&str])] = &[
         "client/src",
         &[
             "auto_remove deletion deprecated inspection load lock",
-            "background changes client comparison count hot keyspaces pinning regions renewal repair request scan upgrade",
+            "background changes client comparison count hot keyspaces levels pinning regions renewal repair request scan upgrade",
             "chunks",
             "connecting",
             "core",

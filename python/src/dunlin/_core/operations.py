@@ -150,12 +150,14 @@ async def update(
     change: Callable[[bytes | None], Value | None],
     *,
     ttl: Ttl | None = None,
+    keep_ttl: bool = False,
 ) -> bytes | None:
     """Atomically replaces a value with `change(value)`, and returns the new value.
 
     `None` means no value, as argument and as result. `change` is called again after a conflict,
     and `ConditionFailed` is raised if conflicts continue until the timeout. The value keeps its
-    attributes, and expires after `ttl`, or else after the keyspace's default TTL.
+    attributes, and expires after `ttl`, or else after the keyspace's default TTL. With `keep_ttl`,
+    an existing value keeps its expiry time or its lack of one, and `ttl` applies only to a new one.
     """
     key, io, backoff = forms.checked_key(key), scope.link.io, Backoff(0.004)
     end = io.now() + scope.timeout - (scope.queued.seconds if scope.queued else 0)
@@ -163,7 +165,7 @@ async def update(
         old = await scope.entry(key, "serial")
         made = change(None if old is None else old.value)
         new = None if made is None else forms.value_bytes(made)
-        if new == (None if old is None else old.value) and (ttl is None or new is None):
+        if new == (None if old is None else old.value) and (ttl is None or keep_ttl or new is None):
             return new
         if old is None:
             item = op.put(key, new or b"", ttl=ttl, if_absent=True)
@@ -176,6 +178,11 @@ async def update(
                 # replaced by now, the write fails.
                 kept = await scope.attributes_of(key, "serial", old.version)
             item = op.put(key, new, ttl=ttl, attributes=kept, if_version=old.version)
+            if keep_ttl and old.expires_at is None:
+                item.fields["ttl"] = "never"
+            elif keep_ttl and old.expires_at is not None:
+                item.fields.pop("ttl", None)
+                item.fields["expires_at_millis"] = str(round(old.expires_at.timestamp() * 1000))
         with suppress(ConditionFailed):
             await scope.write(item)
             return new
@@ -311,7 +318,7 @@ async def delete_prefix(scope: Scope, prefix: Key, **options: Unpack[Range]) -> 
     # The node's route for this takes no idempotency key. If it were repeated at another node, the
     # first copy could delete what is written after this call has returned.
     bounds = ScanOptions(**options, limit=None, order=None)
-    scan, total = Scan(scope, prefix, bounds, keys_only=True), 0
+    scan, total = Scan(scope, prefix, bounds, keys_only=True, for_delete=True), 0
     while True:
         keys: list[str] = []
         while len(keys) < _DELETED_TOGETHER and (entry := await scan.next()) is not None:

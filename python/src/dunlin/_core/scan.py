@@ -48,7 +48,14 @@ def ranged(scope: Scope, prefix: Key, options: Range, known: type) -> Request | 
 class Scan:
     """Each page is a request of its own, so a scan goes on at any node, and may pause for long."""
 
-    def __init__(self, scope: Scope, prefix: Key, options: ScanOptions, keys_only: bool) -> None:
+    def __init__(
+        self,
+        scope: Scope,
+        prefix: Key,
+        options: ScanOptions,
+        keys_only: bool,
+        for_delete: bool = False,
+    ) -> None:
         self._scope, self._level = scope, options.get("level")
         self._left = options.get("limit")
         if self._left is not None and self._left < 0:
@@ -57,6 +64,8 @@ class Scan:
         self._request = ranged(scope, prefix, options, ScanOptions)
         if self._request is not None:
             self._request.query["keys_only"] = str(keys_only)
+            if for_delete:
+                self._request.headers["dunlin-for-delete"] = "true"
             if (order := options.get("order")) is not None:
                 self._request.query["order"] = order
         self._page: deque[dict[str, Any]] = deque()

@@ -154,8 +154,8 @@ class Scope:
             request.headers["content-length"] = str(size)
         for name, wanted in item.fields.items():
             match name:
-                case "ttl":
-                    request.query["ttl"] = wanted
+                case "ttl" | "expires_at_millis":
+                    request.query[name] = wanted
                 case "if_version":
                     request.headers["if-match"] = f'"{wanted}"'
                 case "if_present":
@@ -172,5 +172,5 @@ ONE_CONDITION = "takes at most one condition: `if_version`, `if_absent` or `if_p
 
 def fits_headers(item: Item) -> bool:
     """Whether the headers of a `PUT` can say the conditions."""
-    conditions = item.fields.keys() - {"ttl"}
+    conditions = item.fields.keys() - {"ttl", "expires_at_millis"}
     return len(conditions) <= 1 and conditions <= {"if_version", "if_absent", "if_present"}
