@@ -15,6 +15,7 @@ use crate::faults::{Fault, Kind};
 pub(super) const NAME_USED_AGAIN: &str = "the name of a dropped keyspace is used again";
 pub(super) const DROP_WAITS: &str = "the drop of a keyspace waits for nodes";
 pub(super) const REBUILT: &str = "auto-remove rebuilds the replicas of a node that stays down";
+pub(super) const PREFIX_DELETED: &str = "a delete by prefix removes several keys";
 pub(super) const SECOND_PAGE: &str = "a scan goes on after its first page";
 
 /// A mark that the simulator sees: its name, and whether it was reached.
@@ -148,7 +149,14 @@ fn crash_after(mark: Mark) -> String {
 
 /// Returns the names of all marks.
 pub fn all() -> BTreeSet<String> {
-    let names = [NAME_USED_AGAIN, DROP_WAITS, REBUILT, SECOND_PAGE].into_iter();
+    let names = [
+        NAME_USED_AGAIN,
+        DROP_WAITS,
+        REBUILT,
+        PREFIX_DELETED,
+        SECOND_PAGE,
+    ]
+    .into_iter();
     names
         .chain(OF_OPS.map(|it| it.0))
         .chain(OF_FAULTS.map(|it| it.0))

@@ -4,6 +4,7 @@
 pub(super) mod backups;
 mod batch;
 pub(super) mod call;
+mod deletion;
 pub(super) mod locks;
 #[cfg(feature = "redis")]
 pub(super) mod redis;

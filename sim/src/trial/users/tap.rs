@@ -16,9 +16,20 @@ pub(super) struct Tap {
 #[derive(Debug, Default)]
 struct State {
     begun: u64,
-    /// The key of each operation in flight, and the number that the witness has given it.
-    in_flight: BTreeMap<u64, (Key, u64)>,
+    /// The key of each operation in flight, whether it writes, and its number at the witness.
+    in_flight: BTreeMap<u64, (Key, bool, u64)>,
     heard: BTreeMap<Key, Heard>,
+    /// The operations that have ended, while they are being recorded.
+    recorded: Option<Vec<Recorded>>,
+}
+
+/// An operation that the library has made on its own.
+#[derive(Debug)]
+pub(super) struct Recorded {
+    pub(super) key: Key,
+    pub(super) is_write: bool,
+    pub(super) op_id: OpId,
+    pub(super) outcome: Outcome,
 }
 
 /// What the answers about one key have said.
@@ -45,6 +56,16 @@ impl Tap {
         self.state().heard.clear();
     }
 
+    /// Starts to record every operation that ends.
+    pub(super) fn record(&self) {
+        self.state().recorded = Some(Vec::new());
+    }
+
+    /// Stops recording, and returns the operations.
+    pub(super) fn take_recorded(&self) -> Vec<Recorded> {
+        self.state().recorded.take().unwrap_or_default()
+    }
+
     pub(super) fn heard(&self, key: &Key) -> Heard {
         self.state().heard.get(key).copied().unwrap_or_default()
     }
@@ -58,9 +79,8 @@ impl Tap {
     fn begin(&self, operation: &Operation, number: u64) -> u64 {
         let state = &mut *self.state();
         state.begun += 1;
-        state
-            .in_flight
-            .insert(state.begun, (operation.key.clone(), number));
+        let noted = (operation.key.clone(), operation.action.is_write(), number);
+        state.in_flight.insert(state.begun, noted);
         state.begun
     }
 }
@@ -76,10 +96,18 @@ impl Observer for Tap {
 
     fn ended(&self, number: u64, op_id: OpId, outcome: &Outcome) {
         let mut state = self.state();
-        let (key, number) = state
+        let (key, is_write, number) = state
             .in_flight
             .remove(&number)
             .expect("an operation ends once");
+        if let Some(recorded) = &mut state.recorded {
+            recorded.push(Recorded {
+                key: key.clone(),
+                is_write,
+                op_id,
+                outcome: outcome.clone(),
+            });
+        }
         let heard = state.heard.entry(key).or_default();
         (heard.version, heard.op_id) = (outcome.version, op_id);
         if outcome.status == Status::NotApplied {

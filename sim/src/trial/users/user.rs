@@ -36,8 +36,8 @@ pub(in crate::trial) struct User {
     number: usize,
     /// A client with the present session, and the number of that.
     pub(super) client: Client,
-    session: usize,
-    tap: Arc<Tap>,
+    pub(super) session: usize,
+    pub(super) tap: Arc<Tap>,
     workload: Workload,
     /// Writes of unknown outcome. The user asks about them after the last fault.
     unresolved: Vec<OpRecord>,
@@ -111,6 +111,7 @@ impl User {
         match user_step {
             UserStep::Operate(intent) => Box::pin(self.operate(vec![intent])).await,
             UserStep::Batch(intents) => Box::pin(self.operate(intents)).await,
+            UserStep::DeletePrefix(intent) => Box::pin(self.delete_prefix(intent)).await,
             UserStep::Scan {
                 level,
                 space,

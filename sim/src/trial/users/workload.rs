@@ -43,6 +43,8 @@ pub(super) enum UserStep {
     Operate(Intent),
     /// Reads or writes of different keys, in one keyspace and at one level.
     Batch(Vec<Intent>),
+    /// This delete, for all keys of its key's group.
+    DeletePrefix(Intent),
     Scan {
         level: Consistency,
         space: usize,
@@ -178,6 +180,15 @@ impl Workload {
                 space: subject.space,
                 prefix: subject.prefix.clone(),
             };
+        }
+        if self.has(Part::Scans) && is_group && self.random.chance(0.05) {
+            // The level has to suit all keys of the group.
+            let key = keys
+                .clone()
+                .find(|it| self.usage(*it) != Usage::Plain)
+                .unwrap_or(key);
+            let delete = self.intent(key, Choice::Delete(self.write_level(key)));
+            return UserStep::DeletePrefix(self.vary(delete));
         }
         let first = self.draw(key, burst);
         if self.has(Part::Batches) && !first.action.is_conditional() && self.random.chance(0.35) {
