@@ -124,6 +124,22 @@ tests:
         exp_samples:
           - { labels: '{alertname="DunlinBackupFailed", keyspace="a"}', value: 1 }
 
+  - name: a is never backed up, b is on its first day, and one replica lags for c
+    interval: 1m
+    input_series:
+      - { series: 'dunlin_backup_missing{job="dunlin", node="1", keyspace="a"}', values: 1x1600 }
+      - { series: 'dunlin_backup_missing{job="dunlin", node="1", keyspace="b"}', values: 1x1400 0x200 }
+      - { series: 'dunlin_backup_missing{job="dunlin", node="1", keyspace="c"}', values: 1x1600 }
+      - { series: 'dunlin_backup_missing{job="dunlin", node="2", keyspace="c"}', values: 0x1600 }
+    promql_expr_test:
+      - expr: count by (alertname, keyspace) (ALERTS{alertstate="firing"})
+        eval_time: 23h
+        exp_samples: []
+      - expr: count by (alertname, keyspace) (ALERTS{alertstate="firing"})
+        eval_time: 26h30m
+        exp_samples:
+          - { labels: '{alertname="DunlinBackupMissing", keyspace="a"}', value: 1 }
+
   - name: --follow has stopped for a, the daily backup of b is late, and one replica lags for c
     interval: 1m
     input_series:

@@ -112,8 +112,15 @@ groups:
           summary: The last backup could not save {{ $labels.keyspace }}.
           description: A restore would use its last good run, if there is one. `dunlin status` names the error.
 
+      - alert: DunlinBackupMissing
+        expr: min by (job, keyspace) (dunlin_backup_missing) == 1
+        for: 26h
+        labels: { severity: warning }
+        annotations:
+          summary: The keyspace {{ $labels.keyspace }} has never been backed up.
+          description: Run `dunlin backup create` with a cluster admin's certificate. If the keyspace needs no backup, silence this alert for it.
+
       - alert: DunlinBackupOld
-        # A keyspace that never had a backup has no such metric.
         expr: |
           min by (job, keyspace) (dunlin_backup_age_seconds) > 26 * 3600
             or min by (job, keyspace) (dunlin_backup_age_seconds) > 300

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use dunlin_protocol::KeyspaceId;
 use dunlin_protocol::system::{Backups, FailedBackup};
 use tokio::time::timeout;
 
@@ -41,6 +42,17 @@ pub(super) fn write(page: &mut Page, node: &NodeMetrics, record: Option<&Record>
         "dunlin_backup_follows",
         "1 if the last backup was a run of `--follow`, 0 if not",
         saved().map(|(labels, last)| (labels, f64::from(last.follows))),
+    );
+    let of_users = node.keyspaces.iter();
+    let of_users =
+        of_users.filter(|(id, _)| *id != KeyspaceId::SYSTEM && node.backups_at.is_some());
+    page.gauges(
+        "dunlin_backup_missing",
+        "1 if the keyspace has never been backed up, 0 if it has",
+        of_users.map(|(id, name)| {
+            let is_missing = backups.is_none_or(|it| !it.0.contains_key(id));
+            (vec![("keyspace", name.clone())], f64::from(is_missing))
+        }),
     );
     let mut failed = BTreeMap::from_iter(saved().map(|(labels, _)| (labels, 0.0)));
     let name_of = |id| Some(&node.keyspaces.iter().find(|it| it.0 == id)?.1);

@@ -71,3 +71,21 @@ fn every_metric_of_the_dashboard_and_of_the_alerts_is_served() {
     }
     dev.stop();
 }
+
+#[test]
+fn a_keyspace_counts_as_missing_until_its_first_backup() {
+    let home = Home::new();
+    let dev = home.dev(1);
+    home.dunlin("keyspace create other").expect(0);
+    let missing = || {
+        let text = scrape(&home, 0);
+        let prefix = "dunlin_backup_missing{node=\"1\",keyspace=";
+        let lines = text.lines().filter_map(|it| it.strip_prefix(prefix));
+        Vec::from_iter(lines).join(", ")
+    };
+    assert_eq!(missing(), r#""default"} 1.0, "other"} 1.0"#);
+    home.dunlin("backup create saved --keyspace default")
+        .expect(0);
+    assert_eq!(missing(), r#""default"} 0.0, "other"} 1.0"#);
+    dev.stop();
+}
