@@ -67,7 +67,7 @@ pub enum Error {
     Exists(Vec<String>),
     /// A restore would go on in `default`, where one has stopped long ago.
     #[error(
-        "`default` has keys, and its restore stopped at {}. Resuming would bring back keys that were deleted since. To do that, give `--at {run}`",
+        "`default` has keys, and its restore stopped at {}. Resuming brings back keys that were deleted since, if their tombstones have been collected. To resume anyway, give `--at {run}`",
         utc(*stopped)
     )]
     Stale {

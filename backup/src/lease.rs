@@ -98,7 +98,8 @@ impl Lease {
     }
 }
 
-async fn require(store: &Store, path: &Path) -> Result<(), Error> {
+/// Fails if a file that protects others from a prune is gone.
+pub(crate) async fn require(store: &Store, path: &Path) -> Result<(), Error> {
     if store.exists(path).await? {
         Ok(())
     } else {

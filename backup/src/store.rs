@@ -13,7 +13,7 @@ use dunlin_protocol::Stamp;
 use futures_util::future::ready;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use object_store::path::Path;
-use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt};
+use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, UpdateVersion};
 
 use crate::error::Error;
 use crate::folder;
@@ -160,6 +160,36 @@ impl Store {
         };
         let put = self.with_fallback(|it| &it.takes_puts, put).await;
         put.map(drop).map_err(|e| failed("write", &path, &e))
+    }
+
+    /// Replaces a key file with its own content, unless it is corrupt or gone.
+    pub(crate) async fn upload_again(
+        &self,
+        name: KeyName,
+        is_intact: impl Fn(&[u8]) -> bool,
+    ) -> Result<(), Error> {
+        let path = &name.path();
+        let Some(ObjectMeta { e_tag, version, .. }) = self.meta(path).await? else {
+            return Ok(());
+        };
+        let Some(bytes) = self
+            .whole(path, Kind::Key)
+            .await?
+            .filter(|it| is_intact(it))
+        else {
+            return Ok(());
+        };
+        // The condition keeps this from undoing a concurrent removal.
+        let mode = PutMode::Update(UpdateVersion { e_tag, version });
+        let put = self
+            .objects
+            .put_opts(path, bytes.clone().into(), mode.into());
+        match put.await {
+            Ok(_) | Err(object_store::Error::Precondition { .. }) => Ok(()),
+            // Some servers have no conditional writes.
+            Err(_) if self.exists(path).await? => self.put(name, bytes.into()).await,
+            Err(_) => Ok(()),
+        }
     }
 
     /// Sends a request, and turns to the fallback for good if only that works.

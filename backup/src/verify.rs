@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_protocol::Stamp;
-use futures_util::future::try_join_all;
+use futures_util::future::{BoxFuture, try_join_all};
 use futures_util::{StreamExt, stream};
 
 use crate::catalog::{Catalog, manifests};
@@ -49,12 +49,7 @@ pub async fn verify(store: &Store, most: usize, progress: &Progress) -> Result<V
     let Catalog(mut names) = Catalog::of_one_cluster(store).await?;
     names.truncate(most);
     progress.begin(names.len() as u64);
-    let mut checker = Checker {
-        store,
-        progress,
-        layers: BTreeMap::new(),
-        chunks: BTreeMap::new(),
-    };
+    let mut checker = Checker::new(store, progress);
     let (mut verified, mut damaged) = (Verified::default(), BTreeSet::new());
     let mut read = manifests(store, names);
     while let Some((name, manifest)) = read.next().await {
@@ -92,6 +87,20 @@ pub async fn verify(store: &Store, most: usize, progress: &Progress) -> Result<V
     Ok(verified)
 }
 
+/// Reads every byte of these layers. Returns the first damage of each one that has any.
+pub(crate) fn damaged_layers<'a>(
+    store: &'a Store,
+    heads: Vec<Extent>,
+    progress: &'a Progress,
+) -> BoxFuture<'a, Result<BTreeMap<Extent, Damage>, Error>> {
+    Box::pin(async move {
+        let mut checker = Checker::new(store, progress);
+        checker.check(heads).await?;
+        let first = |(head, found): (_, Vec<_>)| Some((head, found.into_iter().next()?));
+        Ok(checker.layers.into_iter().filter_map(first).collect())
+    })
+}
+
 /// Tells damage from the errors that end the check.
 fn sort_out<T>(result: Result<T, Error>) -> Result<Result<T, Damage>, Error> {
     match result {
@@ -100,7 +109,16 @@ fn sort_out<T>(result: Result<T, Error>) -> Result<Result<T, Damage>, Error> {
     }
 }
 
-impl Checker<'_> {
+impl<'a> Checker<'a> {
+    fn new(store: &'a Store, progress: &'a Progress) -> Self {
+        Self {
+            store,
+            progress,
+            layers: BTreeMap::new(),
+            chunks: BTreeMap::new(),
+        }
+    }
+
     /// Checks the layers that are not known yet.
     async fn check(&mut self, mut heads: Vec<Extent>) -> Result<(), Error> {
         heads.retain(|it| !self.layers.contains_key(it));

@@ -28,6 +28,8 @@ pub(super) struct Base {
     pub(super) owners: Vec<Stamp>,
     /// Whether nothing of it comes from a finished run.
     pub(super) is_full: bool,
+    /// Whether it is that of an unfinished full run of the same keyspaces.
+    pub(super) resumes_full: bool,
     /// The id of the newest run, finished or not.
     pub(super) newest: Stamp,
     /// The keyspace, if no other one is needed.
@@ -53,6 +55,7 @@ impl Base {
             sources: Vec::new(),
             owners: Vec::new(),
             is_full: options.is_full || catalog.0.is_empty(),
+            resumes_full: false,
             newest: finished,
             only,
             looked: (Instant::now(), now),
@@ -75,12 +78,7 @@ impl Base {
             late.retain(|it| it.ended >= from && !heads.contains(it));
             base.take_fuller(store, late).await?;
         }
-        let mut last_full = Stamp::ZERO;
-        if options.is_full {
-            let origins = base.keyspaces.values().map(|saved| saved.origin);
-            last_full = origins.max().unwrap_or_default();
-            (base.keyspaces, base.sources) = Default::default();
-        }
+        let mut claims = Vec::new();
         for Listed { name, .. } in store.list::<LeaseName>().await? {
             let claim = match store.read::<Claim>(name).await {
                 Err(Error::Damaged(_)) => None,
@@ -92,7 +90,22 @@ impl Base {
             if claim.cluster != Some(cluster) {
                 return Err(other_cluster(&name.path()));
             }
-            if options.is_full && !(claim.is_full && name.0 > last_full) {
+            claims.push((name, claim));
+        }
+        let last_full = base.keyspaces.values().map(|saved| saved.origin).max();
+        let is_open = |name: &LeaseName, it: &Claim| it.is_full && Some(name.0) > last_full;
+        let scope = RunName::scope_of(&options.keyspaces);
+        base.resumes_full = last_full.is_some()
+            && claims
+                .iter()
+                .any(|(name, it)| is_open(name, it) && it.scope.is_none_or(|it| it == scope));
+        let is_full = options.is_full || base.resumes_full;
+        if is_full {
+            (base.keyspaces, base.sources) = Default::default();
+            base.is_full = true;
+        }
+        for (name, claim) in claims {
+            if is_full && !is_open(&name, &claim) {
                 continue;
             }
             let is_taken = base.take_higher(claim.reached, name.path());

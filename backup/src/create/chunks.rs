@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use dunlin_client::{Key, Level, Retries, Stamp, Status, boxed};
+use dunlin_client::{Key, Retries, Stamp, Status, boxed};
 use dunlin_protocol::{Manifest, WHOLE_LEN};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::sync::OnceCell;
@@ -177,7 +177,7 @@ impl Pass {
         let read = || {
             self.client
                 .get_stream(key.to_bytes())
-                .consistency(Level::Quorum)
+                .consistency(self.quorum())
         };
         let Some(download) = Retries::within(self.timeout).run(read).await? else {
             return Ok(None);

@@ -1,17 +1,19 @@
 //! [`Backup`]: makes runs.
 //!
-//! A run finds its [base](base), takes a lease, makes a [pass](pass) over the changes of each
-//! keyspace, and stores its manifest. [Merges](merges) go on beside the runs, and keep the layers
-//! few. So do the [retries](retries) of keyspaces that a run has skipped. This part deletes nothing
-//! but its own leases.
+//! A run finds its [base](base), [checks](checks) it, takes a lease, makes a [pass](pass) over the
+//! changes of each keyspace, and stores its manifest. [Merges](merges) go on beside the runs, and
+//! keep the layers few. So do the [retries](retries) of keyspaces that a run has skipped. This part
+//! deletes nothing but its own leases.
 
 mod base;
+mod checks;
 mod chunks;
 mod keyspaces;
 mod merges;
 mod pass;
 mod record;
 mod retries;
+mod scan;
 mod steps;
 mod survey;
 mod trickle;
@@ -25,6 +27,7 @@ use dunlin_protocol::{Epoch, KeyspaceId, Stamp};
 use tokio::time::{Instant, sleep_until};
 
 use self::base::Base;
+use self::checks::Checks;
 use self::chunks::{ChunkLists, Chunks};
 use self::merges::Merges;
 use self::retries::Retries;
@@ -44,6 +47,8 @@ pub struct BackupOptions {
     pub keyspaces: Vec<String>,
     /// Whether the first run reads all keys, and uses no file of a finished run.
     pub is_full: bool,
+    /// Whether the files on which runs build are read, so that corrupt ones are replaced.
+    pub verifies: bool,
     /// Maximum number of bytes that are read from the cluster in a second. 0 means no limit.
     pub bytes_per_second: u64,
     /// The time from the beginning of a run to that of the [next](Backup::next) one.
@@ -61,6 +66,7 @@ impl Default for BackupOptions {
         Self {
             keyspaces: Vec::new(),
             is_full: false,
+            verifies: true,
             bytes_per_second: 64 << 20,
             // A run takes 1 to 4 s, so the newest one began less than 15 s ago.
             period: Duration::from_secs(8),
@@ -85,6 +91,7 @@ pub struct Backup {
     base: Option<Base>,
     /// The run that has not ended. It stays after a failure, so that the next attempt goes on.
     work: Option<Arc<Work>>,
+    checks: Checks,
     merges: Merges,
     chunk_lists: ChunkLists,
     /// For how many milliseconds the keyspaces keep deleted keys, and in which epoch.
@@ -129,6 +136,7 @@ impl Backup {
             options,
             base: None,
             work: None,
+            checks: Checks::default(),
             merges: Merges::default(),
             chunk_lists: ChunkLists::default(),
             kept: Default::default(),

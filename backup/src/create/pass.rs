@@ -70,10 +70,11 @@ impl Checkpoints<'_> {
 }
 
 /// What a lane tells the writer.
-enum LaneEvent {
+pub(super) enum LaneEvent {
     Page(Page),
     /// This token stands for all earlier pages of this lane. It never comes within a partition.
-    Cursor(usize, ChangeToken),
+    /// Without one, the next run reads all keys of the lane.
+    Cursor(usize, Option<ChangeToken>),
     /// The cluster may have lost or undone writes.
     Loss,
     /// A short pass has found too much.
@@ -82,11 +83,11 @@ enum LaneEvent {
 }
 
 /// Records whose chunks are stored.
-struct Page {
-    partition: u16,
-    is_reset: bool,
-    is_last: bool,
-    records: Vec<Record>,
+pub(super) struct Page {
+    pub(super) partition: u16,
+    pub(super) is_reset: bool,
+    pub(super) is_last: bool,
+    pub(super) records: Vec<Record>,
 }
 
 /// What the writer has made of the pages so far.
@@ -148,7 +149,7 @@ impl Pass {
                     written.add(page).await?;
                 }
                 LaneEvent::Cursor(lane, token) => {
-                    written.saved.cursors[lane] = Some(token.to_string());
+                    written.saved.cursors[lane] = token.map(|it| it.to_string());
                     written
                         .uncovered
                         .retain(|it| usize::from(*it) / width != lane);
@@ -181,7 +182,7 @@ impl Pass {
         let saved = written.so_far().await?;
         if was_whole && !written.resets.is_empty() {
             self.progress.note(format!(
-                "{} of the partitions of `{1}` had to be read in full, because replicas were lost or rolled back, or could not list all deletions since the last run. If runs are more than 3 hours apart, keep deletions longer than that: `dunlin keyspace alter {1} --keep-deleted 2d`",
+                "{} of the partitions of `{1}` had to be read in full, because replicas were full, lost or rolled back, or could not list all deletions since the last run. If runs are more than 3 hours apart, keep deletions longer than that: `dunlin keyspace alter {1} --keep-deleted 2d`",
                 written.resets.len(),
                 saved.name
             ));
@@ -209,6 +210,7 @@ impl Pass {
         sender: &mpsc::Sender<LaneEvent>,
     ) -> Result<(), Error> {
         let partitions = (lane * width..(lane + 1) * width).map(|it| PartitionId(it as u16));
+        let mut open = BTreeSet::from_iter(partitions.clone());
         let changes = self.client.changes().partitions(partitions).since(since);
         let mut changes = changes.fresh_since(self.started).timeout(self.timeout);
         if self.limit_bytes.is_some() {
@@ -222,9 +224,17 @@ impl Pass {
             if changes.has_found_loss() {
                 let _ = sender.send(LaneEvent::Loss).await;
             }
-            let Some(page) = page? else {
-                break;
+            let page = match page {
+                Ok(Some(page)) => page,
+                Ok(None) => break,
+                Err(error) if Box::pin(self.is_due_to_full_disks(&error)).await => {
+                    return Box::pin(self.scan(lane, open, sender)).await;
+                }
+                Err(error) => return Err(error.into()),
             };
+            if page.is_last {
+                open.remove(&page.partition);
+            }
             self.trickle.count(asked)?;
             let hides = page.is_reset && self.has_layers;
             if page.changes.is_empty()
@@ -234,7 +244,9 @@ impl Pass {
             {
                 self.progress.step(1);
                 if told.elapsed() >= self.checkpoint_period / 8 {
-                    let _ = sender.send(LaneEvent::Cursor(lane, changes.token())).await;
+                    let _ = sender
+                        .send(LaneEvent::Cursor(lane, Some(changes.token())))
+                        .await;
                     told = Instant::now();
                 }
                 continue;
@@ -264,12 +276,16 @@ impl Pass {
             let is_cursor_due = page.is_last && told.elapsed() >= self.checkpoint_period / 8;
             let _ = sender.send(LaneEvent::Page(page)).await;
             if is_cursor_due {
-                let _ = sender.send(LaneEvent::Cursor(lane, changes.token())).await;
+                let _ = sender
+                    .send(LaneEvent::Cursor(lane, Some(changes.token())))
+                    .await;
                 told = Instant::now();
             }
             self.throttle.pay(bytes).await;
         }
-        let _ = sender.send(LaneEvent::Cursor(lane, changes.token())).await;
+        let _ = sender
+            .send(LaneEvent::Cursor(lane, Some(changes.token())))
+            .await;
         Ok(())
     }
 

@@ -11,6 +11,7 @@ use super::survey::Survey;
 use super::{Backup, Work};
 use crate::error::Error;
 use crate::format::{Choice, Claim, Manifest, Name, RunName};
+use crate::keys::renew_key_files;
 use crate::layer::Segments;
 use crate::lease::Lease;
 use crate::run::Run;
@@ -23,6 +24,9 @@ impl Backup {
         }
         let mut survey = Box::pin(self.survey()).await?;
         self.retries.retain(&survey.keyspaces).await;
+        if self.work.is_none() {
+            Box::pin(self.check_base(&survey.keyspaces)).await?;
+        }
         let id = self.draw_id();
         let work = self.work(id).await?;
         Box::pin(self.read_keyspaces(id, &work, &mut survey, is_last)).await?;
@@ -108,6 +112,10 @@ impl Backup {
             Some(base) => base.adopt_full_runs(&self.store, cluster, now).await?,
             None => {
                 let base = Base::find(&self.store, cluster, &self.options, self.only, now).await?;
+                if base.resumes_full && !std::mem::replace(&mut self.options.is_full, true) {
+                    self.progress
+                        .note("this run resumes an unfinished full backup".to_owned());
+                }
                 self.base.insert(base).newest
             }
         };
@@ -151,6 +159,7 @@ impl Backup {
         let claim = Claim {
             cluster: Some(self.client.topology().cluster),
             is_full: base.is_full,
+            scope: Some(RunName::scope_of(&self.options.keyspaces)),
             layers: layers.clone(),
             owners: base.owners.clone(),
             ..Claim::default()
@@ -163,6 +172,14 @@ impl Backup {
         {
             lease.release().await;
             return Err(error);
+        }
+        if self.options.is_full
+            && self.only.is_none()
+            && let Err(error) = Box::pin(renew_key_files(&self.store)).await
+        {
+            self.progress.note(format!(
+                "the Object Lock of the key files, if they have one, was not renewed: {error}"
+            ));
         }
         let segments = Segments::new(&self.store, id, self.options.segment_bytes);
         let (lists, owners) = (self.chunk_lists.clone(), base.owners.clone());

@@ -96,6 +96,9 @@ pub(crate) struct Claim {
     pub(crate) cluster: Option<ClusterId>,
     /// Whether the run was told to read all keys.
     pub(crate) is_full: bool,
+    /// The [tag](RunName::scope_of) of the keyspaces that the run was asked for.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) scope: Option<u32>,
     /// How far the run is. Another one can go on from here.
     pub(crate) reached: Vec<Saved>,
     /// The layers on which it builds.

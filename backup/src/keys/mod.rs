@@ -12,6 +12,7 @@ mod setup;
 use std::collections::BTreeSet;
 
 pub use self::identity::{Identity, Recipient};
+pub(crate) use self::recipients::renew_key_files;
 pub use self::recipients::{Recipients, add_recipient, recipients, remove_recipients};
 pub use self::setup::encrypt;
 use crate::error::Error;

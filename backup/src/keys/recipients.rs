@@ -2,7 +2,7 @@
 
 use super::{Recipient, put_key};
 use crate::error::{Damage, Error};
-use crate::format::{KeyName, Name};
+use crate::format::{KeyFile, KeyName, Name};
 use crate::store::{Store, Unlocked};
 
 /// Those who can unlock a target.
@@ -49,6 +49,21 @@ pub async fn recipients(store: &Store) -> Result<Recipients, Error> {
 /// Fails if the store does, or is not unlocked.
 pub async fn add_recipient(store: &Store, recipient: &Recipient) -> Result<(), Error> {
     put_key(store, &unlocked(store).await?.key, recipient).await
+}
+
+/// Uploads the intact key files again, since the retention of Object Lock counts from the upload.
+pub(crate) async fn renew_key_files(store: &Store) -> Result<(), Error> {
+    let Some(Unlocked { key, .. }) = store.unlocked.as_deref().filter(|_| store.folder.is_none())
+    else {
+        return Ok(());
+    };
+    for name in store.list::<KeyName>().await?.iter().map(|it| it.name) {
+        let is_intact = |bytes: &[u8]| {
+            KeyFile::decode(name, bytes).is_ok_and(|it| it.recipient(name, key).is_ok())
+        };
+        store.upload_again(name, is_intact).await?;
+    }
+    Ok(())
 }
 
 /// Deletes the key files of recipients. The data key stays the same, so whoever has kept it, or one

@@ -5,23 +5,21 @@
 
 mod history;
 mod leftovers;
+mod needed;
 mod retention;
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use dunlin_protocol::{KeyspaceId, Stamp};
-use futures_util::{StreamExt, TryStreamExt, stream};
+use std::collections::BTreeMap;
 
 use self::history::{History, Kept};
 use self::leftovers::Leftovers;
+use self::needed::{Needed, Present};
 pub use self::retention::Retention;
-use crate::catalog::{Catalog, manifests};
+use crate::catalog::Catalog;
 use crate::error::Error;
-use crate::format::{ChunkName, Claim, Extent, Layer, LeaseName, Name, RunName, SegmentName};
-use crate::layer::indexes;
+use crate::format::{ChunkName, Claim, LeaseName, Name, RunName, SegmentName};
 use crate::moment::utc;
 use crate::progress::Progress;
-use crate::store::{Listed, READS, Store, missing};
+use crate::store::{Listed, Store};
 
 /// How often the leases are listed again if one of them has ended meanwhile.
 const LOOKS: u32 = 20;
@@ -40,26 +38,12 @@ pub struct Pruned {
     pub bytes: u64,
 }
 
-/// The files that are needed.
-struct Needed<'a> {
-    store: &'a Store,
-    /// The runs that were looked at.
-    runs: BTreeSet<RunName>,
-    layers: BTreeSet<Extent>,
-    segments: BTreeSet<SegmentName>,
-    chunks: BTreeSet<ChunkName>,
-    /// The keyspaces of those runs that stay.
-    keyspaces: BTreeSet<KeyspaceId>,
-    /// Those whose files are all needed.
-    owners: BTreeSet<Stamp>,
-}
-
 /// Removes runs, and then the files that no run and no unfinished work needs. It may run beside
 /// backups and restores, and may be interrupted. Its notes say what stays, and why.
 ///
 /// # Errors
-/// Fails if the store does, or if no rule keeps anything. Removes nothing if a run that stays lacks
-/// a file, or has a damaged manifest or index.
+/// Fails if the store does, or if no rule keeps anything. Removes nothing if a run that stays has
+/// a damaged manifest or index.
 pub async fn prune(
     store: &Store,
     retention: &Retention,
@@ -85,27 +69,25 @@ pub async fn prune(
                 .or_insert_with(|| "a restore has not finished".to_owned());
         }
     }
+    let mut needed = Needed::new(store);
+    progress.begin(reasons.len() as u64);
+    needed
+        .add_runs(reasons.keys().copied().collect(), progress)
+        .await?;
+    let present = Present {
+        segments: &segments,
+        chunks: &chunks,
+    };
+    Box::pin(needed.keep_substitutes(&runs, &mut reasons, present, progress)).await?;
     let spans = runs.split(|run| reasons.contains_key(run));
     let spans = Vec::from_iter(spans.filter_map(describe));
-    let (kept, doomed): (Vec<_>, Vec<_>) = runs.iter().partition(|it| reasons.contains_key(it));
-    let mut needed = Needed {
-        store,
-        runs: doomed.iter().copied().collect(),
-        layers: BTreeSet::new(),
-        segments: BTreeSet::new(),
-        chunks: BTreeSet::new(),
-        keyspaces: BTreeSet::new(),
-        owners: BTreeSet::new(),
-    };
+    let doomed = Vec::from_iter(runs.iter().copied().filter(|it| !reasons.contains_key(it)));
+    needed.runs.extend(&doomed);
     let mut pruned = Pruned {
-        kept_runs: kept.len() as u64,
+        kept_runs: reasons.len() as u64,
         runs: doomed.len() as u64,
         ..Pruned::default()
     };
-    progress.begin(pruned.kept_runs);
-    needed.add_runs(kept.clone(), progress).await?;
-    let found = require(&needed.segments, &segments).and(require(&needed.chunks, &chunks));
-    explain(store, &kept, found).await?;
     note_kept(&reasons, progress);
     let verb = if retention.is_dry_run {
         "would remove"
@@ -174,7 +156,7 @@ pub async fn prune(
         is_free(it.owner) && !needed.segments.contains(it)
     });
     let chunks = pruned.count(chunks, |it| {
-        is_free(it.owner) && !needed.chunks.contains(it)
+        is_free(it.owner) && !needed.chunks.contains(it) && !needed.has_unknown_chunks
     });
     if !retention.is_dry_run {
         store.sync_deletes().await?;
@@ -227,76 +209,6 @@ impl Pruned {
         self.files += files.len() as u64;
         self.bytes += files.iter().map(|file| file.len).sum::<u64>();
         files.into_iter().map(|file| file.name).collect()
-    }
-}
-
-impl Needed<'_> {
-    async fn add_runs(&mut self, mut runs: Vec<RunName>, progress: &Progress) -> Result<(), Error> {
-        runs.retain(|run| self.runs.insert(*run));
-        let read = self.read_runs(runs.clone(), progress).await;
-        explain(self.store, &runs, read).await
-    }
-
-    async fn read_runs(&mut self, runs: Vec<RunName>, progress: &Progress) -> Result<(), Error> {
-        let (mut read, mut layers) = (manifests(self.store, runs), Vec::new());
-        while let Some((name, manifest)) = read.next().await {
-            // A lease that was not listed yet may have taken over its files.
-            let manifest = manifest?.ok_or_else(|| overtaken(name))?;
-            self.keyspaces
-                .extend(manifest.keyspaces.iter().map(|it| it.id));
-            let named = manifest
-                .keyspaces
-                .into_iter()
-                .flat_map(|saved| saved.layers);
-            layers.extend(named.filter(|layer| !self.layers.contains(&layer.head)));
-            if layers.len() >= READS * READS {
-                self.add_layers(&std::mem::take(&mut layers)).await?;
-            }
-            progress.step(1);
-        }
-        self.add_layers(&layers).await
-    }
-
-    async fn add_layers(&mut self, layers: impl IntoIterator<Item = &Layer>) -> Result<(), Error> {
-        let heads = layers.into_iter().map(|layer| layer.head);
-        let heads: Vec<_> = heads.filter(|head| self.layers.insert(*head)).collect();
-        let store = self.store;
-        let mut layers = stream::iter(heads)
-            .map(|it| indexes(store, it))
-            .buffered(READS);
-        while let Some(mut indexes) = layers.try_next().await? {
-            while let Some((extent, index)) = indexes.try_next().await? {
-                self.segments.insert(extent.segment);
-                self.chunks.extend(index.chunks);
-            }
-        }
-        Ok(())
-    }
-}
-
-/// Tells damage of these runs from what another prune has done to them.
-async fn explain(store: &Store, runs: &[RunName], found: Result<(), Error>) -> Result<(), Error> {
-    if let Err(Error::Damaged(_)) = found {
-        let left = BTreeSet::from_iter(Catalog::load(store).await?.0);
-        if let Some(gone) = runs.iter().find(|run| !left.contains(run)) {
-            return Err(overtaken(*gone));
-        }
-    }
-    found
-}
-
-fn overtaken(run: RunName) -> Error {
-    Error::Overtaken(format!(
-        "another prune has removed run {} meanwhile",
-        run.id
-    ))
-}
-
-fn require<N: Name>(needed: &BTreeSet<N>, listed: &[Listed<N>]) -> Result<(), Error> {
-    let is_missing = |name: &&N| listed.binary_search_by_key(*name, |it| it.name).is_err();
-    match needed.iter().find(is_missing) {
-        Some(name) => Err(missing(&name.path())),
-        None => Ok(()),
     }
 }
 

@@ -40,6 +40,9 @@ pub(super) struct Entry {
     /// The later run that has skipped the keyspace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) skipped_by: Option<Stamp>,
+    /// When a restore in place found the keyspace empty. Later deletes are the applications'.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) began: Option<Stamp>,
 }
 
 /// The restore to which an entry belongs. All its entries have the same one.

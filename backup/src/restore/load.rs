@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dunlin_client::boxed;
-use dunlin_client::{Batched, Client, Key, Level, Write};
+use dunlin_client::{Batched, Client, Key, Level, Stamp, Write};
 use dunlin_protocol::message::Batch;
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt, stream};
@@ -49,6 +49,8 @@ pub(super) struct Load {
     pub(super) throttle: Arc<Throttle>,
     /// Whether keys that have a value stay as they are.
     pub(super) keeps_present: bool,
+    /// Set if it resumes in place: keys that were deleted after this version stay deleted.
+    pub(super) deleted_after: Option<Stamp>,
 }
 
 /// Values of one partition.
@@ -178,7 +180,9 @@ impl Load {
                 .await
                 .into_iter();
             plain.retain(|(pair, _)| match found.next() {
-                Some(Batched::Done(Ok(found))) => found.is_none(),
+                Some(Batched::Done(Ok(Some(_)))) => false,
+                // A batch does not tell the version of a tombstone.
+                Some(Batched::Done(Ok(None))) if self.deleted_after.is_none() => true,
                 _ => {
                     singles.push(pair);
                     false
@@ -220,13 +224,17 @@ impl Load {
         let (client, key) = (&self.writer(), key.to_bytes());
         // A conditional write would leave no gap, but would make every key serial.
         let is_kept = || async {
-            let look = || {
-                client
-                    .get(key.clone())
-                    .head_only()
-                    .consistency(Level::Quorum)
-            };
-            Ok::<_, dunlin_client::Error>(self.keeps_present && look().await?.is_some())
+            if !self.keeps_present {
+                return Ok(false);
+            }
+            let look = client.get(key.clone()).head_only();
+            let (found, receipt) = look
+                .consistency(Level::Quorum)
+                .with_regional_receipt()
+                .await;
+            let versions = self.deleted_after.zip(receipt.map(|it| it.receipt.version));
+            let is_deleted = versions.is_some_and(|(began, version)| began < version);
+            Ok::<_, dunlin_client::Error>(found?.is_some() || is_deleted)
         };
         let is_large = matches!(value.body, Body::Chunks(_));
         if value.has_expired(client.cluster_time().unwrap_or_default())

@@ -162,7 +162,7 @@ utc(ended)
             None => Start::Anew,
             Some(entry) if entry.is_partial && !is_free && !is_in_place => return Ok(Err(name)),
             Some(entry) if entry.is_done || !is_free && !is_in_place => Start::Done,
-            // Applications may use it by now, and would get back the keys that they have deleted.
+            // The tombstones of the keys that applications have deleted may be collected soon.
             Some(entry) if is_in_place && is_stale(entry) && !self.names(entry) => {
                 let (run, stopped) = (entry.run.id, entry.written);
                 return Err(Error::Stale { run, stopped });
@@ -176,8 +176,8 @@ utc(ended)
             source: source.saved.name.clone(),
             prefix: self.options.prefix.to_vec().into(),
             keyspace: usable.and_then(|it| it.keyspace),
-            // Anyone may have deleted what was restored in place.
-            next: usable.filter(|_| !is_in_place).map_or(0, |it| it.next),
+            next: usable.map_or(0, |it| it.next),
+            began: usable.map(|it| it.began.unwrap_or(it.attempt.id)),
             skipped_by: source.skipped_by,
             is_done: start == Start::Done,
             is_partial: start != Start::Done,
@@ -267,6 +267,7 @@ utc(ended)
             let mut scan = client
                 .scan()
                 .consistency(Level::Quorum)
+                .before_writes()
                 .keys_only()
                 .limit(1);
             scan.next().await.transpose()

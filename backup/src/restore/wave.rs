@@ -117,11 +117,11 @@ impl Restore {
 
     async fn begin(&self, part: &mut Part<'_>) -> Result<(), Error> {
         let planned = part.planned;
-        if planned.is_in_place
-            && planned.start == Start::Anew
-            && !self.is_empty(&planned.name).await?
-        {
-            return Err(Error::Exists(vec![planned.name.clone()]));
+        if planned.is_in_place && planned.start == Start::Anew {
+            if !self.is_empty(&planned.name).await? {
+                return Err(Error::Exists(vec![planned.name.clone()]));
+            }
+            part.entry.began = Some(self.client.draw_op_id());
         }
         part.client = Box::pin(self.prepare(planned, &part.holder)).await?;
         let id = part.client.keyspace_id();
@@ -139,6 +139,7 @@ impl Restore {
             progress: self.progress.clone(),
             throttle: throttle.clone(),
             keeps_present: planned.is_in_place,
+            deleted_after: planned.entry.began.filter(|_| planned.is_in_place),
         };
         Box::pin(load.run(planned, &mut part.entry, self.options.checkpoint_period)).await?;
         retry(|| client.alter_keyspace_with(&part.holder, &planned.fitted.last)).await?;

@@ -1,8 +1,9 @@
 //! Damaged files are named, never restored, and replaced by a full run.
 
-use dunlin_backup::{Error, Progress, Retention, prune};
+use dunlin_backup::{BackupOptions, Error, Progress, Retention, prune};
 use dunlin_client::Stamp;
 use object_store::ObjectStoreExt;
+use object_store::path::Path;
 
 use crate::{SECOND, Shelf, cluster, connect, contents, fill, fixture, noise};
 
@@ -50,7 +51,7 @@ async fn damage_each_file(shelf: &Shelf) -> dunlin_sim::Result {
 }
 
 #[test]
-fn damage_stops_a_restore_and_a_prune_until_a_full_run() {
+fn damage_stops_a_restore_until_a_full_run() {
     cluster(1).run(async |net| {
         let (client, shelf) = (connect(&net).await?, Shelf::new());
         fill(&client, 0..9, "a").await?;
@@ -63,8 +64,6 @@ fn damage_stops_a_restore_and_a_prune_until_a_full_run() {
         assert!(names_it(shelf.restore_as(&client, &run, "copy").await.err()));
         assert!(client.refresh_topology().await?.keyspace_named("copy").is_none());
         let (retention, progress) = (Retention::default(), Progress::default());
-        assert!(names_it(prune(&shelf.store, &retention, &progress).await.err()));
-        assert_eq!(shelf.files("runs").await?.len(), 2);
 
         let full = shelf.backup(&client, |it| it.is_full = true).once().await?;
         assert_eq!(shelf.verify().await?.newest_sound_run, Some(full.id));
@@ -134,4 +133,105 @@ async fn no_mutation_makes_a_decoder_panic() -> dunlin_sim::Result {
     }
     assert!(decoded > 200, "{decoded}");
     Ok(())
+}
+
+/// Flips a bit in the first block of a segment, or in a chunk.
+async fn rot(shelf: &Shelf, file: &Path) -> dunlin_sim::Result {
+    let mut bytes = shelf.read(file).await?;
+    bytes[12] ^= 4;
+    shelf.write(file, &bytes).await
+}
+
+#[test]
+fn a_run_builds_on_no_corrupt_or_missing_file() {
+    cluster(1).run(async |net| {
+        let client = connect(&net).await?;
+        fill(&client, 0..9, "a").await?;
+        client.put("large", noise(2_000, 0)).await?;
+        client.create_keyspace("other", &[]).await?;
+        fill(&client.in_keyspace("other"), 0..50, "a").await?;
+        net.sleep(5 * SECOND).await;
+        for (folder, is_deleted) in [
+            ("data", false),
+            ("data", true),
+            ("chunks", false),
+            ("chunks", true),
+        ] {
+            let shelf = Shelf::new();
+            let only = |it: &mut BackupOptions| it.keyspaces = vec!["default".to_owned()];
+            shelf.backup(&client, only).once().await?;
+            let file = shelf.files(folder).await?.remove(0);
+            shelf.save(&client).await?;
+            if is_deleted {
+                shelf.objects.delete(&file).await?;
+            } else {
+                rot(&shelf, &file).await?;
+            }
+            shelf
+                .backup(&client, |it| it.verifies = false)
+                .once()
+                .await?;
+            assert_eq!(shelf.verify().await?.newest_sound_run, None);
+            let backup = shelf.backup(&client, |_| ());
+            let (progress, run) = (backup.progress(), backup.once().await?);
+            assert!(progress.take_notes().concat().contains(file.as_ref()));
+            assert_eq!(run.changes, 10, "the other keyspace is not read again");
+            assert_eq!(shelf.verify().await?.newest_sound_run, Some(run.id));
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn a_follower_replaces_a_corrupt_layer() {
+    cluster(1).run(async |net| {
+        let (client, shelf) = (connect(&net).await?, Shelf::new());
+        fill(&client, 0..9, "a").await?;
+        shelf.save(&client).await?;
+        rot(&shelf, &shelf.files("data").await?[0]).await?;
+        let mut follower = shelf.backup(&client, |_| ());
+        follower.next().await?;
+        let run = follower.next().await?;
+        assert_eq!(shelf.verify().await?.newest_sound_run, Some(run.id));
+        Ok(())
+    });
+}
+
+#[test]
+fn a_prune_passes_a_missing_file_and_keeps_the_last_run_that_has_all() {
+    cluster(1).run(async |net| {
+        let client = connect(&net).await?;
+        for folder in ["chunks", "data"] {
+            let (shelf, mut runs, mut old) = (Shelf::new(), Vec::new(), Vec::new());
+            for seed in 0..3 {
+                old = shelf.files(folder).await?;
+                client.put("large", noise(2_000, seed)).await?;
+                runs.push(
+                    shelf
+                        .backup(&client, |it| it.is_full = true)
+                        .once()
+                        .await?
+                        .id,
+                );
+            }
+            let mut files = shelf.files(folder).await?;
+            files.retain(|it| !old.contains(it));
+            let (file, bytes) = (&files[0], shelf.read(&files[0]).await?);
+            let (retention, progress) = (Retention::default(), Progress::default());
+            if folder == "data" {
+                shelf.write(file, &bytes[..bytes.len() - 1]).await?;
+                let stopped = prune(&shelf.store, &retention, &progress).await;
+                assert!(matches!(stopped, Err(Error::Damaged(_))), "{stopped:?}");
+            }
+            shelf.objects.delete(file).await?;
+            let pruned = prune(&shelf.store, &retention, &progress).await?;
+            assert_eq!((pruned.runs, pruned.kept_runs), (1, 2));
+            assert!(pruned.files > 0 && progress.take_notes().concat().contains(file.as_ref()));
+            assert_eq!(shelf.verify().await?.newest_sound_run, Some(runs[1]));
+            // The broken run's other files have stayed.
+            shelf.write(file, &bytes).await?;
+            assert_eq!(shelf.verify().await?.damaged, []);
+        }
+        Ok(())
+    });
 }

@@ -1,7 +1,8 @@
 //! Everything that reads or frees space works on full disks, also after refused writes.
 
+use dunlin_backup::BackupOptions;
 use dunlin_client::{Client, Level, Status, WatchEvent};
-use dunlin_sim::{Fault, Net, Result};
+use dunlin_sim::{Fault, Kind, Net, Result, Site};
 
 use crate::{SECOND, Shelf, cluster, connect, contents, fill, noise};
 
@@ -112,4 +113,52 @@ fn a_full_majority_is_read_saved_and_emptied() {
 #[test]
 fn a_full_cluster_is_read_saved_and_emptied() {
     check(&[3, 2, 1]);
+}
+
+#[test]
+fn full_replicas_that_each_lack_other_writes_are_saved() {
+    cluster(3).run(async |net| {
+        let (client, shelf) = (net.client().await?, Shelf::new());
+        client.create_keyspace("logs", &[]).await?;
+        fill(&client, 0..600, "old").await?;
+        connect(&net).await?.put("large", noise(5_000, 1)).await?;
+        let only = |it: &mut BackupOptions| it.keyspaces = vec!["default".to_owned()];
+        shelf.backup(&client, only).once().await?;
+        client.delete("k0").await?;
+        fill(&client, 1..300, "acknowledged").await?;
+        let acknowledged = contents(&client, "default").await?;
+        // Each node is isolated with one client, gets writes of its own, and fills up.
+        let clients = [
+            net.client().await?,
+            net.client().await?,
+            net.client().await?,
+        ];
+        let healed_at = net.elapsed() + 120 * SECOND;
+        for node in 1..=3 {
+            let one = vec![Site::Node(node), Site::Client(node + 2)];
+            net.inject(Fault::new(Kind::Partition { one }).lasting(120 * SECOND));
+        }
+        net.sleep(20 * SECOND).await;
+        for (node, client) in (1..).zip(&clients) {
+            let put = |key| client.put(format!("weak{node}/{key}"), noise(500, key));
+            let puts = (0..300).map(|key| put(key).consistency(Level::One));
+            for written in client.write_many(puts).await {
+                written?;
+            }
+            fill_disk(&net, client, node).await?;
+        }
+        net.sleep(healed_at + 30 * SECOND - net.elapsed()).await;
+        let backup = shelf.backup(&client, only);
+        let (progress, run) = (backup.progress(), backup.once().await?);
+        assert!(progress.take_notes().concat().contains("read in full"));
+
+        net.healed().await;
+        net.sleep(5 * SECOND).await;
+        let mut saved = shelf.contents(&client, &run).await?;
+        saved.retain(|key, _| !key.starts_with(b"weak"));
+        assert!(saved == acknowledged);
+        let next = shelf.backup(&client, only).once().await?;
+        assert!(shelf.contents(&client, &next).await? == contents(&client, "default").await?);
+        Ok(())
+    });
 }

@@ -152,7 +152,15 @@ fn an_interrupted_restore_of_default_keeps_its_run_and_what_was_written_since() 
         assert!(plan.keyspaces()[0].is_in_place);
         interrupt(&net, plan.progress(), 10, plan.run()).await;
         net.sleep(SECOND).await;
-        empty().await?;
+        // Some of these keys were restored, and others are still to come.
+        let restored = contents(&client, "default").await?.into_keys();
+        for key in restored
+            .step_by(2)
+            .chain(["k1".into(), "k2".into(), "k3".into()])
+        {
+            client.delete(key.clone()).await?;
+            expected.remove(&key);
+        }
         expected.insert("k7".into(), "new".into());
         client.put("k7", "new").await?;
 
@@ -174,6 +182,35 @@ fn an_interrupted_restore_of_default_keeps_its_run_and_what_was_written_since() 
         assert_eq!(contents(&client, "default").await?, expected);
         let again = shelf.plan(&client, |_| ()).await;
         assert!(matches!(again, Err(Error::Exists(_))), "{again:?}");
+        Ok(())
+    });
+}
+
+#[test]
+fn an_interrupted_full_run_is_resumed_as_a_full_one() {
+    cluster(1).run(async |net| {
+        let (client, shelf) = (connect(&net).await?, Shelf::new());
+        fill(&client, 0..200, "old").await?;
+        client.create_keyspace("later", &[]).await?;
+        fill(&client.in_keyspace("later"), 0..200, "old").await?;
+        net.sleep(5 * SECOND).await;
+        shelf.save(&client).await?;
+        let old = shelf.files("data").await?;
+        let slow = shelf.backup(&client, |it| {
+            (it.bytes_per_second, it.checkpoint_period) = (500, SECOND);
+            it.is_full = true;
+        });
+        interrupt(&net, slow.progress(), 100, slow.once()).await;
+        let only = shelf.backup(&client, |it| it.keyspaces = vec!["later".to_owned()]);
+        assert!(!only.once().await?.is_full, "it is another job");
+
+        let run = shelf.save(&client).await?;
+        assert!(run.is_full, "{run:?}");
+        for file in &old {
+            shelf.write(file, b"rot").await?;
+        }
+        assert_eq!(shelf.verify().await?.newest_sound_run, Some(run.id));
+        assert!(!shelf.save(&client).await?.is_full);
         Ok(())
     });
 }

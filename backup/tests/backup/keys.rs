@@ -7,11 +7,11 @@ use dunlin_backup::{Error, Identity, Store, add_recipient, recipients, remove_re
 use dunlin_protocol::SplitMix;
 use dunlin_sim::Result;
 use futures_util::future::try_join_all;
-use object_store::ObjectStore;
 use object_store::throttle::{ThrottleConfig, ThrottledStore};
+use object_store::{ObjectStore, ObjectStoreExt};
 use tokio::time::timeout;
 
-use crate::{SECOND, Shelf, assert_refused};
+use crate::{SECOND, Shelf, assert_refused, cluster};
 
 /// Returns the shelf as a client sees it whose writes and lists take so long.
 fn slow(shelf: &Shelf, put: Duration, list: Duration) -> Shelf {
@@ -94,4 +94,28 @@ async fn recipients_repair_and_remove_each_other_but_never_all() -> Result {
     assert_refused(shelf.encrypted(&ann, 2).await, "not a recipient");
     assert_refused(add_recipient(&anns, &only_ann[0]).await, "no longer");
     Ok(())
+}
+
+#[test]
+fn a_full_run_uploads_the_key_files_again() {
+    cluster(1).run(async |net| {
+        let (client, identities) = (net.client().await?, [(); 2].map(|()| Identity::generate()));
+        let shelf = Shelf::new().encrypted(&identities[0], 1).await?;
+        add_recipient(&shelf.store, &identities[1].recipient()).await?;
+        let uploads = async || -> Result<Vec<_>> {
+            let mut tags = Vec::new();
+            for file in shelf.files("keys").await? {
+                tags.push(shelf.objects.head(&file).await?.e_tag);
+            }
+            Ok(tags)
+        };
+        let before = uploads().await?;
+        shelf.save(&client).await?;
+        assert_eq!(uploads().await?, before);
+        shelf.backup(&client, |it| it.is_full = true).once().await?;
+        let after = uploads().await?;
+        assert!(after.len() == 2 && after.iter().all(|it| !before.contains(it)));
+        shelf.encrypted(&identities[1], 2).await?.verify().await?;
+        Ok(())
+    });
 }

@@ -34,6 +34,10 @@ pub(super) struct RawCreate {
     /// Make a full backup, which depends on no file of an earlier run
     #[arg(long)]
     full: bool,
+    /// Do not read the files of earlier runs. This saves time and traffic, but the run may then
+    /// depend on a corrupt file
+    #[arg(long)]
+    no_verify: bool,
     /// Maximum read throughput, in bytes per second, or 0 for no limit [default: 64MiB]
     #[arg(long, value_name = "BYTES")]
     rate: Option<u64>,
@@ -49,6 +53,7 @@ impl RawCreate {
     pub(super) fn check(self, keyspaces: Vec<String>) -> Result<(RawTarget, Task), Failure> {
         let mut options = BackupOptions::default();
         (options.keyspaces, options.is_full) = (keyspaces, self.full);
+        options.verifies = !self.no_verify;
         options.bytes_per_second = self.rate.unwrap_or(options.bytes_per_second);
         if let Some(every) = &self.every {
             options.period = duration("--every", every)?;
