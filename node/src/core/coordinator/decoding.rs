@@ -13,6 +13,8 @@ pub(crate) struct Request {
     pub(crate) options: RequestOptions,
     /// The watermark `fresh` of this node's replica when the request arrived.
     pub(crate) fresh: Option<Tick>,
+    /// Whether it is a write that its client cannot retry, because it came without an id.
+    pub(crate) lacks_id: bool,
 }
 
 impl Request {
@@ -28,6 +30,9 @@ impl Request {
         // The client may know of a default that this node has yet to learn.
         options.is_default |= level.is_none() && operation.epoch > placement.epoch();
         Self {
+            lacks_id: operation.op_id.is_zero()
+                && operation.action.is_write()
+                && !keyspace.is_chunks(),
             options,
             operation,
             fresh: None,

@@ -229,7 +229,7 @@ impl Coordinator {
             }
             Ending::Write(ending) => {
                 let outcome = reply::of_write(ending);
-                self.answer(number, outcome, cx);
+                self.answer_or_retry(number, outcome, cx);
             }
             Ending::Read(ending) => {
                 let mut outcome = reply::of_read(ending, &flight.operation);

@@ -1,5 +1,7 @@
 //! [`Flight`]: one operation under way, with its machine and the requests that were sent for it.
 
+use std::time::Duration;
+
 use dunlin_protocol::{Ballot, Level, Operation, Outcome, Receipt, ReplicaSet, Tick};
 use dunlin_protocol::{RegionAnswers, RegionalReceipt, RequestOptions, Stamp, Topology};
 use dunlin_quorum::Scope;
@@ -47,6 +49,8 @@ pub(super) struct Flight {
     /// Whether it was sent to replicas that its key no longer has, and may take effect there. The
     /// requester does not know of that.
     pub(super) in_doubt: bool,
+    /// The backoff before its next attempt, if retries are up to this node.
+    pub(super) backoff: Option<Duration>,
     /// The replicas whose nodes it was handed to.
     pub(super) handed_to: ReplicaSet,
     /// Number of round trips that its proposer needed.

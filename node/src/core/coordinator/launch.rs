@@ -25,6 +25,10 @@ pub(super) const CHECK_TIMEOUT: Duration = Duration::from_millis(20);
 /// A version that was stored within this time may be concurrent with a write that arrives now.
 const CONCURRENT: Duration = Duration::from_millis(10);
 
+/// The backoff between the attempts that a coordinator makes for its client. It doubles.
+const FIRST_BACKOFF: Duration = Duration::from_millis(25);
+const LONGEST_BACKOFF: Duration = Duration::from_millis(400);
+
 impl Coordinator {
     /// Admits an operation and starts it. Refuses it if it fails a check.
     pub(crate) fn operate(
@@ -96,6 +100,7 @@ impl Coordinator {
             operation,
             options,
             fresh,
+            lacks_id,
         } = request;
         let (keyspace, key) = (operation.keyspace, operation.key.clone());
         let partition = cx.placement.partition_of(keyspace, &key);
@@ -121,6 +126,7 @@ impl Coordinator {
             timer: None,
             answered: false,
             in_doubt: false,
+            backoff: lacks_id.then_some(FIRST_BACKOFF),
             handed_to: ReplicaSet::EMPTY,
             serial_round_trips: 0,
             repaired: false,
@@ -189,6 +195,24 @@ impl Coordinator {
             cx,
         );
         self.start_machine(number, machine, tried, cx);
+    }
+
+    /// Answers the requester, or retries a write in doubt whose id only this node knows
+    /// (docs/protocol.md 2.1). The caller sets the timer.
+    pub(super) fn answer_or_retry(&mut self, number: u64, outcome: Outcome, cx: &mut Context<'_>) {
+        if outcome.status == Status::Timeout
+            && let Some(flight) = self.flights.get_mut(&number).filter(|it| !it.answered)
+            && let Some(backoff) = flight.backoff
+            && cx.now.tick + 2 * backoff < flight.deadline
+        {
+            flight.backoff = Some(LONGEST_BACKOFF.min(2 * backoff));
+            (flight.operation.tried, flight.in_doubt) = (true, true);
+            flight.handed_to = ReplicaSet::EMPTY;
+            let until = cx.now.tick + backoff;
+            flight.machine = Machine::Checking { until };
+            return;
+        }
+        self.answer(number, outcome, cx);
     }
 
     /// Repeats a read at a quorum, because the nearby replicas were not up to date.

@@ -13,7 +13,7 @@ use super::serial::HandOver;
 /// The machine of one operation, or what it waits for before it has one.
 pub(super) enum Machine {
     /// Waits until the disk has told whether a later version of its key is stored
-    /// (`superseded_before`), but not longer than this.
+    /// (`superseded_before`), but not longer than this. A retry also waits here.
     Checking {
         until: Tick,
     },

@@ -110,5 +110,6 @@ pub(super) fn own_request(
         operation,
         options,
         fresh: None,
+        lacks_id: false,
     }
 }

@@ -193,7 +193,10 @@ fn a_replica_fetches_what_it_lacks_before_it_stores_a_manifest() {
     net.upload(&upload);
     assert_eq!(net.held_of(lacking, &upload), 0);
 
-    let first = net.operate(0, upload.finish(Level::All));
+    // Without an id, the coordinator would retry.
+    let mut finish = upload.finish(Level::All);
+    finish.op_id = dunlin_protocol::Stamp::new(net.wall(), 0, 9);
+    let first = net.operate(0, finish);
     assert_eq!(first.status, Status::Timeout, "{}", first.message);
     assert!(
         first.message.contains("MISSING_CHUNKS"),

@@ -5,7 +5,7 @@ use dunlin_protocol::message::PeerReplyBody;
 use dunlin_protocol::register::{RegisterRequest, Want};
 use dunlin_protocol::{Content, Level, Millis, Record, Stamp, Status};
 
-use super::net::{Body, Net, increment, put, read};
+use super::net::{Body, Net, increment, put, read, value};
 
 /// Maximum number of waiting answers. It is low, so that a test reaches it.
 const ANSWERS: usize = 16;
@@ -86,6 +86,30 @@ fn an_increment_that_is_refused_and_made_again_counts_once() {
     replicas.iter().for_each(|replica| net.resume(*replica));
     net.pass(1_000);
     assert_eq!(net.operate(stranger, increment("n")).number, Some(1));
+}
+
+/// The client has no id under which it could retry.
+#[test]
+fn a_write_without_an_id_outlasts_a_brief_overload() {
+    for operation in [put("k", "1", Level::Quorum), increment("k")] {
+        let mut net = small_net();
+        let (replicas, stranger) = (net.replicas("k"), net.stranger("k"));
+        net.hold(|message| {
+            matches!(
+                message.register(),
+                Some(RegisterRequest::Write { .. } | RegisterRequest::Accept { .. })
+            )
+        });
+        let request = net.ask(stranger, operation);
+        replicas[1..].iter().for_each(|it| fill(&mut net, *it));
+        net.let_go();
+        (0..10).for_each(|_| net.pass(20));
+        replicas[1..].iter().for_each(|it| net.resume(*it));
+        let written = net.wait_for(request);
+        assert_eq!(written.status, Status::Ok, "{}", written.message);
+        let found = net.operate(stranger, read("k", Level::Quorum));
+        assert_eq!(value(&found), Some(&b"1"[..]));
+    }
 }
 
 /// Reads of a large value wait for a second replica, which hangs. They hold the value meanwhile.

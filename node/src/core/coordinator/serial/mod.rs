@@ -108,7 +108,7 @@ impl Coordinator {
                 return self.drive(number, cx);
             }
         }
-        self.answer(number, outcome, cx);
+        self.answer_or_retry(number, outcome, cx);
         self.set_timer(number, cx);
     }
 
