@@ -25,7 +25,6 @@ pub fn candidate(
     };
     let partitions = topology.assignments.iter().flat_map(|it| &it.partitions);
     if topology.staying().count() < topology.members.len()
-        || topology.dropping_keyspaces().next().is_some()
         || partitions
             .chain([&topology.keepers])
             .any(|it| it.new.is_some())
@@ -51,6 +50,10 @@ pub fn judge<'a>(
     after: Duration,
     report_of: impl Fn(NodeId) -> Option<&'a OutageReport>,
 ) -> Result<Duration, Obstacle> {
+    // A drop moves no data, so the countdown runs meanwhile. Frequent drops would starve it.
+    if topology.dropping_keyspaces().next().is_some() {
+        return Err(Obstacle::Rebalancing);
+    }
     let (mut reports, mut remaining) = (Vec::new(), Duration::ZERO);
     for member in topology.members.iter().filter(|it| it.id != node) {
         let report = report_of(member.id).ok_or(Obstacle::Unconfirmed(member.id))?;

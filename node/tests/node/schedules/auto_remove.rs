@@ -1,7 +1,7 @@
 //! The evidence on which a dead node is removed automatically.
 
 use dunlin_protocol::message::{AutoRemoveState, AutoRemoveStatus, ClientRequest};
-use dunlin_protocol::{Epoch, Level, NodeId, Outcome, Status};
+use dunlin_protocol::{Change, Epoch, Level, NodeId, Outcome, Status};
 
 use super::net::{Net, put, read, value};
 use super::upgrades::{finish, lock_all};
@@ -68,6 +68,31 @@ fn pauses_restarts_and_clock_steps_do_not_count() {
         net.cut(&[DEAD]);
         assert_eq!(pass(&mut net, 8).removed, []);
     }
+}
+
+#[test]
+fn a_keyspace_drop_does_not_restart_the_countdown() {
+    let mut net = cluster();
+    let keyspace = net.create_keyspace("scratch", 3);
+    net.cut(&[DEAD]);
+    pass(&mut net, 8);
+    // Node 1 alone knows of the drop, which therefore waits.
+    let drop = net.begin_change(0, Change::DropKeyspace(keyspace));
+    let is_dropping = |net: &Net| {
+        let topology = net.nodes[0].placement().topology();
+        topology.dropping_keyspaces().next().is_some()
+    };
+    net.hold(|_| true);
+    while !is_dropping(&net) {
+        net.deliver_held(|it| it.from != DEAD && it.to != DEAD);
+        net.pass(1);
+    }
+    pass(&mut net, 1);
+    assert!(is_dropping(&net));
+    net.cut(&[DEAD]);
+    net.deliver_held(|it| it.from != DEAD && it.to != DEAD);
+    assert_eq!(net.wait_for(drop).status, Status::Ok);
+    assert_eq!(pass(&mut net, 6).removed, [NodeId(4)]);
 }
 
 #[test]
