@@ -305,6 +305,11 @@ impl Attempts {
         &self.operation
     }
 
+    /// Returns the nodes to ask.
+    pub(crate) fn nodes(&self) -> &[NodeId] {
+        &self.nodes
+    }
+
     /// Returns the id of the operation, for an outcome query. It is zero before the first attempt,
     /// and if the coordinator drew it.
     pub fn op_id(&self) -> OpId {

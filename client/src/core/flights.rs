@@ -4,8 +4,8 @@ use std::future::{Future, poll_fn};
 use std::pin::Pin;
 use std::task::Poll;
 
-use dunlin_protocol::RegionalReceipt;
 use dunlin_protocol::message::{ClientReply, ReplyBody};
+use dunlin_protocol::{RegionalReceipt, Tick};
 
 use super::avoiding::Timing;
 use crate::attempts::Event;
@@ -17,6 +17,8 @@ use crate::net::dialing::Dialed;
 pub(super) struct Flights {
     pub(super) sent: Vec<(u32, PendingReply, Option<Timing>)>,
     pub(super) connecting: Option<(u32, Dialing)>,
+    /// When to stop waiting for that connection, if before the attempt's timeout.
+    pub(super) connects_by: Option<Tick>,
     /// The receipt of the last reply that had one with regions.
     pub(super) receipt: Option<Box<RegionalReceipt>>,
 }
@@ -24,6 +26,12 @@ pub(super) struct Flights {
 type Dialing = Pin<Box<dyn Future<Output = Dialed> + Send>>;
 
 impl Flights {
+    /// Returns when to stop waiting, if the attempt times out at `until`.
+    pub(super) fn deadline(&self, until: Tick) -> Tick {
+        let connects_by = self.connects_by.filter(|_| self.connecting.is_some());
+        connects_by.map_or(until, |it| it.min(until))
+    }
+
     /// Waits for the next event of any attempt. Returns `None` at `until`.
     pub(super) async fn next(&mut self, until: tokio::time::Instant) -> Option<(u32, Event)> {
         let happens = poll_fn(|context| {

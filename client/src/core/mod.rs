@@ -455,7 +455,10 @@ impl Core {
                     has_tried = true;
                     self.send(&mut attempts, &options, &mut flights, node, attempt)
                 }
-                Step::Wait(until) => match flights.next(self.ticks.instant(until)).await {
+                Step::Wait(until) => match flights
+                    .next(self.ticks.instant(flights.deadline(until)))
+                    .await
+                {
                     Some((attempt, event)) => self.report(&mut attempts, attempt, event),
                     None => {
                         if let Some((attempt, _)) = flights.connecting.take() {
@@ -491,6 +494,7 @@ impl Core {
         node: NodeId,
         attempt: u32,
     ) {
+        flights.connects_by = None;
         if let Some(connection) = self.pool.live(node) {
             let keyspace = attempts.operation().keyspace;
             if !self.trusts(&connection, keyspace) {
@@ -522,6 +526,7 @@ impl Core {
             }
             return;
         }
+        flights.connects_by = self.local_dial_deadline(node, attempts.nodes());
         match self.dial(&self.pool, node) {
             Some(dialing) => flights.connecting = Some((attempt, Box::pin(dialing))),
             None => self.report(attempts, attempt, Event::NotSent),

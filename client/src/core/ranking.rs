@@ -4,11 +4,15 @@
 //! ranking then reorders the candidates by their health.
 
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
-use dunlin_protocol::{KeyspaceId, NodeId, Topology};
+use dunlin_protocol::{KeyspaceId, NodeId, Tick, Topology};
 
 use super::Core;
 use super::nearness::has_regions;
+
+/// How long a handshake within a region may take before a connected far node is the better choice.
+const LOCAL_HANDSHAKE: Duration = Duration::from_millis(250);
 
 /// What nodes are ranked for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -90,6 +94,16 @@ impl Core {
         let is_preferred = self.prefers_contacted.load(Ordering::Relaxed)
             && self.topology().member(self.contacted).is_some();
         is_preferred.then_some(self.contacted)
+    }
+
+    /// Returns when to stop waiting for a dial, if the node is in the client's region and the route
+    /// has a connected node elsewhere. An attempt's timeout allows for far replicas and large
+    /// values, so a few lost local nodes would use up the operation's time.
+    pub(super) fn local_dial_deadline(&self, node: NodeId, route: &[NodeId]) -> Option<Tick> {
+        let topology = self.topology();
+        let is_near = |node| self.nearness().is_near(&topology, node);
+        let is_fallback = |it: &NodeId| !is_near(*it) && self.pool.live(*it).is_some();
+        (is_near(node) && route.iter().any(is_fallback)).then(|| self.ticks.now() + LOCAL_HANDSHAKE)
     }
 
     /// Puts connected nodes first, so that no request waits to dial a node that may be down. The
