@@ -43,6 +43,8 @@ pub(crate) struct Facts {
     /// When a release last ran that does not identify data directories.
     pub(super) old_release_ran_at: Option<Tick>,
     pub(crate) collections: Vec<Collected>,
+    /// When machines were lost for good.
+    pub(crate) accidents: Vec<Tick>,
     pub(crate) adoptions: Vec<Adoption>,
     pub(crate) overloaded_at: Option<Tick>,
     /// When a proposer last made a record that can rule an operation out, as for a retry.

@@ -57,7 +57,9 @@ impl Machine {
 
     /// Loses the machine for good, with its disk.
     pub(crate) fn lose(&self) {
-        self.role.set(Role::Gone);
+        if self.role.replace(Role::Gone) == Role::Member {
+            self.facts.borrow_mut().accidents.push(self.clock.now());
+        }
         self.crash(None);
     }
 

@@ -60,13 +60,15 @@ fn look_at_clocks(journal: &Journal, since: Tick) {
         Times::default().max_clock_skew,
     );
     for node in world.members() {
-        let Some(time) = world
-            .machine(node)
-            .time()
-            .filter(|_| facts.misled_at.is_none())
-        else {
+        let Some(time) = world.machine(node).time() else {
             continue;
         };
+        // The node may have had its time since the last look.
+        let earliest = Tick(0) + time.minus(journal.now().since(since)).since(EPOCH);
+        if let Some(misled_to) = &mut facts.misled_to {
+            *misled_to = earliest.min(*misled_to);
+            continue;
+        }
         let (lead, lag) = (time.since(now), now.since(time));
         let frozen = || {
             let mut times = Vec::from_iter(freezes(world).into_iter().map(|(_, time)| time));
@@ -80,7 +82,7 @@ fn look_at_clocks(journal: &Journal, since: Tick) {
             (facts.lead, facts.lag) = (facts.lead.max(lead), facts.lag.max(lag));
             continue;
         }
-        facts.misled_at = Some(since);
+        (facts.misled_at, facts.misled_to) = (Some(since), Some(earliest));
         let how = format!("node {node} goes by a time that is {lead:?} ahead and {lag:?} behind");
         if is_misled(world, node, since) {
             world.note(how)
@@ -141,6 +143,7 @@ fn freezes(world: &World) -> Vec<(usize, Range<Tick>)> {
 pub(super) fn gather(journal: &Journal) -> Facts {
     let (world, mut facts) = (journal.net.world(), journal.facts.borrow().clone());
     facts.freezes = freezes(world);
+    facts.accidents = world.accidents();
     let (collections, adoptions) = (world.collections(), world.adoptions());
     for (number, key) in facts.keys.iter_mut().enumerate() {
         let own = collections

@@ -254,6 +254,11 @@ impl World {
         self.facts.borrow().collections.clone()
     }
 
+    /// Returns when machines were lost for good, in order.
+    pub(crate) fn accidents(&self) -> Vec<Tick> {
+        self.facts.borrow().accidents.clone()
+    }
+
     /// Returns the first adoption of each topology since the bootstrap, in order.
     pub(crate) fn adoptions(&self) -> Vec<Adoption> {
         self.facts.borrow().adoptions.clone()

@@ -29,6 +29,11 @@ pub(in crate::trial) struct Facts {
     /// When the cluster adopted the wrong time with which a majority had booted. `lead` and `lag`
     /// hold only until then.
     pub(in crate::trial) misled_at: Option<Tick>,
+    /// The earliest time that a node has gone by since. It precedes `misled_at` if the nodes were
+    /// down, and have booted with clocks behind.
+    pub(in crate::trial) misled_to: Option<Tick>,
+    /// When machines were lost for good.
+    pub(in crate::trial) accidents: Vec<Tick>,
     /// For how long replicas accept requests of an operation, from the time of its id.
     pub(in crate::trial) op_lifetime: Duration,
     /// When the cluster got the newest version.

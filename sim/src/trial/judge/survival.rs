@@ -102,7 +102,7 @@ impl Case<'_> {
             Consistency::EachQuorum
                 if loss.spares_a_region
                     && self.is_plain()
-                    && !self.has_moved(write, loss.time.start)
+                    && !self.has_moved(write, self.last_accident(loss))
                     && self.is_calm_between(loss.time.start, by) =>
             {
                 false
@@ -113,6 +113,13 @@ impl Case<'_> {
             // A client that falls back to another region gets a majority there for its session.
             _ => true,
         }
+    }
+
+    /// Returns when the last machine of a loss was lost. Its time begins with the round's first.
+    fn last_accident(self, loss: &Loss) -> Tick {
+        let mut accidents = self.facts.accidents.iter().copied();
+        let last = accidents.rfind(|at| loss.time.contains(at));
+        last.unwrap_or(loss.time.start)
     }
 
     /// Whether a write was acknowledged before a watermark. A node whose virtual machine was paused
@@ -177,8 +184,10 @@ impl Case<'_> {
             }
         };
         let earliest = Tick(0) + earliest;
+        // A cluster that was down when the value expired may resume from before that.
+        let is_undone = self.facts.misled_to.is_some_and(|it| it <= latest);
         match self.facts.misled_at {
-            Some(misled) if misled <= latest.max(write.returned) => Expiry {
+            Some(misled) if misled <= latest.max(write.returned) || is_undone => Expiry {
                 earliest: earliest.min(misled).0,
                 latest: u64::MAX,
             },

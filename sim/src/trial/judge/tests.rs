@@ -5,8 +5,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use dunlin_protocol::register::View as Register;
 use dunlin_protocol::{
-    Action, Condition, Content, Epoch, Key, Level, Mutation, NodeId, Outcome, RecordHead, Replicas,
-    Stamp, Status, Tick,
+    Action, Condition, Consistency, Content, Epoch, Key, Level, Mutation, NodeId, Outcome,
+    RecordHead, Replicas, Stamp, Status, Tick,
 };
 
 use super::Findings;
@@ -138,6 +138,38 @@ fn a_loss_takes_only_what_its_command_did_not_vouch_for() {
         (loss(false, 0), Some(Linearizable)),
     ] {
         facts.keys[0].losses = vec![loss];
+        check(&facts, broken);
+    }
+}
+
+#[test]
+fn a_spared_region_keeps_a_write_unless_it_moved_before_the_last_accident() {
+    let mut written = put(12, Level::Quorum);
+    written.intent.level = Consistency::EachQuorum;
+    let mut facts = facts(vec![written, read(30, None)]);
+    let key = &mut facts.keys[0];
+    key.losses = vec![Loss {
+        spares_a_region: true,
+        ..loss(true, 0)
+    }];
+    key.moves = vec![Move {
+        at: at(14),
+        step: None,
+    }];
+    key.calms = vec![(at(25), Register::absent().record.head)];
+    for (last, broken) in [(13, Some(WritesLast)), (15, None), (21, Some(WritesLast))] {
+        facts.accidents = vec![at(10), at(last)];
+        check(&facts, broken);
+    }
+}
+
+#[test]
+fn a_value_outlives_its_ttl_only_if_the_cluster_resumed_from_before_its_expiry() {
+    let written = write(5, Level::Quorum, Vec::new(), value(5, 3_000));
+    let mut facts = facts(vec![written, read(100, Some(5))]);
+    facts.misled_at = Some(at(99));
+    for (misled_to, broken) in [(7, None), (20, Some(ExpiresOnTime))] {
+        facts.misled_to = Some(at(misled_to));
         check(&facts, broken);
     }
 }

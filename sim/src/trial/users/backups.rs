@@ -87,6 +87,23 @@ impl Backups {
         {
             self.check(run, false).await;
         }
+        // A rollback or a recovery may bring back the keyspace of a restore that had ended.
+        if !self.journal.facts.borrow().upheavals.is_empty() {
+            let topology = self.journal.topology();
+            for keyspace in topology.live_keyspaces() {
+                if keyspace.name.starts_with("restor") {
+                    self.drop_restored(&keyspace.name).await;
+                }
+            }
+        }
+    }
+
+    async fn drop_restored(&self, name: &str) {
+        let drop = async || match self.client.drop_keyspace(name).await {
+            Err(error) if error.status() == Status::UnknownKeyspace => Ok(()),
+            dropped => dropped,
+        };
+        self.journal.insist("drop a restored keyspace", drop).await;
     }
 
     /// Tries until it succeeds. Faults may make it fail, but never by damage.
@@ -206,11 +223,7 @@ impl Backups {
             });
         }
         journal.act(Part::Backups);
-        let drop = async || match self.client.drop_keyspace(&name).await {
-            Err(error) if error.status() == Status::UnknownKeyspace => Ok(()),
-            dropped => dropped,
-        };
-        journal.insist("drop a restored keyspace", drop).await;
+        self.drop_restored(&name).await;
     }
 
     async fn read(&self, keyspace: &str) -> Result<BTreeMap<Key, Value>, dunlin_client::Error> {

@@ -175,6 +175,15 @@ impl User {
         self.is_demanding && !(self.journal.plan.is_tight && is_overload)
     }
 
+    /// Whether the time of an id has not come at any node, in a cluster that has adopted a wrong
+    /// time. That runs slow, which a client cannot know if it has long heard from no node.
+    fn is_ahead(&self, id: OpId) -> bool {
+        let world = self.journal.net.world();
+        let is_before = |node| world.machine(node).time().is_some_and(|it| it < id.wall());
+        self.journal.facts.borrow().misled_at.is_some()
+            && world.members().into_iter().all(is_before)
+    }
+
     /// Whether the replicas of its key allow the level of an operation (docs/protocol.md 2.10).
     fn is_allowed(&self, intent: &Intent) -> bool {
         let topology = self.journal.topology();
@@ -291,6 +300,7 @@ impl User {
             self.workload.learn(&intent, &outcome);
             let is_refused =
                 status == Status::InvalidLevel && !(was_allowed && self.is_allowed(&intent));
+            let is_early = status == Status::Timeout && self.is_ahead(own_id);
             let op = OpRecord {
                 session: Some(self.session),
                 op_id: op_id.max(own_id),
@@ -299,7 +309,7 @@ impl User {
                 // Stamps run ahead of the time by some nanoseconds.
                 may_be_retried: (journal.net.world().ruled_out_at())
                     .is_some_and(|at| invoked <= at + Duration::from_millis(1)),
-                must_succeed: self.must_succeed(invoked, status) && !is_refused,
+                must_succeed: self.must_succeed(invoked, status) && !is_refused && !is_early,
                 ..self.op(intent, (invoked, journal.stamp()), outcome, was_outdated)
             };
             check_withdrawn(&journal, &op, heard.op_id);
