@@ -1,9 +1,13 @@
 //! [`Throttle`]: the rate and the memory that the background jobs of a node share.
+//!
+//! A catch-up or transfer does not pay for *recent* records, which were written after it began.
+//! Clients have already caused that much traffic, and the job would never end if they wrote faster
+//! than its rate.
 
 use std::time::Duration;
 
-use dunlin_protocol::Tick;
 use dunlin_protocol::message::{Blocks, Load};
+use dunlin_protocol::{Millis, Stamp, Tick};
 
 use crate::core::distance::Distance;
 
@@ -17,6 +21,22 @@ const BURST: Duration = Duration::from_millis(100);
 const LONGEST_REST: Duration = Duration::from_millis(100);
 /// Requests may leave this much too early, because timers are no more exact.
 const SLACK: Duration = Duration::from_millis(1);
+
+/// Returns the part of a reply's cost that is due for its records from before `recent_from`. A
+/// digest shows only its last record, which stands for the others.
+pub(crate) fn without_recent(
+    cost: usize,
+    stamps: impl IntoIterator<Item = Stamp>,
+    recent_from: Millis,
+) -> usize {
+    let (mut all, mut recent) = (0, 0);
+    for stamp in stamps {
+        all += 1;
+        recent += usize::from(stamp.wall() >= recent_from);
+    }
+    // A reply that counts nothing would cause no rest either.
+    (cost - cost * recent / usize::max(all, 1)).max(cost.min(1))
+}
 
 /// Spaces the requests of jobs by the size of their replies, and bounds the values in memory.
 pub(crate) struct Throttle {
@@ -35,6 +55,8 @@ pub(crate) struct Throttle {
     held_bytes: u64,
     /// When the next request may leave.
     next_at: Tick,
+    /// Until when the jobs rest after a late reply.
+    rests_until: Tick,
     /// The time between two requests: as long as the rate demands for the last reply.
     pause: Duration,
 }
@@ -50,6 +72,7 @@ impl Throttle {
             max_bytes,
             held_bytes: 0,
             next_at: Tick::default(),
+            rests_until: Tick::default(),
             pause: Duration::ZERO,
         }
     }
@@ -113,11 +136,20 @@ impl Throttle {
         self.spent_bytes += bytes as u64;
         self.pause = Duration::from_secs_f64(bytes as f64 / self.current_rate() as f64);
         self.paid_at = self.paid_at.max(now) + self.pause;
-        let mut rest = self.paid_at.since(now).saturating_sub(BURST);
         if !self.is_idle {
-            rest = rest.max(late.min(LONGEST_REST));
+            self.rests_until = self.rests_until.max(now + late.min(LONGEST_REST));
         }
-        self.next_at = self.next_at.max(now + rest);
+        let rest = self.paid_at.since(now).saturating_sub(BURST);
+        self.next_at = self.next_at.max(now + rest).max(self.rests_until);
+    }
+
+    /// Takes back a part of what a reply has counted, because its records prove to be recent.
+    pub(crate) fn refund(&mut self, bytes: usize) {
+        let time = Duration::from_secs_f64(bytes as f64 / self.current_rate() as f64);
+        let earlier = |at: Tick| Tick(0) + at.since(Tick(0) + time);
+        self.pause = self.pause.saturating_sub(time);
+        self.paid_at = earlier(self.paid_at);
+        self.next_at = earlier(self.next_at).max(self.rests_until);
     }
 
     /// Delays all jobs for a large reply that was not [paced](Self::pass). Returns when the next

@@ -123,6 +123,8 @@ pub struct Ingested {
     pub known: u32,
     /// The size of their keys and values in bytes.
     pub known_bytes: u64,
+    /// The number of records that are newer than the job which stores them.
+    pub recent: u32,
     /// The heads of the records that need a call of their own, and where the next page begins.
     pub rest: Changes,
 }

@@ -6,6 +6,7 @@ mod avoiding;
 mod batches;
 mod blocks;
 mod catch_up;
+mod chasing;
 mod chunks;
 mod clock_steps;
 mod clocks;

@@ -213,9 +213,9 @@ impl Cursors {
     }
 
     /// Lets all lists that have failed begin again at once.
-    pub(super) fn end_pauses(&mut self) {
+    pub(super) fn end_pauses(&mut self, now: Tick) {
         for cursor in self.units.values_mut().flat_map(|it| &mut it.peers) {
-            (cursor.failures, cursor.retry_at) = (0, Tick::default());
+            (cursor.failures, cursor.retry_at) = (0, now);
         }
     }
 

@@ -18,6 +18,7 @@ use crate::core::job::JobContext;
 use crate::core::repair::requests::{call, register_call};
 use crate::core::repair::settling::settling_read;
 use crate::core::replica::{JobRead, JobWork};
+use crate::core::throttle::without_recent;
 
 /// The pause before a key is tried again. Its chunks may be on their way, or its proposer at work.
 pub(super) const PAUSE: Duration = Duration::from_millis(500);
@@ -201,6 +202,7 @@ impl CatchUp {
         reply: Reply,
         cx: &mut JobContext<'_, '_>,
     ) -> usize {
+        let recent_from = self.recent_from(number, cx);
         let list = self.lists.get_mut(&number);
         let Some(open) = list.and_then(|list| list.open.get_mut(&key)) else {
             return 0;
@@ -251,7 +253,7 @@ impl CatchUp {
                     }
                     None => self.give_up(number, cx),
                 }
-                return view.byte_len();
+                return without_recent(view.byte_len(), [view.record.head.stamp], recent_from);
             }
             _ => self.give_up(number, cx),
         }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use dunlin_protocol::message::{Cut, PeerRequest, ReplicaPage, ReplicaScan, Unit};
 use dunlin_protocol::register::Want;
-use dunlin_protocol::{Canary, Epoch, Key, Mark, NodeId, Tick, Version};
+use dunlin_protocol::{Canary, Epoch, Key, Mark, Millis, NodeId, Tick, Version};
 
 use super::cursors::Cover;
 use super::keys::{OpenKey, UnitKey};
@@ -20,6 +20,7 @@ use super::{CatchUp, Purpose};
 use crate::core::context::Context;
 use crate::core::dispatch::{JobKind, Owner};
 use crate::core::job::JobContext;
+use crate::core::throttle::without_recent;
 
 /// Maximum number of running lists for each reason. Each has one page in memory.
 const MAX_LISTS: usize = 8;
@@ -77,6 +78,8 @@ pub(super) struct List {
     /// What holds at its end.
     cover: Cover,
     pub(super) since: Option<Cut>,
+    /// Since when this node has tried to catch up with the peer, without a failure.
+    wanted_at: Tick,
     /// The last key that is done.
     pub(super) after: Option<Key>,
     pub(super) step: Step,
@@ -215,17 +218,19 @@ impl CatchUp {
                 .map(|cut| cut.cover(unit, &self.cursors.groups))
                 .filter(|_| cx.peers.is_alive(peer));
             let state = self.cursors.units.get(&unit);
-            let found = state.and_then(|it| Some((it.number, it.cursor(peer)?.cut, cover?)));
-            let Some((number, since, cover)) = found.filter(|it| it.0 <= it.2.epoch) else {
+            let found = state.and_then(|it| Some((it.number, it.cursor(peer)?, cover?)));
+            let Some((number, cursor, cover)) = found.filter(|it| it.0 <= it.2.epoch) else {
                 if reason == Reason::Long {
                     cx.replica.cuts.withhold(unit, cx.now.tick);
                 }
                 continue;
             };
+            let since = cursor.cut.filter(|_| reason != Reason::Check);
+            let differs_since = cursor.differs_since.unwrap_or(cx.now.tick);
+            let wanted_at = differs_since.max(cursor.retry_at);
             if Canary::CursorMovesEarly.is_planted() {
                 self.grant(vec![cover], cx);
             }
-            let since = since.filter(|_| reason != Reason::Check);
             let list = List {
                 lead: unit,
                 unit,
@@ -237,6 +242,7 @@ impl CatchUp {
                 reason,
                 cover,
                 since,
+                wanted_at,
                 after: None,
                 step: since.map_or(Step::Compare, |_| Step::List { until: None }),
                 refusals: 0,
@@ -251,6 +257,34 @@ impl CatchUp {
             if cx.has_version(Version::GROUPS) {
                 self.ask_keyspaces(number, cx);
             }
+        }
+    }
+
+    /// Returns from when on a list's records are recent, and cost it nothing. The short lists of
+    /// busy keys pay for all, as long as they keep up.
+    pub(super) fn recent_from(&self, number: u64, cx: &Context<'_>) -> Millis {
+        let age = |at: Tick| cx.now.tick.since(at);
+        let keeps_up = |list: &&List| {
+            let state = self.cursors.units.get(&list.lead);
+            let covered = state.and_then(|it| it.cursor(list.peer)?.covered);
+            list.reason == Reason::Short && covered.is_some_and(|at| age(at) < LONG_AFTER)
+        };
+        let list = self.lists.get(&number).filter(|it| !keeps_up(it));
+        list.map_or(Millis(u64::MAX), |it| cx.now.wall.minus(age(it.wanted_at)))
+    }
+
+    /// Ends the lists that equal roots have made needless. They would otherwise go on through all
+    /// that clients have written since.
+    pub(super) fn end_covered(&mut self, covers: &[Cover], cx: &mut JobContext<'_, '_>) {
+        let is_covered = |list: &List| {
+            let is_later = |it: &Cover| {
+                (it.unit, it.peer) == (list.lead, list.peer) && it.cut >= list.cover.cut
+            };
+            list.reason != Reason::Check && list.after.is_some() && covers.iter().any(is_later)
+        };
+        let covered = self.lists.iter().filter(|(_, list)| is_covered(list));
+        for number in Vec::from_iter(covered.map(|(number, _)| *number)) {
+            self.remove_list(number, cx);
         }
     }
 
@@ -347,11 +381,20 @@ impl CatchUp {
     }
 
     /// Takes a replica's digest of a page. Returns what it counts for the rate.
-    pub(super) fn take_digest(&mut self, number: u64, node: NodeId, page: ReplicaPage) -> usize {
+    pub(super) fn take_digest(
+        &mut self,
+        number: u64,
+        node: NodeId,
+        page: ReplicaPage,
+        cx: &Context<'_>,
+    ) -> usize {
+        let recent_from = self.recent_from(number, cx);
         let Some(list) = self.lists.get_mut(&number) else {
             return 0;
         };
         let bytes = page.digest.map_or(0, |it| it.keys as usize * KEY_BYTES);
+        let stamps = page.entries.iter().map(|it| it.view.record.head.stamp);
+        let bytes = without_recent(bytes, stamps, recent_from);
         if let Step::Discarding = list.step {
             list.step = Step::Compare;
         }
@@ -417,15 +460,20 @@ impl CatchUp {
         }
     }
 
-    fn end_list(&mut self, number: u64, cx: &mut JobContext<'_, '_>) {
-        let Some(list) = self.lists.remove(&number) else {
-            return;
-        };
-        let now = cx.now.tick;
+    fn remove_list(&mut self, number: u64, cx: &mut JobContext<'_, '_>) -> Option<List> {
+        let (list, now) = (self.lists.remove(&number)?, cx.now.tick);
         cx.throttle.release(list.held_bytes());
         if list.reason == Reason::Long {
             cx.replica.cuts.withhold(list.lead, now + WITHHELD_AFTER);
         }
+        Some(list)
+    }
+
+    fn end_list(&mut self, number: u64, cx: &mut JobContext<'_, '_>) {
+        let Some(list) = self.remove_list(number, cx) else {
+            return;
+        };
+        let now = cx.now.tick;
         let Some(cursor) = self.cursors.get_mut(list.lead, list.peer, list.cover.epoch) else {
             return;
         };

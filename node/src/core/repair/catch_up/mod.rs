@@ -115,8 +115,9 @@ enum Purpose {
     Digest(u64),
     /// With the deadline of the Installs that follow from the page.
     Page(u64, Millis),
-    /// Stores blocks. An overloaded replica gets them again from here.
-    Ingest(u64, Unit, Box<Blocks>),
+    /// Stores blocks, which have counted so much for the rate. An overloaded replica gets them
+    /// again from here.
+    Ingest(u64, Unit, Box<Blocks>, usize),
     /// Looks the keys of these records up, which are then installed until the deadline.
     Find(u64, Millis, Vec<Listed>),
     Key(u64, UnitKey),
@@ -192,7 +193,7 @@ impl CatchUp {
         self.keep_file(cx);
         let is_full = cx.replica.engine().is_disk_full();
         if std::mem::replace(&mut self.was_full, is_full) && !is_full {
-            self.cursors.end_pauses();
+            self.cursors.end_pauses(cx.now.tick);
         }
         self.seconds += 1;
         let period = self.period();
@@ -402,7 +403,9 @@ impl Job for CatchUp {
                 self.take_roots(node, asked.at, comparison, roots, cx);
                 0
             }
-            (Purpose::Digest(number), Reply::Page(page)) => self.take_digest(number, node, page),
+            (Purpose::Digest(number), Reply::Page(page)) => {
+                self.take_digest(number, node, page, cx)
+            }
             (Purpose::Page(number, deadline), Reply::Repair(RepairReply::Changes(page))) => {
                 self.take_pages(number, [without_blocks(page)], deadline, cx)
             }
@@ -416,8 +419,8 @@ impl Job for CatchUp {
             {
                 self.take_pages(number, pages, deadline, cx)
             }
-            (Purpose::Ingest(number, unit, page), reply) => {
-                self.take_ingested(number, unit, *page, reply, cx);
+            (Purpose::Ingest(number, unit, page, cost), reply) => {
+                self.take_ingested(number, (unit, *page, cost), reply, cx);
                 0
             }
             (Purpose::Keyspaces(number), Reply::Repair(RepairReply::KeyspaceRoots(roots))) => {

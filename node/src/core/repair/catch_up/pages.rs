@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 
 use dunlin_protocol::message::{Blocks, Changes, Ingested, RepairReply, Unit};
-use dunlin_protocol::{Answer, Ballot, Key, Mark, Millis, Record, RecordHead, Status};
+use dunlin_protocol::{Answer, Ballot, Key, Mark, Millis, Record, RecordHead, Stamp, Status};
 
 use super::keys::{Listed, UnitKey};
 use super::lists::{KEY_BYTES, List, MAX_OPEN_KEYS, Step};
@@ -15,7 +15,7 @@ use crate::core::context::Context;
 use crate::core::dispatch::Reply;
 use crate::core::job::JobContext;
 use crate::core::replica::{IngestCall, SMALL_VALUE};
-use crate::core::throttle::BLOCK_KEY_BYTES;
+use crate::core::throttle::{BLOCK_KEY_BYTES, without_recent};
 
 /// What a listed key counts for the rate while clients are at work. They would wait for the threads
 /// that it takes.
@@ -23,12 +23,15 @@ const BUSY_KEY_BYTES: usize = 1_500;
 /// The most open keys that a page of blocks counts as. It takes one thread at a time.
 pub(super) const BLOCKS_KEYS: usize = 16;
 
+/// A page of blocks, with its unit and what it has counted for the rate.
+pub(super) type Paid = (Unit, Blocks, usize);
+
 /// What the last reply to a list has brought, as far as it is neither stored nor open.
 #[derive(Default)]
 pub(super) struct Backlog {
     records: VecDeque<Listed>,
     heads: VecDeque<(UnitKey, Ballot, RecordHead)>,
-    blocks: VecDeque<(Unit, Blocks)>,
+    blocks: VecDeque<Paid>,
     /// The [`weight`] of the blocks that the replica is storing.
     ingesting: usize,
     /// Until when they may be installed. It counts from when they were asked for (condition 6 in
@@ -58,7 +61,7 @@ impl Backlog {
     }
 
     fn waiting(&self) -> usize {
-        let blocks = self.blocks.iter().map(|(_, page)| weight(page));
+        let blocks = self.blocks.iter().map(|(_, page, _)| weight(page));
         self.records.len() + self.heads.len() + blocks.sum::<usize>()
     }
 }
@@ -96,6 +99,13 @@ impl List {
     }
 }
 
+fn stamps_in(page: &Changes) -> impl Iterator<Item = Stamp> {
+    let plain = page.plain.iter().map(|(_, stamp, ..)| *stamp);
+    let whole = page.whole.iter().map(|(.., it)| it.stamp);
+    let heads = page.heads.iter().map(|(.., it)| it.stamp);
+    plain.chain(whole).chain(heads)
+}
+
 /// Returns a page that has only single keys.
 pub(super) fn without_blocks(changes: Changes) -> Blocks {
     let mut page = Blocks::default();
@@ -113,6 +123,7 @@ impl CatchUp {
         deadline: Millis,
         cx: &mut Context<'_>,
     ) -> usize {
+        let recent_from = self.recent_from(number, cx);
         let Some(list) = self.lists.get_mut(&number) else {
             return 1;
         };
@@ -122,28 +133,31 @@ impl CatchUp {
         let mut until = until.take();
         debug_assert_eq!(list.unfinished(), 0, "no record gets a later deadline");
         list.backlog.deadline = deadline;
-        let (mut single, mut packed, mut bytes) = (0, 0, 0);
+        let (single_bytes, packed_bytes) = if cx.replica.is_busy() {
+            (BUSY_KEY_BYTES, BLOCK_KEY_BYTES as usize)
+        } else {
+            (KEY_BYTES, KEY_BYTES)
+        };
+        let (mut single, mut bytes, mut cost) = (0, 0, 0);
         for (at, mut page) in pages.into_iter().enumerate() {
             if at > 0 && !list.next_keyspace() {
                 break;
             }
             single += page.rest.len();
-            packed += page.records as usize;
             bytes += page.byte_len();
             cx.counters.listed_bytes += page.rest.byte_len() as u64;
+            let rest_cost = page.rest.byte_len() + page.rest.len() * single_bytes;
+            cost += without_recent(rest_cost, stamps_in(&page.rest), recent_from);
             list.turn_page(page.rest.next.take(), until.take());
             list.backlog.add(list.unit, std::mem::take(&mut page.rest));
             if !page.blocks.is_empty() {
-                list.backlog.blocks.push_back((list.unit, page));
+                let paid = page.byte_len() + page.records as usize * packed_bytes;
+                cost += paid;
+                list.backlog.blocks.push_back((list.unit, page, paid));
             }
         }
         self.page_keys = (self.page_keys * 7 / 8).max(single).max(bytes >> 10);
-        if cx.replica.is_busy() {
-            bytes += single * BUSY_KEY_BYTES + packed * BLOCK_KEY_BYTES as usize;
-        } else {
-            bytes += (single + packed) * KEY_BYTES;
-        }
-        bytes.max(1)
+        cost.max(1)
     }
 
     /// Passes waiting records to the replica as far as there is capacity, the oldest first.
@@ -161,13 +175,14 @@ impl CatchUp {
 
     /// Opens up to `room` keys of a list, and returns their number.
     fn open_backlog(&mut self, number: u64, room: usize, cx: &mut Context<'_>) -> usize {
+        let recent_from = self.recent_from(number, cx);
         let Some(list) = self.lists.get_mut(&number) else {
             return 0;
         };
         let room = room.min(MAX_OPEN_KEYS.saturating_sub(list.open_keys()));
         let (deadline, mut left) = (list.backlog.deadline, room);
         let backlog = &mut list.backlog;
-        while let Some((unit, page)) = backlog.blocks.pop_front_if(|_| left > 0) {
+        while let Some((unit, page, paid)) = backlog.blocks.pop_front_if(|_| left > 0) {
             left = left.saturating_sub(weight(&page));
             backlog.ingesting += weight(&page);
             let call = IngestCall {
@@ -175,8 +190,9 @@ impl CatchUp {
                 number: list.number,
                 deadline,
                 with_promises: false,
+                recent_from,
             };
-            let purpose = Purpose::Ingest(number, unit, Box::new(page.clone()));
+            let purpose = Purpose::Ingest(number, unit, Box::new(page.clone()), paid);
             let id = self.requests.note(cx.me, purpose, cx);
             cx.ingest(id, call, page);
         }
@@ -200,8 +216,7 @@ impl CatchUp {
     pub(super) fn take_ingested(
         &mut self,
         number: u64,
-        unit: Unit,
-        page: Blocks,
+        (unit, page, paid): Paid,
         reply: Reply,
         cx: &mut JobContext<'_, '_>,
     ) {
@@ -217,6 +232,8 @@ impl CatchUp {
                 }
                 cx.counters.listed_keys += u64::from(report.stored + report.known);
                 cx.counters.listed_bytes += report.stored_bytes + report.known_bytes;
+                let records = page.records.max(report.recent).max(1) as usize;
+                cx.throttle.refund(paid * report.recent as usize / records);
                 // A refused attempt may have stored most of the page.
                 if list.refusals == 0 && unit == list.unit {
                     list.has_most = !list.gains_from(&report);
@@ -227,7 +244,7 @@ impl CatchUp {
                 status: Status::Overloaded,
                 ..
             }) => {
-                list.backlog.blocks.push_back((unit, page));
+                list.backlog.blocks.push_back((unit, page, paid));
                 if list.retry_at <= cx.now.tick {
                     self.back_off(number, cx);
                 }

@@ -11,6 +11,7 @@ use dunlin_storage::Position;
 use super::cursors::{Cover, Unsettled};
 use super::{CatchUp, Purpose};
 use crate::core::context::Context;
+use crate::core::job::JobContext;
 use crate::core::replica::{Groups, MAX_SPANS};
 
 /// The time between two rounds while neither node writes anything.
@@ -163,7 +164,7 @@ impl CatchUp {
         asked_at: Tick,
         asked: Comparison,
         roots: Option<Roots>,
-        cx: &mut Context<'_>,
+        cx: &mut JobContext<'_, '_>,
     ) {
         let rounds = self.rounds.entry(peer).or_default();
         if !asked.spans.is_empty() {
@@ -204,7 +205,8 @@ impl CatchUp {
         // A node that is behind rather lists a little too much than waits.
         let is_ripe = asked.cut.is_some() || cx.peers.is_behind(cx.me);
         let cut = asked.cut.unwrap_or(new);
-        let units = cx.replica.shared_leads(peer, cx.placement);
+        let placement = cx.placement;
+        let units = cx.replica.shared_leads(peer, placement);
         let (mut covers, mut spans, mut is_level) = (Vec::new(), Vec::new(), asked.is_first);
         for ((first, behind), theirs) in asked.spans.into_iter().zip(roots.digests) {
             let span = &units[first as usize..behind as usize];
@@ -239,6 +241,7 @@ impl CatchUp {
                 _ => spans.extend(split(first, behind)),
             }
         }
+        self.end_covered(&covers, cx);
         self.grant(covers, cx);
         // A round does not outlast its cut.
         if cx.now.tick.since(cut.asked_at) < STALE_AFTER {

@@ -3,7 +3,7 @@
 use dunlin_protocol::message::{
     AskBlocks, AskChanges, Blocks, PeerRequest, RepairReply, RepairRequest, Unit,
 };
-use dunlin_protocol::{Answer, Key, Mark, Status};
+use dunlin_protocol::{Answer, Key, Mark, Millis, Status};
 use dunlin_quorum::{BlocksOutcome, CopyEffect};
 
 use super::{InFlight, Transfer, Transfers};
@@ -32,6 +32,8 @@ impl Transfer {
             // Nothing is collected under this number, so the page cannot be too old.
             deadline: cx.now.wall + cx.times.op_lifetime,
             with_promises: true,
+            // The bulk phase ends where this node has most records.
+            recent_from: Millis(u64::MAX),
         };
         if let CopyEffect::Blocks { after, .. } = &effect {
             self.page = Some((after.clone(), page.clone()));

@@ -16,7 +16,8 @@ use std::time::Duration;
 
 use dunlin_protocol::message::Blocks;
 use dunlin_protocol::{
-    Change, Key, KeyspaceId, Mark, Moving, NodeId, Outcome, PreferenceList, Quorums, Tick, Topology,
+    Change, Key, KeyspaceId, Mark, Millis, Moving, NodeId, Outcome, PreferenceList, Quorums, Tick,
+    Topology,
 };
 use dunlin_protocol::{Stamp, Version};
 use dunlin_quorum::{CopyEffect, PartitionCopy};
@@ -58,6 +59,8 @@ pub(crate) struct Transfers {
     settling: BTreeMap<RequestId, (u64, Key)>,
     /// The nodes that did not answer in time, and are asked last.
     silent: BTreeSet<NodeId>,
+    /// When this node last got more to copy. Later records cost nothing.
+    began: Tick,
     queue: Queue,
 }
 
@@ -175,6 +178,11 @@ impl Transfers {
         self.queue.held_bytes()
     }
 
+    /// Returns from when on records are recent.
+    fn recent_from(&self, cx: &Context<'_>) -> Millis {
+        cx.now.wall.minus(cx.now.tick.since(self.began))
+    }
+
     /// Whether one more copy may be at work.
     fn has_room(&self) -> bool {
         self.running.len() - self.failed.len() < MAX_COPIES
@@ -224,6 +232,10 @@ impl Transfers {
                 && !self.waiting.contains_key(moving)
                 && !search.is_some_and(|search| search.has(moving))
         });
+        // A new replica has not been sent the writes before its placement.
+        if wanted.iter().any(|it| !self.unknown.contains(it)) {
+            self.began = cx.now.tick;
+        }
         self.unknown = wanted;
         for number in over {
             self.remove_copy(number, cx);

@@ -14,6 +14,7 @@ use crate::core::context::Context;
 use crate::core::coordinator::{OwnOperation, Route};
 use crate::core::dispatch::{Reply, RequestId};
 use crate::core::job::JobContext;
+use crate::core::throttle::without_recent;
 
 /// Approximate size of a page in bytes.
 const PAGE_BYTES: u32 = 64 << 10;
@@ -271,7 +272,7 @@ impl Transfers {
 
     /// Handles the answer to a request of a copy.
     pub(super) fn copy_reply(&mut self, id: RequestId, reply: Reply, cx: &mut JobContext<'_, '_>) {
-        let number = id.number();
+        let (number, recent_from) = (id.number(), self.recent_from(cx));
         let Some(flight) = self.running.get_mut(&number) else {
             return;
         };
@@ -280,11 +281,17 @@ impl Transfers {
         };
         let bytes = match &reply {
             _ if node == cx.me => 0,
-            Reply::Page(page) => match page.digest {
-                Some(digest) => digest.keys as usize * hashed_key_bytes(cx),
-                None => page.byte_len() + page.entries.len() * LISTED_KEY_BYTES as usize,
-            },
-            Reply::Answer(Answer::Reply(RegisterReply::View(view))) => view.byte_len(),
+            Reply::Page(page) => {
+                let cost = match page.digest {
+                    Some(digest) => digest.keys as usize * hashed_key_bytes(cx),
+                    None => page.byte_len() + page.entries.len() * LISTED_KEY_BYTES as usize,
+                };
+                let stamps = page.entries.iter().map(|it| it.view.record.head.stamp);
+                without_recent(cost, stamps, recent_from)
+            }
+            Reply::Answer(Answer::Reply(RegisterReply::View(view))) => {
+                without_recent(view.byte_len(), [view.record.head.stamp], recent_from)
+            }
             Reply::Repair(RepairReply::Blocks(pages)) => {
                 pages.iter().map(|page| cx.throttle.cost_of(page)).sum()
             }

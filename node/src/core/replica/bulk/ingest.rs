@@ -27,6 +27,8 @@ pub(crate) struct IngestCall {
     pub(crate) deadline: Millis,
     /// Whether the replica also takes over the source's promises, as a transfer must.
     pub(crate) with_promises: bool,
+    /// From when on a record counts as [`Ingested::recent`].
+    pub(crate) recent_from: Millis,
 }
 
 #[derive(Debug)]
@@ -56,6 +58,8 @@ impl Ingest {
         {
             let damaged = || refuse(Status::Corruption, "a block arrived damaged");
             self.plain = block.unpack().ok_or_else(damaged)?;
+            let is_recent = |it: &&BlockEntry| it.record.stamp.wall() >= self.call.recent_from;
+            self.report.recent += self.plain.iter().filter(is_recent).count() as u32;
             let is_large = |it: &mut BlockEntry| {
                 it.record.content.manifest().is_some()
                     || reading
