@@ -220,27 +220,34 @@ impl Operator {
         );
         others.push(Serial::Global);
         // No node may have adopted the removal of a lost home yet, if its proposer has crashed.
-        let is_lost = matches!(present, Serial::Home(_)) && !others.contains(&present);
-        let present = if is_lost && part == Part::Replicas {
-            Serial::Global
-        } else {
-            present
-        };
+        let names_lost_home = part == Part::Replicas
+            && matches!(present, Serial::Home(_))
+            && !others.contains(&present);
         others.retain(|it| *it != present);
         let serial = match part {
             Part::Homes if present == Serial::Off => return false,
             Part::Homes => Some(others.swap_remove(random.index(others.len()))),
             _ => journal.plan.layout.has_regions().then_some(present),
         };
-        let rule = Rule::new(&regions, serial, random);
+        let mut rule = Rule::new(&regions, serial, random);
         self.say(format!("alters keyspace {space}: {rule}"));
-        let alter = async || {
-            let settings = with_defaults(&rule, space, journal, &self.client);
+        let alter = async |rule: &Rule| {
+            let settings = with_defaults(rule, space, journal, &self.client);
             self.client
                 .alter_keyspace_with(&journal.name_of(space), &settings)
                 .await
         };
-        journal.insist("alter", alter).await;
+        if names_lost_home {
+            let is_refused = async || match alter(&rule).await {
+                Err(error) if error.to_string().contains("choose `--serial global`") => Ok(true),
+                altered => altered.map(|_| false),
+            };
+            if !journal.insist("alter", is_refused).await {
+                journal.fail(format!("a home without replicas is accepted: {rule}"));
+            }
+            rule.regional.serial = Some(Serial::Global);
+        }
+        journal.insist("alter", async || alter(&rule).await).await;
         true
     }
 
