@@ -16,6 +16,8 @@ pub(super) const NAME_USED_AGAIN: &str = "the name of a dropped keyspace is used
 pub(super) const DROP_WAITS: &str = "the drop of a keyspace waits for nodes";
 pub(super) const REBUILT: &str = "auto-remove rebuilds the replicas of a node that stays down";
 pub(super) const PREFIX_DELETED: &str = "a delete by prefix removes several keys";
+pub(super) const REBUILT_AGAIN: &str = "auto-remove takes a second node";
+pub(super) const REBUILT_IN_REGIONS: &str = "auto-remove takes a node of one of several regions";
 pub(super) const SECOND_PAGE: &str = "a scan goes on after its first page";
 
 /// A mark that the simulator sees: its name, and whether it was reached.
@@ -153,6 +155,8 @@ pub fn all() -> BTreeSet<String> {
         NAME_USED_AGAIN,
         DROP_WAITS,
         REBUILT,
+        REBUILT_AGAIN,
+        REBUILT_IN_REGIONS,
         PREFIX_DELETED,
         SECOND_PAGE,
     ]

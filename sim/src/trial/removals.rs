@@ -101,17 +101,15 @@ fn objection(
     events: &VecDeque<(Tick, Event)>,
 ) -> Option<String> {
     let (topology, node) = (removal.before.topology(), removal.node.0 as usize);
-    if removal
-        .before
-        .extension()
-        .is_none_or(|it| it.auto_remove.after_millis == 0)
-    {
+    let record = removal.before.extension().map(|it| &it.auto_remove);
+    let Some(record) = record.filter(|it| it.after_millis > 0) else {
         return Some("auto-remove is off".to_owned());
-    }
+    };
     let spared = journal.spared.get().filter(|(it, _)| *it == node);
-    if let Some(why) = spared
-        .map(|(_, why)| why)
-        .or(need_for(topology, removal.node))
+    if let Some(why) =
+        spared
+            .map(|(_, why)| why)
+            .or(need_for(topology, removal.node, record.removed.len()))
     {
         return Some(why.to_owned());
     }
@@ -134,8 +132,8 @@ fn objection(
     Some(format!("there was {event:?} at {:.3} s", seconds(*at)))
 }
 
-/// Returns why a topology cannot do without a member.
-pub(super) fn need_for(topology: &Topology, node: NodeId) -> Option<&'static str> {
+/// Returns why a topology cannot do without a member, after so many earlier removals.
+pub(super) fn need_for(topology: &Topology, node: NodeId, removed: usize) -> Option<&'static str> {
     let region_of = |node| topology.member(node).map(|it| &it.region);
     let is_near = |other| other != node && region_of(other) == region_of(node);
     if !topology.newcomers.is_empty() || topology.members.iter().any(|it| it.is_leaving) {
@@ -143,6 +141,9 @@ pub(super) fn need_for(topology: &Topology, node: NodeId) -> Option<&'static str
     }
     if !topology.members.iter().any(|it| is_near(it.id)) {
         return Some("it is a whole region");
+    }
+    if removed > 0 && removed + 1 > (topology.members.len() + removed) / 3 {
+        return Some("over a third of the nodes would be gone");
     }
     for keyspace in topology.live_keyspaces() {
         let assignment = &topology.assignments[usize::from(keyspace.assignment)];
@@ -164,7 +165,15 @@ pub(super) fn need_for(topology: &Topology, node: NodeId) -> Option<&'static str
                 .members
                 .iter()
                 .filter(|it| it.weight > 0 && replicas.since(it.id).is_none());
-            if !free.any(|it| !is_bound || is_near(it.id)) {
+            let count_near = |one| {
+                let nodes = replicas.nodes();
+                nodes.filter(|it| region_of(*it) == region_of(one)).count()
+            };
+            let most = replicas.nodes().map(count_near).max().unwrap_or(0);
+            // The partition must span as many regions, and have no more replicas in one.
+            let keeps_spread =
+                |to| count_near(to) < most && (count_near(node) > 1 || count_near(to) == 0);
+            if !free.any(|it| is_near(it.id) || !is_bound && keeps_spread(it.id)) {
                 return Some("no node can take its replica");
             }
         }

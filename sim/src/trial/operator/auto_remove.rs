@@ -11,7 +11,7 @@ use super::recovery::TIMEOUT;
 use crate::faults::{Fault, Kind};
 use crate::random::Random;
 use crate::site::Site;
-use crate::trial::coverage::REBUILT;
+use crate::trial::coverage::{REBUILT, REBUILT_AGAIN, REBUILT_IN_REGIONS};
 use crate::trial::invariant::Invariant;
 use crate::trial::removals::{DELAY, LOOK, need_for, peers};
 
@@ -37,16 +37,31 @@ impl Operator {
             journal
                 .spared
                 .set(is_cramped.then_some((node, "the disks have no space")));
-            let faults = self.draw_outage(node, random).await;
-            self.endure(node, &faults, random.chance(0.25)).await;
-            journal.spared.set(None);
-            faults.iter().for_each(|it| world.release(&it.kind));
-            journal.outage_ended_at.set(journal.now());
+            if self.cause_outage(node, random).await {
+                let holders = self.holders();
+                let second = holders[random.index(holders.len())];
+                if self.cause_outage(second, random).await {
+                    journal.marks.borrow_mut().insert(REBUILT_AGAIN);
+                }
+            }
         }
         self.say("turns auto-remove off");
         self.set_auto_remove(None).await;
         world.report_free_bytes(AMPLE_BYTES);
         is_on
+    }
+
+    /// Takes a node down for a while. Returns whether it was removed.
+    async fn cause_outage(&self, node: usize, random: &mut Random) -> bool {
+        let (journal, faults) = (&self.journal, self.draw_outage(node, random).await);
+        let is_gone = self.endure(node, &faults, random.chance(0.25)).await;
+        journal.spared.set(None);
+        faults.iter().for_each(|it| self.world().release(&it.kind));
+        journal.outage_ended_at.set(journal.now());
+        let mut marks = journal.marks.borrow_mut();
+        marks.extend(is_gone.then_some(REBUILT));
+        marks.extend((is_gone && journal.plan.layout.has_regions()).then_some(REBUILT_IN_REGIONS));
+        is_gone
     }
 
     async fn set_auto_remove(&self, after: Option<Duration>) {
@@ -102,8 +117,9 @@ impl Operator {
         }
     }
 
-    /// Keeps up the faults until the node is gone, or nothing more is to be expected.
-    async fn endure(&self, node: usize, faults: &[Fault], returns_early: bool) {
+    /// Keeps up the faults until the node is gone, or nothing more is to be expected. Returns
+    /// whether it is gone.
+    async fn endure(&self, node: usize, faults: &[Fault], returns_early: bool) -> bool {
         let (journal, world, id) = (&self.journal, self.world(), NodeId(node as u64));
         world.note(format!("node {node} has an outage"));
         let hold = || faults.iter().for_each(|it| world.hold(it.clone()));
@@ -132,14 +148,14 @@ impl Operator {
                 hindered_at = now;
             }
             if is_removed && journal.topology().member(id).is_none() {
-                journal.marks.borrow_mut().insert(REBUILT);
-                return;
+                return true;
             } else if now.since(hindered_at) > BEGINS_WITHIN {
-                return journal.fail(Invariant::DeadNodesGo.broken(status.text));
+                journal.fail(Invariant::DeadNodesGo.broken(status.text));
+                return false;
             } else if is_removed && !returns_early && lasted < 3 * OUTAGE {
                 continue;
             } else if hindered_at == now && (is_removed || lasted > OUTAGE) {
-                return;
+                return false;
             }
         }
     }
@@ -153,7 +169,7 @@ impl Operator {
         status.unwrap_or_default()
     }
 
-    /// Whether a node is the only thing amiss in a single region, and the first to be removed.
+    /// Whether a node is the only thing amiss, and the cluster can do without it.
     fn is_removable(&self, node: usize, status: &AutoRemoveStatus) -> bool {
         let (world, topology) = (self.world(), self.journal.topology());
         let members = topology.members.iter().map(|it| it.id.0 as usize);
@@ -161,13 +177,11 @@ impl Operator {
         let is_fit =
             |it: &usize| peers(world, *it) == others && world.machine(*it).complaint().is_none();
         status.after_millis.is_some()
-            && status.removed.is_empty()
             && status.reason.as_deref() != Some("drained")
             && self.journal.spared.get().is_none()
-            && topology.regions().len() == 1
             && topology.dropping_keyspaces().next().is_none()
             && world.is_settled()
-            && need_for(&topology, NodeId(node as u64)).is_none()
+            && need_for(&topology, NodeId(node as u64), status.removed.len()).is_none()
             && others.iter().all(is_fit)
     }
 }

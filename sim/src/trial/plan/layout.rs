@@ -71,6 +71,10 @@ impl Layout {
             if parts.has(Part::AutoRemove) && sizes[0] == 4 {
                 *weight *= 8;
             }
+            // A second removal needs six nodes.
+            if parts.has(Part::AutoRemove) && sizes[0] == 6 {
+                *weight *= 8;
+            }
             if parts.has_any(&[Part::Regions, Part::Recover]) && sizes.iter().sum::<u8>() == 6 {
                 *weight *= 4;
             }
