@@ -257,7 +257,12 @@ impl<P: Copy> Register<P> {
             return answer(RegisterReply::Installed);
         }
         // Other replicas may have dropped this tombstone. It must not hide what was written since.
-        let written_since = self.ballot.is_zero() && head.stamp.is_long_after(record.stamp);
+        // That includes a fast proposal, which F6 would remove although it may be chosen.
+        let proposed_since = self
+            .pending
+            .is_some_and(|(pending, _)| pending.is_fast() && pending.is_long_after(ballot));
+        let written_since =
+            self.ballot.is_zero() && (proposed_since || head.stamp.is_long_after(record.stamp));
         if record.head().tombstone && written_since {
             return answer(RegisterReply::Unsettled);
         }

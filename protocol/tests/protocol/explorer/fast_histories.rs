@@ -262,6 +262,22 @@ fn a_stale_base_replaces_neither_a_record_nor_a_pending_proposal() {
 }
 
 #[test]
+fn a_late_install_of_a_collected_tombstone_erases_no_chosen_proposal() {
+    for holders in [&[A][..], &[A, B], ALL] {
+        let mut key = Key::new(3);
+        let stamp = Stamp::new(key.now, 0, 1);
+        let record = Record::plain(stamp, dunlin_protocol::Content::Tombstone, Millis::NONE);
+        // All replicas have collected it since a repair has read it.
+        key.now = key.now + TIMES.grace;
+        assert!(key.fast(CREATE, ALL).is_applied());
+        let ballot = stamp;
+        let install = RegisterRequest::Install { ballot, record };
+        holders.iter().for_each(|it| drop(key.call(*it, &install)));
+        assert_eq!(key.value(&[A, B]), 1);
+    }
+}
+
+#[test]
 fn a_proposal_at_a_minority_is_left_out() {
     let mut key = Key::new(3);
     key.fast(CREATE, &[A]);
