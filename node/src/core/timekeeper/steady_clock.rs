@@ -46,6 +46,8 @@ pub(super) struct SteadyClock {
     offset: i64,
     /// When the offset arose.
     since: Tick,
+    /// For how long the offset had lasted by then, while the node was down.
+    downtime: Duration,
     /// Whether a wall clock that is behind counts as right.
     is_accepted: bool,
     /// Whether the offset comes from a mark, which is only a lower bound of the time, and nobody
@@ -68,13 +70,17 @@ impl SteadyClock {
             last: machine,
             offset: 0,
             since: machine.tick,
+            downtime: Duration::ZERO,
             is_accepted: note.is_accepted,
             is_lower_bound: false,
         };
         if step_lasts {
-            clock.set(difference(held, machine.wall))
-        } else {
-            clock.stand_at(mark)
+            clock.set(difference(held, machine.wall));
+            clock.downtime = held.since(mark.max(note.region_time));
+        }
+        // After so long a downtime, the step was either corrected or has lasted long enough.
+        if !step_lasts || clock.hold_left().is_zero() {
+            clock.stand_at(mark);
         }
         clock
     }
@@ -118,7 +124,8 @@ impl SteadyClock {
         let is_first_time = self.is_lower_bound && self.offset < 0;
         self.set(if is_first_time { 0 } else { self.offset });
         if step.abs() > self.tolerance {
-            (self.since, self.is_accepted) = (self.last.tick, false);
+            (self.since, self.downtime) = (self.last.tick, Duration::ZERO);
+            self.is_accepted = false;
         }
     }
 
@@ -142,7 +149,7 @@ impl SteadyClock {
 
     fn set(&mut self, offset: i64) {
         if self.offset == 0 {
-            self.since = self.last.tick;
+            (self.since, self.downtime) = (self.last.tick, Duration::ZERO);
         }
         self.offset = offset;
         if offset.abs() <= self.tolerance {
@@ -164,7 +171,7 @@ impl SteadyClock {
             return Duration::ZERO;
         }
         let hold = Duration::from_millis(self.offset.unsigned_abs()).max(SHORTEST_HOLD);
-        (self.since + hold).since(self.last.tick)
+        (self.since + hold.saturating_sub(self.downtime)).since(self.last.tick)
     }
 
     /// Returns how the wall clock differs, unless that is ordinary skew.

@@ -96,6 +96,20 @@ fn a_restart_during_a_step_does_not_adopt_it() {
 }
 
 #[test]
+fn downtime_counts_towards_the_time_for_which_a_step_is_ignored() {
+    // After the shorter downtime, the node cannot tell that the step has ended.
+    for (down, ignored_for) in [(DAY, 0), (1_100_000, 100)] {
+        let mut net = small(1);
+        net.skew[0] = 600_000;
+        net.pass_seconds(2);
+        // The clock is corrected while the node is down.
+        boot(&mut net, 0..1, down);
+        net.pass_seconds(3 + ignored_for);
+        assert_eq!(lead(&net, 0), down / 1_000);
+    }
+}
+
+#[test]
 fn a_step_is_adopted_when_it_has_lasted_or_is_accepted() {
     let mut net = small(3);
     net.skew.fill(400_000);
