@@ -149,6 +149,7 @@ impl Healing {
         {
             kept.append(&mut pairs);
         }
+        kept.extend(marked_as_damaged(gossip));
         replica.engine().set_aside(&kept);
         let has_work = !pairs.is_empty() || !whole.is_empty();
         if has_work && self.discarding.is_none() {
@@ -307,6 +308,20 @@ impl Healing {
             }
         }
     }
+}
+
+/// Returns the replicas that are marked as damaged, as the engine names them. If their damage made
+/// the partition suspect again, the keyspaces that have healed would be copied again.
+fn marked_as_damaged(gossip: &Gossip) -> Vec<(PartitionId, KeyspaceId)> {
+    let (topology, holdings) = (gossip.placement().topology(), gossip.holdings());
+    let mut marked = Vec::new();
+    for partition in holdings.damaged(topology) {
+        let ids = topology.live_keyspaces().map(|it| it.id);
+        let ids = ids.chain([KeyspaceId::TOPOLOGY]);
+        let ids = ids.filter(|id| holdings.is_damaged(*id, partition));
+        marked.extend(ids.map(|id| (partition, holdings.stored(id, partition))));
+    }
+    marked
 }
 
 /// Returns the first of all keyspaces that are damaged and heal together, with their assignment.

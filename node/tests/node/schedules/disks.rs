@@ -360,6 +360,42 @@ fn a_node_whose_disk_hangs_can_be_removed() {
 }
 
 #[test]
+fn damage_that_cannot_heal_does_not_restart_the_healing_of_other_keyspaces() {
+    let mut net = cluster();
+    let single = net.create_keyspace("single", 1);
+    write(
+        &mut net,
+        0,
+        within(single, put("k", &text("k"), Level::One)),
+    );
+    let topology = net.nodes[0].placement().topology().clone();
+    let partition = topology.partition_of(single, b"k");
+    let mut nodes = topology
+        .replicas(single, partition)
+        .expect("placed")
+        .nodes();
+    let node = nodes.next().expect("one").0 as usize - 1;
+    for _ in 0..50 {
+        write(&mut net, 0, put("other", &text("other"), Level::All));
+    }
+    tidy(&net, node);
+    rot(&net.disks[node], text("k").as_bytes());
+    let epochs = [(); 3].map(|()| {
+        while !net.engines[node].scrub(1 << 20).expect("reads").ended {}
+        net.pass_seconds(25);
+        net.nodes[0].placement().epoch()
+    });
+    assert!(
+        epochs[0] > topology.epoch && epochs[0] == epochs[2],
+        "{epochs:?}"
+    );
+    assert_eq!(net.health(node).0, Health::Suspect);
+    accept_damage(&mut net, node);
+    let found = net.operate(0, within(single, read("k", Level::One)));
+    assert_eq!(found.status, Status::NotFound);
+}
+
+#[test]
 fn a_chunk_that_the_scrubber_finds_counts_until_it_is_replaced() {
     let mut net = cluster();
     let upload = uploaded(&mut net);
