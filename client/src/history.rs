@@ -39,7 +39,7 @@ pub(crate) struct History {
 impl History {
     /// Notes a version of a key, which was acknowledged by this time if it ever is.
     pub(crate) fn note(&mut self, (keyspace, key): (KeyspaceId, &Key), version: Stamp, by: Millis) {
-        self.highest = self.highest.max(version);
+        self.highest = self.highest.max(floor_of(version));
         let known = self
             .keys
             .entry(hash(keyspace, key))
@@ -61,7 +61,7 @@ impl History {
     pub(crate) fn floor(&self, (keyspace, key): (KeyspaceId, &Key)) -> Stamp {
         let known = self.keys.get(&hash(keyspace, key));
         known
-            .map_or(Stamp::ZERO, |it| it.1)
+            .map_or(Stamp::ZERO, |it| floor_of(it.1))
             .max(self.highest_forgotten)
     }
 
@@ -76,7 +76,7 @@ impl History {
             if is_abandoned(*version) {
                 *version = Stamp::ZERO;
             }
-            self.highest = self.highest.max(*version);
+            self.highest = self.highest.max(floor_of(*version));
         }
     }
 
@@ -100,7 +100,7 @@ impl History {
         order.sort_unstable();
         for (by, hash) in &order[..order.len().saturating_sub(most)] {
             let version = self.keys.remove(hash).unwrap_or_default().1;
-            self.highest_forgotten = self.highest_forgotten.max(version);
+            self.highest_forgotten = self.highest_forgotten.max(floor_of(version));
             self.forgotten = self.forgotten.max(*by);
         }
     }
@@ -147,7 +147,7 @@ impl History {
         let forgotten = Millis(u64::from_be_bytes(*forgotten));
         let highest = keys.remove(&FORGOTTEN).map(|it| it.1);
         // An earlier release has kept only the latest keys.
-        let latest = keys.values().map(|it| it.1).max();
+        let latest = keys.values().map(|it| floor_of(it.1)).max();
         let highest = highest.or(latest.filter(|_| forgotten.is_some()));
         Some(Self {
             keys,
@@ -157,6 +157,16 @@ impl History {
             is_resumed: true,
             is_untracked: false,
         })
+    }
+}
+
+/// Returns the stamp that a write must exceed to follow a version. A successor may lie far in the
+/// future, but its key is serial, so Paxos orders the writes.
+fn floor_of(version: Stamp) -> Stamp {
+    if version.is_successor() {
+        Stamp::ZERO
+    } else {
+        version
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dunlin_protocol::{HybridClock, Now, Times};
+use dunlin_protocol::{HybridClock, Millis, Now, Times};
 
 /// The time of a call, and the clock for stamps and ballots. All proposers of a node use the same
 /// clock.
@@ -36,6 +36,14 @@ pub struct Config {
     /// Number of compare-and-sets that must win against rivals, one soon after the other, before
     /// the contenders take turns.
     pub turns_after: u8,
+}
+
+impl Config {
+    /// Returns the time beyond which an id comes from a wrong clock, and no attempt with it can be
+    /// admitted before its client gives up.
+    pub(crate) fn horizon(&self, now: Millis) -> Millis {
+        now + self.times.op_lifetime + 2 * self.times.max_clock_skew
+    }
 }
 
 impl Default for Config {

@@ -118,6 +118,16 @@ impl Lineage {
         }
     }
 
+    pub(crate) fn lower_reach(&mut self, to: Stamp) {
+        self.reach = self.reach.min(to);
+    }
+
+    /// Forgets the operations after `horizon`, without raising the reach.
+    pub(crate) fn forget_after(&mut self, horizon: Millis) {
+        self.operations.retain(|id, _| id.wall() <= horizon);
+        self.fingerprints.retain(|id, _| id.wall() <= horizon);
+    }
+
     /// Returns the lineage and the reach that a record carries which `made_by` makes.
     ///
     /// The lineage has the `k` operations with the highest ids. Operations before `oldest` are left

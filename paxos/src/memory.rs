@@ -71,6 +71,11 @@ impl Memory {
         self.lineage.add_fingerprint(op_id, fingerprint);
     }
 
+    /// Lowers a future reach to `present`, which covers every id that is not from the future.
+    pub(crate) fn lower_reach(&mut self, present: Stamp) {
+        self.lineage.lower_reach(present);
+    }
+
     /// Takes back what was added since the present record.
     pub(crate) fn withdraw(&mut self) {
         for op_id in self.added.drain(..) {
@@ -93,7 +98,12 @@ impl Memory {
         // may be behind.
         let times = &config.times;
         let oldest = now.minus(times.op_lifetime + 2 * times.max_clock_skew);
-        let (mut carried, reach) = self.lineage.carried(made_by, self.carried(config), oldest);
+        let (count, horizon) = (self.carried(config), config.horizon(now));
+        let (mut carried, mut reach) = self.lineage.carried(made_by, count, oldest);
+        if reach.wall() > horizon {
+            self.lineage.forget_after(horizon);
+            (carried, reach) = self.lineage.carried(made_by, count, oldest);
+        }
         self.lineage
             .add_fingerprints_to(&mut carried, made_by, MOST_CARRIED);
         (carried, reach)

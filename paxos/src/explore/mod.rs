@@ -68,6 +68,8 @@ pub(crate) enum Rule {
     FastIsTried,
     /// F4: only all deciding replicas choose a fast proposal.
     FastNeedsAll,
+    /// F3: no fast round builds on a plain record with an expiry.
+    ExpiryNeedsPromises,
 }
 
 /// Returns what a proposer without the rule sees of the views.

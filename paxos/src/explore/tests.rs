@@ -4,7 +4,7 @@ use dunlin_protocol::Mark;
 
 use super::Rule;
 use super::counts::Counts;
-use super::schedule::{CONTESTS, FAST, run};
+use super::schedule::{CONTESTS, FAST, FUTURE, RENEWALS, run};
 
 fn seeds(default: u64) -> u64 {
     std::env::var("DUNLIN_PAXOS_SEEDS")
@@ -98,6 +98,27 @@ fn every_schedule_with_fast_rounds_is_linearizable() {
     assert!(met.iter().all(|(_, times)| *times > 50), "{met:?}");
 }
 
+/// Runs schedules of one kind, every second one with fast rounds.
+fn explore(kind: u64) -> Counts {
+    let mut counts = Counts::default();
+    for seed in (0..seeds(2000)).map(|it| kind + it + it % 2 * FAST) {
+        counts.add(run(seed, None).unwrap_or_else(|| panic!("seed {seed}: no legal order")));
+    }
+    println!("{counts:?}");
+    counts
+}
+
+#[test]
+fn a_plain_value_that_a_quorum_read_has_found_expired_stays_expired() {
+    assert!(explore(RENEWALS).expired_plainly > 200);
+}
+
+#[test]
+fn operations_continue_after_future_ballots() {
+    let counts = explore(FUTURE);
+    assert!(counts.successors > 200 && counts.redrawn > 10);
+}
+
 #[test]
 fn the_same_seed_gives_the_same_schedule() {
     let of = |seed| format!("{:?}", run(seed, None));
@@ -113,7 +134,7 @@ fn the_same_seed_gives_the_same_schedule() {
 /// `DUNLIN_PAXOS_SEEDS`, the number of seeds to try, it begins at the first seed of its kind.
 fn check_needed(rule: Rule, from: u64) {
     let from = if std::env::var_os("DUNLIN_PAXOS_SEEDS").is_some() {
-        from & (CONTESTS | FAST)
+        from & (CONTESTS | FAST | RENEWALS)
     } else {
         from
     };
@@ -153,6 +174,7 @@ fn each_rule_is_needed() {
         (Rule::GuessAnswersNothing, FAST + 1_350),
         (Rule::FastIsTried, FAST),
         (Rule::FastNeedsAll, FAST + 550),
+        (Rule::ExpiryNeedsPromises, FAST + RENEWALS),
     ] {
         check_needed(rule, from);
     }

@@ -2,7 +2,7 @@
 //! one operation after the other (2.1).
 
 use dunlin_protocol::register::{RecordView, RegisterRequest, combine};
-use dunlin_protocol::{Ballot, DrawError, Mark, Record, ReplicaSet, Stamp, WHOLE_LEN};
+use dunlin_protocol::{Ballot, Content, DrawError, Mark, Record, ReplicaSet, Stamp, WHOLE_LEN};
 
 use crate::config::Context;
 use crate::effect::Ending;
@@ -54,6 +54,8 @@ impl Proposer {
         };
         for (replica, view) in &views {
             found.add(*replica, view);
+            // The next stamp exceeds even a future one (P6).
+            self.seen = self.seen.max(view.record.head.stamp);
         }
         self.evaluate(cx, found);
     }
@@ -95,6 +97,16 @@ impl Proposer {
             lineage: Some(Vec::new()),
             content: found.current.content.clone(),
         };
+        let horizon = self.config.horizon(cx.now.wall);
+        if present.head.reach.wall() > horizon {
+            let Some(content) = present.content.clone() else {
+                return self.fetch(cx, found);
+            };
+            present = match self.lower_reach(cx, &present, content) {
+                Ok(record) => record,
+                Err(error) => return self.do_without_stamp(cx, error),
+            };
+        }
         let mut is_sure = true;
         let mut batch = std::mem::take(&mut self.batch);
         for item in &mut batch {
@@ -156,6 +168,24 @@ impl Proposer {
             }
             None => self.fetch(cx, found),
         }
+    }
+
+    /// Returns the same value in a record whose reach is the present time. A future reach would
+    /// make P4 refuse every write until then (2.7).
+    fn lower_reach(
+        &mut self,
+        cx: &mut Context<'_>,
+        present: &RecordView,
+        content: Content,
+    ) -> Result<RecordView, DrawError> {
+        self.memory.lower_reach(cx.clock.draw(cx.now.wall)?);
+        let draft = Draft {
+            op_id: Stamp::ZERO,
+            content,
+            expires_at: present.head.expires_at,
+            mark: None,
+        };
+        self.follow(cx, Stamp::ZERO, present, draft)
     }
 
     /// Leaves some appends for the next round if there are many. Each of them makes a value as long
@@ -244,17 +274,19 @@ impl Proposer {
         draft: Draft,
     ) -> Result<RecordView, DrawError> {
         let (head, reach) = (&present.head, self.memory.lineage().reach());
-        let above = self.seen.max(self.ballot).max(head.stamp).max(reach);
-        let stamp = cx.clock.draw_above(above.max(id), cx.now.wall)?;
+        // A future ballot alone does not put the version into the future.
+        let ballot = Some(self.ballot).filter(|it| !it.is_successor());
+        let above = self.seen.max(head.stamp).max(reach).max(id);
+        let stamp = (cx.clock).draw_past(above.max(ballot.unwrap_or_default()), cx.now.wall)?;
         let Draft {
             op_id,
             content,
             expires_at,
             mark,
         } = draft;
-        // A mark alone changes nothing that a user sees. A compare-and-set by version must still
-        // succeed. The only other record with a mark is the tombstone that ends an expired value.
-        let is_kept = mark.is_some() && expires_at == head.expires_at;
+        // A mark or a new reach changes nothing that a user sees. A compare-and-set by version must
+        // still succeed. The only other record without an operation ends an expired value.
+        let is_kept = op_id.is_zero() && expires_at == head.expires_at;
         if !op_id.is_zero() {
             self.memory.add(op_id, stamp);
         }
@@ -301,7 +333,7 @@ impl Proposer {
         debug_assert!(is_unused, "one ballot carries one proposal");
         debug_assert!(self.batch.len() <= self.config.batch.max(1));
         // Without a promise, the next round begins with a Prepare.
-        let next = cx.clock.draw_above(self.ballot, cx.now.wall);
+        let next = cx.clock.draw_past(self.ballot, cx.now.wall);
         let next = next.unwrap_or(Ballot::ZERO);
         for item in &mut self.batch {
             item.sent |= item.is_proposed;

@@ -101,11 +101,17 @@ impl Proposer {
     pub(super) fn guessed(&mut self, cx: &mut Context<'_>, view: View) {
         let current = view.record;
         let is_whole = current.lineage.is_some() && current.content.is_some();
-        if !is_whole || view.pending.is_some() || current.head.is_expired(cx.now.wall) {
+        // A quorum read finds a plain value expired without a decision. So the value may count as
+        // live only after a quorum has promised (2.3).
+        let may_expire_unseen = view.ballot.is_zero() && current.head.expires_at.is_some();
+        #[cfg(test)]
+        let may_expire_unseen = may_expire_unseen && self.broken != Some(Rule::ExpiryNeedsPromises);
+        let may_be_over = may_expire_unseen || current.head.is_expired(cx.now.wall);
+        if !is_whole || view.pending.is_some() || may_be_over {
             return self.prepare(cx);
         }
         self.gather();
-        let drawn = cx.clock.draw_above(self.seen, cx.now.wall);
+        let drawn = cx.clock.draw_past(self.ballot_floor(), cx.now.wall);
         let Some(ballot) = drawn.ok().and_then(Ballot::to_fast) else {
             return self.prepare(cx);
         };

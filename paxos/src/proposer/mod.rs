@@ -122,6 +122,8 @@ pub struct Proposer {
     /// The ballot of the last proposal.
     proposed: Ballot,
     seen: Stamp,
+    /// The highest future stamp or ballot that a replica has shown. Ballots must exceed it (2.7).
+    future: Stamp,
     effects: VecDeque<Effect>,
     #[cfg(test)]
     broken: Option<Rule>,
@@ -168,6 +170,7 @@ impl Proposer {
             ballot: Ballot::ZERO,
             proposed: Ballot::ZERO,
             seen: Stamp::ZERO,
+            future: Stamp::ZERO,
             effects: VecDeque::new(),
             #[cfg(test)]
             broken: None,
@@ -254,8 +257,12 @@ impl Proposer {
         }
         // The clock learns from every answer, even from a late one.
         let highest = answer.highest_stamp();
-        let skewed = cx.clock.observe(highest, cx.now.wall).is_err();
-        if !skewed {
+        let is_future = cx.clock.observe(highest, cx.now.wall).is_err();
+        // Unless the clock is confirmed, it may be the one that is wrong.
+        let skewed = is_future && !cx.clock.is_confirmed();
+        if is_future || highest.is_successor() {
+            self.future = self.future.max(highest);
+        } else {
             self.seen = self.seen.max(highest);
         }
         self.note_commit(replica, round, &answer);
@@ -478,7 +485,7 @@ impl Proposer {
         {
             return self.go_on(cx, next);
         }
-        let ballot = match cx.clock.draw_above(self.seen, cx.now.wall) {
+        let ballot = match cx.clock.draw_past(self.ballot_floor(), cx.now.wall) {
             Ok(ballot) => ballot,
             Err(error) => return self.do_without_stamp(cx, error),
         };
@@ -501,6 +508,11 @@ impl Proposer {
             };
             self.send(replica, RegisterRequest::Prepare { ballot, want });
         }
+    }
+
+    /// The stamp that a new ballot must exceed.
+    fn ballot_floor(&self) -> Stamp {
+        self.highest_seen().max(self.future)
     }
 
     /// Handles a clock that gives no stamp. Tries again later if the clock only waits for its

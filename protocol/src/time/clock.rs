@@ -121,14 +121,27 @@ impl HybridClock {
         self.confirmed || self.confirmed_in_region
     }
 
-    /// Learns a stamp that came from elsewhere. All later stamps of this clock are higher.
+    /// Learns a stamp that came from elsewhere. All later stamps of this clock are higher, unless
+    /// it is a [successor](Stamp::is_successor).
     pub fn observe(&mut self, stamp: Stamp, wall: Millis) -> Result<(), ClockSkew> {
         let ahead = stamp.wall().since(wall);
         if ahead > self.max_skew {
             return Err(ClockSkew { ahead });
         }
-        self.last = self.last.max(stamp.hlc());
+        if !stamp.is_successor() {
+            self.last = self.last.max(stamp.hlc());
+        }
         Ok(())
+    }
+
+    /// Like [`draw_above`](Self::draw_above), but `floor` may be a future stamp that the clock has
+    /// not followed. The result is then its successor, and the clock stays at the present.
+    pub fn draw_past(&mut self, floor: Stamp, wall: Millis) -> Result<Stamp, DrawError> {
+        if floor.hlc() <= self.last || floor.wall() <= wall {
+            self.draw_above(floor, wall)
+        } else {
+            Ok(floor.successor(self.draw(wall)?))
+        }
     }
 
     /// Draws a stamp that is higher than all that were drawn or observed.
@@ -206,6 +219,18 @@ mod tests {
         assert!(clock.wants_reserve(Millis(999_999)).is_some());
         clock.confirm(false);
         assert_eq!(clock.draw(wall), Err(DrawError::Unconfirmed));
+    }
+
+    #[test]
+    fn successors_are_unique_and_move_no_clock() {
+        let (mut clock, wall) = (clock(), Millis(100_000));
+        for ahead in [3_000, 86_400_000] {
+            let floor = Stamp::new(Millis(wall.0 + ahead), 0, 1);
+            let [one, other] = [(); 2].map(|()| clock.draw_past(floor, wall).expect("drawn"));
+            assert!(one > floor && other > floor && one != other && one.is_successor());
+            assert_eq!(clock.observe(one, wall).is_ok(), ahead == 3_000);
+            assert_eq!(clock.draw(wall).expect("drawn").wall(), wall);
+        }
     }
 
     #[test]

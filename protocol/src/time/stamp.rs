@@ -7,6 +7,7 @@ use std::time::Duration;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::forms::{trim, unquote};
+use crate::random::SplitMix;
 use crate::time::Millis;
 
 /// A unique time of a hybrid logical clock (Kulkarni et al., 2014): 48 bits of milliseconds, 16 of
@@ -37,6 +38,8 @@ pub struct ParseStampError;
 const LARGEST_CLOCK_ERROR: Duration = Duration::from_secs(20);
 /// The upper half of a fast ballot's origin. The lower half is the proposer's node id.
 const FAST_ORIGIN: u64 = 0xFA57_BA11 << 32;
+/// The upper half of a successor's origin. The lower half is a hash.
+const SUCCESSOR_ORIGIN: u64 = 0x5CCE_5502 << 32;
 const ALPHABET: &[u8; 32] = b"0123456789ABCDEFGHJKMNPQRSTVWXYZ";
 const TEXT_LEN: usize = 26;
 
@@ -91,6 +94,19 @@ impl Stamp {
     /// Whether this ballot belongs to a fast round.
     pub const fn is_fast(self) -> bool {
         self.origin() >> 32 == FAST_ORIGIN >> 32
+    }
+
+    /// Returns a stamp just above this one. No clock keeps it unique, so its origin is a hash of
+    /// `unique`, a stamp that was drawn for nothing else.
+    pub(crate) const fn successor(self, unique: Self) -> Self {
+        let hash = SplitMix::new(SplitMix::new(unique.origin()).draw() ^ unique.hlc()).draw();
+        Self::from_hlc(self.hlc().saturating_add(1), SUCCESSOR_ORIGIN | hash >> 32)
+    }
+
+    /// Whether this stamp continues from a future stamp of its key, and so shows no clock's time
+    /// (docs/protocol.md 2.7).
+    pub const fn is_successor(self) -> bool {
+        self.origin() >> 32 == SUCCESSOR_ORIGIN >> 32
     }
 
     /// Whether this stamp was certainly drawn after `other`, however wrong the clocks were.

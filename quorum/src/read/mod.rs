@@ -38,7 +38,8 @@ pub enum ReadEnding {
     Found {
         /// The record, with its content if the value was wanted.
         record: RecordView,
-        /// Its ballot, or zero if it is plain or absent.
+        /// Its ballot, or zero if it is plain or absent. If a read that cannot write has ignored
+        /// promises for a record with an expiry, this is the highest of them.
         ballot: Ballot,
     },
     /// Only a proposer can tell what the key holds. Go on as a serial read.

@@ -115,7 +115,12 @@ fn judge(views: &[(usize, View)], target: &Target) -> Option<Verdict> {
             let mut plain = views.to_vec();
             plain.retain(|(_, it)| it.ballot.is_zero() && !(is_collected && it.is_serial()));
             plain.iter_mut().for_each(|(_, it)| it.pending = None);
-            return judge_plain(plain, target);
+            // A proposer may have found the value alive, so its expiry needs a decision (2.3).
+            let mut verdict = judge_plain(plain, target)?;
+            if verdict.record.head.expires_at.is_some() {
+                verdict.ballot = views.iter().map(|(_, it)| it.promised).max()?;
+            }
+            return Some(verdict);
         }
         let ballot = top.current.ballot;
         if top.stable || views.iter().any(|(_, it)| it.ballot == ballot) {

@@ -1,9 +1,10 @@
 //! Reads whose write-back the replicas cannot store.
 
-use dunlin_protocol::Stamp;
-use dunlin_quorum::ReadEnding;
+use dunlin_protocol::register::{RegisterRequest, Want};
+use dunlin_protocol::{Answer, Millis, Stamp, Status, Tick};
+use dunlin_quorum::{ReadEffect, ReadEnding};
 
-use crate::cluster::{Cluster, stamp};
+use crate::cluster::{Cluster, record, stamp};
 use crate::run::{Does, Run, write};
 
 /// A read of full replicas that hold these stamps.
@@ -47,4 +48,29 @@ fn a_record_that_had_lost_before_its_write_began_is_no_answer() {
     let run =
         read(&[30, 15, 15], "quorum").meanwhile(7, &[(&[0, 1], write(25)), (&[2], write(17))]);
     assert_eq!(found(run), Some(stamp(25)));
+}
+
+/// The driver leaves an expiry to a proposer if the ballot is not zero.
+#[test]
+fn an_ignored_promise_is_reported_with_a_value_that_expires() {
+    let mut cluster = Cluster::new(3);
+    for replica in 0..3 {
+        let mut record = record(stamp(1 + replica as u64));
+        record.expires_at = Millis(10);
+        cluster.handle(replica, &RegisterRequest::Write { record });
+    }
+    let (ballot, want) = (stamp(9), Want::HEAD);
+    cluster.handle(2, &RegisterRequest::Prepare { ballot, want });
+    let mut run = Run::new(cluster, "all", true);
+    run.read.start_read_only(Status::DiskFull);
+    let ending = loop {
+        match run.read.poll_effect().expect("it continues") {
+            ReadEffect::Send { replica, request } => {
+                let reply = run.cluster.handle(replica, &request);
+                run.read.handle(Tick(0), replica, Answer::Reply(reply));
+            }
+            ReadEffect::Finish(ending) => break ending,
+        }
+    };
+    assert!(matches!(ending, ReadEnding::Found { ballot: it, .. } if it == ballot));
 }

@@ -28,7 +28,7 @@ pub(crate) use Does::{NotSent, Refuse, Serve, ServeThenHang, ServeThenLose};
 pub(crate) struct Run {
     pub(crate) cluster: Cluster,
     does: Vec<Does>,
-    read: Read,
+    pub(crate) read: Read,
     now: Tick,
     pub(crate) ending: Option<ReadEnding>,
     /// The requests sent, each with its replica and kind.

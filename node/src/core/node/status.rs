@@ -234,7 +234,7 @@ impl Node {
             _ => match self.gossip.timekeeper.deviation() {
                 Some(slewing @ Deviation::Slewing { .. }) => (Health::Ready, explain(slewing)),
                 Some(deviation) => (Health::Lagging, explain(deviation)),
-                None => (Health::Ready, self.long_gap()),
+                None => (Health::Ready, self.clock_remarks(now)),
             },
         }
     }

@@ -1,7 +1,9 @@
 //! The steps of a node that keep its time, and explain what is wrong with it.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
+use dunlin_membership::name_keyspaces;
 use dunlin_protocol::availability::Report;
 use dunlin_protocol::message::{ClientRequest, PeerRequest};
 use dunlin_protocol::{HybridClock, Millis, Now, Outcome, Status};
@@ -104,6 +106,11 @@ impl Node {
         let in_region = !confirmed && keeper.confirmed_in_region(now.tick) && !is_resuming;
         self.clock.confirm_in_region(in_region);
         self.replica.set_time(now.tick, confirmed);
+        self.replica.proven_time = if keeper.confirmed() || in_region {
+            Millis::MAX
+        } else {
+            keeper.proven_time()
+        };
         self.peers.overtaken_at = keeper.overtaken_at();
     }
 
@@ -119,16 +126,38 @@ impl Node {
         }
     }
 
-    /// Explains a start long after the last life. Returns an empty text if there was none.
-    pub(super) fn long_gap(&self) -> String {
-        let Some(gap) = self.gossip.timekeeper.long_gap() else {
-            return String::new();
-        };
-        format!(
+    /// Explains the traces of a wrong time on a node that is ready. The text may be empty.
+    pub(super) fn clock_remarks(&self, now: Now) -> String {
+        let remarks = self.long_gap().into_iter().chain(self.future_stamps(now));
+        Vec::from_iter(remarks).join(". Besides, ")
+    }
+
+    /// Explains the stored stamps and ballots that lie in the future. Only the log names their
+    /// keys, since a client may lack the right to read them.
+    fn future_stamps(&self, now: Now) -> Option<String> {
+        let (keys, has_more) = self.replica.future.known();
+        let ahead = keys.iter().map(|it| it.1.since(self.time(now))).max()?;
+        let topology = self.gossip.placement().topology();
+        let name = |id| topology.keyspace(id).map_or("system", |it| &it.name);
+        let names = BTreeSet::from_iter(keys.iter().map(|it| name(it.0).to_owned()));
+        Some(format!(
+            "a wrong clock has left future ballots or timestamps, up to {} ahead, on {}{} of its keys in {}. Its log names \
+             these keys",
+            roughly(ahead),
+            if has_more { "at least " } else { "" },
+            keys.len(),
+            name_keyspaces(&Vec::from_iter(names))
+        ))
+    }
+
+    /// Explains a start long after the last life.
+    fn long_gap(&self) -> Option<String> {
+        let gap = self.gossip.timekeeper.long_gap()?;
+        Some(format!(
             "by its clock it was down for {}. If it was not, the cluster has adopted a wrong time: correct the clocks (NTP), then \
              run `dunlin clock accept`",
             roughly(gap)
-        )
+        ))
     }
 
     /// Explains why the clock is not confirmed.

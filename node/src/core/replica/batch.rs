@@ -117,9 +117,7 @@ impl Replica {
         ) {
             return Err(too_many_answers());
         }
-        clock
-            .observe(highest, wall)
-            .map_err(|skew| refuse(Status::ClockSkew, skew.to_string()))
+        self.observe(clock, wall, call.keyspace, highest)
     }
 
     /// Refuses the open keys that fail the [checks](Self::check) of a single call.

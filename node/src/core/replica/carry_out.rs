@@ -51,8 +51,11 @@ impl Replica {
         {
             return Err(too_many_answers().into());
         }
-        observe_all(clock, wall, &call.request)?;
+        let unsettled = self.check_stamps(wall, placement, clock, asker, call)?;
         let may_vote = self.check(wall, placement, call)?;
+        if let Some(reply) = unsettled {
+            return Ok((reply, Position::ZERO));
+        }
         if let RegisterRequest::Drop { .. } = call.request {
             self.check_collection(placement, unit_of(call))?;
         }
@@ -368,7 +371,7 @@ impl Replica {
     }
 }
 
-fn unit_of(call: &RegisterCall) -> Unit {
+pub(super) fn unit_of(call: &RegisterCall) -> Unit {
     Unit {
         keyspace: call.keyspace,
         partition: call.partition,
@@ -403,38 +406,6 @@ pub(super) fn other_number(partition: PartitionId, theirs: Epoch, own: Epoch) ->
         let message = format!("epoch {theirs} is not known here yet");
         refuse(Status::NotReady, message)
     }
-}
-
-/// Raises the clock to the stamps and ballots of a request. Refuses a request that lies too far
-/// ahead (docs/protocol.md 2.7).
-fn observe_all(
-    clock: &mut HybridClock,
-    wall: Millis,
-    request: &RegisterRequest,
-) -> Result<(), PeerReplyBody> {
-    let stamps = match request {
-        RegisterRequest::Read { .. } => return Ok(()),
-        RegisterRequest::Write { record } => [record.stamp, Stamp::ZERO, Stamp::ZERO],
-        RegisterRequest::Prepare { ballot, .. } => [*ballot, Stamp::ZERO, Stamp::ZERO],
-        RegisterRequest::Accept {
-            ballot,
-            record,
-            next,
-        }
-        | RegisterRequest::Fast {
-            ballot,
-            record,
-            next,
-            ..
-        } => [*ballot, record.stamp, *next],
-        RegisterRequest::Commit { ballot, stamp, .. } => [*ballot, *stamp, Stamp::ZERO],
-        RegisterRequest::Install { ballot, record } => [*ballot, record.stamp, Stamp::ZERO],
-        RegisterRequest::Drop { ballot, stamp, .. } => [*ballot, *stamp, Stamp::ZERO],
-    };
-    let highest = stamps.into_iter().max().unwrap_or(Stamp::ZERO);
-    clock
-        .observe(highest, wall)
-        .map_err(|skew| refuse(Status::ClockSkew, skew.to_string()))
 }
 
 pub(super) fn lost(partition: PartitionId) -> String {

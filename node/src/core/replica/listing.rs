@@ -8,6 +8,7 @@ use dunlin_protocol::{Ballot, Canary, Key, Millis, Status, Times};
 use dunlin_storage::{Found, KeyRef, Listed, Position, ScanRange, Visited};
 
 use super::dropped::rounding;
+use super::future::Searched;
 use super::reading::{Reading, Unread};
 use super::refuse;
 
@@ -35,6 +36,12 @@ pub(crate) enum JobWork {
         unit: Unit,
         limit: usize,
     },
+    /// Searches these units for stamps and ballots after `limit`.
+    FindFuture {
+        units: Vec<Unit>,
+        after: Option<Key>,
+        limit: Millis,
+    },
     /// Lists the units that hold a tombstone, a stub, or a promise on a key without a ballot.
     FindAging,
     /// Looks at the next keys of a unit for a collector that started at `at`.
@@ -56,6 +63,7 @@ pub(crate) enum JobRead {
     /// What the tables hold of each key, up to the first that cannot be read.
     Found(Vec<Found>),
     Pendings(Vec<(Key, Ballot)>),
+    Future(Searched),
     Aging(Vec<Unit>),
     Nominated(Nominated),
 }
@@ -240,6 +248,11 @@ impl Reading<'_> {
                 Some(JobRead::Found(keys.iter().map_while(find).collect()))
             }
             JobWork::FindPendings { unit, limit } => self.pendings(unit, limit).ok(),
+            JobWork::FindFuture {
+                units,
+                after,
+                limit,
+            } => Some(JobRead::Future(self.find_future(&units, after, limit))),
             JobWork::FindAging => Some(JobRead::Aging(self.store.units(engine.aging_partitions()))),
             JobWork::Nominate {
                 unit,

@@ -17,6 +17,7 @@ mod disk_queue;
 mod dropped;
 mod empty;
 mod feed;
+mod future;
 mod gather;
 mod groups;
 mod inventory;
@@ -64,6 +65,7 @@ use commits::DeferredCommits;
 use cuts::Cuts;
 use damage::ChunkAudit;
 use disk_queue::DiskQueue;
+use future::FutureKeys;
 use gather::Gathers;
 pub(crate) use groups::Groups;
 use inventory::Inventory;
@@ -104,6 +106,7 @@ pub(crate) struct Replica {
     pub(crate) cuts: Cuts,
     pub(crate) inventory: Inventory,
     pub(crate) pendings: Pendings,
+    pub(crate) future: FutureKeys,
     commits: Option<DeferredCommits>,
     pub(crate) watchers: Watchers,
     /// The drops that were carried out, if a simulation records them.
@@ -114,6 +117,8 @@ pub(crate) struct Replica {
     called_at: Option<Tick>,
     /// Since when a majority has confirmed the clock, without a break.
     confirmed_since: Option<Tick>,
+    /// The latest time for which there is evidence. Unlimited while the clock is confirmed.
+    pub(crate) proven_time: Millis,
 }
 
 /// Limits of a replica. Requests beyond them are refused with `OVERLOADED`. The defaults are for
@@ -173,11 +178,13 @@ impl Replica {
             inventory: Inventory::default(),
             pendings: Pendings::default(),
             watchers: Watchers::default(),
+            future: FutureKeys::default(),
             commits: None,
             drops: None,
             tick: Tick::default(),
             called_at: None,
             confirmed_since: None,
+            proven_time: reserve,
         }
     }
 

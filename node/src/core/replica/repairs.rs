@@ -41,9 +41,11 @@ impl Replica {
         }
     }
 
-    /// Notes the units that have pendings from an earlier life. Call it once, at the start.
+    /// Notes the units that have pendings from an earlier life, or may have future stamps. Call it
+    /// once, at the start.
     pub(crate) fn recall_pendings(&mut self, placement: &Placement) {
-        for unit in &self.occupied_units(placement) {
+        self.future.unsearched = self.occupied_units(placement);
+        for unit in &self.future.unsearched {
             if self
                 .store
                 .engine
@@ -55,13 +57,15 @@ impl Replica {
         }
     }
 
-    /// Forgets the pendings of units that this node no longer has.
+    /// Forgets the pendings and future stamps of units that this node no longer has.
     pub(crate) fn forget_pendings(&mut self, placement: &Placement) {
-        self.pendings.retain(|unit| {
+        let stays = |unit: Unit| {
             let replicas = placement.topology().replicas(unit.keyspace, unit.partition);
             unit.keyspace < KeyspaceId::TOPOLOGY
                 && replicas.is_some_and(|it| it.since(self.me).is_some())
-        });
+        };
+        self.pendings.retain(stays);
+        self.future.retain(stays);
     }
 
     /// The keyspace under which the engine keeps a unit.

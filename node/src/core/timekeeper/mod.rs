@@ -83,6 +83,8 @@ pub(crate) struct Timekeeper {
     /// The last time for which there is more evidence than a wall clock: a mark, a confirmation or
     /// an operator's command.
     known: Option<Now>,
+    /// The same without the peers' marks. A single peer may have used a wrong time.
+    proven: Option<Now>,
     /// When the clock was first read, or last jumped.
     since: Tick,
     /// When the clock was first read, and how far it was past the mark of the last life.
@@ -115,6 +117,7 @@ impl Timekeeper {
             correction: 0,
             trusted: None,
             known: None,
+            proven: None,
             since: Tick(0),
             gap: None,
             pauses: Pauses::default(),
@@ -146,6 +149,7 @@ impl Timekeeper {
             }
             self.clock = Some(clock);
             self.raise_known(self.mark.max(self.note.region_time));
+            self.proven = self.known;
             self.start_over();
             // Each peer is asked when it connects.
             self.wants_samples = false;
@@ -211,6 +215,7 @@ impl Timekeeper {
     fn keep_known(&mut self, now: Now) {
         let wall = self.time(now);
         self.known = Some(Now { wall, ..now });
+        self.proven = self.known;
         if !self.confirmed && wall.since(self.mark.max(self.note.region_time)) >= NOTE_EVERY {
             self.note.region_time = wall;
         }
@@ -226,6 +231,17 @@ impl Timekeeper {
 
     fn known_time(&self) -> Option<Millis> {
         self.known.map(|it| it.wall + self.now.since(it.tick))
+    }
+
+    /// Returns the latest time for which an unconfirmed node has evidence: its own last confirmed
+    /// time, or a time that the clocks of a majority have reached.
+    pub(crate) fn proven_time(&self) -> Millis {
+        let own = self.proven.map(|it| it.wall + self.now.since(it.tick));
+        let mut offsets = Vec::from_iter(self.samples.values().map(|it| it.offset).chain([0]));
+        offsets.sort_unstable();
+        let reached = offsets.iter().rev().nth(self.members.len() / 2);
+        let reached = reached.map(|it| Millis(self.reading().0.saturating_add_signed(*it)));
+        own.max(reached).unwrap_or(Millis::NONE)
     }
 
     /// Returns how far the node's time is past the last known one, if that is too far for its
@@ -246,7 +262,8 @@ impl Timekeeper {
         if let Some(clock) = &mut self.clock {
             clock.skip(length);
         }
-        for time in self.trusted.iter_mut().chain(&mut self.known) {
+        let times = [&mut self.trusted, &mut self.known, &mut self.proven];
+        for time in times.into_iter().flatten() {
             time.wall = time.wall + length;
         }
         self.pauses.note(self.now, length);
@@ -259,7 +276,9 @@ impl Timekeeper {
         if let Some(clock) = &mut self.clock {
             clock.accept();
         }
-        self.raise_known(self.reading());
+        let (tick, wall) = (self.now, self.reading());
+        self.raise_known(wall);
+        self.proven = Some(Now { tick, wall });
         if jumps {
             self.start_over();
             self.trust();

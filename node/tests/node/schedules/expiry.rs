@@ -7,7 +7,7 @@ use dunlin_storage::{KeyRef, Place};
 
 use super::chunks::Upload;
 use super::keyspaces::limit;
-use super::net::{Net, put, put_for, read, value};
+use super::net::{Net, put, put_for, read, swap, value};
 
 pub(super) fn upgrade(net: &mut Net) {
     let version = Version::NEWEST;
@@ -191,4 +191,19 @@ fn values_of_ten_times_the_disk_pass_through_it() {
     let most = |seconds: &[u64]| seconds.iter().copied().max().expect("some");
     let (early, late) = used[60..].split_at(120);
     assert!(most(late) <= most(early) + (1 << 20), "{used:?}");
+}
+
+#[test]
+fn a_value_that_a_quorum_read_has_found_expired_is_not_changed_afterwards() {
+    let mut net = upgraded();
+    store(&mut net, "k", 1_000);
+    net.pass(999);
+    let (proposer, reader) = (net.replicas("k")[0], net.replicas("k")[1]);
+    net.hold(move |it| [it.from, it.to].contains(&proposer) && it.register().is_some());
+    let swapped = net.ask(proposer, swap("k", "value", "new"));
+    net.pass(1);
+    let found = net.operate(reader, read("k", Level::Quorum));
+    net.let_go();
+    let statuses = (found.status, net.wait_for(swapped).status);
+    assert_eq!(statuses, (Status::NotFound, Status::PreconditionFailed));
 }

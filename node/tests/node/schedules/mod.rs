@@ -21,6 +21,7 @@ mod expiry;
 mod explore;
 mod fast;
 mod floods;
+mod future_stamps;
 mod gathers;
 mod groups;
 mod hand_over;

@@ -5,7 +5,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use dunlin_protocol::{Attributes, Condition, Mutation, Stamp};
 
-use super::{Asked, Attempt, Client, Focus, MAX_OPERATIONS, Machine, Operation, Status, World};
+use super::{Asked, Attempt, Client, Focus, Machine, Operation, Status, World};
+use super::{MAX_OPERATIONS, WRONG_NODE};
 
 impl World {
     /// Lets a random idle client begin its next operation.
@@ -36,6 +37,14 @@ impl World {
 
     /// Returns the node that gets the next operation.
     fn node(&mut self) -> usize {
+        if self.focus == Focus::Future {
+            let right = self.random.below(WRONG_NODE);
+            return if self.wrong_for > 0 {
+                WRONG_NODE
+            } else {
+                right
+            };
+        }
         if self.focus == Focus::Contest {
             let is_elsewhere = self.random.percent(if self.deaf_for > 0 { 70 } else { 4 });
             return usize::from(is_elsewhere) * self.random.below(self.nodes.len());
@@ -81,7 +90,9 @@ impl World {
         if self.focus == Focus::Contest {
             return self.contend(client);
         }
-        let ttl = if self.expiring && self.random.percent(60) {
+        let ttl = if self.focus == Focus::Renewals {
+            u64::from(self.clients[client].writes_plainly) * (2 + self.random.below(12) as u64)
+        } else if self.expiring && self.random.percent(60) {
             1 + self.random.below(60) as u64
         } else {
             0
@@ -130,7 +141,10 @@ impl World {
         };
         let add = 1000 * (1 + self.random.below(3) as i64);
         let kinds: &[usize] = match self.focus {
-            Focus::Broad => &[0, 1, 2, 3, 4, 5, 6, 7, 8, 9],
+            // A serial operation on the absent key would leave no plain value.
+            Focus::Renewals if self.counts.plain == 0 => &[0],
+            Focus::Renewals => &[0, 0, 0, 0, 6, 8],
+            Focus::Broad | Focus::Future => &[0, 1, 2, 3, 4, 5, 6, 7, 8, 9],
             Focus::Duels => &[0, 2, 2, 3, 5, 5, 5, 5, 8],
             Focus::Endings => &[0, 0, 0, 0, 0, 2],
             Focus::Retries => &[0, 2, 3, 4, 4, 4],
@@ -187,10 +201,10 @@ impl World {
     /// Sends an operation to a node, for the first time or again.
     pub(super) fn attempt(&mut self, client: usize, operation: usize, node: usize) {
         let widths: &[u64] = match self.focus {
-            Focus::Broad => &[5, 40, 400, 400, 3000],
+            Focus::Broad | Focus::Future => &[5, 40, 400, 400, 3000],
             Focus::Duels => &[400],
             Focus::Endings => &[20],
-            Focus::Retries | Focus::Meeting | Focus::Contest => &[400],
+            Focus::Retries | Focus::Meeting | Focus::Contest | Focus::Renewals => &[400],
         };
         let width = Duration::from_millis(self.random.pick(widths));
         let state = &mut self.operations[operation];
@@ -202,6 +216,7 @@ impl World {
             Asked::Outcome { .. } => 2 * width,
             Asked::Write { .. } => 4 * width,
         };
+        let is_quorum_read = self.focus == Focus::Renewals && matches!(state.asked, Asked::Read);
         let plain = match &state.asked {
             Asked::Write {
                 mutation,
@@ -226,6 +241,10 @@ impl World {
                 self.machines.push(Machine { node, work: None });
                 self.write_plainly(attempt, mutation, tried);
             }
+            None if is_quorum_read => {
+                self.machines.push(Machine { node, work: None });
+                self.read_at_quorum(attempt);
+            }
             None => self.propose(attempt, node, tried, self.tick + deadline),
         }
     }
@@ -244,8 +263,21 @@ impl World {
         if !self.random.percent(40) {
             return self.go_on(attempt, true);
         }
-        // The coordinator crashes, and with it all that it works on.
-        let machine = self.attempts[attempt].machine;
+        self.crash(self.attempts[attempt].machine);
+    }
+
+    /// Crashes the node with the wrong clock. Later plain writes could lose to its records.
+    pub(super) fn end_wrong_time(&mut self) {
+        (self.wrong_for, self.last_plain) = (0, Stamp::ZERO);
+        for client in &mut self.clients {
+            (client.writes_plainly, client.left) = (false, 3);
+        }
+        (0..self.machines.len()).for_each(|machine| self.crash(machine));
+    }
+
+    /// Crashes a machine, and with it all that it works on.
+    fn crash(&mut self, machine: usize) {
+        let waiting = Vec::from_iter(self.clients.iter().filter_map(|it| it.waits_for));
         self.machines[machine].work = None;
         let proposer = &mut self.nodes[self.machines[machine].node].proposer;
         proposer.take_if(|proposer| *proposer == machine);

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use dunlin_protocol::register::{RegisterReply, RegisterRequest};
+use dunlin_protocol::register::{
+    ReadJudgement, RecordView, RegisterReply, RegisterRequest, Want, judge_read,
+};
 use dunlin_protocol::{
     Action, Answer, Content, Failure, Millis, Mutation, Quorums, Record, ReplicaSet, Tick,
 };
@@ -38,11 +40,55 @@ impl World {
         });
     }
 
-    /// Goes on with a plain write as a serial one (1.4).
+    pub(super) fn read_at_quorum(&mut self, attempt: usize) {
+        let machine = self.attempts[attempt].machine;
+        for replica in 0..self.network.replicas() {
+            let request = RegisterRequest::Read { want: Want::ALL };
+            self.network
+                .send(machine, replica, 0, request, &mut self.random);
+        }
+        self.machines[machine].work = Some(Work::Read {
+            attempt,
+            at: self.now(self.machines[machine].node).wall,
+            views: Vec::new(),
+            give_up_at: self.tick + self.config.round_timeout,
+        });
+    }
+
+    /// Judges a quorum read by 1.6 and 2.3. A proposer stands in for its write-back.
+    fn judge_views(&mut self, machine: usize) {
+        let quorums = Quorums::majority(self.network.replicas());
+        let Some(Work::Read {
+            attempt, at, views, ..
+        }) = &self.machines[machine].work
+        else {
+            return;
+        };
+        if views.len() < quorums.size() {
+            return;
+        }
+        let ReadJudgement::Answer(current) = judge_read(views, &quorums) else {
+            return self.fall_back(machine, false);
+        };
+        let (attempt, mut record) = (*attempt, current.find(views).clone());
+        if record.head.is_expired(*at) {
+            if !current.ballot.is_zero() {
+                return self.fall_back(machine, false);
+            }
+            self.counts.expired_plainly += 1;
+            record = RecordView::absent();
+        }
+        self.machines[machine].work = None;
+        self.end(attempt, Ending::Read { record }, false);
+    }
+
+    /// Goes on with a plain write or a quorum read as a serial one (1.4, 1.6).
     pub(super) fn fall_back(&mut self, machine: usize, tried: bool) {
         self.counts.fell_back += 1;
         self.counts.fell_back_untried += u64::from(!tried);
-        let Some(Work::Plain { attempt, .. }) = self.machines[machine].work.take() else {
+        let Some(Work::Plain { attempt, .. } | Work::Read { attempt, .. }) =
+            self.machines[machine].work.take()
+        else {
             return;
         };
         let deadline = self.tick + Duration::from_secs(1);
@@ -169,6 +215,12 @@ impl World {
     }
 
     pub(super) fn answer(&mut self, machine: usize, replica: usize, round: u32, answer: Answer) {
+        if let Some(Work::Read { views, .. }) = &mut self.machines[machine].work {
+            if let Answer::Reply(RegisterReply::View(view)) = answer {
+                views.push((replica, view));
+            }
+            return self.judge_views(machine);
+        }
         // An answer may pass for that to a later request. The ballot in an Accepted tells them
         // apart.
         let round = match (&answer, &self.machines[machine].work) {
@@ -284,6 +336,7 @@ impl World {
             }
             Ending::Applied { version, .. } | Ending::OutcomeApplied { version } => {
                 self.clients[client].version = *version;
+                self.counts.successors += u64::from(version.is_successor());
                 self.counts.queried_applied +=
                     u64::from(matches!(ending, Ending::OutcomeApplied { .. }));
                 // If a record has this stamp, the operation made it. A later one of the same round

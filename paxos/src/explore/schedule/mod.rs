@@ -8,6 +8,7 @@ mod told;
 use std::time::Duration;
 
 use bytes::Bytes;
+use dunlin_protocol::register::View;
 use dunlin_protocol::{
     Condition, HybridClock, Millis, Mutation, NodeId, Now, OpId, Record, ReplicaSet, SplitMix,
     Stamp, Tick, Times,
@@ -28,6 +29,12 @@ const MAX_OPERATIONS: usize = 12;
 pub(super) const CONTESTS: u64 = 1 << 32;
 /// Seeds with this bit mix fast and classic rounds.
 pub(super) const FAST: u64 = 1 << 31;
+/// Seeds with this bit have [`Focus::Renewals`].
+pub(super) const RENEWALS: u64 = 1 << 30;
+/// Seeds with this bit have [`Focus::Future`].
+pub(super) const FUTURE: u64 = 1 << 29;
+/// The node whose clock is a day ahead there.
+const WRONG_NODE: usize = 3;
 /// How much more often a machine's timer fires than an attempt ends.
 const MACHINES: usize = 12;
 
@@ -49,6 +56,12 @@ enum Focus {
     /// Compare-and-sets that meet at one node, where they take turns. Each client retries with what
     /// its failure brought. Values come back, and other nodes decide while that node hears nothing.
     Contest,
+    /// Plain values that expire while they are replaced, and while quorum reads judge them without
+    /// a proposer. All clocks agree.
+    Renewals,
+    /// At first, all operations go to a node whose clock is a day ahead. It then crashes, and the
+    /// others continue with what it has left.
+    Future,
 }
 
 /// A coordinating node.
@@ -121,6 +134,13 @@ enum Work {
         may_be_stored: bool,
         give_up_at: Tick,
     },
+    /// A quorum read, which judges expiry at the time `at`.
+    Read {
+        attempt: usize,
+        at: Millis,
+        views: Vec<(usize, View)>,
+        give_up_at: Tick,
+    },
     Serial(Box<Proposer>),
 }
 
@@ -158,6 +178,8 @@ struct World {
     meeting: usize,
     /// For how many more steps no answer reaches the node at which a contest is.
     deaf_for: usize,
+    /// For how many more steps all operations go to [`WRONG_NODE`].
+    wrong_for: usize,
     next_value: i64,
     focus: Focus,
     has_fast_rounds: bool,
@@ -184,6 +206,8 @@ impl World {
         let mut random = Random(SplitMix::new(seed));
         let focus = match seed % 8 {
             _ if seed >= CONTESTS => Focus::Contest,
+            _ if seed & RENEWALS != 0 => Focus::Renewals,
+            _ if seed & FUTURE != 0 => Focus::Future,
             4 => Focus::Meeting,
             5 => Focus::Retries,
             6 => Focus::Duels,
@@ -191,7 +215,7 @@ impl World {
             _ => Focus::Broad,
         };
         let faults = match focus {
-            Focus::Broad => Faults {
+            Focus::Broad | Focus::Future => Faults {
                 lost: random.pick(&[0, 3, 10, 25]),
                 doubled: random.pick(&[0, 5, 20]),
                 slow: random.pick(&[0, 10, 30]),
@@ -221,7 +245,7 @@ impl World {
                 accepts_lost: random.pick(&[0, 0, 20]),
                 refused: random.pick(&[0, 0, 0, 2]),
             },
-            Focus::Retries => Faults {
+            Focus::Retries | Focus::Renewals => Faults {
                 lost: 0,
                 doubled: 0,
                 slow: 25,
@@ -261,12 +285,12 @@ impl World {
             round_timeout: Duration::from_millis(20),
             inline_value_bytes: random.pick(&[0, 4096]),
         };
-        let skew = if focus == Focus::Endings {
-            40
-        } else {
-            random.pick(&[0, 0, 5, 300])
+        let skew = match focus {
+            Focus::Endings => 40,
+            Focus::Renewals => 0,
+            _ => random.pick(&[0, 0, 5, 300]),
         };
-        let nodes = (0..4)
+        let mut nodes: Vec<_> = (0..4)
             .map(|node| {
                 let mut clock = HybridClock::new(NodeId(node), Millis(0), &times);
                 clock.set_reserve(Millis::MAX);
@@ -278,6 +302,11 @@ impl World {
                 }
             })
             .collect();
+        let mut wrong_for = 0;
+        if focus == Focus::Future {
+            nodes[WRONG_NODE].ahead = Duration::from_secs(86_400);
+            wrong_for = 1 + random.below(50);
+        }
         let writers = if focus == Focus::Broad {
             1 + random.below(3)
         } else if focus == Focus::Contest {
@@ -285,7 +314,8 @@ impl World {
         } else {
             3
         };
-        let plain_writer = focus == Focus::Broad && random.percent(40);
+        let plain_writer = focus == Focus::Renewals
+            || matches!(focus, Focus::Broad | Focus::Future) && random.percent(40);
         let client = |random: &mut Random, writes_plainly| Client {
             left: if focus == Focus::Duels {
                 1 + random.below(2)
@@ -304,7 +334,7 @@ impl World {
             // There is only one: the stamps of several need not follow the order of their writes.
             clients.push(client(&mut random, true));
         }
-        let expiring = focus == Focus::Endings || random.percent(25);
+        let expiring = matches!(focus, Focus::Endings | Focus::Renewals) || random.percent(25);
         let with_queries = random.percent(50);
         let mut network = Network::new(replicas, faults);
         network.ignores_next = broken == Some(Rule::NextPromised);
@@ -323,6 +353,7 @@ impl World {
             last_plain: OpId::ZERO,
             meeting: 0,
             deaf_for: 0,
+            wrong_for,
             next_value: 100,
             focus,
             has_fast_rounds: seed & FAST != 0,
@@ -342,10 +373,10 @@ impl World {
             (self.random.pick(&[1, 4, 12]), 600, 800)
         };
         let quitting = match self.focus {
-            Focus::Broad => self.random.pick(&[0, 2, 5]),
+            Focus::Broad | Focus::Future => self.random.pick(&[0, 2, 5]),
             Focus::Retries => 8,
             Focus::Contest => self.random.pick(&[0, 0, 1, 3]),
-            Focus::Duels | Focus::Endings | Focus::Meeting => 0,
+            Focus::Duels | Focus::Endings | Focus::Meeting | Focus::Renewals => 0,
         };
         let repairs = self.random.pick(&[0, 0, 3]);
         for _ in 0..steps {
@@ -354,6 +385,10 @@ impl World {
                 0 if is_contest && self.random.percent(1) => self.random.below(150),
                 left => left.saturating_sub(1),
             };
+            match self.wrong_for {
+                1 => self.end_wrong_time(),
+                left => self.wrong_for = left.saturating_sub(1),
+            }
             let die = self.random.below(100);
             if die < timers {
                 self.fire_timer();
@@ -375,6 +410,9 @@ impl World {
             }
         }
         self.deaf_for = 0;
+        if self.wrong_for > 0 {
+            self.end_wrong_time();
+        }
     }
 
     /// Heals the network and reads twice. These reads must succeed, and show the result of it all.
@@ -501,7 +539,7 @@ impl World {
 
     fn timeout(&self, machine: usize) -> Option<Tick> {
         match self.machines[machine].work.as_ref()? {
-            Work::Plain { give_up_at, .. } => Some(*give_up_at),
+            Work::Plain { give_up_at, .. } | Work::Read { give_up_at, .. } => Some(*give_up_at),
             Work::Serial(proposer) => proposer.poll_timeout(),
         }
     }
@@ -513,7 +551,7 @@ impl World {
         };
         self.tick = self.tick.max(at);
         match &self.machines[machine].work {
-            Some(Work::Plain { .. }) => self.fall_back(machine, true),
+            Some(Work::Plain { .. } | Work::Read { .. }) => self.fall_back(machine, true),
             _ => self.drive(machine, |proposer, cx| proposer.handle_timeout(cx)),
         }
     }

@@ -320,7 +320,7 @@ fn clocks() {
     script.wait();
     assert_eq!(script.sent.len(), 3);
 
-    // A reply with a stamp from the future does not count, and raises no clock.
+    // A reply with a stamp from the future raises no clock. It counts only if that is confirmed.
     let far = Stamp::new(Millis(WALL.0 + 11_000), 0, 5);
     let record = || Record {
         stamp: at(500),
@@ -353,6 +353,16 @@ fn clocks() {
     ];
     for view in views {
         let mut script = Script::new(put()).start();
+        script.promise(0, view.clone());
+        script.promise(1, View::absent());
+        assert!(
+            script.sent.len() == 3 || script.ending().is_some(),
+            "{view:?}"
+        );
+        assert_eq!(script.clock.hlc() >> 16, WALL.0);
+
+        let mut script = Script::new(put()).start();
+        script.clock.confirm(false);
         let hlc = script.clock.hlc();
         script.promise(0, view.clone());
         script.promise(1, View::absent());

@@ -60,6 +60,7 @@ pub(crate) struct Settler {
     window: Window,
     has_timer: bool,
     is_searching: bool,
+    is_finding_future: bool,
     /// When the first round was. Pendings of unknown age count from then.
     started_at: Option<Tick>,
     /// The unit that was searched for pendings last.
@@ -67,6 +68,7 @@ pub(crate) struct Settler {
 }
 
 enum Purpose {
+    FindFuture,
     Search {
         unit: Unit,
         mark: u64,
@@ -88,6 +90,7 @@ impl Default for Settler {
             window: Window::default(),
             has_timer: false,
             is_searching: false,
+            is_finding_future: false,
             started_at: None,
             searched: None,
         }
@@ -100,6 +103,7 @@ impl Settler {
         let now = cx.now.tick;
         let started_at = *self.started_at.get_or_insert(now);
         self.search(cx);
+        self.find_future(cx);
         let stored = std::mem::take(&mut cx.replica.reclaimer.serial.accepted);
         self.window.adjust(stored);
         self.window.measure(cx);
@@ -129,6 +133,18 @@ impl Settler {
             let purpose = Purpose::Search { unit, mark, limit };
             self.requests
                 .defer(JobWork::FindPendings { unit, limit }, purpose, cx);
+        }
+    }
+
+    /// Takes the next step of the search for future stamps, which `status` reports.
+    fn find_future(&mut self, cx: &mut Context<'_>) {
+        let limit = cx.now.wall + cx.times.max_clock_skew;
+        if !self.is_finding_future
+            && cx.clock.is_confirmed()
+            && let Some(work) = cx.replica.future.next_step(limit)
+        {
+            self.is_finding_future = true;
+            self.requests.defer(work, Purpose::FindFuture, cx);
         }
     }
 
@@ -196,6 +212,13 @@ fn wait_of(unit: Unit, cx: &Context<'_>) -> Option<Duration> {
 impl Job for Settler {
     fn handle_reply(&mut self, id: RequestId, reply: Reply, cx: &mut JobContext<'_, '_>) {
         let purpose = self.requests.take(id).map(|asked| asked.purpose);
+        if let Some(Purpose::FindFuture) = purpose {
+            self.is_finding_future = false;
+            if let Reply::Read(JobRead::Future(searched)) = reply {
+                cx.replica.future.take(searched);
+            }
+            return;
+        }
         self.is_searching = false;
         if let Some(Purpose::Search { unit, mark, limit }) = purpose
             && let Reply::Read(JobRead::Pendings(keys)) = reply
@@ -232,7 +255,7 @@ impl Job for Settler {
     fn status(&self) -> JobStatus {
         JobStatus {
             name: "settling",
-            running: self.requests.len(),
+            running: self.requests.len() - usize::from(self.is_finding_future),
             waiting: self.waiting.len(),
         }
     }

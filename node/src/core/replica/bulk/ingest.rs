@@ -145,8 +145,7 @@ impl Replica {
         let entries = ingest.plain.iter().chain(&ingest.single);
         let stamps = entries.map(|it| it.record.stamp.max(it.ballot).max(it.promised));
         if let Some(highest) = stamps.max() {
-            let observed = clock.observe(highest, wall);
-            observed.map_err(|skew| refuse(Status::ClockSkew, skew.to_string()))?;
+            self.observe(clock, wall, call.unit.keyspace, highest)?;
         }
         let stored_at = self.cuts.stored_at(wall, clock.is_confirmed());
         self.store_single(ingest, stored_at)
