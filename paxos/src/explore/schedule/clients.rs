@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use dunlin_protocol::{Attributes, Condition, Mutation, Stamp};
+use dunlin_protocol::{Attributes, Condition, Millis, Mutation, Stamp};
 
 use super::{Asked, Attempt, Client, Focus, Machine, Operation, Status, World};
 use super::{MAX_OPERATIONS, WRONG_NODE};
@@ -16,6 +16,8 @@ impl World {
             .filter(|&c| idle(&self.clients[c]))
             // One contender stays free, to overtake the node at which the others wait.
             .filter(|&c| c > 0 || self.focus != Focus::Contest || self.deaf_for > 0)
+            // Only the plain writer, who is the last client, acts until the key has a value.
+            .filter(|&c| !self.awaits_value() || c + 1 == self.clients.len())
             .collect();
         let most = MAX_OPERATIONS * if self.focus == Focus::Contest { 2 } else { 1 };
         if idle.is_empty() || self.operations.len() >= most {
@@ -33,6 +35,19 @@ impl World {
         let operation = self.invoke(asked, node);
         self.attempt(client, operation, node);
         true
+    }
+
+    pub(super) fn awaits_value(&self) -> bool {
+        self.focus == Focus::Renewals && self.counts.plain == 0
+    }
+
+    /// Lets all clients replace a plain value by its version, shortly before it expires.
+    pub(super) fn near_expiry(&mut self, version: Stamp, expires_at: Millis) {
+        let lead = Duration::from_millis(1 + self.random.below(4) as u64);
+        self.tick = self.tick + expires_at.minus(lead).since(self.wall());
+        for client in &mut self.clients {
+            (client.version, client.writes_plainly, client.left) = (version, false, 3);
+        }
     }
 
     /// Returns the node that gets the next operation.
@@ -91,7 +106,7 @@ impl World {
             return self.contend(client);
         }
         let ttl = if self.focus == Focus::Renewals {
-            u64::from(self.clients[client].writes_plainly) * (2 + self.random.below(12) as u64)
+            u64::from(self.clients[client].writes_plainly) * 100
         } else if self.expiring && self.random.percent(60) {
             1 + self.random.below(60) as u64
         } else {
@@ -141,9 +156,7 @@ impl World {
         };
         let add = 1000 * (1 + self.random.below(3) as i64);
         let kinds: &[usize] = match self.focus {
-            // A serial operation on the absent key would leave no plain value.
-            Focus::Renewals if self.counts.plain == 0 => &[0],
-            Focus::Renewals => &[0, 0, 0, 0, 6, 8],
+            Focus::Renewals => &[0, 0, 0, 0, 0, 0, 6, 6, 8],
             Focus::Broad | Focus::Future => &[0, 1, 2, 3, 4, 5, 6, 7, 8, 9],
             Focus::Duels => &[0, 2, 2, 3, 5, 5, 5, 5, 8],
             Focus::Endings => &[0, 0, 0, 0, 0, 2],

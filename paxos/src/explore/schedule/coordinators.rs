@@ -265,7 +265,11 @@ impl World {
                     expires_at: record.expires_at,
                 },
             );
+            let (version, expires_at) = (record.version, record.expires_at);
             self.machines[machine].work = None;
+            if self.awaits_value() {
+                self.near_expiry(version, expires_at);
+            }
             self.counts.plain += 1;
             self.end(attempt, ending, true);
         } else if !quorums.is_possible(*no) {

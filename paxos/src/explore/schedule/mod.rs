@@ -369,6 +369,8 @@ impl World {
         // A turn lasts for milliseconds, and a timer lets them pass at once.
         let (timers, steps, longest_step) = if is_contest {
             (self.random.pick(&[0, 0, 1]), 1200, 200)
+        } else if self.focus == Focus::Renewals {
+            (self.random.pick(&[0, 0, 1]), 600, 800)
         } else {
             (self.random.pick(&[1, 4, 12]), 600, 800)
         };
