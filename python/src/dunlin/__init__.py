@@ -24,7 +24,7 @@ from .errors import (
 )
 from .results import Entry, Event, Written
 
-__version__ = "0.1.1"
+__version__ = "0.1.2"
 
 __all__ = [
     "AccessDenied",
