@@ -8,11 +8,12 @@ use dunlin_protocol::message::{
     AskChanges, PeerReplyBody, PeerRequest, RepairReply, RepairRequest, Unit,
 };
 use dunlin_protocol::register::RegisterRequest;
-use dunlin_protocol::{Content, KeyspaceId, Level, Millis, Record, Stamp};
+use dunlin_protocol::{Content, KeyspaceId, Level, Millis, Record, Stamp, Status};
 
 use super::catch_up::{delete, write};
 use super::expiry::{register, upgrade};
 use super::net::{Body, Message, Net, put, read};
+use super::renaming::rename;
 
 fn cluster(copy_rate: u64) -> Net {
     let mut net = Net::with(3, |config| config.coordinator.copy_rate = copy_rate);
@@ -321,4 +322,33 @@ fn first_pages_that_arrive_together_open_few_keys() {
     assert_eq!(stored.count(), 256);
     net.resume(2);
     assert_same(&net, [0, 2], &keys);
+}
+
+#[test]
+fn a_rename_restarts_no_transfer() {
+    let mut net = cluster(0);
+    let other = net.create_keyspace("other", 3);
+    let assignment = |id| Some(net.nodes[0].placement().topology().keyspace(id)?.assignment);
+    assert_eq!(assignment(other), assignment(KeyspaceId::DEFAULT));
+    let keys = keys(&net, 2_000);
+    fill(&mut net, &[0, 1, 2], &keys, 1_000);
+    let new = join_until_blocks(&mut net);
+    while register(&net, new, &keys[0]).is_absent() {
+        net.deliver_held(is_blocks);
+        net.pass(100);
+    }
+    assert!(register(&net, new, &keys[1_999]).is_absent());
+    let restarts = Rc::new(Cell::new(0));
+    let seen = restarts.clone();
+    net.hold(move |it| {
+        let is_first = matches!(&it.body, Body::Request(_, PeerRequest::Repair(RepairRequest::Blocks(asked)))
+            if asked.all().any(|it| it.after.is_none() && it.unit.keyspace == KeyspaceId::DEFAULT));
+        seen.set(seen.get() + usize::from(is_first && it.from == new));
+        false
+    });
+    assert_eq!(rename(&mut net, other, "renamed").status, Status::Ok);
+    net.deliver_held(is_blocks);
+    net.settle(new);
+    assert_same(&net, [0, new], &keys);
+    assert_eq!(restarts.get(), 0);
 }

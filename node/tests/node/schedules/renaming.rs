@@ -36,7 +36,7 @@ fn at_version(nodes: usize, version: Version) -> Net {
     net
 }
 
-fn rename(net: &mut Net, keyspace: KeyspaceId, name: &str) -> Outcome {
+pub(super) fn rename(net: &mut Net, keyspace: KeyspaceId, name: &str) -> Outcome {
     let (edit, epoch) = (
         KeyspaceEdit::Rename(name.into()),
         net.nodes[0].placement().epoch(),

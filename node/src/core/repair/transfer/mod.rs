@@ -12,12 +12,13 @@ mod queue;
 mod steps;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_protocol::message::Blocks;
 use dunlin_protocol::{
-    Change, Key, KeyspaceId, Mark, Millis, Moving, NodeId, Outcome, PreferenceList, Quorums, Tick,
-    Topology,
+    Change, Epoch, Key, KeyspaceId, Mark, Millis, Moving, NodeId, Outcome, PreferenceList, Quorums,
+    Tick, Topology,
 };
 use dunlin_protocol::{Stamp, Version};
 use dunlin_quorum::{CopyEffect, PartitionCopy};
@@ -62,6 +63,8 @@ pub(crate) struct Transfers {
     /// When this node last got more to copy. Later records cost nothing.
     began: Tick,
     queue: Queue,
+    /// The topology of the last plan.
+    planned: Option<Arc<Topology>>,
 }
 
 /// Whether a complete copy would survive a loss of power.
@@ -194,8 +197,48 @@ impl Transfers {
         copies.for_each(|safety| *safety = to);
     }
 
+    /// Lets all copies continue under the numbers that a rename has given their partitions. It
+    /// changes no quorum. After an unseen epoch, the replicas may have changed and changed back.
+    fn follow_rename(&mut self, cx: &Context<'_>) {
+        let topology = cx.placement.topology();
+        let before = self.planned.replace(topology.clone());
+        let Some(before) = before.filter(|it| it.epoch < topology.epoch) else {
+            return;
+        };
+        let epoch = Epoch(before.epoch.0 + 1);
+        let mut renames = cx
+            .placement
+            .extension()
+            .into_iter()
+            .flat_map(|it| &it.renamed);
+        if !renames.any(|(_, renamed)| *renamed == epoch) {
+            return;
+        }
+        let renumber = |moving: Moving| {
+            let [old, new] = [&before, topology].map(|it| {
+                let assignment = it.assignments.get(usize::from(moving.assignment))?;
+                assignment.partitions.get(usize::from(moving.partition.0))
+            });
+            let is_renumbered = old.zip(new).is_some_and(|(old, new)| {
+                (old.number, new.number) == (moving.number, epoch)
+                    && (&old.old, &old.new) == (&new.old, &new.new)
+            });
+            let number = if is_renumbered { epoch } else { moving.number };
+            Moving { number, ..moving }
+        };
+        let done = std::mem::take(&mut self.done).into_iter();
+        self.done = done.map(|(it, safety)| (renumber(it), safety)).collect();
+        let waiting = std::mem::take(&mut self.waiting).into_iter();
+        self.waiting = waiting.map(|(it, ids)| (renumber(it), ids)).collect();
+        for flight in self.running.values_mut() {
+            flight.moving = renumber(flight.moving);
+            flight.list.number = flight.moving.number;
+        }
+    }
+
     /// Plans what to copy under a new topology, and drops what is out of date.
     pub(crate) fn plan(&mut self, cx: &mut JobContext<'_, '_>) {
+        self.follow_rename(cx);
         let topology = cx.placement.topology();
         let mut wanted = BTreeSet::new();
         for (assignment, of) in topology.assignments.iter().enumerate() {
