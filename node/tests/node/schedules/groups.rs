@@ -4,14 +4,16 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 use dunlin_node::Standing;
-use dunlin_protocol::message::{ClientRequest, PeerRequest, Unit, Upgrade};
+use dunlin_protocol::message::{
+    ClientRequest, PeerReply, PeerReplyBody, PeerRequest, Unit, Upgrade,
+};
 use dunlin_protocol::{
-    Change, Keyspace, KeyspaceId, Level, Operation, PartitionId, Setting, Status, Version,
+    Change, Keyspace, KeyspaceId, Level, Operation, PartitionId, Setting, Stamp, Status, Version,
 };
 
-use super::catch_up::{rejoin, write};
+use super::catch_up::{progress, rejoin, write};
 use super::expiry::upgrade;
-use super::net::{Body, Net, put};
+use super::net::{Body, Message, Net, put};
 
 /// Returns a cluster of version 1 whose keyspaces have the ids below `count`.
 fn with_keyspaces(count: u32) -> Net {
@@ -126,6 +128,71 @@ fn a_group_begins_with_the_oldest_cursors_of_its_keyspaces() {
         rejoin(&mut net);
         net.pass_seconds(15);
         assert_eq!(held(&net, 2), 1);
+    }
+}
+
+#[test]
+fn a_stuck_key_holds_back_only_its_own_keyspace() {
+    let mut net = with_keyspaces(3);
+    upgrade(&mut net);
+    net.pass_seconds(3);
+    let (stuck, other, partition) = (KeyspaceId::DEFAULT, KeyspaceId(2), net.partition("k"));
+    let topology = net.nodes[0].placement().topology().clone();
+    let keys = (0..)
+        .filter(|it: &u32| topology.partition_of(other, it.to_string().as_bytes()) == partition);
+    // The third node gets no write, and its fetches of the large value are refused.
+    net.hold(|it| it.register().is_some() && (it.to == 2 || it.from == 2));
+    write(&mut net, 0, put("k", &"x".repeat(70_000), Level::Quorum));
+    let written = net.now(2).tick;
+    for key in keys.take(60) {
+        store(&mut net, other.0, key);
+        for _ in 0..10 {
+            for Message { from, to, body } in std::mem::take(&mut net.held) {
+                if let (2, Body::Request(id, _)) = (from, body) {
+                    let body = Body::Reply(id, overloaded(&net));
+                    net.queue.push_back(Message {
+                        from: to,
+                        to: from,
+                        body,
+                    });
+                }
+            }
+            net.pass(100);
+        }
+    }
+    let marks = |keyspace| {
+        net.nodes[2].watermarks(Unit {
+            keyspace,
+            partition,
+        })
+    };
+    assert!(marks(stuck).0 <= Some(written));
+    let age = net.now(2).tick.since(marks(other).1.expect("known"));
+    assert!(age.as_secs() < 5, "{age:?}");
+    let lag = |keyspace| {
+        let mut all = net.nodes[2].repair_status(net.now(2)).keyspaces.into_iter();
+        all.find(|it| it.keyspace == keyspace)?.complete_millis
+    };
+    assert!(lag(other).is_some_and(|it| it < 5_000) && lag(stuck) > Some(55_000));
+    rejoin(&mut net);
+    net.pass_seconds(40);
+    assert_eq!(held(&net, 2), 61);
+    assert!(
+        progress(&net, 2)
+            .complete_millis
+            .is_some_and(|it| it < 5_000)
+    );
+}
+
+fn overloaded(net: &Net) -> PeerReply {
+    PeerReply {
+        now: net.wall(),
+        epoch: net.nodes[0].placement().epoch(),
+        body: PeerReplyBody::Refused {
+            status: Status::Overloaded,
+            message: String::new(),
+            seen: Stamp::ZERO,
+        },
     }
 }
 

@@ -30,7 +30,12 @@ pub(super) struct UnitState {
     /// The watermarks. They only rise.
     pub(super) fresh: Option<Tick>,
     pub(super) complete: Option<Tick>,
+    /// While some keyspaces hold those back: these keyspaces, and the watermarks of the others.
+    pub(super) rest: Option<Box<(Vec<KeyspaceId>, Marks)>>,
 }
+
+/// The watermarks `fresh` and `complete`.
+pub(super) type Marks = (Option<Tick>, Option<Tick>);
 
 /// How far this node has what one other replica of a unit has.
 #[derive(Clone)]
@@ -42,6 +47,8 @@ pub(super) struct Cursor {
     pub(super) cut: Option<Cut>,
     /// The latest time at which this node covers it, under the present number.
     pub(super) covered: Option<Tick>,
+    /// The latest cover, if it has exceptions.
+    pub(super) partial: Option<Box<Cover>>,
     /// When the cursor last moved, in this life of the node.
     pub(super) moved_at: Option<Tick>,
     /// Since when their roots have differed in every round.
@@ -66,15 +73,19 @@ pub(super) struct Wait {
 }
 
 /// This node has all that a peer held at a cut.
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 pub(super) struct Cover {
     pub(super) unit: Unit,
     pub(super) peer: NodeId,
     /// The epoch in which the cut was made.
     pub(super) epoch: Epoch,
     pub(super) cut: Cut,
-    /// The time for which the cut vouches, unless the unit had old pendings.
+    /// The time for which the cut vouches.
     pub(super) time: Option<Tick>,
+    /// The exceptions: keyspaces in which this node has skipped a key, and keyspaces in which the
+    /// peer had old pending proposals.
+    pub(super) missing: Vec<KeyspaceId>,
+    pub(super) unsettled: Vec<KeyspaceId>,
 }
 
 /// The units that have old pending proposals. It names them and not their leads, which may change.
@@ -87,13 +98,14 @@ impl Unsettled {
         Self(units)
     }
 
-    /// Returns whether a lead unit stands for any of them.
-    pub(super) fn has(&self, lead: Unit, groups: &Groups) -> bool {
+    /// Returns the keyspaces of those that a lead unit stands for.
+    pub(super) fn under(&self, lead: Unit, groups: &Groups) -> Vec<KeyspaceId> {
         let first = self.0.partition_point(|it| it.partition < lead.partition);
-        let mut units = self.0[first..]
+        let units = self.0[first..]
             .iter()
             .take_while(|it| it.partition == lead.partition);
-        units.any(|it| groups.lead_unit(*it) == Some(lead))
+        let units = units.filter(|it| groups.lead_unit(**it) == Some(lead));
+        units.map(|it| it.keyspace).collect()
     }
 }
 
@@ -162,6 +174,7 @@ impl Cursors {
                 peers: Vec::new(),
                 fresh: None,
                 complete: None,
+                rest: None,
             });
             if std::mem::replace(&mut state.number, replicas.number) != replicas.number {
                 let others = replicas.nodes().filter(|node| *node != me);
@@ -173,6 +186,7 @@ impl Cursors {
                         since,
                         cut: known.and_then(|known| known.cut),
                         covered: None,
+                        partial: None,
                         moved_at: known.and_then(|known| known.moved_at),
                         differs_since: None,
                         is_withheld: false,
@@ -206,8 +220,15 @@ impl Cursors {
             return;
         };
         let before = cursor.cut.map(|cut| cut.position);
-        cursor.cut = cursor.cut.max(Some(cover.cut));
-        cursor.covered = cursor.covered.max(cover.time);
+        if cover.missing.is_empty() {
+            cursor.cut = cursor.cut.max(Some(cover.cut));
+        }
+        if cover.missing.is_empty() && cover.unsettled.is_empty() {
+            cursor.covered = cursor.covered.max(cover.time);
+            cursor.partial.take_if(|it| it.cut <= cover.cut);
+        } else {
+            cursor.partial = Some(Box::new(cover));
+        }
         (cursor.moved_at, cursor.wait) = (Some(now), None);
         self.has_changed |= cursor.cut.map(|cut| cut.position) != before;
     }
@@ -282,11 +303,57 @@ impl UnitState {
             own.cut = own.cut.min(other.cut);
             own.covered = own.covered.min(other.covered);
             own.moved_at = own.moved_at.min(other.moved_at);
+            own.partial = None;
         }
+        self.rest = None;
         self.got_at = self.got_at.max(other.got_at);
         self.fresh = self.fresh.min(other.fresh);
         self.complete = self.complete.min(other.complete);
         ((self.number, self.since) == (other.number, other.since)).then_some(self)
+    }
+
+    /// Raises the watermarks. This node has no pending proposal from before `own`, except in the
+    /// keyspaces `held`. `reached` computes watermarks from the times at which nodes are covered.
+    pub(super) fn raise(
+        &mut self,
+        (me, own): (NodeId, Option<Tick>),
+        mut held: Vec<KeyspaceId>,
+        reached: impl Fn(&dyn Fn(NodeId) -> Option<Tick>) -> Marks,
+    ) {
+        let (fresh, complete) = reached(&|node| match self.cursor(node) {
+            Some(cursor) => cursor.covered,
+            None => own.filter(|_| node == me && held.is_empty()),
+        });
+        (self.fresh, self.complete) = (self.fresh.max(fresh), self.complete.max(complete));
+        for cover in self.peers.iter().filter_map(|it| it.partial.as_ref()) {
+            held.extend(cover.missing.iter().chain(&cover.unsettled));
+        }
+        // The earlier watermarks say nothing about a keyspace that was held then.
+        let before = self.rest.take();
+        let before = before.filter(|it| it.0.iter().all(|id| held.contains(id)));
+        if held.is_empty() {
+            return;
+        }
+        let (fresh, complete) = reached(&|node| match self.cursor(node) {
+            Some(it) => it.covered.max(it.partial.as_ref().and_then(|it| it.time)),
+            None => own.filter(|_| node == me),
+        });
+        let before = before.map(|it| it.1).unwrap_or_default();
+        let marks = (before.0.max(fresh), before.1.max(complete));
+        self.rest = Some(Box::new((held, marks)));
+    }
+
+    /// Returns the watermarks of one of the keyspaces. `None` stands for any that is not held.
+    pub(super) fn marks(&self, keyspace: Option<KeyspaceId>) -> Marks {
+        let rest = self.rest.as_deref();
+        let rest = rest.filter(|(held, _)| keyspace.is_none_or(|it| !held.contains(&it)));
+        let (fresh, complete) = rest.map(|it| it.1).unwrap_or_default();
+        (self.fresh.max(fresh), self.complete.max(complete))
+    }
+
+    /// Forgets the watermarks, because this node may have lost records.
+    pub(super) fn clear_marks(&mut self) {
+        (self.fresh, self.complete, self.rest) = (None, None, None);
     }
 
     pub(super) fn cursor(&self, node: NodeId) -> Option<&Cursor> {

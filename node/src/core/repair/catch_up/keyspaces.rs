@@ -132,6 +132,7 @@ impl CatchUp {
             })
         };
         let mut queued: Vec<_> = roots.into_iter().filter_map(queue).collect();
+        queued.retain(|it| !list.cover.missing.contains(&it.keyspace));
         queued.sort_unstable();
         // A keyspace that always ends the list must not starve those after it.
         let cursor = self

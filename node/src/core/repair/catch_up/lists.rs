@@ -61,6 +61,8 @@ pub(super) enum Reason {
     Long,
     /// All pages are compared, which relies on neither roots nor cursors.
     Check,
+    /// The other lists back off because of stuck keys. This one leaves their keyspaces out.
+    Rest,
 }
 
 /// The list of one lead unit at one peer.
@@ -76,7 +78,7 @@ pub(super) struct List {
     pub(super) is_retry: bool,
     pub(super) reason: Reason,
     /// What holds at its end.
-    cover: Cover,
+    pub(super) cover: Cover,
     pub(super) since: Option<Cut>,
     /// Since when this node has tried to catch up with the peer, without a failure.
     wanted_at: Tick,
@@ -90,7 +92,7 @@ pub(super) struct List {
     pub(super) has_most: bool,
     pub(super) backlog: Backlog,
     pub(super) open: BTreeMap<UnitKey, OpenKey>,
-    /// Whether a key was given up. The other keys are still installed.
+    /// Whether it vouches for no keyspace. Keys are still installed.
     pub(super) has_failed: bool,
 }
 
@@ -136,7 +138,10 @@ impl CatchUp {
         let is_young = |at: Option<Tick>| at.is_some_and(|at| now.since(at) < limit);
         let is_fresh = is_young(self.watermarks(unit).and_then(|(fresh, _)| fresh));
         let cursor = self.cursors.get_mut(unit, peer, epoch);
-        let is_recent = is_young(cursor.and_then(|it| it.moved_at));
+        let is_recent = is_young(cursor.as_ref().and_then(|it| it.moved_at));
+        if cursor.is_some_and(|it| it.failures > 0 && it.partial.is_some()) {
+            self.want_list(unit, peer, Reason::Rest, cx);
+        }
         let is_for_region = match self.turn(unit, peer, epoch, is_recent, cx) {
             Turn::Usual => false,
             Turn::Now => true,
@@ -219,17 +224,25 @@ impl CatchUp {
                 .filter(|_| cx.peers.is_alive(peer));
             let state = self.cursors.units.get(&unit);
             let found = state.and_then(|it| Some((it.number, it.cursor(peer)?, cover?)));
-            let Some((number, cursor, cover)) = found.filter(|it| it.0 <= it.2.epoch) else {
+            let Some((number, cursor, mut cover)) = found.filter(|it| it.0 <= it.2.epoch) else {
                 if reason == Reason::Long {
                     cx.replica.cuts.withhold(unit, cx.now.tick);
                 }
                 continue;
             };
-            let since = cursor.cut.filter(|_| reason != Reason::Check);
             let differs_since = cursor.differs_since.unwrap_or(cx.now.tick);
             let wanted_at = differs_since.max(cursor.retry_at);
+            let since = match (reason, &cursor.partial) {
+                (Reason::Check, _) => None,
+                (Reason::Rest, Some(partial)) if !partial.missing.is_empty() => {
+                    cover.missing.clone_from(&partial.missing);
+                    Some(partial.cut)
+                }
+                (Reason::Rest, _) => continue,
+                (Reason::Short | Reason::Long, _) => cursor.cut,
+            };
             if Canary::CursorMovesEarly.is_planted() {
-                self.grant(vec![cover], cx);
+                self.grant(vec![cover.clone()], cx);
             }
             let list = List {
                 lead: unit,
@@ -477,7 +490,10 @@ impl CatchUp {
         let Some(cursor) = self.cursors.get_mut(list.lead, list.peer, list.cover.epoch) else {
             return;
         };
-        if list.has_failed {
+        let is_whole = !list.has_failed && list.cover.missing.is_empty();
+        if is_whole {
+            cursor.failures = 0;
+        } else if list.reason != Reason::Rest {
             let most = if self.was_full {
                 DOUBLINGS_WHEN_FULL
             } else {
@@ -485,8 +501,8 @@ impl CatchUp {
             };
             cursor.retry_at = now + FIRST_PAUSE * (1 << cursor.failures.min(most));
             cursor.failures += 1;
-        } else {
-            cursor.failures = 0;
+        }
+        if is_whole || !list.has_failed && cx.has_version(Version::GROUPS) {
             self.grant(vec![list.cover], cx);
         }
     }

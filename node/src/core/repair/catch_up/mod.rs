@@ -241,10 +241,10 @@ impl CatchUp {
     pub(crate) fn start_over(&mut self, unit: Unit) {
         let lead = self.cursors.groups.lead_unit(unit);
         if let Some(state) = lead.and_then(|it| self.cursors.units.get_mut(&it)) {
-            (state.fresh, state.complete) = (None, None);
+            state.clear_marks();
             for cursor in &mut state.peers {
                 self.cursors.has_changed |= cursor.cut.take().is_some();
-                (cursor.covered, cursor.moved_at) = (None, None);
+                (cursor.covered, cursor.partial, cursor.moved_at) = (None, None, None);
             }
         }
     }
@@ -340,8 +340,11 @@ impl CatchUp {
                 Grant::Peers(mut all) => {
                     let slice = all.split_off(all.len().saturating_sub(left));
                     left -= slice.len();
-                    slice.iter().for_each(|it| self.cursors.advance(*it, now));
-                    self.raise_watermarks_of(slice.iter().map(|it| it.unit), cx);
+                    let units = Vec::from_iter(slice.iter().map(|it| it.unit));
+                    for cover in slice {
+                        self.cursors.advance(cover, now);
+                    }
+                    self.raise_watermarks_of(units, cx);
                     if !all.is_empty() {
                         self.granted.push_front((position, Grant::Peers(all)));
                         return self.pause(cx);

@@ -77,7 +77,9 @@ impl PeerCut {
             peer: self.peer,
             epoch: self.epoch,
             cut: self.cut,
-            time: self.time.filter(|_| !self.unsettled.has(unit, groups)),
+            time: self.time,
+            missing: Vec::new(),
+            unsettled: self.unsettled.under(unit, groups),
         }
     }
 }

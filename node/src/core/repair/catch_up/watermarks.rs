@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use dunlin_membership::Placement;
 use dunlin_protocol::message::{Cut, KeyspaceRepair, Unit};
-use dunlin_protocol::{Canary, Epoch, NodeId, ReplicaSet, Tick};
+use dunlin_protocol::{Canary, Epoch, KeyspaceId, NodeId, ReplicaSet, Tick};
 use dunlin_protocol::{MAX_REPLICAS, PreferenceList, Quorums};
 
 use super::CatchUp;
-use super::cursors::UnitState;
+use super::cursors::{Marks, UnitState};
 use crate::core::context::Context;
 use crate::core::replica::Replica;
 use crate::core::timekeeper::Pauses;
@@ -18,42 +18,34 @@ use crate::core::timekeeper::Pauses;
 /// that has to be settled holds it back for less.
 const BEHIND_AFTER: Duration = Duration::from_secs(15);
 
-impl UnitState {
-    /// Raises the watermarks. `own` is the time before which this node has no pending left.
-    fn raise(&mut self, unit: Unit, own: Option<Tick>, cx: &Context<'_>) {
-        let Some(list) = cx.placement.preference_list(unit.keyspace, unit.partition) else {
-            return;
-        };
-        let covered = |node: NodeId| {
-            if node == cx.me {
-                own
-            } else {
-                self.cursor(node)?.covered
-            }
-        };
-        let quorums = vouching(unit, list, cx);
-        let mut all = [None; MAX_REPLICAS];
-        for (time, node) in all.iter_mut().zip(&list.nodes) {
-            *time = covered(*node);
-        }
-        let is_fresh = |time: &Tick| {
-            let replicas = (0..list.nodes.len()).filter(|r| all[*r] >= Some(*time));
-            quorums.is_quorum(replicas.collect::<ReplicaSet>())
-                || Canary::FreshWithoutQuorum.is_planted()
-        };
-        let times = || self.peers.iter().map(|it| it.covered).chain([own]);
-        let later = |best: Option<Tick>, time| {
-            Some(time)
-                .filter(|it| Some(*it) > best && is_fresh(it))
-                .or(best)
-        };
-        let fresh = times().flatten().fold(None, later);
-        // Without a quorum that has kept its data, nothing is known.
-        let complete = times().min().flatten().min(fresh);
-        (self.fresh, self.complete) = (self.fresh.max(fresh), self.complete.max(complete));
-        debug_assert!(self.complete <= self.fresh && self.fresh <= Some(cx.now.tick));
+/// Returns the watermarks that follow from the times at which a unit's replicas are covered.
+fn reached(unit: Unit, covered: &dyn Fn(NodeId) -> Option<Tick>, cx: &Context<'_>) -> Marks {
+    let Some(list) = cx.placement.preference_list(unit.keyspace, unit.partition) else {
+        return (None, None);
+    };
+    let quorums = vouching(unit, list, cx);
+    let mut all = [None; MAX_REPLICAS];
+    for (time, node) in all.iter_mut().zip(&list.nodes) {
+        *time = covered(*node);
     }
+    let is_fresh = |time: &Tick| {
+        let replicas = (0..list.nodes.len()).filter(|r| all[*r] >= Some(*time));
+        quorums.is_quorum(replicas.collect::<ReplicaSet>())
+            || Canary::FreshWithoutQuorum.is_planted()
+    };
+    let times = || all.iter().take(list.nodes.len()).copied();
+    let later = |best: Option<Tick>, time| {
+        Some(time)
+            .filter(|it| Some(*it) > best && is_fresh(it))
+            .or(best)
+    };
+    let fresh = times().flatten().fold(None, later);
+    debug_assert!(fresh <= Some(cx.now.tick));
+    // Without a quorum that has kept its data, nothing is known.
+    (fresh, times().min().flatten().min(fresh))
+}
 
+impl UnitState {
     /// Whether the unit is behind, although live replicas could bring it up to date.
     fn is_behind(&self, unit: Unit, slack: Duration, cx: &Context<'_>) -> bool {
         let since = self.fresh.or(self.got_at);
@@ -136,12 +128,12 @@ impl CatchUp {
                 // The cursors have yet to follow the placement.
                 Some(_) => continue,
                 None => {
-                    (state.fresh, state.complete) = (None, None);
+                    state.clear_marks();
                     continue;
                 }
             }
-            let own = settled_upto.filter(|_| !unsettled.has(unit, &self.cursors.groups));
-            state.raise(unit, own, cx);
+            let held = unsettled.under(unit, &self.cursors.groups);
+            state.raise((cx.me, *settled_upto), held, |it| reached(unit, it, cx));
             if state.is_behind(unit, slack, cx) {
                 self.behind.insert(unit);
             }
@@ -158,8 +150,7 @@ impl CatchUp {
 
     /// Returns the watermarks `fresh` and `complete` of a unit, if this node has it.
     pub(crate) fn watermarks(&self, unit: Unit) -> Option<(Option<Tick>, Option<Tick>)> {
-        let state = self.cursors.of(unit)?;
-        Some((state.fresh, state.complete))
+        Some(self.cursors.of(unit)?.marks(Some(unit.keyspace)))
     }
 
     /// Returns the last cut of a peer that this node has whole, under this number of a unit.
@@ -184,21 +175,30 @@ impl CatchUp {
             let age = now.since(pauses.backdate(time?)?);
             Some(age.as_micros().div_ceil(1000) as u64)
         };
-        let of_group = |units: &[(&Unit, &UnitState)]| {
+        let of_group = |units: &[(&Unit, &UnitState)], keyspace: Option<KeyspaceId>| {
             let mut repair = KeyspaceRepair::default();
-            let (unit, worst) = units.iter().min_by_key(|(_, state)| state.complete)?;
-            repair.complete_millis = lag(worst.complete);
-            repair.fresh_millis = lag(units.iter().map(|(_, state)| state.fresh).min()?);
+            let (_, worst) = units.iter().min_by_key(|(_, it)| it.marks(keyspace).1)?;
+            let (_, complete) = worst.marks(keyspace);
+            repair.complete_millis = lag(complete);
+            repair.fresh_millis = lag(units.iter().map(|(_, it)| it.marks(keyspace).0).min()?);
             let slowest = worst.peers.iter().min_by_key(|cursor| cursor.covered);
             // If all peers are ahead of the watermark, this node's own damage or pendings hold it.
-            let slowest = slowest.filter(|cursor| cursor.covered <= worst.complete);
+            let slowest = slowest.filter(|cursor| cursor.covered <= complete);
             repair.held_back_by = Some(slowest.map_or(me, |cursor| cursor.node));
-            Some((unit.keyspace, repair))
+            Some(repair)
         };
-        let groups = units.chunk_by(|(a, _), (b, _)| a.keyspace == b.keyspace);
-        let groups: BTreeMap<_, _> = groups.filter_map(of_group).collect();
+        let (mut groups, mut held) = (BTreeMap::new(), BTreeMap::new());
+        for units in units.chunk_by(|(a, _), (b, _)| a.keyspace == b.keyspace) {
+            groups.insert(units[0].0.keyspace, of_group(units, None));
+            let rests = units.iter().filter_map(|(_, it)| it.rest.as_deref());
+            for id in rests.flat_map(|it| &it.0) {
+                let key = (*id, units[0].0.keyspace);
+                held.entry(key)
+                    .or_insert_with(|| of_group(units, Some(*id)));
+            }
+        }
         let of_keyspace = |(keyspace, lead)| {
-            let mut repair = groups.get(&lead)?.clone();
+            let mut repair = held.get(&(keyspace, lead)).or(groups.get(&lead))?.clone()?;
             repair.keyspace = keyspace;
             if let Some(totals) = replica.inventory.totals.get(&keyspace) {
                 repair.tombstones = totals.tombstones;

@@ -3,8 +3,8 @@
 //!
 //! Topologies, groups, cursors and their file are the real ones. Rounds, lists, copies and the
 //! replicas of one partition are a model. Between any two steps of a round, keyspaces are created,
-//! dropped, renamed or moved, the version rises, and nodes skip epochs or restart. No cursor or
-//! watermark may ever vouch for a write that its node lacks.
+//! dropped, renamed or moved, the version rises, keys get stuck, and nodes skip epochs or restart.
+//! No cursor or watermark may ever vouch for a write that its node lacks.
 
 mod history;
 mod rounds;
@@ -32,6 +32,8 @@ enum Rule {
     RootsNeedEpoch,
     /// The same for the keyspaces of a group.
     KeyspacesNeedEpoch,
+    /// A list that continues from a cover with exceptions keeps these.
+    ExceptionsStay,
 }
 
 /// What vouched for a missing write.
@@ -70,6 +72,7 @@ fn random_schedules_catch_broken_rules() {
         Rule::MergeVoidsCovers,
         Rule::RootsNeedEpoch,
         Rule::KeyspacesNeedEpoch,
+        Rule::ExceptionsStay,
     ] {
         let mut runs = (0..2_000).zip(histories.iter().cycle());
         let caught =

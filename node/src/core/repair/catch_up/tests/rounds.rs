@@ -99,6 +99,8 @@ impl World<'_> {
                     epoch,
                     cut,
                     time: Some(at),
+                    missing: Vec::new(),
+                    unsettled: Vec::new(),
                 },
                 theirs.roots(unit),
             )
@@ -124,17 +126,23 @@ impl World<'_> {
         }
     }
 
-    fn begin_list(&self, id: NodeId, cover: Cover) -> Option<Task> {
+    fn begin_list(&mut self, id: NodeId, mut cover: Cover) -> Option<Task> {
+        let is_rest = self.random.draw().is_multiple_of(2);
         let node = &self.nodes[&id];
         let state = node
             .cursors
             .units
             .get(&cover.unit)
             .filter(|it| it.number <= cover.epoch)?;
+        let cursor = state.cursor(cover.peer)?;
+        let partial = cursor.partial.as_ref().filter(|_| is_rest);
+        if let Some(partial) = partial.filter(|_| self.keeps(Rule::ExceptionsStay)) {
+            cover.missing.clone_from(&partial.missing);
+        }
         let list = List {
             cover,
             number: state.number,
-            since: state.cursor(cover.peer)?.cut,
+            since: partial.map(|it| it.cut).or(cursor.cut),
             queued: Vec::new(),
         };
         Some(Task::List(
@@ -144,7 +152,7 @@ impl World<'_> {
     }
 
     fn list(&mut self, id: NodeId, mut list: List, step: Step) -> Option<Task> {
-        let peer = list.cover.peer;
+        let (peer, is_stuck) = (list.cover.peer, self.random.draw().is_multiple_of(8));
         let (own, theirs) = (&self.nodes[&id], &self.nodes[&peer]);
         match step {
             Step::AskKeyspaces(epoch) => {
@@ -156,6 +164,7 @@ impl World<'_> {
             }
             Step::TakeKeyspaces(mut roots) => {
                 roots.retain(|keyspace, root| own.changes(*keyspace, None) != *root);
+                roots.retain(|keyspace, _| !list.cover.missing.contains(keyspace));
                 list.queued.extend(roots.keys());
             }
             Step::AskPage(keyspace) => {
@@ -166,6 +175,7 @@ impl World<'_> {
                 let page = theirs.changes(keyspace, list.since);
                 return Some(Task::List(list, Step::TakePage(keyspace, page)));
             }
+            Step::TakePage(keyspace, _) if is_stuck => list.cover.missing.push(keyspace),
             Step::TakePage(keyspace, page) => {
                 if !page.is_empty() && own.view.number(keyspace, id) != Some(list.number) {
                     return None;

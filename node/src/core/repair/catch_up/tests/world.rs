@@ -221,18 +221,12 @@ impl<'a> World<'a> {
         }
         for (lead, state) in &mut node.cursors.units {
             let replicas = node.view.replicas(lead.keyspace).expect("it is live");
-            let covered = |node| {
-                if node == id {
-                    Some(now)
-                } else {
-                    state.cursor(node)?.covered
-                }
-            };
-            let times = || replicas.nodes().map(covered);
-            let fresh = times().filter(|time| replicas.has_quorum(|it| covered(it) >= *time));
-            let (fresh, complete) = (fresh.max().flatten(), times().min().flatten());
-            state.fresh = state.fresh.max(fresh);
-            state.complete = state.complete.max(complete.min(fresh));
+            state.raise((id, Some(now)), Vec::new(), |covered| {
+                let times = || replicas.nodes().map(covered);
+                let fresh = times().filter(|time| replicas.has_quorum(|it| covered(it) >= *time));
+                let fresh = fresh.max().flatten();
+                (fresh, times().min().flatten().min(fresh))
+            });
         }
     }
 
@@ -243,7 +237,8 @@ impl<'a> World<'a> {
             let Some(state) = node.cursors.of(unit(keyspace)) else {
                 continue;
             };
-            let is_fresh = acknowledged.has_quorum && Some(at) < state.fresh;
+            let (fresh, complete) = state.marks(Some(keyspace));
+            let is_fresh = acknowledged.has_quorum && Some(at) < fresh;
             if node.held.contains_key(&write) {
                 vouched += u64::from(is_fresh && !node.cursors.units.contains_key(&unit(keyspace)));
                 continue;
@@ -252,7 +247,7 @@ impl<'a> World<'a> {
                 return Err(Violation::Fresh);
             }
             // A rebalancing may lose a write below a quorum.
-            if acknowledged.number == state.number && Some(at) < state.complete {
+            if acknowledged.number == state.number && Some(at) < complete {
                 return Err(Violation::Complete);
             }
             for cursor in &state.peers {
