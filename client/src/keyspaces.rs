@@ -1,6 +1,7 @@
 //! Creating, altering, dropping and listing keyspaces.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_protocol::message::{ClientRequest, ReplyBody};
@@ -224,7 +225,7 @@ impl Client {
     /// [`Error::Indefinite`] if the drop waits for nodes that are down or cut off, and names them.
     /// It then ends by itself, and this call can be repeated to find out when.
     pub async fn drop_keyspace(&self, name: &str) -> Result<(), Error> {
-        let topology = self.refresh_topology().await?;
+        let topology = self.confirmed_topology(name).await?;
         let named = topology.keyspaces.iter().find(|k| k.name == name);
         let id = self.check_named(name, named).await?.id;
         let is_gone = |topology: &Topology| {
@@ -332,8 +333,16 @@ impl Client {
 
     /// Returns the keyspace that has this name now.
     async fn find_keyspace(&self, name: &str) -> Result<Keyspace, Error> {
-        let topology = self.refresh_topology().await?;
+        let topology = self.confirmed_topology(name).await?;
         self.check_named(name, topology.keyspace_named(name)).await
+    }
+
+    /// Returns the newest topology. Fails if a rollback may have changed what a name means.
+    async fn confirmed_topology(&self, name: &str) -> Result<Arc<Topology>, Error> {
+        self.refresh_topology().await?;
+        let (core, id) = (&self.core, self.core.names().holder(name));
+        core.compare_after_reconnect(id, core.timeout()).await?;
+        Ok(core.topology())
     }
 
     /// Checks that a name has a keyspace, and that it is the pinned one if it is the client's name.

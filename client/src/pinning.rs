@@ -86,7 +86,10 @@ impl Client {
     /// # Errors
     /// Fails with `UNKNOWN_KEYSPACE` if none has it, or another one than the pinned one.
     pub async fn resolve_keyspace(&self) -> Result<KeyspaceId, Error> {
-        self.core.refresh_nearby(self.core.timeout()).await;
+        let (core, timeout) = (&self.core, self.core.timeout());
+        core.refresh_nearby(timeout).await;
+        core.compare_after_reconnect(self.keyspace_id(), timeout)
+            .await?;
         Ok(self.bind(self.core.timeout()).await?.fix())
     }
 
@@ -150,6 +153,18 @@ impl Client {
     pub(crate) fn check_unrenamed(&self, topology: &Topology) -> Result<(), Error> {
         match self.fixed().and_then(|id| topology.keyspace(id)) {
             Some(it) if it.name != self.keyspace() => Err(Error::keyspace_changed(self.keyspace())),
+            _ => Ok(()),
+        }
+    }
+
+    /// Fails if a rollback has given the id that the client's name had to another keyspace.
+    pub(crate) async fn check_id(&self, id: KeyspaceId, timeout: Duration) -> Result<(), Error> {
+        self.core.compare_after_reconnect(Some(id), timeout).await?;
+        let names = self.core.names();
+        match names.topology.keyspace(id) {
+            Some(it) if it.name != self.keyspace() && !names.was_renamed(id) => {
+                Err(Error::keyspace_changed(self.keyspace()))
+            }
             _ => Ok(()),
         }
     }

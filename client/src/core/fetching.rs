@@ -103,7 +103,7 @@ impl Core {
                     let left = deadline.since(self.ticks.now());
                     let left = left.min(ANSWER_TIMEOUT + 4 * self.distance());
                     // It needs a majority if the node lags. The next refresh tries again.
-                    let _ = tokio::time::timeout(left, self.compare_after_reconnect()).await;
+                    let _ = self.compare_after_reconnect(None, left).await;
                     *confirmed = number;
                     Ok(self.topology())
                 }

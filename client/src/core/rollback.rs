@@ -1,15 +1,18 @@
 //! Keeps operations from using a keyspace id that a rollback to disk snapshots has undone.
 //!
 //! Epochs cannot show a rollback, since the new history reuses them. But it breaks all connections.
-//! So on a later connection, the client compares topologies before it sends an operation.
+//! So on a later connection, the client compares topologies before it sends an operation or
+//! changes a keyspace, and before it returns a page of a scan.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
-use dunlin_protocol::{Epoch, KeyspaceId, Topology, Version};
+use dunlin_protocol::message::{ClientRequest, ReplyBody};
+use dunlin_protocol::{Epoch, KeyspaceId, Status, Topology, Version};
 
-use super::Core;
-use super::ranking::Purpose;
+use super::{Core, decode_topology};
+use crate::error::{Error, ProtocolError};
 use crate::net::connection::Connection;
 use crate::net::dialing::Dialed;
 
@@ -31,21 +34,42 @@ impl Core {
     }
 
     /// Compares the whole topology with a node's, if a connection was replaced since the last time.
-    /// A node that has no newer epoch may still have another history.
-    pub(super) async fn compare_after_reconnect(self: &Arc<Self>) -> Option<()> {
+    /// A node that has no newer epoch may still have another history. If only one keyspace matters,
+    /// a node that agrees on it suffices.
+    pub(crate) async fn compare_after_reconnect(
+        self: &Arc<Self>,
+        only: Option<KeyspaceId>,
+        timeout: Duration,
+    ) -> Result<(), Error> {
         let reconnects = self.pool.reconnects();
-        if self.compared_at.load(Ordering::Relaxed) == reconnects {
-            return Some(());
+        if self.compared_at.load(Ordering::Relaxed) == reconnects
+            || only.is_some_and(|it| [KeyspaceId::SYSTEM, KeyspaceId::DEFAULT].contains(&it))
+        {
+            return Ok(());
         }
-        let members = Vec::from_iter(self.topology().members.iter().map(|it| it.id));
-        let node = *self.rank(members, Purpose::Administration).first()?;
-        let found = self.topology_of(node, Epoch(0)).await.ok()??;
-        let theirs = found.topology.clone();
-        if self.adopt(found) != theirs {
-            self.reload_topology().await.ok()?;
-        }
-        self.compared_at.store(reconnects, Ordering::Relaxed);
-        Some(())
+        let comparing = Box::pin(async {
+            let members = self.topology().members.iter().map(|it| it.id).collect();
+            let request = ClientRequest::Topology { epoch: Epoch(0) };
+            let bad = |error: ProtocolError| Error::refused(Status::BadFrame, error.to_string());
+            let found = match self.ask(&request, members, timeout).await?.body {
+                ReplyBody::Topology(bytes) => decode_topology(&bytes).map_err(bad)?,
+                ReplyBody::Outcome(outcome) => return Err(Error::of(outcome)),
+                _ => return Err(bad(ProtocolError::Unexpected)),
+            };
+            let theirs = found.topology.clone();
+            let own = self.adopt(found);
+            if own != theirs {
+                if only.is_some_and(|it| agree_on(it, &own, &theirs)) {
+                    return Ok(());
+                }
+                self.reload_topology().await?;
+            }
+            self.compared_at.store(reconnects, Ordering::Relaxed);
+            Ok(())
+        });
+        let compared = tokio::time::timeout(timeout, comparing).await;
+        let why = "the topology could not be checked in time after a reconnect";
+        compared.unwrap_or_else(|_| Err(Error::refused(Status::ReadTimeout, why)))
     }
 
     /// Compares topologies with a node. If it disagrees on the keyspace, it may only lag, so a

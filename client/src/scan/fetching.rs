@@ -51,11 +51,17 @@ impl Pages {
 
     /// Fails unless the keyspace had the client's name at a node that answered in this epoch. The
     /// request for a page names no epoch, so the node cannot check that.
-    async fn check_name(&self, epoch: Epoch, deadline: Instant) -> Result<(), Error> {
+    async fn check_name(&self, epoch: Epoch, is_needed: bool, end: Instant) -> Result<(), Error> {
         let core = &self.client.core;
+        self.client
+            .check_id(self.request.keyspace, time_until(end))
+            .await?;
+        if !is_needed {
+            return Ok(());
+        }
         if epoch > core.topology().epoch {
             core.saw_epoch(epoch);
-            Box::pin(core.catch_up(time_until(deadline))).await;
+            Box::pin(core.catch_up(time_until(end))).await;
         }
         if self.has_lost_name() {
             return Err(Error::keyspace_changed(self.client.keyspace()));
@@ -126,8 +132,9 @@ impl Pages {
                 Kind::Unsorted | Kind::Sorted(_) => core.ask_page(&request, nodes, timeout).await,
             };
             let reply = match reply {
-                Ok(reply) if needs_name => {
-                    self.check_name(reply.epoch, deadline).await.map(|()| reply)
+                Ok(reply) => {
+                    let checked = self.check_name(reply.epoch, needs_name, deadline).await;
+                    checked.map(|()| reply)
                 }
                 reply => reply,
             };

@@ -277,6 +277,37 @@ fn a_running_client_notices_that_a_rollback_has_undone_a_swap() {
 }
 
 #[test]
+fn after_a_rollback_a_scan_does_not_go_by_an_undone_id() {
+    for has_begun in [false, true] {
+        Cluster::new(1).seeds(0..1).run(async |net| {
+            let (client, snapshot) = (net.client().await?.in_keyspace("scratch"), net.files(1));
+            client.create_keyspace("scratch", &[]).await?;
+            for key in 0..100 {
+                client.put(key.to_string(), "scratch").await?;
+            }
+            let mut scan = client.scan().page_size(10);
+            if has_begun {
+                scan.next().await.expect("a key")?;
+            }
+            net.crash(1);
+            net.sleep(Duration::from_secs(10)).await;
+            net.replace_files(1, &snapshot);
+            net.healed().await;
+            // It gets the same id, in the same epoch.
+            let other = net.client().await?.in_keyspace("orders");
+            other.create_keyspace("orders", &[]).await?;
+            for key in 0..100 {
+                other.put(key.to_string(), "orders").await?;
+            }
+            while let Ok(entry) = scan.next().await.expect("the scan fails") {
+                assert_eq!(entry.value, "scratch");
+            }
+            Ok(())
+        });
+    }
+}
+
+#[test]
 fn after_a_rollback_a_drop_does_not_go_by_an_undone_id() {
     Cluster::new(1).seeds(0..1).run(async |net| {
         let (client, snapshot) = (net.client().await?, net.files(1));
