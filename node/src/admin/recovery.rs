@@ -169,26 +169,34 @@ pub async fn accept_loss_with(
         report(Progress::MoreDamage(&more));
         boxed(give_up(client, &more)).await?;
     }
-    let message = "the survivors keep finding damage: check their disks with `dunlin status`";
-    Err(AdminError::Unfinished(message.to_owned()))
+    Err(still_damaged())
+}
+
+fn still_damaged() -> AdminError {
+    let message =
+        "the loss is accepted, but the survivors keep finding damage: see `dunlin status`";
+    AdminError::Unfinished(message.to_owned())
 }
 
 /// Waits for the salvages, and a while for the copies that depend on every survivor. Both read data
 /// that may prove damaged. Returns such damage if it cannot heal.
 async fn await_copies(client: &Client, damage: &Damage) -> Result<Option<Damage>, AdminError> {
-    let (until, mut was_stuck) = (Instant::now() + CHANGE_TIMEOUT, false);
+    let (mut until, mut was_stuck, mut had) = (Instant::now() + CHANGE_TIMEOUT, false, 0);
     let is_fragile =
         |it: &Replicas| it.relies_on_followers() || it.new.is_some() && it.old.len() < 2;
     loop {
         // The loss is accepted, so a member that does not answer now is no reason to fail.
-        let (mut is_stuck, mut salvaging) = (false, None);
+        let (mut is_stuck, mut salvaging, mut tasks) = (false, None, 0);
         for node in &damage.survivors {
             let survey = Survey::ask(client, [*node].into_iter()).await;
             is_stuck |= survey.is_ok_and(|it| it.any(|it| it.is_stuck));
             let repair = client.repair_status_of(*node, STATUS_TIMEOUT).await;
-            if repair.is_ok_and(|it| it.tasks(RepairStatus::SALVAGE) > 0) {
-                salvaging = Some(*node);
+            if let Ok(count @ 1..) = repair.map(|it| it.tasks(RepairStatus::SALVAGE)) {
+                (salvaging, tasks) = (Some(*node), tasks + count);
             }
+        }
+        if tasks < std::mem::replace(&mut had, tasks) {
+            until = Instant::now() + CHANGE_TIMEOUT;
         }
         // A node takes a moment to adopt the topology that ends the damage of a keeper.
         if std::mem::replace(&mut was_stuck, is_stuck)
@@ -197,12 +205,16 @@ async fn await_copies(client: &Client, damage: &Damage) -> Result<Option<Damage>
             && let Ok(mut more) = boxed(assess(client, &statuses)).await
         {
             more.gone.clear();
+            // The plan may not have warned that older releases erase a damaged replica.
+            let current = with_salvage(client, &more.damaged.keys().copied().collect()).await?;
+            more.damaged.retain(|node, _| current.contains(node));
             return Ok(Some(more));
         }
         let topology = (client.refresh_topology().await).unwrap_or_else(|_| client.topology());
         let mut partitions = topology.assignments.iter().flat_map(|it| &it.partitions);
         match (salvaging, Instant::now() >= until) {
             (Some(node), true) => return Err(still_salvaging(node)),
+            (None, true) if is_stuck => return Err(still_damaged()),
             (None, true) => return Ok(None),
             (None, false) if !is_stuck && !partitions.any(is_fragile) => return Ok(None),
             (_, false) => sleep(LOOK).await,

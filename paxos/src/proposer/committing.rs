@@ -21,6 +21,8 @@ impl Proposer {
             return;
         };
         (self.timeouts, self.chosen_at) = (0, cx.now.tick);
+        let timeout = self.round_timeout();
+        self.give_up_refusals(|it| it.decided_at + timeout <= cx.now.tick);
         self.backoff.reset();
         self.memory.chosen(&self.config, cx.now.wall);
         let accepted = self.tally.yes();
@@ -182,11 +184,18 @@ impl Proposer {
             self.state = State::Rest(None);
         }
         // This replica has failed the Commit, so refusals would wait for it in vain.
-        let is_stuck = |it: &&Item| {
-            it.awaits_withdrawal() && it.exposed.without(it.committed).contains(replica)
-        };
-        let stuck = Vec::from_iter(self.owed.iter().filter(is_stuck).map(|it| it.number));
-        stuck.into_iter().for_each(|number| self.give_up(number));
+        self.give_up_refusals(|it| it.exposed.without(it.committed).contains(replica));
+    }
+
+    /// Leaves operations in doubt whose refusal waits for a replica, so that their clients retry.
+    fn give_up_refusals(&mut self, which: impl Fn(&Item) -> bool) {
+        let waiting = self
+            .owed
+            .iter()
+            .filter(|it| it.awaits_withdrawal() && which(it));
+        for number in Vec::from_iter(waiting.map(|it| it.number)) {
+            self.give_up(number);
+        }
     }
 
     /// Counts a replica that has carried out the Commit of this round, and answers the operations
@@ -232,6 +241,7 @@ impl Proposer {
     /// record with its Commit. At the next timeout the proposer stops, unless an operation waits
     /// for these replicas.
     pub(super) fn stop_waiting(&mut self, cx: &Context<'_>) {
+        self.give_up_refusals(|_| true);
         self.send_deferred_commits(cx);
         let State::Rest(Some(commit)) = &mut self.state else {
             return;

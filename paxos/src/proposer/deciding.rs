@@ -361,7 +361,7 @@ impl Proposer {
             // The other answers say that the operation changed nothing.
             let is_stored = matches!(item.ending, Some(Ending::Applied { .. }));
             if is_stored && item.attempt.need > self.quorums.size() || item.awaits_withdrawal() {
-                item.accept_round = self.round;
+                (item.accept_round, item.decided_at) = (self.round, self.chosen_at);
                 self.owed.push(item);
                 continue;
             }

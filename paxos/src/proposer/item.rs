@@ -33,6 +33,8 @@ pub(super) struct Item {
     pub(super) ending: Option<Ending>,
     /// The round that decided it, if it waits for Commits.
     pub(super) accept_round: u32,
+    /// When that round ended.
+    pub(super) decided_at: Tick,
     /// The replicas that have committed its record, or a later one.
     pub(super) committed: ReplicaSet,
     /// Until when its answer may be held back, if it is a compare-and-set that takes turns.
@@ -54,6 +56,7 @@ impl Item {
             numbers: Vec::new(),
             ending: None,
             accept_round: 0,
+            decided_at: Tick(0),
             committed: ReplicaSet::EMPTY,
             held_until: None,
         }

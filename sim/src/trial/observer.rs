@@ -205,7 +205,13 @@ fn unsynced_since(world: &World, node: usize, at: Tick, interval: Duration) -> T
 /// Checks that no replica holds a write that its only proposer has just refused. That replica could
 /// survive alone (docs/protocol.md 1.5).
 pub(super) fn check_withdrawn(journal: &Journal, write: &OpRecord, id: OpId) {
-    if write.outcome.status != Status::PreconditionFailed || write.may_be_retried || id.is_zero() {
+    let status = write.outcome.status;
+    if write.mutation().is_none()
+        || status == Status::Ok
+        || status.is_indefinite()
+        || write.may_be_retried
+        || id.is_zero()
+    {
         return;
     }
     let seen = journal.observations(write.intent.key).into_iter();

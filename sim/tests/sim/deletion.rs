@@ -55,13 +55,12 @@ fn a_deletion_finds_keys_that_the_near_replicas_lack() {
                 // The write is acknowledged in Europe, and is still crossing the WAN.
                 near.put("a", "1").await?;
                 let deletion = far.delete_prefix("a").consistency(named);
-                let report = match is_slice {
-                    false => deletion.run(&mut ()).await,
-                    true => {
-                        deletion
-                            .run_slice(|it| it, Duration::from_secs(4), &mut ())
-                            .await
-                    }
+                let report = if is_slice {
+                    deletion
+                        .run_slice(|it| it, Duration::from_secs(4), &mut ())
+                        .await
+                } else {
+                    deletion.run(&mut ()).await
                 };
                 assert_eq!((report.deleted, report.error()), (1, None), "case {case}");
                 net.sleep(Duration::from_secs(1)).await;

@@ -160,3 +160,25 @@ fn recover_names_every_key_whose_write_in_doubt_takes_effect() {
         Ok(())
     });
 }
+
+#[test]
+fn a_node_that_joined_after_a_snapshot_does_not_undo_the_rollback() {
+    cluster().run(async |net| {
+        let snapshots = [1, 2, 3].map(|node| (node, net.files(node)));
+        net.add_node().await?;
+        net.rebalanced().await;
+        net.sleep(15 * SECOND).await;
+        (1..=3).for_each(|node| net.crash(node));
+        net.sleep(SECOND).await;
+        for (node, mut files) in snapshots {
+            files.retain(|(name, _)| name != "LIVES");
+            net.replace_files(node, &files);
+            net.restart(node);
+            net.sleep(5 * SECOND).await;
+        }
+        let client = net.client_with(|it| it.contact_points.truncate(1)).await?;
+        assert_eq!(client.topology().members.len(), 3);
+        client.put("key", 1).consistency(Level::All).await?;
+        Ok(())
+    });
+}

@@ -6,7 +6,7 @@ use dunlin_protocol::{KeyspaceId, NodeList};
 use serde_json::{Value, json};
 
 use crate::cli::cluster::{format_lag, ids};
-use crate::cli::terminal::output::counted;
+use crate::cli::terminal::output::{counted, say};
 
 pub(crate) fn lines(keyspaces: &[KeyspaceLoss]) -> impl Iterator<Item = String> {
     let line = |it: &KeyspaceLoss| format!("`{}`: {}", it.name, sentences(it));
@@ -42,6 +42,13 @@ pub(crate) fn undecided_lines(undecided: &Undecided) -> Vec<String> {
         lines.push("Some survivors cannot list all keys with a serial write in flight. Such a write may take effect even if it was refused".to_owned());
     }
     lines
+}
+
+/// Names the keys at once. If the command fails later, no other run can find them.
+pub(crate) fn say_undecided(undecided: &Undecided) {
+    if !undecided.keys.is_empty() {
+        say(&undecided_lines(undecided).join("\n"));
+    }
 }
 
 pub(crate) fn undecided_json(undecided: &Undecided) -> Value {

@@ -74,6 +74,8 @@ pub(crate) async fn recover(
         }
         if !recover.yes || !output.is_json() {
             say(&report);
+        } else {
+            loss::say_undecided(&found.undecided);
         }
         if !recover.yes {
             confirm_loss()?;
@@ -82,9 +84,10 @@ pub(crate) async fn recover(
         let progress = |step: Progress<'_>| {
             let lines = if let Progress::MoreDamage(more) = step {
                 undecided.add(&more.undecided);
-                [damage_lines(more), loss::undecided_lines(&more.undecided)].concat()
+                loss::say_undecided(&more.undecided);
+                damage_lines(more)
             } else {
-                vec!["Waiting up to 30 s for the survivors to merge their data".to_owned()]
+                vec!["Waiting for the survivors to merge their data".to_owned()]
             };
             lines.iter().filter(|_| !is_quiet).for_each(|it| say(it));
         };

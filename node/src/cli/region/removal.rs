@@ -54,6 +54,8 @@ pub(super) async fn run(
     }
     if !remove.yes || !output.is_json() {
         say(&report);
+    } else {
+        loss::say_undecided(&loss.undecided);
     }
     if !remove.yes {
         confirm_loss()?;

@@ -85,7 +85,7 @@ impl Fate {
             _ => {}
         }
         let mut partitions = own.assignments.iter().flat_map(|it| &it.partitions);
-        let has_data = partitions.any(|it| it.voters().any(|it| it.node == me));
+        let has_data = partitions.any(|it| it.old.iter().any(|it| it.node == me));
         let is_surprised = own.member(me).is_some_and(|it| !it.is_leaving);
         if (is_imposed || has_data && (is_surprised || has_lost))
             && next.topology.has_given_up(|node| node == me)
@@ -120,14 +120,16 @@ impl Gossip {
         if topology.member(by).is_some_and(|it| it.is_leaving) {
             return;
         }
-        // Older releases take every skipped id for a removed node. A majority outvotes them.
+        // Older releases take every skipped id for a removed node. A majority outvotes one that has
+        // never met this node.
+        let has_known = why.contains(REMOVED) || self.lives.has_seen(by);
         let has_majority = topology
             .keepers
             .has_quorum(|it| it != by && peers.is_alive(it));
         let is_staying = topology.member(self.me).is_some_and(|it| !it.is_leaving);
         match self.removal.take() {
             Some(removal) => self.topologies.learn_decided(removal),
-            None if is_staying && has_majority && !why.contains(REMOVED) => {}
+            None if is_staying && has_majority && !has_known => {}
             None => self.topologies.is_removed = true,
         }
     }

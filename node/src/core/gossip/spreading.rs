@@ -112,7 +112,12 @@ impl Gossip {
 
     /// Stores a newer topology from a member which this node does not know, and so refuses as a
     /// peer. That member or an administrator brings it, as a client of this version.
-    pub(crate) fn learn_relayed(&mut self, encoded: &Bytes, version: Version) -> Outcome {
+    pub(crate) fn learn_relayed(
+        &mut self,
+        encoded: &Bytes,
+        version: Version,
+        peers: &Peers,
+    ) -> Outcome {
         let refuse = |why: String| Outcome::because(Status::InvalidArgument, why);
         let own = self.placement().topology();
         let exchanged = decode_extended(encoded)
@@ -130,7 +135,11 @@ impl Gossip {
                 if version < whole.extension.version {
                     return refuse("this client is older than the cluster: upgrade it".into());
                 }
-                self.topologies.learn_decided(*whole);
+                // A majority of its own keepers has every topology that follows this node's. Any
+                // other one is from before a rollback.
+                if !own.keepers.has_quorum(|it| peers.is_alive(it)) {
+                    self.topologies.learn_decided(*whole);
+                }
             }
             Ok(_) => {}
             Err(error) => return refuse(error.to_string()),

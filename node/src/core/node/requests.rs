@@ -307,7 +307,7 @@ impl Node {
             },
             ClientRequest::Upgrade(step) => self.upgrade(now, to, step, out),
             ClientRequest::LearnTopology(encoded) => {
-                let outcome = self.gossip.learn_relayed(&encoded, version);
+                let outcome = self.gossip.learn_relayed(&encoded, version, &self.peers);
                 self.reply_client(now, to, ReplyBody::Outcome(outcome), out);
             }
             ClientRequest::Recovery(after) => {

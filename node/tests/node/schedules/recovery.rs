@@ -100,7 +100,7 @@ fn members_that_come_back_answer_for_nothing() {
     let change = give_up(&net, &[2, 3]);
     assert_eq!(net.change(0, change).status, Status::Ok);
     // An older release may say this of a member that it never knew. A majority outvotes it.
-    let (by, status, why) = (NodeId(1), Status::LeftCluster, String::new());
+    let (by, status, why) = (NodeId(101), Status::LeftCluster, String::new());
     net.input(1, Input::Disowned { by, status, why });
     assert!(net.stopped.is_empty());
     let changed = net.change(1, Change::Leave(NodeId(1)));

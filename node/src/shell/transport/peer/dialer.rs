@@ -56,6 +56,8 @@ async fn keep_dialling(
 ) {
     let mut failures: usize = 0;
     let mut reminder = Reminder::new(Reminder::USUAL);
+    // The dials continue during an offer, because they tell the peer that this node runs.
+    let mut offering = JoinSet::new();
     loop {
         let connected = shared
             .table
@@ -87,8 +89,12 @@ async fn keep_dialling(
         let introduced = match connected {
             Ok(connection) => {
                 let introduced = introduce(&shared, node, &connection).await;
-                if let Err(HandshakeError::Refused(Status::Unauthenticated, _)) = introduced {
-                    offer_topology(&shared, node, connection.remote_address(), attempt).await;
+                offering.try_join_next();
+                if let Err(HandshakeError::Refused(Status::Unauthenticated, _)) = introduced
+                    && offering.is_empty()
+                {
+                    let target = connection.remote_address();
+                    offering.spawn_local(offer_topology(shared.clone(), node, target, attempt));
                 }
                 introduced
             }
@@ -121,7 +127,7 @@ async fn keep_dialling(
 }
 
 /// Connects as a client to a member that refuses this node as a peer, and offers the topology.
-async fn offer_topology(shared: &Shared, node: NodeId, target: SocketAddr, time: Duration) {
+async fn offer_topology(shared: Rc<Shared>, node: NodeId, target: SocketAddr, time: Duration) {
     let has_none = shared.receiver().is_none_or(|it| it.offer().is_empty());
     let canaries = [Canary::NoTopologyIsOffered, Canary::RecoverEvictsStrangers];
     if has_none || canaries.into_iter().any(Canary::is_planted) {
@@ -130,8 +136,8 @@ async fn offer_topology(shared: &Shared, node: NodeId, target: SocketAddr, time:
     let offered = async {
         let config = client_config(&shared.tls.borrow(), &shared.settings);
         let config = config.map_err(HandshakeError::Socket)?;
-        let connection = connect_at(shared, config, node, target, time).await?;
-        let offered = timeout(OFFER_TIMEOUT, offer(shared, node, &connection)).await;
+        let connection = connect_at(&shared, config, node, target, time).await?;
+        let offered = timeout(OFFER_TIMEOUT, offer(&shared, node, &connection)).await;
         close(&connection, Status::Ok, "the topology was offered");
         offered.unwrap_or(Err(HandshakeError::Timeout))
     };

@@ -180,7 +180,9 @@ pub(super) async fn offer(
 ) -> Result<(), HandshakeError> {
     let lane = open_lane(shared, node, connection).await?;
     let ((mut send, mut frames), welcome) = hear_welcome(shared, node, lane).await?;
-    let newer = shared.receiver().filter(|it| it.epoch() > welcome.epoch);
+    // After a rollback of the other members, this node's topology is not theirs.
+    let newer = (shared.receiver())
+        .filter(|it| it.epoch() > welcome.epoch && it.judge(node, &welcome.life).is_ok());
     if let Some(receiver) = newer.filter(|_| welcome.version >= Version::LEARN_TOPOLOGY) {
         let mut out = Outgoing::default();
         ClientRequest::LearnTopology(receiver.offer()).write(&mut out, 1)?;

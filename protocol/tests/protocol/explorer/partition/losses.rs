@@ -181,3 +181,16 @@ fn a_lone_survivor_cannot_tell_a_chosen_proposal_from_a_lost_one() {
     };
     assert_eq!(survivor(true), survivor(false));
 }
+
+#[test]
+fn a_refusal_is_left_in_doubt_if_that_replica_stays_silent() {
+    let mut w = World::fast(&[A, B, C], None);
+    w.has_fast_rounds = false;
+    w.run(Put, Level::Serial, &[B, C]);
+    w.has_fast_rounds = true;
+    let task = w.start(A, KEY, Create, Level::Serial);
+    w.talk(task, &[A]);
+    w.talk(task, &[B, C]);
+    (0..2).for_each(|_| w.time_out(task));
+    assert!(w.tasks[task].work.is_none() && w.history.refused.is_empty());
+}
