@@ -145,7 +145,7 @@ fn last_node_goes_on_without_the_lost_ones() {
     // A node that was given up stops as soon as it hears of that.
     let returned = home.serve_until_it_ends("d/n2/config.toml").expect(0);
     assert!(
-        returned.err.contains("left the cluster"),
+        returned.err.contains("Its data directory is kept") && !returned.err.contains("deleted"),
         "{}",
         returned.err
     );
