@@ -257,7 +257,7 @@ impl Store {
         Ok(())
     }
 
-    /// Makes deletes of manifests, leases and keys durable, also those of a killed process.
+    /// Makes deletes of manifests, leases and keys durable, even if a killed process made them.
     pub(crate) async fn sync_deletes(&self) -> Result<(), Error> {
         self.in_folder("sync the backup's folder", |root| {
             // A folder goes with its last file, which changes the top one.

@@ -189,7 +189,7 @@ impl Scan {
     }
 
     /// Reads strongly enough for writes that depend on the result, such as deletes of the listed
-    /// keys. The scan's [consistency](Self::consistency) is then that of the writes.
+    /// keys. The scan's [consistency](Self::consistency) then names the level of the writes.
     #[doc(hidden)]
     pub fn before_writes(mut self) -> Self {
         self.pages.purpose = Purpose::Write;

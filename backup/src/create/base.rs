@@ -28,7 +28,7 @@ pub(super) struct Base {
     pub(super) owners: Vec<Stamp>,
     /// Whether nothing of it comes from a finished run.
     pub(super) is_full: bool,
-    /// Whether it is that of an unfinished full run of the same keyspaces.
+    /// Whether it belongs to an unfinished full run of the same keyspaces.
     pub(super) resumes_full: bool,
     /// The id of the newest run, finished or not.
     pub(super) newest: Stamp,

@@ -8,7 +8,7 @@ use crate::workspace::{assert_none, files, read, root, shown, without_comments};
 const FUNCTIONS: &str = "* copy create_dir create_dir_all hard_link link linkat mkdir mkdirat \
     open openat rename renameat renameat_with symlink write";
 
-/// Other ways to do that, also those of libraries. Spaces do not count.
+/// Other ways to do that, including library functions. Spaces do not count.
 const OTHERS: &str = "DirBuilder File::create File::options LocalFileSystem OpenOptions \
     append_history disk.rename( generate_to save_history tempfile::";
 

@@ -82,7 +82,7 @@ impl World {
         self.end(attempt, Ending::Read { record }, false);
     }
 
-    /// Goes on with a plain write or a quorum read as a serial one (1.4, 1.6).
+    /// Continues a plain write or a quorum read as a serial one (1.4, 1.6).
     pub(super) fn fall_back(&mut self, machine: usize, tried: bool) {
         self.counts.fell_back += 1;
         self.counts.fell_back_untried += u64::from(!tried);

@@ -310,7 +310,7 @@ impl CatchUp {
         self.fetches.insert((due, number, key));
     }
 
-    /// Goes on without a key. Its list then vouches only for the other keyspaces.
+    /// Skips a key. Its list then vouches only for the other keyspaces.
     fn skip(&mut self, number: u64, key: &UnitKey, cx: &mut JobContext<'_, '_>) {
         if let Some(list) = self.lists.get_mut(&number)
             && !list.cover.missing.contains(&key.0.keyspace)
