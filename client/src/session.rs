@@ -141,7 +141,8 @@ impl Session {
         // A node whose clock is not confirmed may report stamps that no other node has seen.
         match &reply.body {
             ReplyBody::Outcome(outcome) if outcome.status != Status::NotReady => {
-                self.saw(node, received, outcome.seen.max(outcome.version));
+                self.saw(node, received, outcome.seen);
+                self.saw(node, received, outcome.version);
             }
             ReplyBody::Batch(batch) => self.saw(node, received, batch.seen),
             ReplyBody::Page(page) => self.saw(node, received, page.seen),
@@ -290,7 +291,8 @@ impl Session {
             .clock
             .now(node, now)
             .is_some_and(|time| stamp.wall() <= time + self.times.max_clock_skew);
-        if plausible && stamp > self.seen {
+        // A successor shows no clock's time.
+        if plausible && !stamp.is_successor() && stamp > self.seen {
             (self.seen, self.source, self.first_refusal) = (stamp, (node, now), None);
             self.is_source_gone = false;
         }

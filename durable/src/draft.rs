@@ -79,7 +79,11 @@ impl Draft {
         if kind != Kind::Output {
             let draft = replace(PRIVATE, None)?;
             // Only root can give a file away, and some file systems have no owners or modes.
-            let _ = identity::copy_owner(&found, &draft.file);
+            let owned = identity::copy_owner(&found, &draft.file);
+            if found.uid() != 0 && draft.file.metadata()?.uid() == 0 {
+                // The owner could not read a file that root keeps.
+                owned?;
+            }
             if kind != Kind::Secret {
                 let _ = identity::copy_access(real, &found, &draft.file);
             }

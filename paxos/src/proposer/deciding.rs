@@ -277,7 +277,7 @@ impl Proposer {
         // A future ballot alone does not put the version into the future.
         let ballot = Some(self.ballot).filter(|it| !it.is_successor());
         let above = self.seen.max(head.stamp).max(reach).max(id);
-        let stamp = (cx.clock).draw_past(above.max(ballot.unwrap_or_default()), cx.now.wall)?;
+        let stamp = self.draw_past(cx, above.max(ballot.unwrap_or_default()))?;
         let Draft {
             op_id,
             content,
@@ -333,7 +333,7 @@ impl Proposer {
         debug_assert!(is_unused, "one ballot carries one proposal");
         debug_assert!(self.batch.len() <= self.config.batch.max(1));
         // Without a promise, the next round begins with a Prepare.
-        let next = cx.clock.draw_past(self.ballot, cx.now.wall);
+        let next = self.draw_past(cx, self.ballot);
         let next = next.unwrap_or(Ballot::ZERO);
         for item in &mut self.batch {
             item.sent |= item.is_proposed;

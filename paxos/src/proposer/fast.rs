@@ -111,7 +111,7 @@ impl Proposer {
             return self.prepare(cx);
         }
         self.gather();
-        let drawn = cx.clock.draw_past(self.ballot_floor(), cx.now.wall);
+        let drawn = self.draw_past(cx, self.ballot_floor());
         let Some(ballot) = drawn.ok().and_then(Ballot::to_fast) else {
             return self.prepare(cx);
         };

@@ -124,6 +124,8 @@ pub struct Proposer {
     seen: Stamp,
     /// The highest future stamp or ballot that a replica has shown. Ballots must exceed it (2.7).
     future: Stamp,
+    /// Whether all replicas accept successors. Otherwise a future stamp counts as a refusal.
+    has_successors: bool,
     effects: VecDeque<Effect>,
     #[cfg(test)]
     broken: Option<Rule>,
@@ -171,6 +173,7 @@ impl Proposer {
             proposed: Ballot::ZERO,
             seen: Stamp::ZERO,
             future: Stamp::ZERO,
+            has_successors: true,
             effects: VecDeque::new(),
             #[cfg(test)]
             broken: None,
@@ -198,6 +201,11 @@ impl Proposer {
     /// with them.
     pub fn set_round_trips(&mut self, quorum: Duration, farthest: Duration) {
         self.round_trips = (quorum, farthest);
+    }
+
+    /// Sets whether the proposer may continue from a future stamp (docs/protocol.md 2.7).
+    pub fn set_successors(&mut self, are_allowed: bool) {
+        self.has_successors = are_allowed;
     }
 
     /// Lets the Commits that no operation waits for leave as [`Effect::Notify`].
@@ -259,11 +267,11 @@ impl Proposer {
         let highest = answer.highest_stamp();
         let is_future = cx.clock.observe(highest, cx.now.wall).is_err();
         // Unless the clock is confirmed, it may be the one that is wrong.
-        let skewed = is_future && !cx.clock.is_confirmed();
-        if is_future || highest.is_successor() {
-            self.future = self.future.max(highest);
-        } else {
+        let skewed = is_future && !(cx.clock.is_confirmed() && self.has_successors);
+        if !is_future && !highest.is_successor() {
             self.seen = self.seen.max(highest);
+        } else if !is_future || self.has_successors {
+            self.future = self.future.max(highest);
         }
         self.note_commit(replica, round, &answer);
         if self.is_late(&answer) {
@@ -485,7 +493,7 @@ impl Proposer {
         {
             return self.go_on(cx, next);
         }
-        let ballot = match cx.clock.draw_past(self.ballot_floor(), cx.now.wall) {
+        let ballot = match self.draw_past(cx, self.ballot_floor()) {
             Ok(ballot) => ballot,
             Err(error) => return self.do_without_stamp(cx, error),
         };
@@ -507,6 +515,15 @@ impl Proposer {
                 inline
             };
             self.send(replica, RegisterRequest::Prepare { ballot, want });
+        }
+    }
+
+    /// Draws a stamp above `floor`.
+    fn draw_past(&self, cx: &mut Context<'_>, floor: Stamp) -> Result<Stamp, DrawError> {
+        if self.has_successors {
+            cx.clock.draw_past(floor, cx.now.wall)
+        } else {
+            cx.clock.draw_above(floor, cx.now.wall)
         }
     }
 

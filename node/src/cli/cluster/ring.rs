@@ -13,7 +13,7 @@ use super::{ask_all, moves, or_dash};
 use crate::cli::context::with_client;
 use crate::cli::failure::Failure;
 use crate::cli::syntax::command::Common;
-use crate::cli::terminal::output::{Output, done};
+use crate::cli::terminal::output::{Output, done, say};
 
 /// Show how the partitions of a keyspace are spread over the nodes
 ///
@@ -108,7 +108,11 @@ async fn show_plan(common: &Common, planned: Planned, output: &mut Output) -> Re
         let statuses = ask_all(common, client).await?;
         Ok(match planned {
             Planned::Join(Machine { site, nodes }) => {
-                Plan::of_machine(&topology, &site.within(&topology)?, nodes, None, &statuses)
+                let site = site.clone().within(&topology).unwrap_or_else(|error| {
+                    say(&format!("warning: this plans an unnamed region: {error}"));
+                    site
+                });
+                Plan::of_machine(&topology, &site, nodes, None, &statuses)
             }
             Planned::Leave(node) => Plan::new(&topology, &Change::Leave(node), &statuses),
             Planned::Replace(gone, Machine { site, nodes }) => {

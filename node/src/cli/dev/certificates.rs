@@ -53,6 +53,8 @@ pub(super) fn certify(
 /// start makes both again.
 fn store_pair(cert: &Path, cert_pem: &str, key: &Path, key_pem: &str) -> Result<(), Failure> {
     remove(cert)?;
+    // It may be a link to a key that is not the cluster's.
+    remove(key)?;
     dunlin_durable::write(key, key_pem, Kind::Secret).map_err(|e| cannot("write", key, &e))?;
     store(cert, cert_pem.as_bytes())
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use dunlin_protocol::message::{PeerReplyBody, PeerRequest, ReplyBody};
 use dunlin_protocol::register::{RegisterReply, RegisterRequest};
 use dunlin_protocol::{
-    Action, Answer, ChunkKey, Millis, NodeId, Operation, Outcome, Stamp, Status,
+    Action, Answer, ChunkKey, KeyspaceId, Millis, NodeId, Operation, Outcome, Stamp, Status,
 };
 use dunlin_quorum::Scope;
 use dunlin_quorum::{ReadEnding, WriteEnding};
@@ -17,6 +17,7 @@ use super::requests::replica_of;
 use super::serial::is_answer;
 use super::spans::sender_of;
 use super::{Context, Coordinator, Reply, RequestId, reply};
+use crate::core::replica::has_successors;
 
 /// The shortest time after which a timer fires.
 pub(super) const SOONEST: Duration = Duration::from_micros(1);
@@ -151,7 +152,10 @@ impl Coordinator {
         match &mut flight.machine {
             Machine::Checking { .. } | Machine::Proposed(_) | Machine::Handed(_) => {}
             Machine::Sharing(_) => {}
-            Machine::Write(write) => write.handle(cx.now.tick, replica, answer),
+            Machine::Write(write) => {
+                let answer = unless_future(answer, flight.requests.keyspace, cx);
+                write.handle(cx.now.tick, replica, answer)
+            }
             Machine::Read(read) => read.handle(cx.now.tick, replica, answer),
         }
         self.drive(number, cx);
@@ -261,10 +265,10 @@ impl Coordinator {
             outcome = Outcome::because(reply::timeout(true), outcome.message);
         }
         flight.deadline = flight.deadline.min(cx.now.tick + self.config.straggle);
-        outcome.seen = outcome
-            .seen
-            .max(outcome.version)
-            .max(flight.operation.op_id);
+        outcome.seen = [outcome.seen, outcome.version]
+            .into_iter()
+            .filter(|it| !it.is_successor())
+            .fold(flight.operation.op_id, Stamp::max);
         if outcome.status == Status::Ok && outcome.number.is_none() {
             let mut numbers = flight.serial.numbers.iter();
             outcome.number = numbers.find(|it| it.0 == outcome.version).map(|it| it.1);
@@ -402,5 +406,21 @@ fn value_bytes(answer: &Answer) -> usize {
     match answer {
         Answer::Reply(RegisterReply::View(view) | RegisterReply::Promise(view)) => view.byte_len(),
         _ => 0,
+    }
+}
+
+/// Keeps a future record from confirming a plain write, which it would silently beat. Only a
+/// proposer can replace it (docs/protocol.md 2.7).
+fn unless_future(answer: Answer, keyspace: KeyspaceId, cx: &Context<'_>) -> Answer {
+    let latest = cx.now.wall + cx.times.max_clock_skew;
+    let is_beaten =
+        matches!(answer, Answer::Reply(RegisterReply::Written { stamp }) if stamp.wall() > latest);
+    let (status, seen) = (Status::ClockSkew, Stamp::ZERO);
+    if !is_beaten || keyspace.is_chunks() {
+        answer
+    } else if has_successors(cx.placement) && !cx.placement.topology().is_serial_off(keyspace) {
+        Answer::Reply(RegisterReply::Refused { seen })
+    } else {
+        Answer::Refused { status, seen }
     }
 }

@@ -258,7 +258,9 @@ impl Coordinator {
             // The write itself will report what cannot be read.
             Err(_) => return Ok(None),
         };
-        Ok(superseding(&register, operation.op_id, cx.now.wall))
+        // No new id can beat a future stamp.
+        let newer = superseding(&register, operation.op_id, cx.now.wall);
+        Ok(newer.filter(|it| it.wall() <= cx.now.wall + self.times.max_clock_skew))
     }
 }
 

@@ -401,6 +401,9 @@ fn decide(
 ) -> (KeyReply, Option<Change>) {
     let decision = register.decide(request, wall, times);
     let reply = match (decision.reply, record_of(request)) {
+        (RegisterReply::Written { stamp }, _) if stamp.wall() > wall + times.max_clock_skew => {
+            KeyReply::Declined
+        }
         (RegisterReply::Written { stamp }, Some(record)) if stamp > record.stamp => {
             KeyReply::Superseded
         }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use dunlin_membership::Placement;
 use dunlin_protocol::message::{PeerReplyBody, RegisterCall, Unit};
 use dunlin_protocol::register::{RegisterReply, RegisterRequest};
-use dunlin_protocol::{HybridClock, Key, KeyspaceId, Millis, Stamp, Status};
+use dunlin_protocol::{HybridClock, Key, KeyspaceId, Millis, Stamp, Status, Version};
 use dunlin_storage::Visited;
 
 use super::carry_out::unit_of;
@@ -18,6 +18,12 @@ const MAX_KEYS: usize = 1024;
 /// Maximum number of keys and units that the search reads in a second.
 const SEARCHED_KEYS: usize = 8192;
 const SEARCHED_UNITS: usize = 256;
+
+/// Whether keys continue from future stamps. Below version 4, a replica may refuse successors, so a
+/// future stamp must not spread to the replicas that keep its key available.
+pub(crate) fn has_successors(placement: &Placement) -> bool {
+    (placement.extension()).is_some_and(|it| it.version >= Version::RECOVERY)
+}
 
 /// The keys that are known to have a future stamp or ballot here.
 #[derive(Default)]
@@ -182,7 +188,7 @@ impl Replica {
         let latest = wall + self.times.max_clock_skew;
         let is_inherited = call.deadline <= latest + self.times.op_lifetime
             && (own.iter()).all(|it| it.is_successor() || it.wall() <= latest);
-        if !is_inherited || !clock.is_confirmed() {
+        if !is_inherited || !clock.is_confirmed() || !has_successors(placement) {
             return Err(refusal);
         }
         let plain_reply = match &call.request {

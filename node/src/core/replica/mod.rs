@@ -66,6 +66,7 @@ use cuts::Cuts;
 use damage::ChunkAudit;
 use disk_queue::DiskQueue;
 use future::FutureKeys;
+pub(crate) use future::has_successors;
 use gather::Gathers;
 pub(crate) use groups::Groups;
 use inventory::Inventory;

@@ -363,9 +363,8 @@ fn a_forgotten_region_never_creates_an_unnamed_one() {
         let members = home.await_status(|members| members.len() == at + 1);
         assert_eq!(members[at]["region"], region);
     }
-    for line in ["node invite --yes", "ring plan join"] {
-        home.dunlin(line).expect(2).says("--region");
-    }
+    home.dunlin("node invite --yes").expect(2).says("--region");
+    home.dunlin("ring plan join").expect(0).says("--region");
     home.dunlin("ring plan join --region=").expect(0);
     home.dunlin("ring plan replace 3").expect(0);
     dev.stop();

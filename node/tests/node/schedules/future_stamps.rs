@@ -15,8 +15,14 @@ const DAY: Duration = Duration::from_secs(86_400);
 
 /// Returns five nodes, and a key whose replicas include the first two.
 fn cluster() -> (Net, String) {
-    let mut net = Net::on_disks(5, 3, 256 << 10, |_| {});
+    let (mut net, key) = old_cluster();
     upgrade(&mut net);
+    (net, key)
+}
+
+/// The same before its upgrade is finished.
+fn old_cluster() -> (Net, String) {
+    let net = Net::on_disks(5, 3, 256 << 10, |_| {});
     let is_fit = |key: &String| [0, 1].iter().all(|it| net.replicas(key).contains(it));
     let key = (0..).map(|it| format!("k{it}")).find(is_fit).expect("some");
     (net, key)
@@ -134,5 +140,55 @@ fn stored_future_stamps_are_reported_and_block_nothing() {
             assert!(other.status == Status::Ok && other.version.wall() <= net.wall());
         }
         assert!(health == Health::Ready && is_named, "{kind}: {reason}");
+    }
+}
+
+#[test]
+fn a_future_ballot_spreads_only_after_the_upgrade() {
+    let (mut net, key) = old_cluster();
+    let (ballot, want) = (Stamp::new(net.wall() + DAY, 0, 1), Want::HEAD);
+    plant(&net, 1, &key, &RegisterRequest::Prepare { ballot, want });
+    for (sum, node) in (1..).zip([0, 1, 2, 3, 4, 0]) {
+        assert_eq!(net.operate(node, increment(&key)).number, Some(sum));
+        net.pass_seconds(3);
+    }
+    net.cut(&[0]);
+    assert_ne!(net.operate(1, increment(&key)).status, Status::Ok);
+    rejoin(&mut net);
+    net.pass_seconds(5);
+    for node in net.replicas(&key).into_iter().filter(|it| *it != 1) {
+        assert!(register(&net, node, &key).promised.wall() <= net.wall());
+    }
+
+    upgrade(&mut net);
+    net.cut(&[0]);
+    net.pass_seconds(10);
+    let added = net.operate(1, increment(&key));
+    assert_eq!(added.status, Status::Ok, "{added:?}");
+    assert!(added.seen.wall() <= net.wall(), "{added:?}");
+}
+
+#[test]
+fn a_future_record_on_all_replicas_swallows_no_write() {
+    for node in 0..5 {
+        let (mut net, key) = old_cluster();
+        let (ballot, stamp) = (Stamp::ZERO, Stamp::new(net.wall() + DAY, 0, 1));
+        let record = Record::plain(stamp, Content::value("old"), Millis::NONE);
+        let request = RegisterRequest::Install { ballot, record };
+        for replica in net.replicas(&key) {
+            plant(&net, replica, &key, &request);
+        }
+        net.pass_seconds(2);
+        let refused = net.operate(node, put(&key, "new", Level::Quorum));
+        assert_eq!(refused.status, Status::ClockSkew, "{refused:?}");
+
+        upgrade(&mut net);
+        // A client generates a new id after `REDRAW`.
+        if net.operate(node, put(&key, "new", Level::Quorum)).status == Status::Redraw {
+            net.pass(10);
+            write(&mut net, node, put(&key, "new", Level::Quorum));
+        }
+        let found = net.operate(4 - node, read(&key, Level::Quorum));
+        assert_eq!(value(&found), Some(b"new".as_slice()), "{found:?}");
     }
 }

@@ -12,6 +12,7 @@ use crate::core::coordinator::flight::Requester;
 use crate::core::coordinator::machine::Machine;
 use crate::core::coordinator::requests::Requests;
 use crate::core::coordinator::{Context, Coordinator, Owner, reply};
+use crate::core::replica::has_successors;
 
 impl Coordinator {
     /// Gives an operation to this node's proposer of its key. Refuses it if too many wait there.
@@ -58,6 +59,7 @@ impl Coordinator {
         serial.proposer.set_nearest(nearest.unwrap_or(0));
         let (quorum, farthest) = cx.peers.round_trips(list);
         serial.proposer.set_round_trips(quorum, farthest);
+        serial.proposer.set_successors(has_successors(cx.placement));
         if cx.has_version(Version::FAST_ROUND) {
             serial.proposer.allow_notifications();
         }
