@@ -1,7 +1,7 @@
 //! [`Backup`]: makes runs.
 //!
 //! A run finds its [base](base), [checks](checks) it, takes a lease, makes a [pass](pass) over the
-//! changes of each keyspace, and stores its manifest. [Merges](merges) go on beside the runs, and
+//! changes of each keyspace, and stores its manifest. [Merges](merges) happen beside the runs, and
 //! keep the layers few. So do the [retries](retries) of keyspaces that a run has skipped. This part
 //! deletes nothing but its own leases.
 

@@ -54,7 +54,7 @@ pub enum BodyError {
     /// There is no memory for it.
     #[error(transparent)]
     Refused(#[from] Error),
-    /// The checksum in this field is malformed, or is not that of the body.
+    /// The checksum in this field is malformed, or does not match the body.
     #[error("the request body does not match its {0}: correct the checksum, or send it again")]
     Checksum(&'static str),
 }

@@ -39,7 +39,7 @@ impl Site {
             [only] => self.region = Some(only.to_owned()),
             ref several => {
                 return Err(AdminError::InvalidChange(format!(
-                    "the cluster has the regions {several:?}: name that of the new node with --region"
+                    "the cluster has the regions {several:?}: name the new node's region with --region"
                 )));
             }
         }

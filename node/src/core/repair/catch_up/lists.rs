@@ -286,7 +286,7 @@ impl CatchUp {
         list.map_or(Millis(u64::MAX), |it| cx.now.wall.minus(age(it.wanted_at)))
     }
 
-    /// Ends the lists that equal roots have made needless. They would otherwise go on through all
+    /// Ends the lists that equal roots have made needless. They would otherwise run through all
     /// that clients have written since.
     pub(super) fn end_covered(&mut self, covers: &[Cover], cx: &mut JobContext<'_, '_>) {
         let is_covered = |list: &List| {
