@@ -18,6 +18,7 @@ use super::plan::troubles::{Scope, Trouble};
 use super::settling::{await_equality, await_health, check_disks, verify, what_is_left};
 #[cfg(feature = "backups")]
 use super::users::backups::Backups;
+use super::users::inserts::insert;
 use super::users::locks::Lockers;
 #[cfg(feature = "redis")]
 use super::users::redis::Callers;
@@ -67,13 +68,24 @@ pub(super) async fn play(journal: Rc<Journal>, random: &Random) -> Option<()> {
         spawn_local(removals::watch(journal.clone()));
     }
     spawn_local(do_chores(journal.clone()));
+    let inserter = match journal.plan.inserts {
+        0 => None,
+        _ => Some(journal.connect(0, |_| ()).await),
+    };
     for number in 0..journal.plan.rounds.len() {
         journal.acted.borrow_mut().push(Parts::default());
         let random = &mut random.fork("play", number as u64);
         cast.demand(Phase::First).await;
+        // The task first runs once the round has begun.
+        let inserts = inserter
+            .clone()
+            .map(|it| spawn_local(insert(journal.clone(), it)));
         let attendant = cast.storm(number == 0, random).await?;
         cast.settle(random).await?;
-        attendant.abort();
+        inserts
+            .iter()
+            .chain([&attendant])
+            .for_each(JoinHandle::abort);
         journal.anomalies.borrow().is_empty().then_some(())?;
     }
     if journal.plan.collects {

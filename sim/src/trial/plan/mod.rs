@@ -27,6 +27,8 @@ use crate::random::Random;
 const GRACE: Duration = Duration::from_secs(240);
 /// The same where a run has to outlast it.
 pub(super) const SHORTEST_GRACE: Duration = Duration::from_secs(75);
+/// The lowest `copy_rate` that a configuration may have.
+const LOWEST_RATE: u64 = 64 << 10;
 /// More users than this are a crowd.
 const MOST_USERS: usize = 6;
 
@@ -54,6 +56,10 @@ pub(super) struct Plan {
     pub(super) sync_interval: Option<Duration>,
     /// Whether limits are so low that users reach them.
     pub(super) is_tight: bool,
+    /// The `copy_rate` of all nodes, or 0.
+    pub(super) copy_rate: u64,
+    /// The number of keys that are inserted four times a second while the cluster recovers.
+    pub(super) inserts: usize,
     /// Whether large values have up to a megabyte. Otherwise chunks are tiny.
     pub(super) has_megabytes: bool,
     /// Whether the run goes on after its last round, until all tombstones are collected.
@@ -109,9 +115,21 @@ impl Plan {
             sync_interval: random.chance(0.15).then(|| random.millis(20, 500)),
             is_tight: random.chance(0.1) && !is_crowded,
             has_megabytes: random.chance(0.15) && parts.has(Part::LargeValues) && !is_crowded,
+            copy_rate: 0,
+            inserts: 0,
             collects,
             is_long,
         };
+        // At the lowest rate, 50 keys a batch are twice what a replica can list.
+        let (rate, inserts) = seed.fork("pace", 0).weighted(&[
+            (10, (0, 0)),
+            (7, (0, 1)),
+            (2, (LOWEST_RATE, 1)),
+            (1, (LOWEST_RATE, 50)),
+        ]);
+        // The steps after a round have the same time for megabytes as for kilobytes.
+        plan.copy_rate = rate * if plan.has_megabytes { 64 } else { 1 };
+        plan.inserts = inserts;
         for _ in 0..random.weighted(&[(22, 1), (7, 2), (1, 9)]) {
             plan.add_space(random);
         }
@@ -211,6 +229,9 @@ impl fmt::Display for Plan {
             (layout.has_witness, "a witness"),
             (self.is_tight, "low limits"),
             (self.has_megabytes, "megabytes"),
+            (self.copy_rate > 0, "a low copy rate"),
+            (self.inserts == 1, "few inserts"),
+            (self.inserts > 1, "many inserts"),
             (self.collects, "collects"),
         ];
         for (_, what) in traits.iter().filter(|(is_so, _)| *is_so) {

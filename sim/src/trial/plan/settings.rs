@@ -56,6 +56,7 @@ impl Plan {
             ..Settings::usual(replicas.unwrap_or(self.layout.founders.min(3) as u8))
         };
         let (coordinator, replica) = (&mut settings.coordinator, &mut settings.replica);
+        coordinator.copy_rate = self.copy_rate;
         // As in production, where these are 10 minutes and 3 hours.
         replica.collector.replaced_grace = self.grace / 18;
         if self.is_crowded() {

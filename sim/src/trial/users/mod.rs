@@ -5,6 +5,7 @@ pub(super) mod backups;
 mod batch;
 pub(super) mod call;
 mod deletion;
+pub(super) mod inserts;
 pub(super) mod locks;
 #[cfg(feature = "redis")]
 pub(super) mod redis;

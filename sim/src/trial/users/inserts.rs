@@ -1,0 +1,36 @@
+//! A client that inserts keys from shortly before the end of the faults until the checks have
+//! passed. Replicas must converge and partitions must move although the writes never stop.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use dunlin_client::Client;
+use dunlin_protocol::Level;
+
+use crate::trial::journal::{Journal, RETRY};
+
+/// For how long the inserts overlap with the faults, so that replicas miss some.
+const OVERLAP: Duration = Duration::from_secs(5);
+/// The time between two batches.
+const EVERY: Duration = Duration::from_millis(250);
+
+/// Inserts the plan's number of keys in each batch. Never returns.
+pub(in crate::trial) async fn insert(journal: Rc<Journal>, client: Client) {
+    let round = journal.round();
+    journal.until(round.at(round.length - OVERLAP)).await;
+    // They share the partition of a key that is judged, and so its watermarks.
+    let (key, topology) = (round.hot.start, journal.topology());
+    let partition_of = |name: &[u8]| topology.partition_of(journal.keyspace_of(key), name);
+    let subject = &journal.plan.keys[key];
+    let names = (0u32..).map(|it| format!("insert-{it:09}"));
+    let mut names =
+        names.filter(|it| partition_of(it.as_bytes()) == partition_of(subject.name.as_bytes()));
+    loop {
+        let client = client.in_keyspace(&journal.name_of(subject.space));
+        let put = |name| client.put(name, "0").consistency(Level::One).timeout(RETRY);
+        let puts = Vec::from_iter(names.by_ref().take(journal.plan.inserts).map(put));
+        let next = journal.now() + EVERY;
+        client.write_many(puts).await;
+        journal.pause(next.since(journal.now())).await;
+    }
+}
