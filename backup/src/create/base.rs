@@ -60,6 +60,7 @@ impl Base {
             only,
             looked: (Instant::now(), now),
         };
+        let (scope, mut in_scope) = (RunName::scope_of(&options.keyspaces), None);
         for name in catalog.heads() {
             let manifest = match store.manifest(name).await {
                 // No later run may ever replace an older head, so its damage must not force full
@@ -68,6 +69,9 @@ impl Base {
                 read => read?,
             };
             if let Some(manifest) = manifest {
+                if name.scope == scope {
+                    in_scope = Some(Vec::from_iter(manifest.keyspaces.iter().map(|it| it.id)));
+                }
                 base.take_higher(manifest.keyspaces, name.path());
             }
         }
@@ -92,9 +96,11 @@ impl Base {
             }
             claims.push((name, claim));
         }
-        let last_full = base.keyspaces.values().map(|saved| saved.origin).max();
+        // The first run of another job's keyspace completes no full run of this one.
+        let is_in_scope = |it: &&Saved| in_scope.as_ref().is_none_or(|ids| ids.contains(&it.id));
+        let origins = base.keyspaces.values().filter(is_in_scope);
+        let last_full = origins.map(|saved| saved.origin).max();
         let is_open = |name: &LeaseName, it: &Claim| it.is_full && Some(name.0) > last_full;
-        let scope = RunName::scope_of(&options.keyspaces);
         base.resumes_full = last_full.is_some()
             && claims
                 .iter()

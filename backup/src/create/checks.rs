@@ -47,6 +47,8 @@ impl Backup {
             &mut self.checks,
         );
         let mut ids = Vec::from_iter(keyspaces.iter().map(|it| it.id));
+        // The run would reuse the chunks of other keyspaces, which nobody checks.
+        base.keyspaces.retain(|id, _| ids.contains(id));
         ids.retain(|it| !checks.done.contains(it));
         let heads = |all: &BTreeMap<_, Saved>| {
             let layers = ids.iter().filter_map(|it| all.get(it));
@@ -82,8 +84,6 @@ impl Backup {
             let name = &saved.name;
             self.progress
                 .note(format!("{damage}. All keys of `{name}` are read again"));
-            // The corrupt file may be a chunk of an unfinished run.
-            base.owners.clear();
             false
         });
         // A retry leaves the check to the follower that takes its keyspace back.

@@ -40,6 +40,8 @@ pub(super) struct Chunks {
     heads: Vec<Extent>,
     /// The unfinished runs on which this one builds.
     owners: Vec<Stamp>,
+    /// Whether their chunks are read before use. No check of a layer has covered them.
+    verifies: bool,
     /// The chunks of both. Only a run that meets a large value reads them.
     inherited: OnceCell<Vec<List>>,
     own: Mutex<BTreeSet<[u8; 32]>>,
@@ -51,6 +53,7 @@ impl Chunks {
         cache: ChunkLists,
         layers: &[Layer],
         owners: Vec<Stamp>,
+        verifies: bool,
     ) -> Self {
         let with_chunks = layers.iter().filter(|layer| layer.large_bytes > 0);
         let heads: Vec<_> = with_chunks.map(|layer| layer.head).collect();
@@ -60,6 +63,7 @@ impl Chunks {
             cache,
             heads,
             owners,
+            verifies,
             inherited: OnceCell::new(),
             own: Mutex::default(),
         }
@@ -67,10 +71,18 @@ impl Chunks {
 
     async fn find(&self, hash: [u8; 32]) -> Result<Option<ChunkName>, Error> {
         let hash = self.segments.store.blind(hash);
-        for list in self.inherited.get_or_try_init(|| self.inherit()).await? {
-            if let Ok(at) = list.binary_search_by_key(&hash, |name| name.hash) {
-                return Ok(Some(list[at]));
+        let lists = self.inherited.get_or_try_init(|| self.inherit()).await?;
+        for (number, list) in lists.iter().enumerate() {
+            let Ok(at) = list.binary_search_by_key(&hash, |name| name.hash) else {
+                continue;
+            };
+            if self.verifies && number >= self.heads.len() {
+                match self.segments.store.chunk(list[at]).await {
+                    Err(Error::Damaged(_)) => continue,
+                    read => read?,
+                };
             }
+            return Ok(Some(list[at]));
         }
         let owner = self.segments.owner;
         let is_own = lock(&self.own).contains(&hash);

@@ -185,7 +185,13 @@ impl Backup {
         let (lists, owners) = (self.chunk_lists.clone(), base.owners.clone());
         let work = Arc::new(Work {
             lease,
-            chunks: Chunks::new(segments.clone(), lists, &layers, owners),
+            chunks: Chunks::new(
+                segments.clone(),
+                lists,
+                &layers,
+                owners,
+                self.options.verifies,
+            ),
             segments,
         });
         self.work = Some(work.clone());

@@ -182,6 +182,9 @@ utc(ended)
             is_done: start == Start::Done,
             is_partial: start != Start::Done,
         };
+        if is_in_place && !is_free && start == Start::Resumed {
+            self.progress.note(format!("keys of `{name}` that were deleted since this restore began stay deleted. To restore them too, empty `{name}` first"));
+        }
         if let Some(later) = source.skipped_by {
             self.progress.note(format!("`{name}` comes from its last good run {}, because run {later} has skipped it. It may lack all writes since {}", source.run.id, utc(source.began)));
         }

@@ -5,6 +5,7 @@ use dunlin_client::Stamp;
 use object_store::ObjectStoreExt;
 use object_store::path::Path;
 
+use crate::interruptions::interrupt;
 use crate::{SECOND, Shelf, cluster, connect, contents, fill, fixture, noise};
 
 #[tokio::test]
@@ -176,6 +177,37 @@ fn a_run_builds_on_no_corrupt_or_missing_file() {
             let (progress, run) = (backup.progress(), backup.once().await?);
             assert!(progress.take_notes().concat().contains(file.as_ref()));
             assert_eq!(run.changes, 10, "the other keyspace is not read again");
+            assert_eq!(shelf.verify().await?.newest_sound_run, Some(run.id));
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn a_run_reuses_no_corrupt_chunk_of_another_keyspace_or_an_unfinished_run() {
+    cluster(1).run(async |net| {
+        let client = connect(&net).await?;
+        client.create_keyspace("other", &[]).await?;
+        for client in [&client, &client.in_keyspace("other")] {
+            fill(client, 0..200, "a").await?;
+            for seed in 0..8 {
+                client
+                    .put(format!("large{seed}"), noise(2_000, seed))
+                    .await?;
+            }
+        }
+        net.sleep(5 * SECOND).await;
+        for is_finished in [true, false] {
+            let shelf = Shelf::new();
+            if is_finished {
+                shelf.save(&client).await?;
+            } else {
+                let slow = shelf.backup(&client, |it| it.bytes_per_second = 4_000);
+                interrupt(&net, slow.progress(), 150, slow.once()).await;
+            }
+            rot(&shelf, &shelf.files("chunks").await?[0]).await?;
+            let only = |it: &mut BackupOptions| it.keyspaces = vec!["default".to_owned()];
+            let run = shelf.backup(&client, only).once().await?;
             assert_eq!(shelf.verify().await?.newest_sound_run, Some(run.id));
         }
         Ok(())

@@ -201,7 +201,9 @@ fn an_interrupted_full_run_is_resumed_as_a_full_one() {
             it.is_full = true;
         });
         interrupt(&net, slow.progress(), 100, slow.once()).await;
-        let only = shelf.backup(&client, |it| it.keyspaces = vec!["later".to_owned()]);
+        client.create_keyspace("new", &[]).await?;
+        let names = vec!["later".to_owned(), "new".to_owned()];
+        let only = shelf.backup(&client, |it| it.keyspaces = names);
         assert!(!only.once().await?.is_full, "it is another job");
 
         let run = shelf.save(&client).await?;
