@@ -14,8 +14,6 @@ data:
     log_format = "json"
     [cluster]
     name = "dunlin"
-    # Only for disposable clusters: with this, empty volumes start a new cluster without asking.
-    #bootstrap = true
     founders = [
         { id = 1, address = "dunlin-1.dunlin.dunlin.svc:7400" },
         { id = 2, address = "dunlin-2.dunlin.dunlin.svc:7400" },
@@ -66,7 +64,7 @@ data:
       exit 2
     fi
     # An empty volume may be a lost one. The consent is in the pod's memory, so it cannot linger.
-    if [ ! -d data ] && ! grep -q '^ *bootstrap *= *true' /etc/dunlin/settings/node.toml; then
+    if [ ! -d data ] && [ -e "$secret/ask-before-bootstrap" ]; then
       echo "the volume is empty: restore it, or replace the node. Only to create a new cluster," \
         "run: kubectl -n $NAMESPACE exec $POD -c prepare -- touch /tmp/bootstrap" >&2
       trap 'exit 1' TERM

@@ -15,4 +15,6 @@ pub struct BootstrapSettings {
     pub is_dev: bool,
     /// The folder of the configuration file, which is the preferred place for the marker.
     pub config_folder: PathBuf,
+    /// The configuration file, if there is one.
+    pub config_file: Option<PathBuf>,
 }

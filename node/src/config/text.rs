@@ -51,6 +51,12 @@ impl Config {
                 ..parsed
             })
             .and_then(|parsed| parsed.check(file.parent().unwrap_or(Path::new(""))))
+            .map(|mut configs| {
+                for config in &mut configs {
+                    config.bootstrap.config_file = Some(file.to_owned());
+                }
+                configs
+            })
             .map_err(|problem| ConfigError {
                 file: file.to_owned(),
                 problem,

@@ -14,7 +14,7 @@ pub(crate) const MAX_NODES: u16 = 64;
 #[derive(clap::Args, Debug)]
 #[command(arg = crate::cli::syntax::args::other_region())]
 pub(crate) struct RawSite {
-    /// Region of the new node. Required if the cluster has several, unless the node replaces one
+    /// Region of the new node. Name it if the cluster has several, unless the node replaces one
     #[arg(long, value_name = "NAME")]
     region: Option<String>,
     /// Zone of the new node. The replicas of a key are spread over zones
@@ -38,6 +38,16 @@ pub(crate) struct RawSite {
 pub(crate) struct Machine {
     pub(crate) site: Site,
     pub(crate) nodes: u16,
+}
+
+/// Puts a new node into the cluster's only region. Warns if it would form an unnamed one.
+pub(crate) fn within_or_warn(site: Site, topology: &dunlin_protocol::Topology) -> Site {
+    site.clone().within(topology).unwrap_or_else(|error| {
+        say(&format!(
+            "warning: this creates an unnamed region, although {error}"
+        ));
+        site
+    })
 }
 
 impl From<RawSite> for Machine {

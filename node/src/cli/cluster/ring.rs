@@ -108,10 +108,7 @@ async fn show_plan(common: &Common, planned: Planned, output: &mut Output) -> Re
         let statuses = ask_all(common, client).await?;
         Ok(match planned {
             Planned::Join(Machine { site, nodes }) => {
-                let site = site.clone().within(&topology).unwrap_or_else(|error| {
-                    say(&format!("warning: this plans an unnamed region: {error}"));
-                    site
-                });
+                let site = plan::within_or_warn(site, &topology);
                 Plan::of_machine(&topology, &site, nodes, None, &statuses)
             }
             Planned::Leave(node) => Plan::new(&topology, &Change::Leave(node), &statuses),

@@ -27,7 +27,7 @@ enum Access {
 /// The limits of the installed service.
 pub(super) struct Sandbox {
     unit: Unit,
-    /// What a conflict means. A configuration from another folder may not be for the service.
+    /// What a conflict means. Another configuration may not be for the service.
     verdict: Verdict,
 }
 
@@ -35,8 +35,8 @@ impl Sandbox {
     /// Returns `None` if no service is installed.
     pub(super) fn find(config: &Config) -> Option<Self> {
         let unit = Unit::load()?;
-        let folder = unit.config().and_then(|it| it.parent().map(resolve));
-        let verdict = if folder == Some(resolve(&config.bootstrap.config_folder)) {
+        let files = unit.config().zip(config.bootstrap.config_file.as_ref());
+        let verdict = if files.is_some_and(|(its, own)| resolve(&its) == resolve(own)) {
             Verdict::Error(Status::Local)
         } else {
             Verdict::Warning

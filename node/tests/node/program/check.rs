@@ -141,6 +141,11 @@ fn the_check_applies_the_sandbox_of_the_installed_service() {
         (writable.clone(), 0, ""),
         (ours, 1, "sandbox:LOCAL sandbox:warning"),
         (
+            format!("{visible}Environment=DUNLIN_CONFIG={here}second.toml\n"),
+            0,
+            "sandbox:warning sandbox:warning",
+        ),
+        (
             format!("{writable}InaccessiblePaths={here}ca.pem"),
             1,
             "sandbox:LOCAL",

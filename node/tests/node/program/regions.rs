@@ -343,7 +343,7 @@ fn regions_serve_their_levels_alone_and_go_on_without_a_lost_one() {
 }
 
 #[test]
-fn a_forgotten_region_never_creates_an_unnamed_one() {
+fn a_forgotten_region_never_silently_creates_an_unnamed_one() {
     let home = Home::new();
     let dev = home.dev_with("d", 1, &["--regions", "eu"]);
     let planned = home.dunlin("ring plan join --json").expect(0).json();
@@ -363,7 +363,8 @@ fn a_forgotten_region_never_creates_an_unnamed_one() {
         let members = home.await_status(|members| members.len() == at + 1);
         assert_eq!(members[at]["region"], region);
     }
-    home.dunlin("node invite --yes").expect(2).says("--region");
+    home.dunlin("node invite").expect(2).says("--region");
+    home.dunlin("node invite --yes").expect(0).says("--region");
     home.dunlin("ring plan join").expect(0).says("--region");
     home.dunlin("ring plan join --region=").expect(0);
     home.dunlin("ring plan replace 3").expect(0);
