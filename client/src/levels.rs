@@ -46,9 +46,9 @@ impl Client {
         };
         let stronger = |a, b| if strength(b) > strength(a) { b } else { a };
         // These two levels may answer from a replica that lacks another client's write.
-        let all_quorums = if is_off { EachQuorum } else { QUORUM };
+        let own_quorum = if is_off { LocalQuorum } else { QUORUM };
         let strict = |consistency| match consistency {
-            Session | Bounded(_) => all_quorums,
+            Session | Bounded(_) => own_quorum,
             Consistency::Level(Level::Serial) => QUORUM,
             other => other,
         };
@@ -57,9 +57,7 @@ impl Client {
             // The caller has chosen not to wait for other regions.
             (Some(local), _) if local.is_local() => return (local, local),
             (Some(named), _) => strict(named),
-            (None, LocalQuorum | Session | Bounded(_)) => {
-                stronger(if is_off { LocalQuorum } else { QUORUM }, read)
-            }
+            (None, LocalQuorum) => stronger(own_quorum, read),
             (None, write) => stronger(strict(write), read),
         };
         let is_here = |node| {
@@ -77,6 +75,7 @@ impl Client {
         } else {
             least
         };
+        let all_quorums = if is_off { EachQuorum } else { QUORUM };
         (stronger(stronger(least, read), all_quorums), least)
     }
 }

@@ -83,3 +83,23 @@ fn deletes_find_a_key_that_the_near_replica_lacks() {
         Ok(())
     });
 }
+
+#[test]
+fn local_deletes_need_no_other_region() {
+    let (eu, far) = ("eu-west-1", "ap-southeast-1");
+    let cluster = Cluster::new(2).regions([eu, far]);
+    cluster.steady().seeds(0..1).run(async |net| {
+        let regions = RegionSettings::default().serial(Serial::Off);
+        let settings = KeyspaceSettings::default()
+            .regions(regions.replicas_in(eu, 1).replicas_in(far, 1))
+            .read_level(Consistency::Bounded(Duration::from_secs(3_600)))
+            .write_level(Consistency::LocalQuorum);
+        let client = net.client_in(eu).await?;
+        client.create_keyspace_with("off", &settings).await?;
+        net.sleep(Duration::from_secs(5)).await;
+        let redis = &mut connect(&client, |it| it.databases = vec!["off".into()]);
+        net.crash(2);
+        check(redis, "SET a 1 => +OK\nDEL a => :1\nDEL a => :0").await;
+        Ok(())
+    });
+}
