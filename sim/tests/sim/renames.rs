@@ -278,7 +278,7 @@ fn a_running_client_notices_that_a_rollback_has_undone_a_swap() {
 
 #[test]
 fn after_a_rollback_a_scan_does_not_go_by_an_undone_id() {
-    for has_begun in [false, true] {
+    for (has_begun, first_name) in [(false, "orders"), (true, "orders"), (true, "restored")] {
         Cluster::new(1).seeds(0..1).run(async |net| {
             let (client, snapshot) = (net.client().await?.in_keyspace("scratch"), net.files(1));
             client.create_keyspace("scratch", &[]).await?;
@@ -295,7 +295,10 @@ fn after_a_rollback_a_scan_does_not_go_by_an_undone_id() {
             net.healed().await;
             // It gets the same id, in the same epoch.
             let other = net.client().await?.in_keyspace("orders");
-            other.create_keyspace("orders", &[]).await?;
+            other.create_keyspace(first_name, &[]).await?;
+            if first_name != "orders" {
+                other.rename_keyspace(first_name, "orders").await?;
+            }
             for key in 0..100 {
                 other.put(key.to_string(), "orders").await?;
             }
