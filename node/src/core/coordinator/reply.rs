@@ -4,7 +4,7 @@ use dunlin_paxos::Ending as SerialEnding;
 use dunlin_protocol::message::{ClientReply, PeerReply, PeerReplyBody, ReplyBody};
 use dunlin_protocol::register::RecordView;
 use dunlin_protocol::{
-    Action, Counts, Failure, Millis, Operation, Outcome, Status, Tick, WHOLE_LEN,
+    Action, Counts, Failure, KeyspaceId, Millis, Operation, Outcome, Status, Tick, WHOLE_LEN,
 };
 use dunlin_quorum::{ReadEnding, WriteEnding};
 
@@ -24,6 +24,8 @@ pub(crate) struct Caller {
     pub(crate) kind: RequestKind,
     /// Whether background work yields to its latency.
     pub(crate) is_interactive: bool,
+    /// The keyspace that it reads only by its right to a former name. Later writes stay hidden.
+    pub(crate) former: Option<KeyspaceId>,
 }
 
 /// Sends an outcome to a client.
@@ -55,7 +57,14 @@ pub(super) fn send_peer(to: ReplyTo, body: PeerReplyBody, cx: &mut Context<'_>) 
 }
 
 /// Sends a reply to a client: the body, and the part that all replies share. Counts it.
-pub(super) fn send_body(caller: Caller, body: ReplyBody, cx: &mut Context<'_>) {
+pub(super) fn send_body(caller: Caller, mut body: ReplyBody, cx: &mut Context<'_>) {
+    if let (Some(keyspace), ReplyBody::Outcome(outcome)) = (caller.former, &mut body) {
+        let extension = cx.placement.extension();
+        let mut names = extension.into_iter().flat_map(|it| &it.former_names);
+        if !names.any(|it| it.keyspace == keyspace && it.may_cover(outcome.version.wall())) {
+            *outcome = Outcome::of(Status::NotFound);
+        }
+    }
     let held = cx.now.tick.since(caller.since);
     let status = match &body {
         ReplyBody::Outcome(outcome) | ReplyBody::Receipted(outcome, _) => outcome.status,

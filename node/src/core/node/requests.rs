@@ -236,8 +236,19 @@ impl Node {
     ) {
         let kind = RequestKind::of(&request, self.gossip.placement().topology());
         let is_interactive = request.is_interactive();
+        let former = match &request {
+            ClientRequest::Operate(it) if matches!(it.action, Action::Read { value: false }) => {
+                let known = self.gossip.placement().topology().keyspace(it.keyspace);
+                let lacks = request.needs().zip(known);
+                let lacks =
+                    lacks.filter(|((_, right), it)| rights.check(&it.name, *right).is_err());
+                lacks.map(|_| it.keyspace)
+            }
+            _ => None,
+        };
         let caller = || Caller {
             is_interactive,
+            former,
             to,
             since: now.tick,
             kind: kind.expect("requests for keys have a kind"),

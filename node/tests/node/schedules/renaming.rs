@@ -211,6 +211,9 @@ fn the_right_to_a_former_name_only_settles_earlier_writes_and_dates_locks() {
         (0, "live", increment("k"), Status::Forbidden),
         (0, "live", read("k", Level::Serial), Status::Forbidden),
         (16, "live", query(), Status::Forbidden),
+        (0, "old", increment("lock:k"), Status::Ok),
+        (0, "old", head("lock:k"), Status::Ok),
+        (0, "live", head("lock:k"), Status::NotFound),
     ];
     for (request_id, (seconds, name, operation, status)) in (1_000..).zip(cases) {
         net.pass_seconds(seconds);
