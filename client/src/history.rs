@@ -215,6 +215,23 @@ mod tests {
     }
 
     #[test]
+    fn a_future_version_binds_reads_but_delays_no_write() {
+        let (now, future) = (Millis(1_000), Stamp::new(Millis(86_400_000), 0, 7));
+        let (mut history, present) = (History::default(), Stamp::new(now, 0, 7));
+        for (number, version) in [(1, future), (2, present)] {
+            let version = version.unless_future(Some(now));
+            history.note_read((KeyspaceId::DEFAULT, &key(number)), version);
+        }
+        let resumed = History::from_token(&history.to_token()).expect("it is a token");
+        for history in [history, resumed] {
+            let floors = [1, 2].map(|it| history.floor((KeyspaceId::DEFAULT, &key(it))));
+            assert_eq!((floors, history.highest), ([Stamp::ZERO, present], present));
+            assert!((present..=future).contains(&terms(&history, 1).0));
+            assert_eq!(terms(&history, 1).0.hlc() + 1, future.hlc());
+        }
+    }
+
+    #[test]
     fn every_key_is_remembered_or_covered_by_a_time() {
         let (mut history, count) = (History::default(), 2 * MAX_KEYS as u64);
         assert_eq!(terms(&history, 1), (Stamp::ZERO, Millis::NONE));

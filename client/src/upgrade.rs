@@ -27,6 +27,8 @@ pub struct UpgradeStatus {
     pub members: Vec<(NodeId, Result<MemberVersion, Error>)>,
     /// The epoch of the topology that has these members.
     epoch: Epoch,
+    /// The members that are leaving.
+    leaving: Vec<NodeId>,
 }
 
 /// The versions of one member.
@@ -57,6 +59,8 @@ impl UpgradeStatus {
                 "node {node} knows versions up to {}: start it with the newer release",
                 member.newest
             )),
+            // Its removal may need the new version. It must be upgraded if it ever returns.
+            Err(_) if self.leaving.contains(node) => None,
             Err(error) => Some(format!(
                 "node {node} does not answer ({}): start it, or remove it from the cluster",
                 error.status().code()
@@ -86,8 +90,8 @@ impl Client {
     /// program afterwards. Does nothing if the cluster has that version.
     ///
     /// # Errors
-    /// Fails with [`Status::PreconditionFailed`] if a member runs an older program or does not
-    /// answer. After any error, it is safe to call this again.
+    /// Fails with [`Status::PreconditionFailed`] if a member runs an older program, or does not
+    /// answer and is not leaving. After any error, it is safe to call this again.
     pub async fn finish_upgrade(&self, timeout: Duration) -> Result<u16, Error> {
         let deadline = end_of(timeout);
         let left = || deadline.saturating_duration_since(Instant::now());
@@ -169,6 +173,7 @@ impl Client {
         let version = answers().map(|member| member.cluster).max();
         let newest = answers().map(|member| member.newest);
         let newest = newest.fold(Version::NEWEST.0, u16::max);
+        let leaving = topology.members.iter().filter(|it| it.is_leaving);
         match (version, members.first()) {
             (None, Some((_, Err(error)))) => Err(error.clone()),
             _ => Ok(UpgradeStatus {
@@ -176,6 +181,7 @@ impl Client {
                 newest,
                 members,
                 epoch: topology.epoch,
+                leaving: leaving.map(|it| it.id).collect(),
             }),
         }
     }

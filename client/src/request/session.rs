@@ -20,7 +20,9 @@ impl Draft {
         let options = || self.client.request_options(self.consistency, key.0, action);
         let counts = is_write || options().consistency == Consistency::Session;
         if is_answer && counts && !version.is_zero() {
-            match self.client.cluster_time().filter(|_| is_write) {
+            let now = self.client.cluster_time();
+            let version = version.unless_future(now);
+            match now.filter(|_| is_write) {
                 Some(now) => self
                     .client
                     .history()

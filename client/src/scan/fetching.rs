@@ -155,9 +155,10 @@ impl Pages {
                 Err(error) => Err(error),
             };
             if let (Ok(page), Consistency::Session) = (&page, consistency) {
-                let mut history = self.client.history();
+                let (now, mut history) = (self.client.cluster_time(), self.client.history());
                 for entry in &page.entries {
-                    history.note_read((self.request.keyspace, &entry.key), entry.version);
+                    let version = entry.version.unless_future(now);
+                    history.note_read((self.request.keyspace, &entry.key), version);
                 }
             }
             if let Some(observer) = observer {

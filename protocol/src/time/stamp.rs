@@ -103,6 +103,18 @@ impl Stamp {
         Self::from_hlc(self.hlc().saturating_add(1), SUCCESSOR_ORIGIN | hash >> 32)
     }
 
+    /// Returns this version if a clock may show it at `now`, and otherwise a successor just below
+    /// it. A session can require that of its reads, while its writes do not wait for that time.
+    #[doc(hidden)]
+    pub fn unless_future(self, now: Option<Millis>) -> Self {
+        match now.map(|now| now + LARGEST_CLOCK_ERROR) {
+            Some(latest) if self.wall() > latest && !self.is_successor() => {
+                Self::from_hlc(self.hlc() - 1, SUCCESSOR_ORIGIN)
+            }
+            _ => self,
+        }
+    }
+
     /// Whether this stamp continues from a future stamp of its key, and so shows no clock's time
     /// (docs/protocol.md 2.7).
     pub const fn is_successor(self) -> bool {

@@ -3,7 +3,7 @@
 use std::sync::Mutex;
 use std::time::Duration;
 
-use dunlin_client::NodeId;
+use dunlin_client::{Change, NodeId, Setting};
 use dunlin_sim::{Cluster, Faults, Net, Result};
 
 fn cluster() -> Cluster {
@@ -50,6 +50,29 @@ fn data_outlast_a_replacement_and_an_upgrade() {
         net.upgrade().await;
         assert_eq!(net.members(), [1, 3, 4]);
         assert_eq!(client.get("key").number().await?, Some(7));
+        Ok(())
+    });
+}
+
+#[test]
+fn an_upgrade_does_not_wait_for_a_dead_node_that_is_leaving() {
+    Cluster::new(4).version(3).seeds(0..1).run(async |net| {
+        let (client, time) = (net.client().await?, Duration::from_secs(30));
+        // This keeps the removal from ending.
+        client
+            .create_keyspace("single", &[Setting::Replicas(1)])
+            .await?;
+        client
+            .change_members(Change::Leave(NodeId(4)), time)
+            .await?;
+        net.crash(4);
+        assert!(tokio::time::timeout(time, net.upgrade()).await.is_err());
+        net.crash(3);
+        assert!(client.finish_upgrade(time).await.is_err());
+        net.restart(3);
+        net.sleep(time).await;
+        assert_eq!(client.finish_upgrade(time).await?, 4);
+        assert!(client.refresh_topology().await?.member(NodeId(4)).is_some());
         Ok(())
     });
 }

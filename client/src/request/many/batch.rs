@@ -336,7 +336,7 @@ impl Draft {
                     }
                     (BatchResult::Written, None) => history.note_read(key, *op_id),
                     (BatchResult::Read { version, .. }, _) if is_session && !version.is_zero() => {
-                        history.note_read(key, *version)
+                        history.note_read(key, version.unless_future(now))
                     }
                     _ => {}
                 }

@@ -11,6 +11,7 @@ use dunlin_protocol::{HybridClock, Millis, Now, Outcome, Status};
 use super::Node;
 use crate::core::dispatch::{Owner, RequestId};
 use crate::core::input::Input;
+use crate::core::replica::has_successors;
 use crate::core::timekeeper::Deviation;
 
 /// One instant by three clocks.
@@ -140,9 +141,13 @@ impl Node {
         let topology = self.gossip.placement().topology();
         let name = |id| topology.keyspace(id).map_or("system", |it| &it.name);
         let names = BTreeSet::from_iter(keys.iter().map(|it| name(it.0).to_owned()));
+        let advice = match has_successors(self.gossip.placement()) {
+            true => "",
+            false => ". They may block writes and rebalancing until `dunlin upgrade finish`",
+        };
         Some(format!(
             "a wrong clock has left future ballots or timestamps, up to {} ahead, on {}{} of its keys in {}. Its log names \
-             these keys",
+             these keys{advice}",
             roughly(ahead),
             if has_more { "at least " } else { "" },
             keys.len(),
