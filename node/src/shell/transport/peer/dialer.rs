@@ -22,6 +22,9 @@ use crate::shell::transport::tls;
 /// Time for a topology of several megabytes to cross a slow link.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// Maximum time from a refused dial to the next. `recover` finds running members by their calls.
+const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+
 /// Dials a peer whenever there is no connection to it. Stops when dropped.
 pub(in super::super) struct Dialer {
     pub(in super::super) addresses: Vec<String>,
@@ -75,7 +78,7 @@ async fn keep_dialling(
         // packets more and more rarely. Across an ocean, a short one has no time for a lost packet.
         let is_short = failures < 4 && !shared.regions.borrow().is_remote(node);
         let attempt = shared.settings.connect_attempt * if is_short { 1 } else { 2 };
-        let next = Instant::now() + attempt;
+        let next = Instant::now() + attempt.min(LONGEST_PAUSE);
         let Some(address) = addresses.get(failures % addresses.len().max(1)) else {
             return;
         };
