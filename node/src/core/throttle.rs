@@ -3,6 +3,9 @@
 //! A catch-up or transfer does not pay for *recent* records, which were written after it began.
 //! Clients have already caused that much traffic, and the job would never end if they wrote faster
 //! than its rate.
+//!
+//! One [`Lane`] may use the whole rate. Each also has a guaranteed share, so that its requests do
+//! not wait for the large replies of another.
 
 use std::time::Duration;
 
@@ -21,6 +24,8 @@ const BURST: Duration = Duration::from_millis(100);
 const LONGEST_REST: Duration = Duration::from_millis(100);
 /// Requests may leave this much too early, because timers are no more exact.
 const SLACK: Duration = Duration::from_millis(1);
+/// The number of lanes.
+const SHARES: u32 = 3;
 
 /// Returns the part of a reply's cost that is due for its records from before `recent_from`. A
 /// digest shows only its last record, which stands for the others.
@@ -38,6 +43,49 @@ pub(crate) fn without_recent(
     (cost - cost * recent / usize::max(all, 1)).max(cost.min(1))
 }
 
+/// What was spent of a rate, as times.
+#[derive(Clone, Copy, Default)]
+struct Debt {
+    /// When the replies so far are paid for. Pauses alone are inexact if their sizes vary.
+    paid_at: Tick,
+    /// When the next request may leave.
+    next_at: Tick,
+}
+
+impl Debt {
+    fn pass(&mut self, now: Tick, pause: Duration) {
+        self.next_at = self.next_at.max(now) + pause;
+    }
+
+    fn add(&mut self, now: Tick, time: Duration) {
+        self.paid_at = self.paid_at.max(now) + time;
+        let rest = self.paid_at.since(now).saturating_sub(BURST);
+        self.next_at = self.next_at.max(now + rest);
+    }
+
+    fn refund(&mut self, time: Duration) {
+        let earlier = |at: Tick| Tick(0) + at.since(Tick(0) + time);
+        (self.paid_at, self.next_at) = (earlier(self.paid_at), earlier(self.next_at));
+    }
+}
+
+/// A lane's share of the rate.
+#[derive(Clone, Copy, Default)]
+struct Share {
+    debt: Debt,
+    /// The time between two requests: as long as the whole rate demands for the last reply.
+    pause: Duration,
+}
+
+/// The kinds of work that have a share of the rate.
+#[derive(Clone, Copy)]
+pub(crate) enum Lane {
+    Transfer,
+    CatchUp,
+    /// Collection, and the checks of all pages.
+    Maintenance,
+}
+
 /// Spaces the requests of jobs by the size of their replies, and bounds the values in memory.
 pub(crate) struct Throttle {
     /// The operator's limit in bytes per second.
@@ -48,17 +96,14 @@ pub(crate) struct Throttle {
     pub(crate) is_idle: bool,
     /// What replies have counted since [`take_spent`](Self::take_spent).
     spent_bytes: u64,
-    /// When the replies so far are paid for. `pause` alone is inexact if their sizes vary.
-    paid_at: Tick,
+    /// The debt of all jobs together.
+    debt: Debt,
+    shares: [Share; SHARES as usize],
     max_bytes: u64,
     /// The length of the values that may be in memory.
     held_bytes: u64,
-    /// When the next request may leave.
-    next_at: Tick,
     /// Until when the jobs rest after a late reply.
     rests_until: Tick,
-    /// The time between two requests: as long as the rate demands for the last reply.
-    pause: Duration,
 }
 
 impl Throttle {
@@ -68,12 +113,11 @@ impl Throttle {
             allowed: None,
             is_idle: false,
             spent_bytes: 0,
-            paid_at: Tick::default(),
+            debt: Debt::default(),
+            shares: Default::default(),
             max_bytes,
             held_bytes: 0,
-            next_at: Tick::default(),
             rests_until: Tick::default(),
-            pause: Duration::ZERO,
         }
     }
 
@@ -117,48 +161,60 @@ impl Throttle {
         std::mem::take(&mut self.spent_bytes)
     }
 
-    /// Returns when the next request may leave, or `None` if that is now.
-    pub(crate) fn opens_at(&self, now: Tick) -> Option<Tick> {
-        (now + SLACK < self.next_at).then_some(self.next_at)
+    /// Returns how long so many bytes take at the current rate.
+    fn time_of(&self, bytes: usize) -> Duration {
+        Duration::from_secs_f64(bytes as f64 / self.current_rate() as f64)
+    }
+
+    /// Returns when a lane's next request may leave, or `None` if that is now.
+    pub(crate) fn opens_at(&self, lane: Lane, now: Tick) -> Option<Tick> {
+        let own = self.shares[lane as usize].debt;
+        let at = own.next_at.min(self.debt.next_at).max(self.rests_until);
+        (now + SLACK < at).then_some(at)
     }
 
     /// Notes that a request leaves. Otherwise all would leave at the same moment, and clients would
     /// wait behind all their replies.
-    pub(crate) fn pass(&mut self, now: Tick) {
-        self.next_at = self.next_at.max(now) + self.pause;
+    pub(crate) fn pass(&mut self, lane: Lane, now: Tick) {
+        let share = &mut self.shares[lane as usize];
+        if self.debt.next_at <= now + SLACK {
+            // What a lane has used beyond its share was spare.
+            share.debt = self.debt;
+        }
+        share.debt.pass(now, share.pause * SHARES);
+        self.debt.pass(now, share.pause);
     }
 
     /// Learns from a reply that counts as `bytes`, and came `late`.
     ///
     /// Nodes that are busy with the requests of clients answer late. So jobs then leave them at
     /// least half of the time.
-    pub(crate) fn observe(&mut self, now: Tick, bytes: usize, late: Duration) {
+    pub(crate) fn observe(&mut self, lane: Lane, now: Tick, bytes: usize, late: Duration) {
         self.spent_bytes += bytes as u64;
-        self.pause = Duration::from_secs_f64(bytes as f64 / self.current_rate() as f64);
-        self.paid_at = self.paid_at.max(now) + self.pause;
+        let (time, share) = (self.time_of(bytes), &mut self.shares[lane as usize]);
+        share.pause = time;
+        share.debt.add(now, time * SHARES);
+        self.debt.add(now, time);
         if !self.is_idle {
             self.rests_until = self.rests_until.max(now + late.min(LONGEST_REST));
         }
-        let rest = self.paid_at.since(now).saturating_sub(BURST);
-        self.next_at = self.next_at.max(now + rest).max(self.rests_until);
     }
 
     /// Takes back a part of what a reply has counted, because its records prove to be recent.
-    pub(crate) fn refund(&mut self, bytes: usize) {
-        let time = Duration::from_secs_f64(bytes as f64 / self.current_rate() as f64);
-        let earlier = |at: Tick| Tick(0) + at.since(Tick(0) + time);
-        self.pause = self.pause.saturating_sub(time);
-        self.paid_at = earlier(self.paid_at);
-        self.next_at = earlier(self.next_at).max(self.rests_until);
+    pub(crate) fn refund(&mut self, lane: Lane, bytes: usize) {
+        let (time, share) = (self.time_of(bytes), &mut self.shares[lane as usize]);
+        share.pause = share.pause.saturating_sub(time);
+        share.debt.refund(time * SHARES);
+        self.debt.refund(time);
     }
 
     /// Delays all jobs for a large reply that was not [paced](Self::pass). Returns when the next
     /// request may leave.
     pub(crate) fn charge(&mut self, now: Tick, bytes: usize) -> Tick {
         self.spent_bytes += bytes as u64;
-        let cost = Duration::from_secs_f64(bytes as f64 / self.current_rate() as f64);
-        self.next_at = self.next_at.max(now) + cost;
-        self.opens_at(now).unwrap_or(now)
+        self.debt.pass(now, self.time_of(bytes));
+        let at = self.debt.next_at.max(self.rests_until);
+        if now + SLACK < at { at } else { now }
     }
 
     /// Takes room for a value. Returns `false` if there is none. Anything fits if nothing is held.
@@ -177,5 +233,43 @@ impl Throttle {
     /// The length of the values that may be in memory.
     pub(crate) fn held_bytes(&self) -> u64 {
         self.held_bytes
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const RATE: usize = 60_000;
+
+    /// Lets jobs ask for replies of these sizes for 100 s. Returns the bytes per second of each.
+    fn rates<const N: usize>(jobs: [(Lane, usize); N]) -> [usize; N] {
+        let (mut throttle, mut spent) = (Throttle::new(RATE as u64, 0), [0; N]);
+        for millis in 0..100_000 {
+            let now = Tick(0) + Duration::from_millis(millis);
+            for ((lane, bytes), spent) in jobs.into_iter().zip(&mut spent) {
+                if throttle.opens_at(lane, now).is_none() {
+                    throttle.pass(lane, now);
+                    throttle.observe(lane, now, bytes, Duration::ZERO);
+                    *spent += bytes;
+                }
+            }
+        }
+        spent.map(|it| it / 100)
+    }
+
+    #[test]
+    fn large_replies_starve_no_other_lane_and_the_rate_holds() {
+        let about = RATE * 19 / 20..RATE * 21 / 20;
+        let (large, small) = ((Lane::CatchUp, 3 * RATE), (Lane::Transfer, 500));
+        assert!(about.contains(&rates([large])[0]) && about.contains(&rates([small])[0]));
+        for rates in [
+            &rates([large, small])[..],
+            &rates([small, large]),
+            &rates([large, small, (Lane::Maintenance, 9_000)]),
+        ] {
+            assert!(about.contains(&rates.iter().sum()), "{rates:?}");
+            assert!(rates.iter().all(|it| *it > RATE * 3 / 10), "{rates:?}");
+        }
     }
 }

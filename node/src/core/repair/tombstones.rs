@@ -18,6 +18,7 @@ use crate::core::context::Context;
 use crate::core::dispatch::{JobKind, Owner, Reply, RequestId};
 use crate::core::job::{Job, JobContext, JobStatus};
 use crate::core::replica::{JobRead, JobWork, Nominated};
+use crate::core::throttle::Lane;
 
 const OWNER: Owner = Owner::Job(JobKind::Tombstones);
 /// How many passes over all units there are within `grace`.
@@ -182,10 +183,10 @@ impl TombstoneCollector {
             if self.batches.len() >= self.window.min(enough) || key_bytes >= MAX_KEY_BYTES {
                 return;
             }
-            if let Some(at) = cx.throttle.opens_at(now) {
+            if let Some(at) = cx.throttle.opens_at(Lane::Maintenance, now) {
                 return cx.dispatch.set_timer(at, OWNER.number(0));
             }
-            cx.throttle.pass(now);
+            cx.throttle.pass(Lane::Maintenance, now);
             let work = JobWork::Nominate {
                 unit,
                 start: self.next.clone(),
@@ -213,7 +214,8 @@ impl TombstoneCollector {
         };
         let nominated = found.collectable.len() + found.undecided.len();
         let bytes = found.seen * SEEN_KEY_BYTES + nominated * each;
-        cx.throttle.observe(now, bytes, Duration::ZERO);
+        cx.throttle
+            .observe(Lane::Maintenance, now, bytes, Duration::ZERO);
         match found.next {
             Some(next) => self.next = next,
             None => self.end_unit(),

@@ -18,7 +18,7 @@ use crate::core::job::JobContext;
 use crate::core::repair::requests::{call, register_call};
 use crate::core::repair::settling::settling_read;
 use crate::core::replica::{JobRead, JobWork};
-use crate::core::throttle::without_recent;
+use crate::core::throttle::{Lane, without_recent};
 
 /// The pause before a key is tried again. Its chunks may be on their way, or its proposer at work.
 pub(super) const PAUSE: Duration = Duration::from_millis(500);
@@ -176,14 +176,14 @@ impl CatchUp {
             };
             if let Some(at) = Some(due)
                 .filter(|due| *due > now)
-                .or(cx.throttle.opens_at(now))
+                .or(cx.throttle.opens_at(Lane::CatchUp, now))
             {
                 return self.wake_at(at, cx);
             }
             if !cx.throttle.hold(open.head.value_len.into()) {
                 return self.wake_at(now + ROOM_POLL, cx);
             }
-            cx.throttle.pass(now);
+            cx.throttle.pass(Lane::CatchUp, now);
             self.fetches.pop_first();
             debug_assert!(open.step == Step::Waiting(due) && open.held_bytes == 0);
             (open.step, open.held_bytes) = (Step::Fetching(deadline), open.head.value_len.into());

@@ -20,7 +20,7 @@ use super::{CatchUp, Purpose};
 use crate::core::context::Context;
 use crate::core::dispatch::{JobKind, Owner};
 use crate::core::job::JobContext;
-use crate::core::throttle::without_recent;
+use crate::core::throttle::{Lane, without_recent};
 
 /// Maximum number of running lists for each reason. Each has one page in memory.
 const MAX_LISTS: usize = 8;
@@ -117,6 +117,15 @@ pub(super) enum Step {
     Ended,
 }
 
+impl List {
+    pub(super) fn lane(&self) -> Lane {
+        match self.reason {
+            Reason::Check => Lane::Maintenance,
+            _ => Lane::CatchUp,
+        }
+    }
+}
+
 impl CatchUp {
     /// Notes that a unit's roots differ as of a cut, which was asked for in this epoch and at this
     /// time.
@@ -139,7 +148,8 @@ impl CatchUp {
         let is_fresh = is_young(self.watermarks(unit).and_then(|(fresh, _)| fresh));
         let cursor = self.cursors.get_mut(unit, peer, epoch);
         let is_recent = is_young(cursor.as_ref().and_then(|it| it.moved_at));
-        if cursor.is_some_and(|it| it.failures > 0 && it.partial.is_some()) {
+        // On a full disk, the other keyspaces would get stuck as well.
+        if cursor.is_some_and(|it| it.failures > 0 && it.partial.is_some()) && !self.was_full {
             self.want_list(unit, peer, Reason::Rest, cx);
         }
         let is_for_region = match self.turn(unit, peer, epoch, is_recent, cx) {
@@ -230,8 +240,6 @@ impl CatchUp {
                 }
                 continue;
             };
-            let differs_since = cursor.differs_since.unwrap_or(cx.now.tick);
-            let wanted_at = differs_since.max(cursor.retry_at);
             let since = match (reason, &cursor.partial) {
                 (Reason::Check, _) => None,
                 (Reason::Rest, Some(partial)) if !partial.missing.is_empty() => {
@@ -241,6 +249,12 @@ impl CatchUp {
                 (Reason::Rest, _) => continue,
                 (Reason::Short | Reason::Long, _) => cursor.cut,
             };
+            // A list of changes may have waited long for its turn.
+            let behind_since = match since {
+                Some(_) => self.connected_at.get(&peer).copied(),
+                None => cursor.differs_since,
+            };
+            let wanted_at = behind_since.unwrap_or(cx.now.tick).max(cursor.retry_at);
             if Canary::CursorMovesEarly.is_planted() {
                 self.grant(vec![cover.clone()], cx);
             }
@@ -334,20 +348,22 @@ impl CatchUp {
             };
             // They take turns.
             let later = self.lists.range(self.asked_last + 1..);
-            let ready = later.chain(&self.lists).find(|(_, list)| is_ready(list));
+            let ready = later.chain(&self.lists).filter(|(_, list)| is_ready(list));
+            let ready = ready.map(|(number, it)| (cx.throttle.opens_at(it.lane(), now), *number));
+            let ready = ready.min_by_key(|(at, _)| *at);
             let load: usize = self
                 .lists
                 .values()
                 .filter(|it| !it.is_paused())
                 .map(load)
                 .sum();
-            let Some((&number, _)) = ready.filter(|_| load < MAX_OPEN_KEYS) else {
+            let Some((opens_at, number)) = ready.filter(|_| load < MAX_OPEN_KEYS) else {
                 return;
             };
-            if let Some(at) = cx.throttle.opens_at(now) {
+            if let Some(at) = opens_at {
                 return self.wake_at(at, cx);
             }
-            cx.throttle.pass(now);
+            cx.throttle.pass(self.lists[&number].lane(), now);
             self.asked_last = number;
             self.ask_page(number, cx);
         }

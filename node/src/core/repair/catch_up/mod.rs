@@ -32,6 +32,7 @@ use crate::core::context::Context;
 use crate::core::dispatch::{JobKind, Owner, Reply, RequestId};
 use crate::core::job::{Job, JobContext, JobStatus};
 use crate::core::replica::{JobRead, JobWork};
+use crate::core::throttle::Lane;
 use cursors::{Cover, Cursors, Unsettled};
 use keys::{Listed, UnitKey};
 use lists::{List, Reason};
@@ -396,6 +397,11 @@ impl Job for CatchUp {
             return;
         };
         let (node, now) = (asked.node, cx.now.tick);
+        let list = match asked.purpose {
+            Purpose::Digest(number) | Purpose::Page(number, _) => self.lists.get(&number),
+            _ => None,
+        };
+        let lane = list.map_or(Lane::CatchUp, List::lane);
         let bytes = match (asked.purpose, reply) {
             (Purpose::File, reply) => return self.take_file(reply, cx),
             (Purpose::Roots(comparison), reply) => {
@@ -467,7 +473,7 @@ impl Job for CatchUp {
             let late = now
                 .since(asked.at)
                 .saturating_sub(cx.peers.round_trip(node));
-            cx.throttle.observe(now, bytes, late);
+            cx.throttle.observe(lane, now, bytes, late);
         }
         self.pump(cx);
     }

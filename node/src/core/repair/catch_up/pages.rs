@@ -233,7 +233,8 @@ impl CatchUp {
                 cx.counters.listed_keys += u64::from(report.stored + report.known);
                 cx.counters.listed_bytes += report.stored_bytes + report.known_bytes;
                 let records = page.records.max(report.recent).max(1) as usize;
-                cx.throttle.refund(paid * report.recent as usize / records);
+                cx.throttle
+                    .refund(list.lane(), paid * report.recent as usize / records);
                 // A refused attempt may have stored most of the page.
                 if list.refusals == 0 && unit == list.unit {
                     list.has_most = !list.gains_from(&report);

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 use dunlin_protocol::{Key, Tick};
 use dunlin_quorum::CopyEffect;
 
-use crate::core::throttle::Throttle;
+use crate::core::throttle::{Lane, Throttle};
 
 /// Outgoing requests of partition transfers, each with the number of its transfer.
 #[derive(Default)]
@@ -40,7 +40,7 @@ impl Queue {
 
     /// Takes the next request that may leave now.
     pub(super) fn pop(&mut self, now: Tick, throttle: &mut Throttle) -> Option<(u64, CopyEffect)> {
-        if throttle.opens_at(now).is_some() {
+        if throttle.opens_at(Lane::Transfer, now).is_some() {
             return None;
         }
         let (number, effect) = self.queue.front()?;
@@ -52,7 +52,7 @@ impl Queue {
             }
             place.insert(len);
         }
-        throttle.pass(now);
+        throttle.pass(Lane::Transfer, now);
         self.queue.pop_front()
     }
 

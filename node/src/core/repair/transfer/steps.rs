@@ -14,7 +14,7 @@ use crate::core::context::Context;
 use crate::core::coordinator::{OwnOperation, Route};
 use crate::core::dispatch::{Reply, RequestId};
 use crate::core::job::JobContext;
-use crate::core::throttle::without_recent;
+use crate::core::throttle::{Lane, without_recent};
 
 /// Approximate size of a page in bytes.
 const PAGE_BYTES: u32 = 64 << 10;
@@ -118,7 +118,11 @@ impl Transfers {
                 CopyEffect::Install { .. } => {}
             }
         }
-        if let Some(at) = cx.throttle.opens_at(now).filter(|_| !self.queue.is_empty()) {
+        if let Some(at) = cx
+            .throttle
+            .opens_at(Lane::Transfer, now)
+            .filter(|_| !self.queue.is_empty())
+        {
             cx.dispatch.set_timer(at, OWNER.number(0));
         }
     }
@@ -374,7 +378,8 @@ impl Transfers {
         if bytes > 0 {
             let took = cx.now.tick.since(at);
             let late = took.saturating_sub(cx.peers.round_trip(node));
-            cx.throttle.observe(cx.context.now.tick, bytes, late);
+            cx.throttle
+                .observe(Lane::Transfer, cx.context.now.tick, bytes, late);
         }
         self.await_more(number, cx);
         self.drive_copy(number, cx);
