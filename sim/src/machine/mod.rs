@@ -20,6 +20,7 @@ mod stopwatch;
 use std::cell::{Cell, RefCell, RefMut};
 use std::future::{Future, pending, poll_fn};
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Poll;
@@ -119,7 +120,9 @@ struct Earlier {
     repairs: u64,
     cold_reads: u64,
     maintenance: Maintenance,
-    power_losses: Vec<Tick>,
+    power_losses: Vec<Range<Tick>>,
+    /// When a process ended whose writes no later one has synced.
+    killed_at: Option<Tick>,
     /// Events that should never happen to a node.
     anomalies: Vec<String>,
 }
@@ -435,9 +438,11 @@ impl Machine {
         if let Some(engine) = engine {
             hardware.interrupt_write(&engine);
         }
+        let (now, mut earlier) = (self.clock.now(), self.earlier.borrow_mut());
+        let stopped = *earlier.killed_at.get_or_insert(now);
         if hardware.crash() {
-            let now = self.clock.now();
-            self.earlier.borrow_mut().power_losses.push(now);
+            earlier.killed_at = None;
+            earlier.power_losses.push(stopped..now);
         }
     }
 
@@ -459,6 +464,7 @@ impl Machine {
         match Server::open(&self.config(), self.environment(socket)) {
             Ok(server) => {
                 *self.probe.borrow_mut() = Some(server.probe());
+                self.earlier.borrow_mut().killed_at = None;
                 self.look_for_damage();
                 self.install_hooks(&server);
                 tokio::task::spawn_local(self.clone().admit(server.admissions()));
@@ -568,8 +574,8 @@ impl Machine {
         self.earlier.borrow().cold_reads + now
     }
 
-    /// Returns when the machine lost power.
-    pub(crate) fn power_losses(&self) -> Vec<Tick> {
+    /// Returns for each loss of power when the node stopped syncing, and when the power failed.
+    pub(crate) fn power_losses(&self) -> Vec<Range<Tick>> {
         self.earlier.borrow().power_losses.clone()
     }
 

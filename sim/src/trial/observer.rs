@@ -172,7 +172,7 @@ pub(super) fn gather(journal: &Journal) -> Facts {
             let losses = world.machine(node).power_losses().into_iter();
             facts
                 .unsynced
-                .extend(losses.map(|at| unsynced_since(world, node, at, interval)..at));
+                .extend(losses.map(|it| unsynced_since(world, node, it.start, interval)..it.end));
         }
     }
     facts

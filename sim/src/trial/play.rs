@@ -18,7 +18,7 @@ use super::plan::troubles::{Scope, Trouble};
 use super::settling::{await_equality, await_health, check_disks, verify, what_is_left};
 #[cfg(feature = "backups")]
 use super::users::backups::Backups;
-use super::users::inserts::insert;
+use super::users::inserts::{insert, time_to_copy};
 use super::users::locks::Lockers;
 #[cfg(feature = "redis")]
 use super::users::redis::Callers;
@@ -77,9 +77,11 @@ pub(super) async fn play(journal: Rc<Journal>, random: &Random) -> Option<()> {
         let random = &mut random.fork("play", number as u64);
         cast.demand(Phase::First).await;
         // The task first runs once the round has begun.
+        let is_last = number + 1 == journal.plan.rounds.len();
+        let count = if is_last { journal.plan.inserts } else { 1 };
         let inserts = inserter
             .clone()
-            .map(|it| spawn_local(insert(journal.clone(), it)));
+            .map(|it| spawn_local(insert(journal.clone(), it, count)));
         let attendant = cast.storm(number == 0, random).await?;
         cast.settle(random).await?;
         inserts
@@ -155,7 +157,9 @@ impl Cast {
         what: &str,
         step: Pin<Box<dyn Future<Output = T> + '_>>,
     ) -> Option<T> {
-        let ended = timeout(STEP_WITHIN, step).await.ok();
+        let ended = timeout(STEP_WITHIN + time_to_copy(&self.journal), step)
+            .await
+            .ok();
         if ended.is_none() {
             let how = format!("{what} does not end: {}", what_is_left(&self.journal));
             self.journal.fail(Invariant::Recovers.broken(how));

@@ -10,6 +10,7 @@ use super::invariant::Invariant;
 use super::journal::observation::Observation;
 use super::journal::{Journal, RETRY};
 use super::observer::look;
+use super::users::inserts::time_to_copy;
 use crate::cluster::Result;
 use crate::machine::facts::Collected;
 use crate::machine::member::Role;
@@ -32,8 +33,13 @@ fn complaints(world: &World) -> Vec<String> {
         .filter(|it| world.machine(*it).role() == Role::Gone)
         .filter(|it| topology.member(NodeId(*it as u64)).is_some())
         .map(|it| format!("node {it} is lost, but still a member"));
-    let members = world.members().into_iter();
-    members.filter_map(complaint).chain(lost).collect()
+    let epoch = |node: usize| Some(world.machine(node).probe()?.topology()?.epoch);
+    let members = || world.members().into_iter();
+    let newest = members().filter_map(epoch).max();
+    let outdated = members().filter(|it| epoch(*it).is_some_and(|own| Some(own) < newest));
+    let outdated = outdated.map(|it| format!("node {it} has an older epoch"));
+    let complaints = members().filter_map(complaint);
+    complaints.chain(lost).chain(outdated).collect()
 }
 
 /// Says why the cluster does not come to rest.
@@ -116,7 +122,7 @@ pub(super) fn check_disks(journal: &Journal, key: usize) {
 /// Waits until the replicas of each key hold the same and know it, and notes what they hold. Nobody
 /// reads meanwhile. Returns `None` if that takes too long.
 pub(super) async fn await_equality(journal: &Journal) -> Option<()> {
-    let since = journal.now();
+    let (since, limit) = (journal.now(), EQUAL_WITHIN + time_to_copy(journal));
     loop {
         let collected = journal.net.world().collections();
         let agreed = |key| agreed(journal, key, since, &collected).ok_or(key);
@@ -134,7 +140,7 @@ pub(super) async fn await_equality(journal: &Journal) -> Option<()> {
                     .for_each(|(key, head)| key.calms.push((now, head)));
                 return Some(());
             }
-            Err(key) if journal.now().since(since) > EQUAL_WITHIN => {
+            Err(key) if journal.now().since(since) > limit => {
                 let (name, seen) = (&journal.plan.keys[key], journal.observations(key));
                 journal.fail(Invariant::BecomeEqual.broken(format!("{name}: {seen:?}")));
                 return None;

@@ -43,6 +43,8 @@ pub(super) struct Journal {
     pub(super) start: Cell<Tick>,
     /// Whether its faults go on, or its operator does.
     pub(super) is_busy: Cell<bool>,
+    /// The number of keys that were inserted beside the workloads.
+    pub(super) inserted: Cell<u64>,
     /// Until when the next serial write makes all nodes lose power.
     pub(super) blackout: Cell<Tick>,
     /// The number and the token of a session that waits for another user.
@@ -79,6 +81,7 @@ impl Journal {
             marks: RefCell::default(),
             start: Cell::default(),
             is_busy: Cell::default(),
+            inserted: Cell::default(),
             blackout: Cell::default(),
             parked: RefCell::default(),
             unplanned: RefCell::default(),

@@ -12,7 +12,9 @@ use dunlin_node::admin::recovery::{Damage, Progress, Undecided};
 use dunlin_node::admin::region_loss::RegionLoss;
 use dunlin_node::admin::{AdminError, Statuses, recovery};
 use dunlin_protocol::phrase::{STOP_NODE, STRANGERS};
-use dunlin_protocol::{KeyspaceId, NodeId, PartitionId, Replicas, Serial, Stamp, Tick, Version};
+use dunlin_protocol::{
+    Holder, KeyspaceId, NodeId, PartitionId, Replicas, Serial, Stamp, Tick, Version,
+};
 
 use super::Operator;
 use super::accidents::Accident;
@@ -149,7 +151,8 @@ impl Operator {
         }
     }
 
-    /// Stops the nodes that only lost members knew, once `status` names them.
+    /// Stops the nodes that only lost members knew, once `status` names them. It spares a cluster
+    /// that has its majority.
     fn stop_strangers(&self) {
         let (world, topology) = (self.world(), self.journal.topology());
         let is_listed = |node: &usize| topology.member(NodeId(*node as u64)).is_some();
@@ -157,10 +160,17 @@ impl Operator {
         let complaints = members
             .iter()
             .filter_map(|it| world.machine(*it).complaint());
+        let serves = |node: &usize| {
+            let own = world.machine(*node).last_topology();
+            own.is_some_and(|own| {
+                let runs = |it: &&Holder| world.members().contains(&(it.node.0 as usize));
+                2 * own.keepers.old.iter().filter(runs).count() > own.keepers.old.len()
+            })
+        };
         for complaint in complaints {
             let named = complaint.split_once(STRANGERS).map_or("", |it| it.0);
             let named = Vec::from_iter(named.split([' ', ',', ':']).flat_map(str::parse::<usize>));
-            for node in others.iter().filter(|it| named.contains(it)) {
+            for node in others.iter().filter(|it| named.contains(it) && !serves(it)) {
                 self.say(format!("stops node {node}, which the topology lacks"));
                 world.machine(*node).lose();
             }

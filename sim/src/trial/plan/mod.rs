@@ -58,7 +58,8 @@ pub(super) struct Plan {
     pub(super) is_tight: bool,
     /// The `copy_rate` of all nodes, or 0.
     pub(super) copy_rate: u64,
-    /// The number of keys that are inserted four times a second while the cluster recovers.
+    /// The number of keys that are inserted four times a second while the cluster recovers from
+    /// the last round. Earlier rounds have at most one.
     pub(super) inserts: usize,
     /// Whether large values have up to a megabyte. Otherwise chunks are tiny.
     pub(super) has_megabytes: bool,
@@ -122,14 +123,14 @@ impl Plan {
         };
         // At the lowest rate, 50 keys a batch are twice what a replica can list.
         let (rate, inserts) = seed.fork("pace", 0).weighted(&[
-            (10, (0, 0)),
-            (7, (0, 1)),
-            (2, (LOWEST_RATE, 1)),
+            (20, (0, 0)),
+            (15, (0, 1)),
+            (4, (LOWEST_RATE, 1)),
             (1, (LOWEST_RATE, 50)),
         ]);
         // The steps after a round have the same time for megabytes as for kilobytes.
         plan.copy_rate = rate * if plan.has_megabytes { 64 } else { 1 };
-        plan.inserts = inserts;
+        plan.inserts = inserts.min(if plan.is_tight { 1 } else { usize::MAX });
         for _ in 0..random.weighted(&[(22, 1), (7, 2), (1, 9)]) {
             plan.add_space(random);
         }

@@ -91,6 +91,11 @@ impl Plan {
         };
         options.compresses = options.table_bytes >= 16 << 10;
         options.fills_cache = options.memtable_bytes < 16 << 10 && !options.compresses;
+        if self.inserts > 1 {
+            // One batch overflows the small memtables, and the node would always be overloaded.
+            (options.memtable_bytes, options.table_bytes) = (256 << 10, 256 << 10);
+            (options.segment_bytes, options.pending_limit_bytes) = (256 << 10, 256 << 10);
+        }
         if self.has_megabytes {
             (options.segment_bytes, options.pending_limit_bytes) = (4 << 20, 4 << 20);
         }

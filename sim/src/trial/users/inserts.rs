@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use dunlin_client::Client;
+use dunlin_node::config::LISTED_KEY_BYTES;
 use dunlin_protocol::Level;
 
 use crate::trial::journal::{Journal, RETRY};
@@ -14,8 +15,15 @@ const OVERLAP: Duration = Duration::from_secs(5);
 /// The time between two batches.
 const EVERY: Duration = Duration::from_millis(250);
 
-/// Inserts the plan's number of keys in each batch. Never returns.
-pub(in crate::trial) async fn insert(journal: Rc<Journal>, client: Client) {
+/// Returns how long the plan's `copy_rate` may need for the keys so far: a transfer lists each from
+/// two replicas. Later ones must cost nothing.
+pub(in crate::trial) fn time_to_copy(journal: &Journal) -> Duration {
+    let bytes = journal.inserted.get() * 2 * LISTED_KEY_BYTES;
+    Duration::from_secs(bytes.checked_div(journal.plan.copy_rate).unwrap_or(0))
+}
+
+/// Inserts so many keys in each batch. Never returns.
+pub(in crate::trial) async fn insert(journal: Rc<Journal>, client: Client, count: usize) {
     let round = journal.round();
     journal.until(round.at(round.length - OVERLAP)).await;
     // They share the partition of a key that is judged, and so its watermarks.
@@ -28,8 +36,9 @@ pub(in crate::trial) async fn insert(journal: Rc<Journal>, client: Client) {
     loop {
         let client = client.in_keyspace(&journal.name_of(subject.space));
         let put = |name| client.put(name, "0").consistency(Level::One).timeout(RETRY);
-        let puts = Vec::from_iter(names.by_ref().take(journal.plan.inserts).map(put));
+        let puts = Vec::from_iter(names.by_ref().take(count).map(put));
         let next = journal.now() + EVERY;
+        journal.inserted.update(|it| it + count as u64);
         client.write_many(puts).await;
         journal.pause(next.since(journal.now())).await;
     }
