@@ -1,5 +1,6 @@
 //! Measures the bytes that deleted and expired keys take, in the engines and on the disks.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use dunlin_protocol::{Key, KeyspaceId, Tick};
@@ -17,6 +18,8 @@ const COLLECTED_WITHIN_GRACES: u32 = 4;
 const LOOKS_IN_GRACE: u32 = 24;
 /// The number of bytes at the end of a key by which it is found in a file.
 const TAIL_BYTES: usize = 16;
+/// With more entries for each delete marker, an idle engine does not compact (docs/storage.md).
+const ENTRIES_PER_MARKER: u64 = 256;
 /// How long a healthy disk may take for the pending writes.
 const WRITTEN_WITHIN: Duration = Duration::from_secs(1);
 
@@ -102,6 +105,11 @@ fn left_on_disk(world: &World, node: usize, keys: &[Key]) -> Option<String> {
     let stats = machine.engine()?.stats();
     let garbage_bytes = stats.segment_bytes * u64::from(Options::default().garbage_percent) / 100;
     let mut tolerated = stats.dead_segment_bytes.min(garbage_bytes) as usize;
+    // Among many live keys, a few delete markers may stay in the tables, and a few in the log.
+    let (most, mut spared) = (
+        2 * (stats.table_entries / ENTRIES_PER_MARKER),
+        BTreeSet::new(),
+    );
     let disk = machine.hardware().disk().clone();
     let is_in_use = |name: &String| !is_evidence(name, machine.has_flipped());
     disk.names().into_iter().filter(is_in_use).find_map(|name| {
@@ -116,7 +124,9 @@ fn left_on_disk(world: &World, node: usize, keys: &[Key]) -> Option<String> {
             tolerated -= bytes;
             return None;
         }
-        let (first, len) = (left.first()?, file.len());
+        spared.extend(left.iter().copied());
+        let first = left.first().filter(|_| spared.len() as u64 >= most)?;
+        let len = file.len();
         Some(format!(
             "{name} of node {node} has {bytes} bytes of collected keys among its {len}, such as {first}"
         ))

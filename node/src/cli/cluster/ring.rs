@@ -13,7 +13,7 @@ use super::{ask_all, moves, or_dash};
 use crate::cli::context::with_client;
 use crate::cli::failure::Failure;
 use crate::cli::syntax::command::Common;
-use crate::cli::terminal::output::{Output, done, say};
+use crate::cli::terminal::output::{Output, done};
 
 /// Show how the partitions of a keyspace are spread over the nodes
 ///

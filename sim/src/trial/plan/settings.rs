@@ -92,7 +92,8 @@ impl Plan {
         options.compresses = options.table_bytes >= 16 << 10;
         options.fills_cache = options.memtable_bytes < 16 << 10 && !options.compresses;
         if self.inserts > 1 {
-            // One batch overflows the small memtables, and the node would always be overloaded.
+            // A node with tiny limits would refuse these batches for ever.
+            options.stage_bytes = 64 << 10;
             (options.memtable_bytes, options.table_bytes) = (256 << 10, 256 << 10);
             (options.segment_bytes, options.pending_limit_bytes) = (256 << 10, 256 << 10);
         }
