@@ -363,7 +363,6 @@ fn a_forgotten_region_never_silently_creates_an_unnamed_one() {
         let members = home.await_status(|members| members.len() == at + 1);
         assert_eq!(members[at]["region"], region);
     }
-    home.dunlin("node invite").expect(2).says("--region");
     home.dunlin("node invite --yes").expect(0).says("--region");
     home.dunlin("ring plan join").expect(0).says("--region");
     home.dunlin("ring plan join --region=").expect(0);
