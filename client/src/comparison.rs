@@ -99,6 +99,7 @@ struct Page {
 }
 
 /// Consecutive partitions of a keyspace that are still to be compared.
+#[derive(Clone)]
 struct Span {
     first: Unit,
     /// The key after which the first one begins.
@@ -169,8 +170,10 @@ impl Client {
         let mut waiting = VecDeque::from_iter(names.keys().map(whole));
         let mut under_way = JoinSet::new();
         let (mut doubtful, mut count, mut paced_at) = (Vec::new(), 0, Instant::now());
+        let mut most = MAX_WINDOW;
         loop {
-            while under_way.len() < self.comparison_window()
+            let window = self.comparison_window().min(most);
+            while under_way.len() < window
                 && let Some(mut span) = waiting.pop_front()
             {
                 let (client, unit) = (self.clone(), span.first);
@@ -181,15 +184,25 @@ impl Client {
                     if paced_at > Instant::now() {
                         sleep_until(paced_at).await;
                     }
-                    (unit, span.len(), client.compare_page(span).await)
+                    (window, span.clone(), client.compare_page(span).await)
                 }));
             }
             let Some(joined) = under_way.join_next().await else {
                 break;
             };
-            let (unit, len, page) =
+            let (window, span, page) =
                 joined.map_err(|e| Error::refused(Status::Local, e.to_string()))?;
-            let Compared { keys, doubts, rest } = page?;
+            // The window may be more than a replica has room for.
+            if window > 1
+                && page
+                    .as_ref()
+                    .is_err_and(|it| it.status() == Status::Overloaded)
+            {
+                most = most.min(window.div_ceil(4));
+                waiting.push_front(span);
+                continue;
+            }
+            let (Compared { keys, doubts, rest }, unit, len) = (page?, span.first, span.len());
             paced_at = Instant::now().max(paced_at + PACE * keys);
             found.keys += u64::from(keys);
             found.partitions_done += len - rest.iter().map(Span::len).sum::<u64>();

@@ -37,6 +37,10 @@ const LARGE_BYTES: u64 = 8 << 20;
 const PAGE_BYTES: u64 = 256 << 10;
 const PAGES: usize = 16;
 
+/// The number of a batch's leftovers that are first written together. It grows after a fast wave.
+const FIRST_WAVE: usize = 16;
+const FAST_WAVE: Duration = Duration::from_secs(1);
+
 /// A partial batch is sent once it is this old, as it gets under a low rate limit.
 const LINGER: Duration = Duration::from_millis(50);
 
@@ -206,12 +210,16 @@ impl Load {
             }
         }
         self.progress.count(keys, len as u64);
-        let singles = Vec::from_iter(
-            singles
-                .into_iter()
-                .map(|(key, value)| boxed(self.write(key, value))),
-        );
-        futures_util::future::try_join_all(singles).await.map(drop)
+        // The batch may have failed from overload, which sending all keys at once would prolong.
+        let (mut singles, mut wave) = (singles.into_iter(), FIRST_WAVE);
+        while singles.len() > 0 {
+            let (began, some) = (Instant::now(), singles.by_ref().take(wave));
+            let writes = Vec::from_iter(some.map(|(key, value)| boxed(self.write(key, value))));
+            futures_util::future::try_join_all(writes).await?;
+            let is_fast = began.elapsed() < FAST_WAVE;
+            wave = if is_fast { wave * 4 } else { wave.div_ceil(2) };
+        }
+        Ok(())
     }
 
     async fn write(&self, key: &Key, value: &Value) -> Result<(), Error> {

@@ -10,7 +10,7 @@ use dunlin_protocol::register::{RegisterReply, RegisterRequest, View, Want, cove
 use dunlin_protocol::{Answer, Ballot, Key, Mark, Millis, Record, RecordHead, Status, Tick};
 use dunlin_storage::Found;
 
-use super::lists::List;
+use super::lists::{List, MAX_OPEN_KEYS};
 use super::{CatchUp, Purpose};
 use crate::core::context::Context;
 use crate::core::dispatch::Reply;
@@ -22,6 +22,8 @@ use crate::core::throttle::{Lane, without_recent};
 
 /// The pause before a key is tried again. Its chunks may be on their way, or its proposer at work.
 pub(super) const PAUSE: Duration = Duration::from_millis(500);
+/// The time between the retries of keys that were refused together.
+const RETRY_SPACING: Duration = Duration::from_millis(5);
 /// How often a key is tried again before its list goes on without it.
 const MOST_RETRIES: u32 = 10;
 /// How soon to look again whether other jobs have given back room.
@@ -213,7 +215,9 @@ impl CatchUp {
                 status: Status::Overloaded | Status::MissingChunks | Status::ClockSkew,
                 ..
             }) => {
-                self.retry(number, key, PAUSE, cx);
+                // Keys that come back together would be refused together again.
+                let spread = RETRY_SPACING * self.fetches.len().min(MAX_OPEN_KEYS) as u32;
+                self.retry(number, key, PAUSE + spread, cx);
                 return 0;
             }
             // The deletions behind it may make room.
