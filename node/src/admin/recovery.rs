@@ -184,15 +184,21 @@ async fn await_copies(client: &Client, damage: &Damage) -> Result<Option<Damage>
     let (mut until, mut was_stuck, mut had) = (Instant::now() + CHANGE_TIMEOUT, false, 0);
     let is_fragile =
         |it: &Replicas| it.relies_on_followers() || it.new.is_some() && it.old.len() < 2;
+    let mut salvaging = BTreeSet::from_iter(damage.damaged.keys().copied());
     loop {
-        // The loss is accepted, so a member that does not answer now is no reason to fail.
-        let (mut is_stuck, mut salvaging, mut tasks) = (false, None, 0);
+        // A member that does not answer is no reason to fail, unless a crash may end its salvage.
+        let (mut is_stuck, mut tasks) = (false, 0);
         for node in &damage.survivors {
             let survey = Survey::ask(client, [*node].into_iter()).await;
             is_stuck |= survey.is_ok_and(|it| it.any(|it| it.is_stuck));
             let repair = client.repair_status_of(*node, STATUS_TIMEOUT).await;
-            if let Ok(count @ 1..) = repair.map(|it| it.tasks(RepairStatus::SALVAGE)) {
-                (salvaging, tasks) = (Some(*node), tasks + count);
+            match repair.map(|it| it.tasks(RepairStatus::SALVAGE)) {
+                Ok(count @ 1..) => {
+                    salvaging.insert(*node);
+                    tasks += count;
+                }
+                Err(error) if error.is_retryable() => {}
+                _ => _ = salvaging.remove(node),
             }
         }
         if tasks < std::mem::replace(&mut had, tasks) {
@@ -212,7 +218,7 @@ async fn await_copies(client: &Client, damage: &Damage) -> Result<Option<Damage>
         }
         let topology = (client.refresh_topology().await).unwrap_or_else(|_| client.topology());
         let mut partitions = topology.assignments.iter().flat_map(|it| &it.partitions);
-        match (salvaging, Instant::now() >= until) {
+        match (salvaging.first().copied(), Instant::now() >= until) {
             (Some(node), true) => return Err(still_salvaging(node)),
             (None, true) if is_stuck => return Err(still_damaged()),
             (None, true) => return Ok(None),
@@ -330,7 +336,7 @@ async fn await_salvage(client: &Client, node: NodeId) -> Result<(), AdminError> 
 
 fn still_salvaging(node: NodeId) -> AdminError {
     AdminError::Unfinished(format!(
-        "node {node} is still reading its damaged replicas: run this command again later"
+        "node {node} has not finished reading its damaged replicas: make sure that it runs, and run this command again later"
     ))
 }
 
