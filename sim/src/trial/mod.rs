@@ -21,6 +21,8 @@ mod play;
 mod removals;
 pub mod scale;
 mod settling;
+#[cfg(test)]
+mod strained;
 mod tombstones;
 mod users;
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dunlin_client::Client;
+use dunlin_client::{Client, Difference};
 use dunlin_node::admin::chunks;
 use dunlin_protocol::{NodeId, RecordHead, Tick};
 
@@ -10,7 +10,7 @@ use super::invariant::Invariant;
 use super::journal::observation::Observation;
 use super::journal::{Journal, RETRY};
 use super::observer::look;
-use super::users::inserts::time_to_copy;
+use super::users::inserts::{later_keys, time_to_copy};
 use crate::cluster::Result;
 use crate::machine::facts::Collected;
 use crate::machine::member::Role;
@@ -72,6 +72,13 @@ pub(super) async fn await_health(world: &World) {
 /// Runs `verify` on a keyspace until it and `status` say that all is well, and checks that.
 pub(super) async fn verify(journal: &Journal, client: &Client, space: usize) {
     let keys = journal.keys_in(space, b"key-");
+    // With low limits, a replica keeps shedding some of the inserts.
+    let later = Some(later_keys(journal)).filter(|_| journal.plan.is_tight);
+    let is_later = |it: &Difference| {
+        later
+            .iter()
+            .any(|range| range.contains(&it.key.as_bytes().to_vec()))
+    };
     let attempt = async || -> Result<Vec<usize>> {
         // An acknowledged serial write may exist only as pendings, which are no records yet.
         let mut decided = keys.clone();
@@ -86,7 +93,8 @@ pub(super) async fn verify(journal: &Journal, client: &Client, space: usize) {
             .await?;
         let missing = chunks::missing(client, &found.keyspaces, RETRY * 10).await?;
         let complaints = complaints(journal.net.world());
-        if found.difference_count == 0 && missing.is_empty() && complaints.is_empty() {
+        let shed = found.differences.iter().filter(|it| is_later(it)).count();
+        if found.difference_count == shed as u64 && missing.is_empty() && complaints.is_empty() {
             Ok(decided)
         } else {
             Err(format!(

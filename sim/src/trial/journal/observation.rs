@@ -1,13 +1,14 @@
 //! `Observation`: what a node holds of a key and what its watermarks say, seen from outside.
 
 use std::fmt;
+use std::rc::Rc;
 use std::time::Duration;
 
-use dunlin_node::Probe;
 use dunlin_protocol::message::Unit;
 use dunlin_protocol::{Ballot, Key, KeyspaceId, NodeId, RecordHead, Tick};
 use dunlin_storage::KeyRef;
 
+use crate::machine::Machine;
 use crate::world::World;
 
 /// One node's replica of a key at one moment.
@@ -40,7 +41,8 @@ pub(in crate::trial) fn observations_in(
         .partitioning
         .partition(keyspace, key.as_bytes());
     let newest = world.topology().map(|topology| topology.epoch);
-    let sight = |probe: Probe| {
+    let sight = |machine: &Rc<Machine>| {
+        let probe = machine.probe()?;
         let (node, fresh, complete) = probe.lags(Unit {
             keyspace,
             partition,
@@ -59,7 +61,11 @@ pub(in crate::trial) fn observations_in(
             key: key.as_bytes(),
         };
         let register = probe.engine()?.entry(place).ok()?.register;
-        let time = |lag: Option<Duration>| now.0.checked_sub(lag?.as_nanos() as u64).map(Tick);
+        // A paused process tells nobody its watermarks, and has not noticed a pause of its VM.
+        let time = |lag: Option<Duration>| {
+            let lag = lag.filter(|_| machine.is_running())?;
+            now.0.checked_sub(lag.as_nanos() as u64).map(Tick)
+        };
         Some(Observation {
             node,
             is_up_to_date: Some(topology.epoch) == newest,
@@ -73,8 +79,7 @@ pub(in crate::trial) fn observations_in(
     };
     // The watermarks of a paused virtual machine do not age.
     let running = world.machines.iter().filter(|it| !it.is_frozen());
-    let probes = running.filter_map(|machine| machine.probe());
-    probes.filter_map(sight).collect()
+    running.filter_map(sight).collect()
 }
 
 impl fmt::Display for Observation {

@@ -74,6 +74,8 @@ impl Case<'_> {
             let same = Vec::from_iter(writes.filter(|it| it.bytes() == read.bytes()));
             if let [write] = same[..]
                 && is_refused(&write)
+                // One replica may hold a plain write that was in doubt, until it is ruled out there.
+                && (read.is_at_quorum || write.is_serial() || !write.outcome.status.is_indefinite())
                 && !self.may_return(write, read.returned)
                 && !self.was_undone(write, read)
             {

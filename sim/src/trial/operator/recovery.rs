@@ -13,7 +13,7 @@ use dunlin_node::admin::region_loss::RegionLoss;
 use dunlin_node::admin::{AdminError, Statuses, recovery};
 use dunlin_protocol::phrase::{STOP_NODE, STRANGERS};
 use dunlin_protocol::{
-    Holder, KeyspaceId, NodeId, PartitionId, Replicas, Serial, Stamp, Tick, Version,
+    Holder, KeyspaceId, Member, NodeId, PartitionId, Replicas, Serial, Stamp, Tick, Version,
 };
 
 use super::Operator;
@@ -327,14 +327,17 @@ impl Operator {
             self.stop_strangers();
             self.delete_lost_values().await;
             Box::pin(self.replace_misled()).await;
-            // `recover` leaves a member alone that has never run.
-            let newcomers = journal.topology().newcomers.clone().into_keys();
-            for node in newcomers.filter(|it| {
-                self.world()
-                    .machines
-                    .get(it.0 as usize - 1)
-                    .is_none_or(|it| it.role() == Role::Gone)
-            }) {
+            // `recover` leaves a member alone that has never run. A request that was repeated may
+            // also add a machine again after it has left.
+            let (topology, world) = (journal.topology(), self.world());
+            let is_gone = |member: &&Member| {
+                let machine = world.machines.get(member.id.0 as usize - 1);
+                machine.is_none_or(|it| it.role() == Role::Gone)
+                    || world.candidate(member.id.0 as usize, member.data).address != member.address
+            };
+            let newcomers = topology.newcomers.keys();
+            let newcomers = newcomers.filter_map(|it| topology.member(*it));
+            for node in newcomers.filter(is_gone).map(|it| it.id) {
                 self.say(format!(
                     "removes node {node}, which was lost while it was new"
                 ));

@@ -1,6 +1,7 @@
 //! A client that inserts keys from shortly before the end of the faults until the checks have
 //! passed. Replicas must converge and partitions must move although the writes never stop.
 
+use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -14,6 +15,15 @@ use crate::trial::journal::{Journal, RETRY};
 const OVERLAP: Duration = Duration::from_secs(5);
 /// The time between two batches.
 const EVERY: Duration = Duration::from_millis(250);
+
+fn stem(number: u64) -> String {
+    format!("insert-{number:07}")
+}
+
+/// Returns the range of the keys that have yet to be inserted.
+pub(in crate::trial) fn later_keys(journal: &Journal) -> Range<Vec<u8>> {
+    stem(journal.inserted.get()).into_bytes()..b"insert.".to_vec()
+}
 
 /// Returns how long the plan's `copy_rate` may need for the keys so far: a transfer lists each from
 /// two replicas. Later ones must cost nothing.
@@ -30,9 +40,11 @@ pub(in crate::trial) async fn insert(journal: Rc<Journal>, client: Client, count
     let (key, topology) = (round.hot.start, journal.topology());
     let partition_of = |name: &[u8]| topology.partition_of(journal.keyspace_of(key), name);
     let subject = &journal.plan.keys[key];
-    let names = (0u32..).map(|it| format!("insert-{it:09}"));
-    let mut names =
-        names.filter(|it| partition_of(it.as_bytes()) == partition_of(subject.name.as_bytes()));
+    let partition = partition_of(subject.name.as_bytes());
+    let mut names = (journal.inserted.get()..).filter_map(|number| {
+        let mut names = (0..).map(|it: u32| format!("{}-{it}", stem(number)));
+        names.find(|it| partition_of(it.as_bytes()) == partition)
+    });
     loop {
         let client = client.in_keyspace(&journal.name_of(subject.space));
         let put = |name| client.put(name, "0").consistency(Level::One).timeout(RETRY);

@@ -1,0 +1,123 @@
+//! Repairs, checks and restores on nodes with low limits or bad disks.
+
+use std::time::Duration;
+
+use dunlin_client::{Client, KeyspaceId};
+use dunlin_node::admin::Statuses;
+use dunlin_node::admin::recovery;
+use dunlin_protocol::Version;
+
+use crate::Fault;
+use crate::cluster::{Cluster, Result};
+use crate::machine::settings::Settings;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+fn cluster(nodes: usize, limit: impl FnOnce(&mut Settings)) -> Cluster {
+    let mut settings = Settings::usual(nodes as u8);
+    limit(&mut settings);
+    let cluster = Cluster::new(nodes).replicas(nodes as u8).steady();
+    cluster.settings(vec![settings; nodes]).seeds(0..1)
+}
+
+fn with_small_tables(settings: &mut Settings) {
+    let storage = &mut settings.storage;
+    (storage.memtable_bytes, storage.table_bytes) = (2 << 10, 1 << 10);
+}
+
+/// Writes keys of one partition, one after the other.
+async fn fill(client: &Client, count: usize) -> Result {
+    let topology = client.topology();
+    let partition = |key: &str| topology.partition_of(KeyspaceId::DEFAULT, key.as_bytes());
+    let keys = (0..).map(|it| format!("k{it}"));
+    for key in keys
+        .filter(|it| partition(it) == partition("k"))
+        .take(count)
+    {
+        client.put(key, "value").await?;
+    }
+    Ok(())
+}
+
+#[test]
+fn a_comparison_waits_for_a_replica_that_has_no_room() {
+    cluster(3, |it| it.replica.max_reading = 1).run(async |net| {
+        let client = net.client().await?;
+        for name in ["a", "b", "c", "d"] {
+            client.create_keyspace(name, &[]).await?;
+        }
+        net.inject(Fault::slow_disk(3, 3 * SECOND).lasting(600 * SECOND));
+        let found = client.compare_replicas(None, |_| ()).await?;
+        assert_eq!(found.difference_count, 0);
+        Ok(())
+    });
+}
+
+#[test]
+fn catch_up_does_not_overload_its_replica_again_and_again() {
+    let limit = |it: &mut Settings| {
+        // This version has no blocks, so the keys are installed one by one.
+        (it.program, it.replica.max_waiting) = (Version::REPAIR, 3);
+    };
+    cluster(3, limit).run(async |net| {
+        let client = net.client().await?;
+        net.sleep(5 * SECOND).await;
+        net.crash(3);
+        fill(&client, 300).await?;
+        net.inject(Fault::slow_disk(3, SECOND / 200).lasting(600 * SECOND));
+        net.restart(3);
+        let began = net.elapsed();
+        net.sleep(SECOND).await;
+        client.await_repair(None, None, |_| ()).await?;
+        let took = net.elapsed() - began;
+        assert!(took < 12 * SECOND, "{took:?}");
+        Ok(())
+    });
+}
+
+#[test]
+fn recover_reports_no_success_if_its_node_crashes_during_the_salvage() {
+    cluster(1, with_small_tables).run(async |net| {
+        let (client, machine) = (net.client().await?, net.world().machine(1));
+        fill(&client, 200).await?;
+        let damage = loop {
+            machine.rot();
+            machine.scrub();
+            net.sleep(10 * SECOND).await;
+            let statuses = Statuses::ask(&client, client.status().await?, SECOND).await?;
+            let damage = recovery::assess(&client, &statuses).await?;
+            if !damage.damaged.is_empty() {
+                break damage;
+            }
+        };
+        let ended = recovery::accept_loss_with(&client, &damage, |_| net.crash(1)).await;
+        assert!(ended.is_err_and(|it| it.to_string().contains("has not finished")));
+        Ok(())
+    });
+}
+
+#[cfg(feature = "backups")]
+#[test]
+fn a_restore_does_not_prolong_an_overload() {
+    use dunlin_backup::{Backup, BackupOptions, Restore, RestoreOptions, Store};
+
+    let limit = |it: &mut Settings| {
+        with_small_tables(it);
+        it.storage.stage_bytes = 1;
+    };
+    cluster(1, limit).run(async |net| {
+        let client = net.client().await?;
+        let store = Store::new(std::sync::Arc::new(object_store::memory::InMemory::new()));
+        fill(&client, 300).await?;
+        Box::pin(Backup::new(&client, &store, BackupOptions::default()).once()).await?;
+        let mut options = RestoreOptions::default();
+        (options.keyspaces, options.new_name) = (vec!["default".into()], Some("copy".into()));
+        let plan = Box::pin(Restore::plan(&client, &store, options)).await?;
+        net.inject(Fault::slow_disk(1, SECOND / 200).lasting(600 * SECOND));
+        let began = net.elapsed();
+        Box::pin(plan.run()).await?;
+        let took = net.elapsed() - began;
+        assert!(took < 30 * SECOND, "{took:?}");
+        Ok(())
+    });
+}
