@@ -65,6 +65,12 @@ impl Case<'_> {
         let is_refused = |it: &&OpRecord| {
             it.bytes().is_some() && it.settled() != Status::Ok && !it.settled().is_indefinite()
         };
+        // A client that asks for the outcome itself does so from the start of the write.
+        let was_in_doubt = |write: &OpRecord| {
+            let asked = write.asked.as_ref();
+            write.outcome.status.is_indefinite()
+                || asked.is_some_and(|it| it.since == write.invoked)
+        };
         // Edits make values that a put may have, too.
         let reads = self.key.ops.iter().filter(|it| it.has_read());
         let reads = reads
@@ -75,7 +81,7 @@ impl Case<'_> {
             if let [write] = same[..]
                 && is_refused(&write)
                 // One replica may hold a plain write that was in doubt, until it is ruled out there.
-                && (read.is_at_quorum || write.is_serial() || !write.outcome.status.is_indefinite())
+                && (read.is_at_quorum || write.is_serial() || !was_in_doubt(write))
                 && !self.may_return(write, read.returned)
                 && !self.was_undone(write, read)
             {

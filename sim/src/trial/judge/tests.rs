@@ -407,6 +407,31 @@ fn a_refused_write_returns_only_after_a_retry_and_if_its_key_was_named() {
 }
 
 #[test]
+fn only_a_weak_read_may_show_a_plain_write_that_was_in_doubt_and_is_ruled_out() {
+    for (told, since, is_at_quorum, is_legal) in [
+        (Status::Timeout, 40, false, true),
+        (Status::UnknownKeyspace, 25, false, true),
+        (Status::UnknownKeyspace, 40, false, false),
+        (Status::Timeout, 40, true, false),
+    ] {
+        let asked = Asked {
+            since: at(since),
+            returned: at(41),
+            outcome: Outcome::of(Status::NotApplied),
+            must_succeed: false,
+        };
+        let mut ops = vec![put(25, Level::Quorum), read(30, Some(25))];
+        (ops[0].outcome, ops[0].asked) = (Outcome::of(told), Some(asked));
+        ops[1].is_at_quorum = is_at_quorum;
+        let mut facts = facts(ops);
+        facts.keys[0].losses.push(loss(true, 0));
+        let found = Findings::of(&facts).violations;
+        let is_caught = found.iter().any(|it| RefusalsHold.is_broken_in(&it.what));
+        assert_eq!(is_caught, !is_legal, "{told:?} {since}");
+    }
+}
+
+#[test]
 fn a_loss_of_power_takes_only_plain_writes_that_were_not_synced() {
     for (level, since, broken) in [
         (Level::Quorum, 4, None),
