@@ -65,6 +65,8 @@ pub(super) struct Observed {
     confirmed_since: Tick,
     /// When its clock was first confirmed in this life.
     pub(super) booted_at: Option<Tick>,
+    /// When a life with a confirmed clock last ended.
+    pub(super) stopped_at: Tick,
 }
 
 impl Machine {
@@ -151,6 +153,11 @@ impl Machine {
     /// Returns the last time at which the node was down, or had had no confirmed clock yet.
     pub(crate) fn starting_at(&self) -> Tick {
         self.observed.borrow().booted_at.unwrap_or(self.clock.now())
+    }
+
+    /// Returns when the node last stopped with a confirmed clock.
+    pub(crate) fn stopped_at(&self) -> Tick {
+        self.observed.borrow().stopped_at
     }
 
     /// Returns the last time at which the node was down, or its clock not confirmed.

@@ -426,9 +426,11 @@ impl Machine {
             (repairs, cold_reads, maintenance);
         *self.probe.borrow_mut() = None;
         self.refused.take();
-        self.observed.borrow_mut().is_confirmed = false;
-        self.observed.borrow_mut().has_time = false;
-        self.observed.borrow_mut().booted_at = None;
+        let mut observed = self.observed.borrow_mut();
+        if std::mem::take(&mut observed.is_confirmed) {
+            observed.stopped_at = self.clock.now();
+        }
+        (observed.has_time, observed.booted_at) = (false, None);
         engine
     }
 

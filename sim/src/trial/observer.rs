@@ -113,7 +113,15 @@ fn is_misled(world: &World, node: usize, since: Tick) -> bool {
         let is_taken = machine.starting_at() >= played.began
             || has_other && machine.unconfirmed_at() >= played.began
             || ended.since(played.began) >= ACCEPTS_AFTER;
-        (is_taken && ended + Times::default().max_clock_skew >= since).then_some(node)
+        // A node cannot see that a step which it has saved was corrected while it was down.
+        let is_saved = (played.began..ended).contains(&machine.stopped_at())
+            && machine.starting_at().since(machine.stopped_at()) < ACCEPTS_AFTER;
+        let until = if is_saved {
+            ended.max(machine.starting_at())
+        } else {
+            ended
+        };
+        (is_taken && until + Times::default().max_clock_skew >= since).then_some(node)
     }));
     let Some(topology) = world.machine(node).topology() else {
         return false;
