@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use dunlin_protocol::Canary;
+use dunlin_protocol::{Canary, PartitionId};
 
 use super::block::{Block, BlockCursor};
 use super::cache::{BlockCache, LastRead};
@@ -357,20 +357,19 @@ impl Table {
 
     /// The partitions that a block may have keys of.
     fn affected(&self, number: usize) -> Affected {
-        let first = split_key(self.index.separator(number));
+        let first = split_key(self.index.separator(number)).map(|it| it.partition);
         let last = if number + 1 < self.blocks() {
-            self.index.separator(number + 1)
+            // A check of a partition that begins with the next block would find it intact.
+            split_key(self.index.separator(number + 1)).map(|next| {
+                let begins = next.keyspace.0 == 0 && next.key.is_empty();
+                PartitionId(next.partition.0.saturating_sub(begins.into()))
+            })
         } else {
-            &self.meta.largest
+            split_key(&self.meta.largest).map(|it| it.partition)
         };
-        match (first, split_key(last)) {
-            (Some(first), Some(last)) if first.partition == last.partition => {
-                Affected::Partition(first.partition)
-            }
-            (Some(first), Some(last)) => Affected::Partitions {
-                first: first.partition,
-                last: last.partition,
-            },
+        match (first, last) {
+            (Some(first), Some(last)) if first == last => Affected::Partition(first),
+            (Some(first), Some(last)) => Affected::Partitions { first, last },
             _ => Affected::Everything,
         }
     }

@@ -19,6 +19,7 @@ use crate::key::{KeyRef, Prefix, encode_key, prefix, split_key};
 use crate::log::segment::subtract;
 use crate::place::Place;
 use crate::suspects::Suspects;
+use crate::sync::atomic::Ordering;
 
 /// Bytes of one step of the maintenance that a salvage waits for.
 const SLICE_BYTES: u64 = 1 << 20;
@@ -144,7 +145,21 @@ impl Engine {
                 }
                 Ok(())
             });
-            let (actual, next) = actual.inspect_err(|error| self.note_read_error(error))?;
+            let actual = actual.inspect_err(|error| self.note_read_error(error));
+            // The block's other partitions may be given up only after this salvage.
+            if let Err(ReadError::Damaged(damage)) = &actual
+                && let Some(table) = view
+                    .levels
+                    .tables()
+                    .find(|it| it.id().file_name() == damage.file)
+            {
+                let id = table.id();
+                *self.rot.condemned() = Some(id);
+                self.backlog.is_due.store(true, Ordering::Relaxed);
+                self.maintain_until(|view| view.levels.tables().all(|it| it.id() != id))?;
+                return Ok(false);
+            }
+            let (actual, next) = actual?;
             occupied = next;
             let actual = actual.find(&pair).unwrap_or_default();
             let claimed = claims.get(&pair).copied().unwrap_or_default();

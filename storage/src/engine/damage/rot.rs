@@ -6,6 +6,7 @@ use dunlin_protocol::{KeyspaceId, PartitionId};
 
 use crate::sync::atomic::{AtomicBool, Ordering};
 use crate::sync::{Mutex, MutexGuard};
+use crate::table::TableId;
 
 /// Damaged chunks, and what maintenance has to know of damaged segments.
 #[derive(Default)]
@@ -14,6 +15,8 @@ pub(crate) struct Rot {
     chunks: Mutex<BTreeSet<Vec<u8>>>,
     /// What the owner keeps but does not serve. Never held across I/O or another lock.
     aside: Mutex<BTreeSet<(PartitionId, KeyspaceId)>>,
+    /// A table whose damaged blocks a salvage waits to be dropped.
+    condemned: Mutex<Option<TableId>>,
     has_news: AtomicBool,
     is_in_log: AtomicBool,
 }
@@ -29,6 +32,12 @@ impl Rot {
         self.aside
             .lock()
             .expect("no thread panics while it holds what is set aside")
+    }
+
+    pub(crate) fn condemned(&self) -> MutexGuard<'_, Option<TableId>> {
+        self.condemned
+            .lock()
+            .expect("no thread panics while it holds the condemned table")
     }
 
     pub(super) fn note_segment(&self, is_in_log: bool) {

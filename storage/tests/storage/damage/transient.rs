@@ -214,6 +214,49 @@ fn salvage(engine: &Engine) {
 }
 
 #[test]
+fn a_damaged_block_blames_no_partition_that_a_check_finds_intact() {
+    let disk = MemoryDisk::new();
+    let options = Options {
+        cache_bytes: 0,
+        ..Options::default()
+    };
+    let (engine, _) = Engine::open(Arc::new(disk.clone()), options).expect("opens");
+    let all = Vec::from_iter((0..200).map(PartitionId));
+    for partition in &all {
+        let mut key = key(partition.0, &[7; 100]);
+        key.keyspace = KeyspaceId(0);
+        store(&engine, key, &record(1, [1; 20])).expect("stores");
+    }
+    flush(&engine);
+    engine.check_partitions(&all);
+    maintain(&engine);
+    let table = disk.names().into_iter().find(|it| it.ends_with(".tbl"));
+    disk.flip_bit(&table.expect("a table"), 80);
+    scrub(&engine);
+    let mut suspects = all.clone();
+    suspects.retain(|it| engine.suspect_partitions().contains(*it));
+    assert!((1..all.len()).contains(&suspects.len()), "{suspects:?}");
+    // Each compaction would blame it anew, and so never get to drop the block.
+    assert_eq!(engine.recheck(&suspects).expect("checks"), []);
+}
+
+#[test]
+fn a_salvage_drops_a_damaged_block_although_nothing_is_discarded() {
+    let (disk, engine) = filled();
+    let table = disk.names().into_iter().find(|it| it.ends_with(".tbl"));
+    disk.flip_bit(&table.expect("a table"), 80);
+    let is_done = |_: &usize| {
+        engine.retry_reads();
+        let pairs = [(PARTITION, KeyspaceId::DEFAULT)];
+        engine.salvage(&pairs).unwrap_or(false)
+    };
+    let rounds = (0..30).find(is_done).expect("the salvage ends");
+    assert!(rounds >= 10, "the damage must last first");
+    assert!(engine.suspect_partitions().contains(PARTITION));
+    assert_eq!(verify(&disk).expect("reads").damaged, []);
+}
+
+#[test]
 fn a_salvage_reads_nothing_for_empty_keyspaces() {
     let reads = |keyspaces: u32| {
         let (disk, engine) = filled();

@@ -154,7 +154,15 @@ impl Engine {
 
     /// Whether tables have to be merged, or rewritten without discarded data.
     pub(crate) fn is_compaction_due(&self, view: &View) -> bool {
-        view.discards.is_pending() || self.next_compaction(view).is_some()
+        let condemned = *self.rot.condemned();
+        view.discards.is_pending()
+            || condemned.is_some_and(|id| view.levels.tables().any(|it| it.id() == id))
+            || self.next_compaction(view).is_some()
+    }
+
+    /// Whether a table has to be rewritten, without discarded data or without damaged blocks.
+    fn is_unclean(&self, view: &View, table: &Table) -> bool {
+        view.may_have_discarded(table) || *self.rot.condemned() == Some(table.id())
     }
 
     /// The target length of a level below level 0.
@@ -230,7 +238,7 @@ impl Engine {
         }
         let mut unclean = (0..MAX_LEVELS).filter(|level| {
             let mut tables = levels.level(*level).iter();
-            tables.any(|table| view.may_have_discarded(table))
+            tables.any(|table| self.is_unclean(view, table))
         });
         if let Some(level) = unclean.next() {
             // Tables of deeper levels are rewritten where they are.
@@ -331,7 +339,7 @@ impl Engine {
         let mut deeper = view.levels.0.iter().enumerate().skip(1);
         let unclean = deeper.find_map(|(level, tables)| {
             let mut tables = tables.iter();
-            let table = tables.find(|table| view.may_have_discarded(table))?;
+            let table = tables.find(|table| self.is_unclean(view, table))?;
             Some((level, table.clone()))
         });
         let Some((level, table)) = unclean else {
