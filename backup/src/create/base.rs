@@ -69,7 +69,7 @@ impl Base {
                 read => read?,
             };
             if let Some(manifest) = manifest {
-                if name.scope == scope {
+                if name.scope == scope_in(store, scope) {
                     in_scope = Some(Vec::from_iter(manifest.keyspaces.iter().map(|it| it.id)));
                 }
                 base.take_higher(manifest.keyspaces, name.path());
@@ -177,6 +177,14 @@ impl Base {
             .extend(found.into_iter().map(|saved| (saved.id, saved)));
         self.sources.extend(is_any.then_some(source));
         is_any
+    }
+}
+
+/// Returns a scope as the names of runs show it in this store.
+pub(super) fn scope_in(store: &Store, scope: u32) -> u32 {
+    match scope {
+        RunName::ALL => RunName::ALL,
+        tag => u32::from_le_bytes(store.blind(tag.to_le_bytes())).max(1),
     }
 }
 

@@ -4,7 +4,7 @@ use std::sync::{Arc, PoisonError};
 
 use dunlin_client::{Millis, Stamp};
 
-use super::base::Base;
+use super::base::{Base, scope_in};
 use super::chunks::Chunks;
 use super::merges::Outcome;
 use super::survey::Survey;
@@ -80,10 +80,8 @@ impl Backup {
             (!skipped.is_empty()).then_some(Choice::of(asked))
         };
         let ids = Vec::from_iter(keyspaces.iter().map(|it| it.id));
-        let scope = match part_of.map_or(asked, |choice| RunName::scope_of_part(choice, &ids)) {
-            RunName::ALL => RunName::ALL,
-            tag => u32::from_le_bytes(self.store.blind(tag.to_le_bytes())).max(1),
-        };
+        let scope = part_of.map_or(asked, |choice| RunName::scope_of_part(choice, &ids));
+        let scope = scope_in(&self.store, scope);
         let cluster = survey.topology.cluster;
         Manifest {
             name: RunName {

@@ -1,12 +1,24 @@
 //! What a request does for its session (docs/protocol.md 2.10).
 
 use dunlin_protocol::{
-    Action, Consistency, Key, KeyspaceId, Outcome, RequestOptions, Stamp, Status,
+    Action, Consistency, Key, KeyspaceId, Millis, Outcome, RequestOptions, Stamp, Status, Version,
 };
 
 use super::Draft;
 use crate::attempts::Attempts;
+use crate::client::Client;
 use crate::core::Start;
+
+impl Client {
+    /// Returns the time after which versions in this keyspace delay no write of the session. Unless
+    /// a proposer continues from them, such a write would be lost.
+    pub(crate) fn present_in(&self, keyspace: KeyspaceId) -> Option<Millis> {
+        let names = self.core.names();
+        let continues =
+            names.version() >= Version::RECOVERY && !names.topology.is_serial_off(keyspace);
+        continues.then(|| self.cluster_time()).flatten()
+    }
+}
 
 impl Draft {
     /// Lets the session remember the version of a write, or of a read at its own level. An outcome
@@ -20,9 +32,8 @@ impl Draft {
         let options = || self.client.request_options(self.consistency, key.0, action);
         let counts = is_write || options().consistency == Consistency::Session;
         if is_answer && counts && !version.is_zero() {
-            let now = self.client.cluster_time();
-            let version = version.unless_future(now);
-            match now.filter(|_| is_write) {
+            let version = version.unless_future(self.client.present_in(key.0));
+            match self.client.cluster_time().filter(|_| is_write) {
                 Some(now) => self
                     .client
                     .history()

@@ -155,7 +155,8 @@ impl Pages {
                 Err(error) => Err(error),
             };
             if let (Ok(page), Consistency::Session) = (&page, consistency) {
-                let (now, mut history) = (self.client.cluster_time(), self.client.history());
+                let now = self.client.present_in(self.request.keyspace);
+                let mut history = self.client.history();
                 for entry in &page.entries {
                     let version = entry.version.unless_future(now);
                     history.note_read((self.request.keyspace, &entry.key), version);

@@ -162,12 +162,14 @@ pub async fn accept_loss_with(
 ) -> Result<(), AdminError> {
     boxed(give_up(client, damage)).await?;
     report(Progress::Accepted);
+    let mut salvaging = BTreeSet::from_iter(damage.damaged.keys().copied());
     for _ in 0..MAX_SALVAGES {
-        let Some(more) = boxed(await_copies(client, damage)).await? else {
+        let Some(more) = boxed(await_copies(client, damage, &mut salvaging)).await? else {
             return Ok(());
         };
         report(Progress::MoreDamage(&more));
         boxed(give_up(client, &more)).await?;
+        salvaging.extend(more.damaged.keys());
     }
     Err(still_damaged())
 }
@@ -180,11 +182,14 @@ fn still_damaged() -> AdminError {
 
 /// Waits for the salvages, and a while for the copies that depend on every survivor. Both read data
 /// that may prove damaged. Returns such damage if it cannot heal.
-async fn await_copies(client: &Client, damage: &Damage) -> Result<Option<Damage>, AdminError> {
+async fn await_copies(
+    client: &Client,
+    damage: &Damage,
+    salvaging: &mut BTreeSet<NodeId>,
+) -> Result<Option<Damage>, AdminError> {
     let (mut until, mut was_stuck, mut had) = (Instant::now() + CHANGE_TIMEOUT, false, 0);
     let is_fragile =
         |it: &Replicas| it.relies_on_followers() || it.new.is_some() && it.old.len() < 2;
-    let mut salvaging = BTreeSet::from_iter(damage.damaged.keys().copied());
     loop {
         // A member that does not answer is no reason to fail, unless a crash may end its salvage.
         let (mut is_stuck, mut tasks) = (false, 0);

@@ -326,6 +326,7 @@ impl Draft {
             .former_holders(self.client.keyspace())
             .map(|it| it.keyspace);
         let is_session = terms.options.consistency == Consistency::Session;
+        let present = self.client.present_in(terms.keyspace);
         let mut history = self.client.history();
         for keyspace in former.chain([terms.keyspace]) {
             for (item, ItemAttempt { result, op_id, .. }) in items.iter().zip(results) {
@@ -336,7 +337,7 @@ impl Draft {
                     }
                     (BatchResult::Written, None) => history.note_read(key, *op_id),
                     (BatchResult::Read { version, .. }, _) if is_session && !version.is_zero() => {
-                        history.note_read(key, version.unless_future(now))
+                        history.note_read(key, version.unless_future(present))
                     }
                     _ => {}
                 }

@@ -251,7 +251,7 @@ impl CatchUp {
             };
             // A list of changes may have waited long for its turn.
             let behind_since = match since {
-                Some(_) => self.connected_at.get(&peer).copied(),
+                Some(_) => self.connected_at.get(&peer).copied().max(cursor.covered),
                 None => cursor.differs_since,
             };
             let wanted_at = behind_since.unwrap_or(cx.now.tick).max(cursor.retry_at);
