@@ -20,7 +20,6 @@ mod stopwatch;
 use std::cell::{Cell, RefCell, RefMut};
 use std::future::{Future, pending, poll_fn};
 use std::net::SocketAddr;
-use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Poll;
@@ -120,7 +119,7 @@ struct Earlier {
     repairs: u64,
     cold_reads: u64,
     maintenance: Maintenance,
-    power_losses: Vec<Range<Tick>>,
+    power_losses: Vec<Tick>,
     /// When a process ended whose writes no later one has synced.
     killed_at: Option<Tick>,
     /// Events that should never happen to a node.
@@ -444,7 +443,7 @@ impl Machine {
         let stopped = *earlier.killed_at.get_or_insert(now);
         if hardware.crash() {
             earlier.killed_at = None;
-            earlier.power_losses.push(stopped..now);
+            earlier.power_losses.push(stopped);
         }
     }
 
@@ -576,8 +575,8 @@ impl Machine {
         self.earlier.borrow().cold_reads + now
     }
 
-    /// Returns for each loss of power when the node stopped syncing, and when the power failed.
-    pub(crate) fn power_losses(&self) -> Vec<Range<Tick>> {
+    /// Returns for each loss of power when the node stopped syncing.
+    pub(crate) fn power_losses(&self) -> Vec<Tick> {
         self.earlier.borrow().power_losses.clone()
     }
 

@@ -180,7 +180,7 @@ pub(super) fn gather(journal: &Journal) -> Facts {
             let losses = world.machine(node).power_losses().into_iter();
             facts
                 .unsynced
-                .extend(losses.map(|it| unsynced_since(world, node, it.start, interval)..it.end));
+                .extend(losses.map(|at| unsynced_since(world, node, at, interval)..at));
         }
     }
     facts

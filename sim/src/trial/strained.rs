@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use dunlin_client::{Client, KeyspaceId};
+use dunlin_client::{Client, KeyspaceId, NodeId};
 use dunlin_node::admin::Statuses;
 use dunlin_node::admin::recovery;
 use dunlin_protocol::Version;
 
 use crate::Fault;
-use crate::cluster::{Cluster, Result};
+use crate::cluster::{Cluster, Net, Result};
 use crate::machine::settings::Settings;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -37,6 +37,22 @@ async fn fill(client: &Client, count: usize) -> Result {
         client.put(key, "value").await?;
     }
     Ok(())
+}
+
+/// Flips bits on all disks until some replicas cannot heal.
+async fn damage_all(net: &Net, client: &Client) -> Result<recovery::Damage> {
+    loop {
+        for machine in &net.world().machines {
+            machine.rot();
+            machine.scrub();
+        }
+        net.sleep(10 * SECOND).await;
+        let statuses = Statuses::ask(client, client.status().await?, SECOND).await?;
+        let damage = recovery::assess(client, &statuses).await?;
+        if !damage.damaged.is_empty() {
+            return Ok(damage);
+        }
+    }
 }
 
 #[test]
@@ -78,20 +94,32 @@ fn catch_up_does_not_overload_its_replica_again_and_again() {
 #[test]
 fn recover_reports_no_success_if_its_node_crashes_during_the_salvage() {
     cluster(1, with_small_tables).run(async |net| {
-        let (client, machine) = (net.client().await?, net.world().machine(1));
+        let client = net.client().await?;
         fill(&client, 200).await?;
-        let damage = loop {
-            machine.rot();
-            machine.scrub();
-            net.sleep(10 * SECOND).await;
-            let statuses = Statuses::ask(&client, client.status().await?, SECOND).await?;
-            let damage = recovery::assess(&client, &statuses).await?;
-            if !damage.damaged.is_empty() {
-                break damage;
-            }
-        };
+        let damage = damage_all(&net, &client).await?;
         let ended = recovery::accept_loss_with(&client, &damage, |_| net.crash(1)).await;
         assert!(ended.is_err_and(|it| it.to_string().contains("has not finished")));
+        Ok(())
+    });
+}
+
+#[test]
+fn a_node_that_is_lost_during_a_salvage_can_be_given_up() {
+    cluster(2, with_small_tables).run(async |net| {
+        let client = net.client().await?;
+        fill(&client, 200).await?;
+        let damage = damage_all(&net, &client).await?;
+        let crash = |_: recovery::Progress<'_>| net.world().machine(2).lose();
+        assert!(
+            recovery::accept_loss_with(&client, &damage, crash)
+                .await
+                .is_err()
+        );
+        let seen = client.status_of(NodeId(1), SECOND).await?;
+        let damage =
+            recovery::assess(&client, &Statuses::ask(&client, seen, SECOND).await?).await?;
+        recovery::accept_loss(&client, &damage).await?;
+        net.world().whole().await;
         Ok(())
     });
 }

@@ -80,9 +80,10 @@ impl Case<'_> {
             return losses.any(|it| self.takes(it, write, by));
         }
         // A write below a quorum loses to any serial record, and goes with its replicas.
+        // A snapshot has it, but that does not show that all replicas do.
         let vouched = losses
             .clone()
-            .find(|it| self.is_vouched(write, it.complete));
+            .find(|it| !it.is_rollback() && self.is_vouched(write, it.complete));
         !self.is_plain()
             || self.has_moved(write, vouched.map_or(by, |it| it.time.start))
             || losses.any(|it| !self.is_vouched(write, it.complete))
