@@ -485,7 +485,11 @@ impl Client {
         nodes: Vec<NodeId>,
         timeout: Duration,
     ) -> Result<Outcome, Error> {
-        match self.core.ask(&request, nodes, timeout).await?.body {
+        let asked = self.core.ask(&request, nodes, timeout).await;
+        match asked
+            .inspect_err(|it| self.core.suspect_replacement(it))?
+            .body
+        {
             ReplyBody::Outcome(outcome) if outcome.status == Status::Ok => Ok(outcome),
             ReplyBody::Outcome(outcome) if outcome.status.is_indefinite() => {
                 Err(Error::of_change(outcome))
@@ -536,7 +540,8 @@ impl Client {
         let reply = self
             .core
             .ask(&ClientRequest::Status, nodes, timeout)
-            .await?;
+            .await
+            .inspect_err(|it| self.core.suspect_replacement(it))?;
         match reply.body {
             ReplyBody::Status {
                 cluster,

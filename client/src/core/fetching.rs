@@ -5,7 +5,7 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use dunlin_protocol::message::{ClientRequest, Hello, ReplyBody};
-use dunlin_protocol::{Epoch, Level, NodeId, Status, Tick, Topology};
+use dunlin_protocol::{Epoch, Level, Member, NodeId, Status, Tick, Topology};
 use tokio::task::JoinSet;
 
 use super::{ANSWER_TIMEOUT, Core, Names, Purpose, decode_topology};
@@ -220,6 +220,15 @@ impl Core {
             }
             core.searching.store(false, Ordering::Release);
         }));
+    }
+
+    /// Lets the next request succeed if this one failed because all known members were replaced.
+    /// Only the contact points can tell that.
+    pub(crate) fn suspect_replacement(self: &Arc<Self>, error: &Error) {
+        let is_connected = |it: &Member| self.pool.live(it.id).is_some();
+        if error.status() == Status::Connect && !self.topology().members.iter().any(is_connected) {
+            self.refresh_in_background();
+        }
     }
 
     pub(super) fn refresh_in_background(self: &Arc<Self>) {

@@ -131,7 +131,7 @@ impl Pages {
                 Kind::Count(_) => core.ask(&request, nodes, timeout).await,
                 Kind::Unsorted | Kind::Sorted(_) => core.ask_page(&request, nodes, timeout).await,
             };
-            let reply = match reply {
+            let reply = match reply.inspect_err(|it| core.suspect_replacement(it)) {
                 Ok(reply) => {
                     let checked = self.check_name(reply.epoch, needs_name, deadline).await;
                     checked.map(|()| reply)

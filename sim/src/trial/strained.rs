@@ -124,6 +124,36 @@ fn a_node_that_is_lost_during_a_salvage_can_be_given_up() {
     });
 }
 
+#[test]
+fn an_idle_client_finds_a_cluster_whose_members_were_all_replaced() {
+    let cluster = Cluster::new(1).spares(1).steady().seeds(0..1);
+    cluster.run(async |net| {
+        let spare = net.world().addresses[1].to_string();
+        let mut clients = Vec::new();
+        for _ in 0..5 {
+            let add = |it: &mut dunlin_client::Options| it.contact_points.push(spare.clone());
+            clients.push(net.client_with(add).await?);
+        }
+        net.exchange_node(1).await;
+        net.sleep(10 * SECOND).await;
+        let mut stuck = Vec::from_iter(0..clients.len());
+        for _ in 0..4 {
+            for (number, it) in clients.iter().enumerate() {
+                let works = match number {
+                    0 => it.create_keyspace("new", &[]).await.is_ok(),
+                    1 => it.status().await.is_ok(),
+                    2 => it.scan().next().await.transpose().is_ok(),
+                    3 => it.write_many([it.put("key", 1)]).await[0].is_ok(),
+                    _ => it.get("key").await.is_ok(),
+                };
+                stuck.retain(|it| *it != number || !works);
+            }
+        }
+        assert!(stuck.is_empty(), "{stuck:?}");
+        Ok(())
+    });
+}
+
 #[cfg(feature = "backups")]
 #[test]
 fn a_restore_does_not_prolong_an_overload() {
