@@ -52,6 +52,8 @@ pub(in crate::trial) struct Asked {
     pub(in crate::trial) returned: Tick,
     pub(in crate::trial) outcome: Outcome,
     pub(in crate::trial) must_succeed: bool,
+    /// Whether the write was sent again under its id, instead of a query.
+    pub(in crate::trial) is_repeated: bool,
 }
 
 impl OpRecord {

@@ -70,11 +70,12 @@ impl Case<'_> {
     }
 
     fn events(self) -> Vec<Event> {
-        let events = self
-            .key
-            .ops
-            .iter()
-            .flat_map(|it| [Some(self.event_of(it)), query_of(it)]);
+        let events = self.key.ops.iter().flat_map(|it| {
+            [
+                Some(self.event_of(it)),
+                self.repetition_of(it).or(query_of(it)),
+            ]
+        });
         let mut events = Vec::from_iter(events.flatten());
         events.sort_by_key(|event| (event.invoked_at, event.client));
         for unnamed in 0..events.len() {
@@ -88,6 +89,18 @@ impl Case<'_> {
         );
         self.forgive_unsynced(&mut events);
         events
+    }
+
+    /// A write that is sent again after a loss has undone it may take effect anew.
+    fn repetition_of(self, op: &OpRecord) -> Option<Event> {
+        let asked = op.asked.as_ref().filter(|it| it.is_repeated)?;
+        let mut losses = self.key.losses.iter().filter(|it| it.has_quorum);
+        let loss = losses.find(|it| op.returned < it.time.end && it.time.start < asked.returned)?;
+        Some(Event {
+            invoked_at: asked.since.max(loss.time.start).0,
+            returned: Some((asked.returned.0, Ending::Unknown)),
+            ..self.event_of(op)
+        })
     }
 
     fn event_of(self, op: &OpRecord) -> Event {

@@ -419,6 +419,7 @@ fn only_a_weak_read_may_show_a_plain_write_that_was_in_doubt_and_is_ruled_out() 
             returned: at(41),
             outcome: Outcome::of(Status::NotApplied),
             must_succeed: false,
+            is_repeated: false,
         };
         let mut ops = vec![put(25, Level::Quorum), read(30, Some(25))];
         (ops[0].outcome, ops[0].asked) = (Outcome::of(told), Some(asked));
@@ -480,6 +481,7 @@ fn an_id_is_ahead_only_while_a_pause_keeps_the_time_behind() {
             returned: at(second),
             outcome: Outcome::of(Status::ClockSkew),
             must_succeed: true,
+            is_repeated: false,
         };
         let mut facts = facts(vec![OpRecord {
             outcome: Outcome::of(Status::Timeout),
@@ -504,6 +506,7 @@ fn pauses_add_up_only_if_the_clocks_were_not_corrected_between_them() {
             returned: at(27),
             outcome: Outcome::of(Status::ClockSkew),
             must_succeed: true,
+            is_repeated: false,
         };
         let mut facts = facts(vec![OpRecord {
             outcome: Outcome::of(Status::Timeout),
@@ -545,6 +548,7 @@ fn a_retry_may_time_out_only_if_its_id_expires_meanwhile() {
             returned: at(second + 3),
             outcome: Outcome::of(Status::Timeout),
             must_succeed: true,
+            is_repeated: false,
         };
         let write = OpRecord {
             outcome: Outcome::of(Status::Timeout),

@@ -51,6 +51,7 @@ impl User {
                             returned: time.1,
                             outcome,
                             must_succeed: false,
+                            is_repeated: false,
                         });
                     }
                     Some(op) if outcome.status == Status::Ok => op.outcome = outcome,

@@ -347,6 +347,7 @@ impl User {
                     returned,
                     outcome,
                     must_succeed: false,
+                    is_repeated: false,
                 }),
             );
             self.check_not_applied(&op);
@@ -378,8 +379,9 @@ impl User {
     /// Finds out whether a write was applied. A crowd asks until it is told, and others once.
     async fn resolve(&mut self, mut op: OpRecord) {
         let since = self.journal.stamp();
+        let mut is_repeated = false;
         let outcome = loop {
-            let outcome = Box::pin(self.ask(&op)).await;
+            let outcome = Box::pin(self.ask(&op, &mut is_repeated)).await;
             if is_told(outcome.status)
                 || !self.journal.plan.is_crowded()
                 || !self.journal.is_busy.get()
@@ -404,17 +406,19 @@ impl User {
             returned,
             outcome,
             must_succeed,
+            is_repeated,
         });
         self.note(op);
     }
 
     /// Asks the cluster what became of a write, or sends it again under its id. Both tell whether
     /// it was applied, and neither applies it twice.
-    async fn ask(&mut self, op: &OpRecord) -> Outcome {
+    async fn ask(&mut self, op: &OpRecord, is_repeated: &mut bool) -> Outcome {
         let (client, timeout) = (self.client_of(op.intent.key), self.timeout() * 2);
         let key = &self.journal.plan.keys[op.intent.key].name;
         // A local level may no longer be allowed.
         if self.random.chance(0.5) && !op.intent.level.is_local() {
+            *is_repeated = true;
             let Ended { outcome, .. } = call(&client, key, &op.intent, op.op_id, timeout).await;
             // A write that was refused under its id never takes effect.
             return match outcome.status {
