@@ -92,6 +92,22 @@ fn catch_up_does_not_overload_its_replica_again_and_again() {
 }
 
 #[test]
+fn a_transfer_does_not_overload_its_replica_again_and_again() {
+    let mut settings = Settings::usual(1);
+    (settings.program, settings.replica.max_waiting) = (Version::REPAIR, 3);
+    let cluster = Cluster::new(1).steady().seeds(0..1);
+    cluster.settings(vec![settings; 2]).run(async |net| {
+        let client = net.client().await?;
+        fill(&client, 300).await?;
+        let began = net.elapsed();
+        net.exchange_node(1).await;
+        let took = net.elapsed() - began;
+        assert!(took < 30 * SECOND, "{took:?}");
+        Ok(())
+    });
+}
+
+#[test]
 fn recover_reports_no_success_if_its_node_crashes_during_the_salvage() {
     cluster(1, with_small_tables).run(async |net| {
         let client = net.client().await?;

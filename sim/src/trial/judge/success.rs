@@ -80,7 +80,7 @@ impl Case<'_> {
             let same = Vec::from_iter(writes.filter(|it| it.bytes() == read.bytes()));
             if let [write] = same[..]
                 && is_refused(&write)
-                // One replica may hold a plain write that was in doubt, until it is ruled out there.
+                // One replica may hold a plain write in doubt, until it is ruled out there.
                 && (read.is_at_quorum || write.is_serial() || !was_in_doubt(write))
                 && !self.may_return(write, read.returned)
                 && !self.was_undone(write, read)

@@ -25,10 +25,11 @@ pub(in crate::trial) fn later_keys(journal: &Journal) -> Range<Vec<u8>> {
     stem(journal.inserted.get()).into_bytes()..b"insert.".to_vec()
 }
 
-/// Returns how long the plan's `copy_rate` may need for the keys so far: a transfer lists each from
-/// two replicas. Later ones must cost nothing.
+/// Returns how long the plan's `copy_rate` may need for the keys so far: a transfer may list each
+/// from all members. Later ones must cost nothing.
 pub(in crate::trial) fn time_to_copy(journal: &Journal) -> Duration {
-    let bytes = journal.inserted.get() * 2 * LISTED_KEY_BYTES;
+    let sources = journal.net.world().members().len().max(3) as u64;
+    let bytes = journal.inserted.get() * sources * LISTED_KEY_BYTES * 5 / 4;
     Duration::from_secs(bytes.checked_div(journal.plan.copy_rate).unwrap_or(0))
 }
 

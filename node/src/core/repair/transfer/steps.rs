@@ -346,6 +346,12 @@ impl Transfers {
                 );
                 Mark::KeyCopied.meet();
                 flight.copy.take_stored(&key, is_stored);
+                // There is room for one more. At the timer, most would be refused together again.
+                let is_install = |it: &CopyEffect| matches!(it, CopyEffect::Install { .. });
+                let next = flight.paused.iter().position(is_install);
+                if let Some(next) = next.map(|at| flight.paused.remove(at)) {
+                    self.carry_out(number, next, cx);
+                }
                 self.release_key(number, &key, cx);
             }
             // Nobody may have the chunks any more. A proposer finds what the key holds now.
