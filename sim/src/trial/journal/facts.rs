@@ -121,7 +121,7 @@ pub(in crate::trial) struct Loss {
     pub(in crate::trial) kept: Vec<Stamp>,
     /// Whether the command said that a refused write to the key may take effect.
     pub(in crate::trial) is_undecided: bool,
-    /// Whether another region has kept all its replicas.
+    /// Whether another region has kept all its replicas, and is not still copying them.
     pub(in crate::trial) spares_a_region: bool,
 }
 

@@ -244,7 +244,8 @@ impl Operator {
                 has_quorum: is_old || is_harmed && (has_rot || told.is_some_and(has_quorum)),
                 fresh: vouched(told.and_then(|it| it.fresh_millis)),
                 complete: vouched(told.and_then(|it| it.complete_millis)),
-                spares_a_region: nodes.iter().any(|it| !regions.contains(&region_of(it))),
+                spares_a_region: (placements.iter().flat_map(|it| it.voters()))
+                    .any(|it| !regions.contains(&region_of(&it.node))),
                 regions,
             });
         }
