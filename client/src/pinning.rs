@@ -161,9 +161,9 @@ impl Client {
     pub(crate) async fn check_id(&self, id: KeyspaceId, timeout: Duration) -> Result<(), Error> {
         self.core.compare_after_reconnect(Some(id), timeout).await?;
         let names = self.core.names();
-        let had_name = || match names.has_history() {
-            true => names.former(self.keyspace(), id).is_some(),
-            false => names.was_renamed(id),
+        let had_name = || {
+            names.former(self.keyspace(), id).is_some()
+                || !names.has_history() && names.was_renamed(id)
         };
         match names.topology.keyspace(id) {
             Some(it) if it.name != self.keyspace() && !had_name() => {

@@ -49,10 +49,11 @@ pub(super) async fn invite(
     };
     let (plan, purpose, question) = match gone {
         None => {
-            let site = match yes {
+            let site = if yes {
                 // Scripts may rely on the unnamed region.
-                true => plan::within_or_warn(site, &topology),
-                false => site.within(&topology)?,
+                plan::within_or_warn(site, &topology)
+            } else {
+                site.within(&topology)?
             };
             let plan = Plan::of_machine(&topology, &site, nodes, None, &statuses)?;
             (plan, Purpose::Join(site), format!("Invite {new}"))

@@ -141,9 +141,10 @@ impl Node {
         let topology = self.gossip.placement().topology();
         let name = |id| topology.keyspace(id).map_or("system", |it| &it.name);
         let names = BTreeSet::from_iter(keys.iter().map(|it| name(it.0).to_owned()));
-        let advice = match has_successors(self.gossip.placement()) {
-            true => "",
-            false => ". They may block writes and rebalancing until `dunlin upgrade finish`",
+        let advice = if has_successors(self.gossip.placement()) {
+            ""
+        } else {
+            ". They may block writes and rebalancing until `dunlin upgrade finish`"
         };
         Some(format!(
             "a wrong clock has left future ballots or timestamps, up to {} ahead, on {}{} of its keys in {}. Its log names \
