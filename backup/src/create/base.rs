@@ -96,7 +96,7 @@ impl Base {
             }
             claims.push((name, claim));
         }
-        // The first run of another job's keyspace completes no full run of this one.
+        // Another job's full read of a new keyspace must not count as this job's full run.
         let is_in_scope = |it: &&Saved| in_scope.as_ref().is_none_or(|ids| ids.contains(&it.id));
         let origins = base.keyspaces.values().filter(is_in_scope);
         let last_full = origins.map(|saved| saved.origin).max();

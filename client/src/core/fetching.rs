@@ -222,8 +222,8 @@ impl Core {
         }));
     }
 
-    /// Lets the next request succeed if this one failed because all known members were replaced.
-    /// Only the contact points can tell that.
+    /// Refreshes the topology in the background if no known member is reachable. They may all have
+    /// been replaced, and the refresh falls back to the contact points.
     pub(crate) fn suspect_replacement(self: &Arc<Self>, error: &Error) {
         let is_connected = |it: &Member| self.pool.live(it.id).is_some();
         if error.status() == Status::Connect && !self.topology().members.iter().any(is_connected) {

@@ -10,8 +10,8 @@ use crate::client::Client;
 use crate::core::Start;
 
 impl Client {
-    /// Returns the time after which versions in this keyspace delay no write of the session. Unless
-    /// a proposer continues from them, such a write would be lost.
+    /// Returns the cluster time if this keyspace's keys continue from future versions. Otherwise a
+    /// write must wait for such a version, or it would be lost.
     pub(crate) fn present_in(&self, keyspace: KeyspaceId) -> Option<Millis> {
         let names = self.core.names();
         let continues =

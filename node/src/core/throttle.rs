@@ -43,7 +43,7 @@ pub(crate) fn without_recent(
     (cost - cost * recent / usize::max(all, 1)).max(cost.min(1))
 }
 
-/// What was spent of a rate, as times.
+/// The time that earlier requests and replies have used up under a rate limit.
 #[derive(Clone, Copy, Default)]
 struct Debt {
     /// When the replies so far are paid for. Pauses alone are inexact if their sizes vary.

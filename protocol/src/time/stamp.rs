@@ -103,8 +103,8 @@ impl Stamp {
         Self::from_hlc(self.hlc().saturating_add(1), SUCCESSOR_ORIGIN | hash >> 32)
     }
 
-    /// Returns this version if a clock may show it at `now`, and otherwise a successor just below
-    /// it. A session can require that of its reads, while its writes do not wait for that time.
+    /// Replaces a future version with a successor just below it, and returns others unchanged. A
+    /// session's reads then still need that version, but its writes do not wait for its time.
     #[doc(hidden)]
     pub fn unless_future(self, now: Option<Millis>) -> Self {
         match now.map(|now| now + LARGEST_CLOCK_ERROR) {

@@ -359,7 +359,7 @@ impl Table {
     fn affected(&self, number: usize) -> Affected {
         let first = split_key(self.index.separator(number)).map(|it| it.partition);
         let last = if number + 1 < self.blocks() {
-            // A check of a partition that begins with the next block would find it intact.
+            // A partition that begins with the next block has no key in this one.
             split_key(self.index.separator(number + 1)).map(|next| {
                 let begins = next.keyspace.0 == 0 && next.key.is_empty();
                 PartitionId(next.partition.0.saturating_sub(begins.into()))

@@ -15,7 +15,7 @@ pub(crate) struct Rot {
     chunks: Mutex<BTreeSet<Vec<u8>>>,
     /// What the owner keeps but does not serve. Never held across I/O or another lock.
     aside: Mutex<BTreeSet<(PartitionId, KeyspaceId)>>,
-    /// A table whose damaged blocks a salvage waits to be dropped.
+    /// A table that must be compacted, because its damaged blocks hold up a salvage.
     condemned: Mutex<Option<TableId>>,
     has_news: AtomicBool,
     is_in_log: AtomicBool,

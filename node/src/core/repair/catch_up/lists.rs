@@ -249,7 +249,7 @@ impl CatchUp {
                 (Reason::Rest, _) => continue,
                 (Reason::Short | Reason::Long, _) => cursor.cut,
             };
-            // A list of changes may have waited long for its turn.
+            // Count from when the cursor fell behind, since the list may have waited for its turn.
             let behind_since = match since {
                 Some(_) => self.connected_at.get(&peer).copied().max(cursor.covered),
                 None => cursor.differs_since,
