@@ -1,17 +1,14 @@
 //! Requests of the change feed: each goes to one node, which may hold it for long.
 
-use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_protocol::message::{AskFeed, ClientRequest, FeedReply, ReplyBody, Witness};
 use dunlin_protocol::{Epoch, NodeId, Status, Topology, Version};
-use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::{Core, Names, Purpose, decode_topology};
 use crate::error::{Error, ProtocolError};
-use crate::task::boxed;
 
 /// A request of the change feed to one node.
 pub(crate) struct FeedRequest {
@@ -96,45 +93,6 @@ impl Core {
             Ok(topology) if topology.epoch >= epoch => Ok(()),
             _ => self.refresh_from(node).await,
         }
-    }
-
-    /// Gives up a topology that a rollback has undone. A single node may only lag, so the client
-    /// takes the newest topology of a majority.
-    pub(crate) async fn reload_topology(self: &Arc<Self>) -> Result<(), Error> {
-        let own = self.topology();
-        let mut answers = JoinSet::new();
-        for node in own.members.iter().map(|it| it.id) {
-            let core = self.clone();
-            answers.spawn(boxed(async move { core.topology_of(node, Epoch(0)).await }));
-        }
-        let (mut newest, mut count) = (None::<Names>, 0);
-        while let Some(answer) = answers.join_next().await {
-            let Ok(Ok(Some(found))) = answer else {
-                continue;
-            };
-            if found.topology.is_foreign_to(&own) {
-                continue;
-            }
-            if found.topology.epoch > own.epoch || found.topology == own {
-                self.adopt(found);
-                return Ok(());
-            }
-            count += 1;
-            newest = newest
-                .into_iter()
-                .chain([found])
-                .max_by_key(|it| it.topology.epoch);
-            if let Some(newest) = newest.take_if(|it| count > it.topology.members.len() / 2) {
-                let mut names = self.names.lock().unwrap_or_else(PoisonError::into_inner);
-                if Arc::ptr_eq(&names.topology, &own) {
-                    self.heard.store(newest.topology.epoch.0, Ordering::Relaxed);
-                    *names = Arc::new(newest);
-                }
-                return Ok(());
-            }
-        }
-        let why = "a node went back to an earlier state, and no majority of the members answers";
-        Err(Error::refused(Status::Unavailable, why))
     }
 
     /// Returns whether a node is a member, and has not failed to answer recently.

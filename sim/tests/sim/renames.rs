@@ -334,3 +334,24 @@ fn after_a_rollback_a_drop_does_not_go_by_an_undone_id() {
         Ok(())
     });
 }
+
+#[test]
+fn after_a_rollback_a_client_asks_the_members_that_joined_since() {
+    let cluster = Cluster::new(1).spares(1).faults(Faults::none());
+    cluster.seeds(0..1).run(async |net| {
+        let (client, snapshot) = (net.client().await?, net.files(1));
+        for number in 0..10 {
+            let name = format!("undone-{number}");
+            client.create_keyspace(&name, &[]).await?;
+        }
+        net.crash(1);
+        net.sleep(10 * SECOND).await;
+        net.replace_files(1, &snapshot);
+        net.healed().await;
+        net.add_node().await?;
+        net.client().await?.create_keyspace("orders", &[]).await?;
+        client.reload_topology().await?;
+        client.drop_keyspace("orders").await?;
+        Ok(())
+    });
+}
