@@ -12,7 +12,7 @@ use crate::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 pub(crate) struct Suspicion {
     suspects: RwLock<Arc<Suspects>>,
     is_unmarked: AtomicBool,
-    /// Number of rounds of retries on a readable disk since the last new suspect.
+    /// Number of rounds of retries on a readable disk since the last new suspect or block.
     pub(crate) rounds: AtomicU64,
 }
 

@@ -22,7 +22,9 @@ impl Engine {
 
     /// Whether [`retry_reads`](Self::retry_reads) has something to do. Cheap.
     pub fn wants_retries(&self) -> bool {
-        self.open_files.has_failed_reads() || !self.suspect_partitions().is_empty()
+        self.open_files.has_failed_reads()
+            || !self.suspect_partitions().is_empty()
+            || !self.rot.awaited().is_empty()
     }
 
     /// Returns a file whose reads keep failing, and that does not count as damaged so far. Cheap.
@@ -39,6 +41,9 @@ impl Engine {
         } else {
             self.suspicion.rounds.store(0, Ordering::Relaxed)
         }
+        let levels = self.view().levels.clone();
+        let exists = |file: &str| levels.tables().any(|it| it.id().file_name() == file);
+        self.rot.awaited().retain(|(file, _)| exists(file));
         for file in self.open_files.retry_reads(is_readable) {
             if let Some(segment) = self.segment_named(&file) {
                 // After an error, the collection of the segment finds them.
@@ -63,6 +68,21 @@ impl Engine {
         is_readable(&*self.disk)
     }
 
+    /// Whether all these blocks have been damaged for long enough. A new one restarts the wait, even
+    /// if its partitions have long been suspect.
+    fn has_lasted(&self, damaged: &[Damage]) -> bool {
+        if !self.open_files.has_retries() {
+            return true;
+        }
+        let mut awaited = self.rot.awaited();
+        for damage in damaged {
+            if awaited.insert((damage.file.clone(), damage.offset)) {
+                self.suspicion.rounds.store(0, Ordering::Relaxed);
+            }
+        }
+        self.suspicion.rounds.load(Ordering::Relaxed) >= ROUNDS_BEFORE_DROP
+    }
+
     /// Records durably what a compaction has skipped, before its tables replace the damaged ones.
     /// Fails unless the damage is confirmed.
     pub(in crate::engine) fn mark_lost(&self, skipped: &PassedOver) -> Result<(), WriteError> {
@@ -72,12 +92,14 @@ impl Engine {
         };
         self.note_damage(&damaged);
         let (view, mut lost) = (self.view(), Suspects::default());
+        let mut affected = Suspects::default();
         for damage in &damaged {
             add_suspects(&mut lost, damage, &view.discards);
+            affected.add(damage.affected);
         }
-        let is_recent = !lost.is_empty()
-            && self.open_files.has_retries()
-            && self.suspicion.rounds.load(Ordering::Relaxed) < ROUNDS_BEFORE_DROP;
+        // What is set aside may yet be salvaged.
+        let is_aside = self.rot.aside().iter().any(|it| affected.contains(it.0));
+        let is_recent = (!lost.is_empty() || is_aside) && !self.has_lasted(&damaged);
         let is_intact = |damage: &Damage| {
             let table = view
                 .levels

@@ -17,9 +17,10 @@ use crate::index::indexed::Indexed;
 use crate::index::view::View;
 use crate::key::{KeyRef, Prefix, encode_key, prefix, split_key};
 use crate::log::segment::subtract;
-use crate::place::Place;
+use crate::place::{Place, table_of_file};
 use crate::suspects::Suspects;
 use crate::sync::atomic::Ordering;
+use crate::table::TableId;
 
 /// Bytes of one step of the maintenance that a salvage waits for.
 const SLICE_BYTES: u64 = 1 << 20;
@@ -148,12 +149,9 @@ impl Engine {
             let actual = actual.inspect_err(|error| self.note_read_error(error));
             // The block's other partitions may be given up only after this salvage.
             if let Err(ReadError::Damaged(damage)) = &actual
-                && let Some(table) = view
-                    .levels
-                    .tables()
-                    .find(|it| it.id().file_name() == damage.file)
+                && let Some(id) = table_of_file(&damage.file).map(TableId)
             {
-                let id = table.id();
+                drop(view);
                 *self.rot.condemned() = Some(id);
                 self.backlog.is_due.store(true, Ordering::Relaxed);
                 self.maintain_until(|view| view.levels.tables().all(|it| it.id() != id))?;

@@ -17,6 +17,8 @@ pub(crate) struct Rot {
     aside: Mutex<BTreeSet<(PartitionId, KeyspaceId)>>,
     /// A table that must be compacted, because its damaged blocks hold up a salvage.
     condemned: Mutex<Option<TableId>>,
+    /// The files and offsets of damaged blocks that a compaction waits to drop.
+    awaited: Mutex<BTreeSet<(String, u64)>>,
     has_news: AtomicBool,
     is_in_log: AtomicBool,
 }
@@ -38,6 +40,12 @@ impl Rot {
         self.condemned
             .lock()
             .expect("no thread panics while it holds the condemned table")
+    }
+
+    pub(super) fn awaited(&self) -> MutexGuard<'_, BTreeSet<(String, u64)>> {
+        self.awaited
+            .lock()
+            .expect("no thread panics while it holds the awaited blocks")
     }
 
     pub(super) fn note_segment(&self, is_in_log: bool) {

@@ -200,6 +200,33 @@ fn a_compaction_drops_only_damage_that_has_lasted() {
     }
 }
 
+#[test]
+fn a_salvage_waits_out_a_new_fault_in_a_partition_that_was_damaged_before() {
+    for is_given_up in [false, true] {
+        let (disk, engine) = filled();
+        let pairs = [(PARTITION, KeyspaceId::DEFAULT)];
+        engine.mark_suspect(PARTITION).expect("marks");
+        (0..10).for_each(|_| recheck_all(&engine));
+        engine.set_aside(&pairs);
+        if is_given_up {
+            engine.discard(&[], &[PARTITION]).expect("gives up");
+        }
+        let table = disk.names().into_iter().find(|it| it.ends_with(".tbl"));
+        let table = table.expect("a table");
+        disk.flip_bit(&table, 80);
+        for _ in 0..5 {
+            assert!(!engine.salvage(&pairs).unwrap_or(false));
+            engine.retry_reads();
+        }
+        assert!(engine.wants_retries());
+        disk.flip_bit(&table, 80);
+        salvage(&engine);
+        assert_whole(&engine);
+        engine.retry_reads();
+        assert!(!engine.wants_retries());
+    }
+}
+
 fn salvage(engine: &Engine) {
     engine
         .discard(&[], &[PARTITION])
