@@ -92,7 +92,7 @@ impl Core {
                     asked.push(member.clone());
                     let (core, member) = (self.clone(), member.clone());
                     answers.spawn(boxed(async move {
-                        Some((member.id, core.topology_at(&member).await?))
+                        Some((core.topology_at(&member).await?, member))
                     }));
                 }
             }
@@ -101,7 +101,7 @@ impl Core {
                     "a node went back to an earlier state, and no majority of the members answers";
                 return Err(Error::refused(Status::Unavailable, why));
             };
-            let Ok(Some((node, found))) = answer else {
+            let Ok(Some((found, member))) = answer else {
                 continue;
             };
             if found.topology.is_foreign_to(&own) {
@@ -111,16 +111,13 @@ impl Core {
                 self.adopt(found);
                 return Ok(());
             }
-            answered.push(node);
+            answered.push(member);
             let known = newest.into_iter().chain([found]);
             newest = known.max_by_key(|it| it.topology.epoch);
             let has_majority = |it: &mut Names| {
                 let members = &it.topology.members;
-                members
-                    .iter()
-                    .filter(|it| answered.contains(&it.id))
-                    .count()
-                    > members.len() / 2
+                let has_answered = |one: &&Member| answered.iter().any(|it| is_same(it, one));
+                members.iter().filter(has_answered).count() > members.len() / 2
             };
             if let Some(newest) = newest.take_if(has_majority) {
                 let mut names = self.names.lock().unwrap_or_else(PoisonError::into_inner);
