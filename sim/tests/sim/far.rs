@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dunlin_client::{KeyspaceSettings, Level, RegionSettings};
+use dunlin_client::{KeyspaceSettings, Level, NodeId, RegionSettings};
 use dunlin_node::admin::region_loss::RegionLoss;
 use dunlin_sim::{Cluster, Fault, Noise};
 
@@ -43,6 +43,33 @@ fn a_client_in_a_lost_region_finds_a_far_survivor_that_has_restarted() {
             put.timeout(std::time::Duration::from_secs(20)).await?;
             Ok(())
         });
+}
+
+#[test]
+fn a_client_in_a_lost_region_soon_uses_its_far_connection() {
+    let (lost, far) = ("ap-southeast-1", "sa-east-1");
+    // The local nodes need a far one for a quorum, so their attempts get much time.
+    let cluster = Cluster::new(5).regions([lost, lost, far, far, far]);
+    cluster.replicas(5).seeds(0..1).run(async |net| {
+        // Dials take this long once they have failed twice.
+        let client = net.client_in_with(lost, |it| it.connect_timeout = Duration::from_secs(4));
+        let client = client.await?;
+        client.put("stock", 1).await?;
+        // This connects the client to every node.
+        for node in 1..=5 {
+            client
+                .status_of(NodeId(node), Duration::from_secs(5))
+                .await?;
+        }
+        net.lose_region(lost).await;
+        net.sleep(Duration::from_secs(20)).await;
+        let start = net.elapsed();
+        let put = client.put("stock", vec![7; 30_000]);
+        put.timeout(Duration::from_secs(20)).await?;
+        let took = net.elapsed() - start;
+        assert!(took < Duration::from_secs(3), "{took:?}");
+        Ok(())
+    });
 }
 
 #[test]
