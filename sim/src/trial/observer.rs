@@ -96,7 +96,7 @@ fn look_at_clocks(journal: &Journal, since: Tick) {
 fn is_misled(world: &World, node: usize, since: Tick) -> bool {
     let faults = world.played();
     let misled = BTreeSet::from_iter(faults.iter().filter_map(|played| {
-        let Kind::Clock { node, .. } = played.fault.kind else {
+        let Kind::Clock { node, millis } = played.fault.kind else {
             return None;
         };
         let ended = played.ended.unwrap_or(world.now());
@@ -113,9 +113,12 @@ fn is_misled(world: &World, node: usize, since: Tick) -> bool {
         let is_taken = machine.starting_at() >= played.began
             || has_other && machine.unconfirmed_at() >= played.began
             || ended.since(played.began) >= ACCEPTS_AFTER;
-        // A node cannot see that a step which it has saved was corrected while it was down.
+        // If the downtime exceeds a saved step, a correction looks like a shorter downtime.
+        let downtime = machine.starting_at().since(machine.stopped_at());
+        let longest = downtime + Times::default().max_clock_skew;
         let is_saved = (played.began..ended).contains(&machine.stopped_at())
-            && machine.starting_at().since(machine.stopped_at()) < ACCEPTS_AFTER;
+            && downtime < ACCEPTS_AFTER
+            && (1..=longest.as_millis() as i64).contains(&millis);
         let until = if is_saved {
             ended.max(machine.starting_at())
         } else {

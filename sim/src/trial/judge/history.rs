@@ -3,7 +3,7 @@
 //! If an operator has given up writes at a quorum, the history has a gap. It goes on with the first
 //! value that is read or written after the recovery.
 
-use dunlin_protocol::{OpId, Stamp, Tick};
+use dunlin_protocol::{OpId, Stamp, Status, Tick};
 
 use super::calls::{call_of, ending_of, query_of};
 use super::{Case, Findings};
@@ -11,6 +11,7 @@ use crate::checker;
 use crate::checker::history::{Call, Ending, Event, Expiry, History, Promise, Reply};
 use crate::checker::lives::{number_lives, serial_from};
 use crate::trial::invariant::Invariant;
+use crate::trial::journal::facts::Loss;
 use crate::trial::journal::op_record::OpRecord;
 
 /// Stands for an operation id that the coordinator drew, and that no client was told.
@@ -73,7 +74,8 @@ impl Case<'_> {
         let events = self.key.ops.iter().flat_map(|it| {
             [
                 Some(self.event_of(it)),
-                self.repetition_of(it).or(query_of(it)),
+                self.repetition_of(it),
+                query_of(it),
             ]
         });
         let mut events = Vec::from_iter(events.flatten());
@@ -93,8 +95,18 @@ impl Case<'_> {
 
     /// A write that is sent again after a loss has undone it may take effect anew.
     fn repetition_of(self, op: &OpRecord) -> Option<Event> {
-        let asked = op.asked.as_ref().filter(|it| it.is_repeated)?;
-        let mut losses = self.key.losses.iter().filter(|it| it.has_quorum);
+        let asked = op
+            .asked
+            .as_ref()
+            .filter(|it| it.is_repeated && it.outcome.status != Status::NotApplied)?;
+        let is_kept = |it: &Loss| {
+            op.outcome.status == Status::Ok && op.is_covered() && op.returned < it.fresh
+        };
+        let mut losses = self
+            .key
+            .losses
+            .iter()
+            .filter(|it| it.has_quorum && !is_kept(it));
         let loss = losses.find(|it| op.returned < it.time.end && it.time.start < asked.returned)?;
         Some(Event {
             invoked_at: asked.since.max(loss.time.start).0,

@@ -433,6 +433,31 @@ fn only_a_weak_read_may_show_a_plain_write_that_was_in_doubt_and_is_ruled_out() 
 }
 
 #[test]
+fn a_repeated_write_takes_effect_anew_only_if_a_rollback_may_have_undone_it() {
+    for (snapshot, told, is_legal) in [
+        (4, Status::Ok, true),
+        (6, Status::Ok, false),
+        (4, Status::NotApplied, false),
+    ] {
+        let mut ops = vec![put(5, Level::Serial), put(21, Level::Serial)];
+        ops.push(read(30, Some(5)));
+        ops[2].outcome.version = version(24);
+        ops[0].asked = Some(Asked {
+            since: at(8),
+            returned: at(25),
+            outcome: Outcome::of(told),
+            must_succeed: false,
+            is_repeated: true,
+        });
+        let mut facts = facts(ops);
+        facts.keys[0].losses.push(loss(true, snapshot));
+        let found = Findings::of(&facts).violations;
+        let is_caught = found.iter().any(|it| Linearizable.is_broken_in(&it.what));
+        assert_eq!(is_caught, !is_legal, "{snapshot} {told:?}");
+    }
+}
+
+#[test]
 fn a_loss_of_power_takes_only_plain_writes_that_were_not_synced() {
     for (level, since, broken) in [
         (Level::Quorum, 4, None),
