@@ -24,6 +24,8 @@ const BURST: Duration = Duration::from_millis(100);
 const LONGEST_REST: Duration = Duration::from_millis(100);
 /// Requests may leave this much too early, because timers are no more exact.
 const SLACK: Duration = Duration::from_millis(1);
+/// Longer pauses halve with each request, until a reply sets them anew.
+const LASTING_PAUSE: Duration = Duration::from_millis(10);
 /// The number of lanes.
 const SHARES: u32 = 3;
 
@@ -183,6 +185,10 @@ impl Throttle {
         }
         share.debt.pass(now, share.pause * SHARES);
         self.debt.pass(now, share.pause);
+        // Replies that cost nothing are not observed, so one large reply would pace them for ever.
+        if share.pause > LASTING_PAUSE {
+            share.pause /= 2;
+        }
     }
 
     /// Learns from a reply that counts as `bytes`, and came `late`.
@@ -256,6 +262,17 @@ mod tests {
             }
         }
         spent.map(|it| it / 100)
+    }
+
+    #[test]
+    fn one_large_reply_does_not_pace_free_requests_for_ever() {
+        let (mut throttle, mut now) = (Throttle::new(RATE as u64, 0), Tick(0));
+        throttle.observe(Lane::Transfer, now, RATE, Duration::ZERO);
+        for _ in 0..100 {
+            now = throttle.opens_at(Lane::Transfer, now).unwrap_or(now);
+            throttle.pass(Lane::Transfer, now);
+        }
+        assert!(now < Tick(0) + Duration::from_secs(4), "{now:?}");
     }
 
     #[test]
