@@ -39,6 +39,27 @@ impl Engine {
         self.mark_noted()
     }
 
+    /// Ends a suspicion of [all](Suspects::is_all) partitions, durably, if it is left only for those
+    /// from `count` on, which the owner does not have. While it lasts, an opening takes every suspect
+    /// partition for lost.
+    ///
+    /// # Errors
+    /// As for [`discard`](Self::discard).
+    pub fn clear_suspects_from(&self, count: u32) -> Result<(), WriteError> {
+        let mut manifest = self.lock_manifest();
+        let suspects = self.suspect_partitions();
+        let all = (0..=u16::MAX).map(PartitionId);
+        let mut used = all.clone().take(count as usize);
+        if suspects.is_all() && !used.any(|it| suspects.contains(it)) {
+            let mut changed = manifest.clone();
+            (changed.suspects, changed.lost) = Default::default();
+            self.replace_manifest(&mut manifest, changed)?;
+            self.suspicion
+                .remove(&Vec::from_iter(all.skip(count as usize)));
+        }
+        Ok(())
+    }
+
     /// Whether the live bytes of segments may be wrong, see
     /// [`live_without`](crate::log::segment::live_without).
     pub(super) fn may_miscount(&self) -> bool {

@@ -151,13 +151,22 @@ impl Healing {
         }
         kept.extend(marked_as_damaged(gossip));
         replica.engine().set_aside(&kept);
-        let has_work = !pairs.is_empty() || !whole.is_empty();
+        let is_needless = suspects.is_all() && self.damaged.is_empty();
+        let has_work = !pairs.is_empty() || !whole.is_empty() || is_needless;
         if has_work && self.discarding.is_none() {
             let discarding = Discarding {
                 pairs: pairs.iter().copied().collect(),
                 whole: whole.clone(),
             };
-            if replica.defer(Work::Discard { pairs, whole }).is_ok() {
+            let partitions = topology.partitioning.count();
+            if replica
+                .defer(Work::Discard {
+                    pairs,
+                    whole,
+                    partitions,
+                })
+                .is_ok()
+            {
                 self.discarding = Some(discarding);
                 self.stale_since = None;
             }

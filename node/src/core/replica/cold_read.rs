@@ -87,6 +87,8 @@ pub(crate) enum Work {
     Discard {
         pairs: Vec<(PartitionId, KeyspaceId)>,
         whole: Vec<PartitionId>,
+        /// How many partitions there are.
+        partitions: u32,
     },
     /// Reads changes or surveys for a peer or a job.
     List {
@@ -291,8 +293,15 @@ impl ColdRead {
             Work::Batch(batch) => Done::Batch(batch.read(&reading)),
             Work::Collect(step) => Done::Collected(reading.collect(step)),
             Work::Expire(limits) => Done::Expired(self.store.expire(&limits)),
-            Work::Discard { pairs, whole } => {
-                let discarded = self.store.engine.discard(&pairs, &whole);
+            Work::Discard {
+                pairs,
+                whole,
+                partitions,
+            } => {
+                let engine = &self.store.engine;
+                let discarded = engine
+                    .discard(&pairs, &whole)
+                    .and_then(|()| engine.clear_suspects_from(partitions));
                 if let Err(error) = &discarded {
                     tracing::warn!(%error, "discarded data still takes up space");
                 }

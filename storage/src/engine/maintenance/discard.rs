@@ -26,8 +26,8 @@ impl Engine {
     ///
     /// `whole` names the partitions of which the engine then holds nothing that counts. They are no
     /// longer [suspect](Self::suspect_partitions): a crash leaves either the old data and the
-    /// suspicion, or neither. If every partition was suspect, name all that there can be to end
-    /// that, too.
+    /// suspicion, or neither. If every partition was suspect, call
+    /// [`clear_suspects_from`](Self::clear_suspects_from) afterwards.
     ///
     /// The caller must not read or write these pairs before [`discarded`](Self::discarded) no
     /// longer has them. This waits for the current step of maintenance, and for the disk.
