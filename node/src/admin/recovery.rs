@@ -13,6 +13,7 @@ use super::members::{CHANGE_TIMEOUT, POLL_INTERVAL};
 use super::survey::Survey;
 pub use super::survey::Undecided;
 use super::{AdminError, Statuses};
+use crate::Node;
 
 /// Time after which all members know that a replica is salvaged, and have compared theirs with it.
 const SPREAD: Duration = Duration::from_secs(5);
@@ -194,15 +195,17 @@ async fn await_copies(
         // A member that does not answer is no reason to fail, unless a crash may end its salvage.
         let (mut is_stuck, mut tasks) = (false, 0);
         for node in &damage.survivors {
-            let survey = Survey::ask(client, [*node].into_iter()).await;
-            is_stuck |= survey.is_ok_and(|it| it.any(|it| it.is_stuck));
             let repair = client.repair_status_of(*node, STATUS_TIMEOUT).await;
+            let survey = Survey::ask(client, [*node].into_iter()).await;
+            is_stuck |= survey.as_ref().is_ok_and(|it| it.any(|it| it.is_stuck));
             match repair.map(|it| it.tasks(RepairStatus::SALVAGE)) {
                 Ok(count @ 1..) => {
                     salvaging.insert(*node);
                     tasks += count;
                 }
                 Err(error) if error.is_retryable() => {}
+                // A restart ends the tasks, too. Only a later survey tells the difference.
+                Ok(0) if survey.is_err() => {}
                 _ => _ = salvaging.remove(node),
             }
         }
@@ -215,7 +218,8 @@ async fn await_copies(
             && let Ok(statuses) = statuses_by(client, damage.by).await
             && let Ok(mut more) = boxed(assess(client, &statuses)).await
         {
-            more.gone.clear();
+            // Without them, no topology can be imposed if the damage has cost the keepers' quorum.
+            more.gone.retain(|node| damage.gone.contains(node));
             // The plan may not have warned that older releases erase a damaged replica.
             let current = with_salvage(client, &more.damaged.keys().copied().collect()).await?;
             more.damaged.retain(|node, _| current.contains(node));
@@ -325,12 +329,9 @@ async fn with_salvage(
 
 async fn await_salvage(client: &Client, node: NodeId) -> Result<(), AdminError> {
     let until = Instant::now() + CHANGE_TIMEOUT;
-    while client
-        .repair_status_of(node, CHANGE_TIMEOUT)
-        .await?
-        .tasks(RepairStatus::SALVAGE)
-        > 0
-    {
+    // What was read may wait for the topology that the caller is about to impose.
+    let is_reading = |it: RepairStatus| it.tasks(RepairStatus::SALVAGE) > it.tasks(Node::SALVAGED);
+    while is_reading(client.repair_status_of(node, CHANGE_TIMEOUT).await?) {
         if Instant::now() >= until {
             return Err(still_salvaging(node));
         }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use dunlin_client::{Client, KeyspaceId, NodeId};
 use dunlin_node::admin::Statuses;
 use dunlin_node::admin::recovery;
-use dunlin_protocol::Version;
+use dunlin_protocol::{Change, Version};
 
 use crate::Fault;
 use crate::cluster::{Cluster, Net, Result};
@@ -120,6 +120,26 @@ fn recover_reports_no_success_if_its_node_crashes_during_the_salvage() {
 }
 
 #[test]
+fn recover_salvages_again_after_a_restart() {
+    for seconds in 1..8 {
+        cluster(1, with_small_tables).run(async |net| {
+            let client = net.client().await?;
+            fill(&client, 200).await?;
+            let damage = damage_all(&net, &client).await?;
+            let crash = |step: recovery::Progress<'_>| {
+                if matches!(step, recovery::Progress::Accepted) {
+                    net.inject(Fault::crash(1).lasting(seconds * SECOND));
+                }
+            };
+            recovery::accept_loss_with(&client, &damage, crash).await?;
+            net.sleep(5 * SECOND).await;
+            assert_eq!(client.status().await?.suspect_partitions, 0);
+            Ok(())
+        });
+    }
+}
+
+#[test]
 fn a_node_that_is_lost_during_a_salvage_can_be_given_up() {
     cluster(2, with_small_tables).run(async |net| {
         let client = net.client().await?;
@@ -136,6 +156,72 @@ fn a_node_that_is_lost_during_a_salvage_can_be_given_up() {
             recovery::assess(&client, &Statuses::ask(&client, seen, SECOND).await?).await?;
         recovery::accept_loss(&client, &damage).await?;
         net.world().whole().await;
+        Ok(())
+    });
+}
+
+#[test]
+fn recover_ends_although_a_keeper_that_it_needs_proves_damaged() {
+    for is_interrupted in [false, true] {
+        let cluster = Cluster::new(5).replicas(3).steady().seeds(0..1);
+        cluster.run(async |net| {
+            let client = net.client().await?;
+            fill(&client, 3).await?;
+            (4..=5).for_each(|node| net.world().machine(node).lose());
+            net.sleep(20 * SECOND).await;
+            let assess = async || -> Result<_> {
+                let seen = client.status_of(NodeId(1), SECOND).await?;
+                let statuses = Statuses::ask(&client, seen, SECOND).await?;
+                Ok(recovery::assess(&client, &statuses).await?)
+            };
+            let rot = |step: recovery::Progress<'_>| {
+                let engine = net.world().machine(1).engine().expect("it runs");
+                if matches!(step, recovery::Progress::Accepted) {
+                    let all = client.topology().partitioning.all();
+                    all.for_each(|it| engine.mark_suspect(it).expect("marks"));
+                }
+            };
+            if is_interrupted {
+                rot(recovery::Progress::Accepted);
+                net.sleep(10 * SECOND).await;
+                let (gone, epoch) = (vec![NodeId(4), NodeId(5)], Change::ANNOUNCED);
+                for gone in [gone, Vec::new()] {
+                    let change = Change::Recover { gone, epoch };
+                    client.change_members_by(NodeId(1), change, SECOND).await?;
+                }
+                net.sleep(10 * SECOND).await;
+                recovery::accept_loss(&client, &assess().await?).await?;
+            } else {
+                recovery::accept_loss_with(&client, &assess().await?, rot).await?;
+            }
+            net.sleep(60 * SECOND).await;
+            assert_eq!(client.refresh_topology().await?.members.len(), 3);
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn a_suspicion_of_all_partitions_ends_with_the_last_one() {
+    cluster(1, with_small_tables).run(async |net| {
+        let client = net.client().await?;
+        fill(&client, 200).await?;
+        net.crash(1);
+        net.sleep(SECOND).await;
+        let mut files = net.files(1);
+        let table = files.iter().position(|it| it.0.ends_with(".tbl"));
+        files[table.expect("a table")].1.clear();
+        net.replace_files(1, &files);
+        net.restart(1);
+        net.sleep(10 * SECOND).await;
+        let engine = net.world().machine(1).engine().expect("it runs");
+        let suspects = || engine.suspect_partitions();
+        assert!(suspects().is_all());
+        let statuses = Statuses::ask(&client, client.status().await?, SECOND).await?;
+        recovery::accept_loss(&client, &recovery::assess(&client, &statuses).await?).await?;
+        net.sleep(5 * SECOND).await;
+        // Otherwise an opening would take the next transient fault for a loss.
+        assert!(suspects().is_empty());
         Ok(())
     });
 }

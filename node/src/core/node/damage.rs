@@ -81,8 +81,16 @@ impl Node {
         }
     }
 
-    pub(super) fn damage_jobs(&self) -> [JobStatus; 2] {
+    /// The job whose tasks are those of a salvage that only wait for a new topology.
+    pub(crate) const SALVAGED: &str = "salvaged";
+
+    pub(super) fn damage_jobs(&self) -> impl Iterator<Item = JobStatus> {
         let topology = &self.machines.jobs.topology;
+        let salvaged = JobStatus {
+            name: Self::SALVAGED,
+            running: 0,
+            waiting: self.healing.salvage.unfit(&self.gossip),
+        };
         [
             JobStatus {
                 name: RepairStatus::SALVAGE,
@@ -95,6 +103,8 @@ impl Node {
                 waiting: 0,
             },
         ]
+        .into_iter()
+        .chain((salvaged.waiting > 0).then_some(salvaged))
     }
 
     /// Explains failing reads, or else missing chunks, if there are any.

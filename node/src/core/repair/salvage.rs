@@ -32,6 +32,13 @@ impl Salvage {
         self.units.keys().copied()
     }
 
+    /// Returns how many replicas only wait for a placement.
+    pub(crate) fn unfit(&self, gossip: &Gossip) -> usize {
+        let done = self.units.iter().filter(|(_, (_, is_done))| *is_done);
+        done.filter_map(|(unit, (began, _))| unfit_placement(*unit, *began, gossip))
+            .count()
+    }
+
     /// Takes the next step. Returns the partitions that wait for a placement whose quorums need all
     /// replicas.
     pub(crate) fn handle_round(
