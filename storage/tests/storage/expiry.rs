@@ -239,6 +239,20 @@ fn put(engine: &Engine, n: u64, record: &Record) -> Result<Position, WriteError>
     Ok(stored.entry.position)
 }
 
+#[test]
+fn nothing_stays_of_a_forgotten_key_whose_value_was_staged() {
+    let disk = MemoryDisk::new();
+    let (engine, _) = Engine::open(Arc::new(disk.clone()), Options::default()).expect("opens");
+    put(&engine, 1, &record(1, vec![0xa7; 100_000])).expect("stores");
+    change(&engine, key(1, &1u64.to_be_bytes()), Change::Forget, None).expect("forgets");
+    flush(&engine);
+    while engine.maintain(1 << 20).expect("maintains") || engine.rest().expect("rests") {}
+    for name in disk.names() {
+        let contents = disk.contents(&name).expect("there");
+        assert!(!contents.windows(64).any(|it| it == [0xa7; 64]), "{name}");
+    }
+}
+
 fn held_bytes(engine: &Engine) -> u64 {
     let stats = engine.stats();
     stats.segment_bytes + stats.table_bytes

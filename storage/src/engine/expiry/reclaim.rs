@@ -60,7 +60,7 @@ impl Engine {
         }
         is_due.store(false, Ordering::Relaxed);
         collection.inventory.forget();
-        self.leave_stage();
+        self.leave_stage(self.least_waste());
         if self.freed_by_flush() < self.least_waste() {
             return Ok(());
         }
@@ -74,10 +74,9 @@ impl Engine {
         made.map_err(|error| self.poisoned_with(error))
     }
 
-    /// Ends the segment for large records if much of it is dead, so that it can be collected.
-    /// Returns whether it did.
-    pub(crate) fn leave_stage(&self) -> bool {
-        let least = self.least_waste();
+    /// Ends the segment for large records if much of it is dead, and at `least` so many bytes, so
+    /// that it can be collected. Returns whether it did.
+    pub(crate) fn leave_stage(&self, least: u64) -> bool {
         let is_wasteful = |stage: &mut Stage| {
             let segment = stage.segment();
             let (dead, percent) = (segment.dead(), u64::from(self.options.garbage_percent));

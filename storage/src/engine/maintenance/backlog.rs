@@ -40,6 +40,8 @@ pub(crate) struct Backlog {
     pub(crate) expired_in_tables: AtomicU64,
     /// The number of keys that were forgotten since the last freeze.
     pub(crate) forgotten: AtomicU64,
+    /// Whether any was forgotten since the last rest.
+    pub(crate) has_forgotten: AtomicBool,
 }
 
 impl Backlog {
@@ -60,6 +62,7 @@ impl Backlog {
             expired_inline: AtomicU64::new(0),
             expired_in_tables: AtomicU64::new(0),
             forgotten: AtomicU64::new(forgotten),
+            has_forgotten: AtomicBool::new(false),
         }
     }
 

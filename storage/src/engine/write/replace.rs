@@ -15,6 +15,7 @@ use crate::index::view::Probe;
 use crate::key::{FullKey, KeyRef, split_key};
 use crate::log::segment::subtract;
 use crate::place::{Place, Position};
+use crate::sync::atomic::Ordering;
 use crate::table::marker::MARKER;
 
 impl Engine {
@@ -123,6 +124,7 @@ impl Engine {
             (false, true) => {
                 subtract(&self.keys, 1);
                 count(&self.backlog.forgotten, 1);
+                self.backlog.has_forgotten.store(true, Ordering::Relaxed);
             }
             _ => {}
         }

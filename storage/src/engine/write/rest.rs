@@ -35,7 +35,9 @@ impl Engine {
             return Ok(newest.moment.position <= self.durable_upto().0);
         }
         self.log.rest();
-        if self.leave_stage() {
+        // Nothing should stay of forgotten keys, however little it is.
+        let has_forgotten = self.backlog.has_forgotten.swap(false, Ordering::Relaxed);
+        if self.leave_stage(if has_forgotten { 0 } else { self.least_waste() }) {
             return Ok(true);
         }
         let forgotten = self.backlog.forgotten.load(Ordering::Relaxed);
