@@ -3,19 +3,22 @@
 use std::rc::Rc;
 
 use dunlin_protocol::phrase::REWRITE_VALUES;
-use dunlin_protocol::{Action, Key, Level, Mutation, OpId};
+use dunlin_protocol::{Action, Key, KeyspaceId, Level, Mutation, OpId};
 
 use super::Operator;
 use super::recovery::TIMEOUT;
 use crate::trial::journal::op_record::{Intent, OpRecord};
 use crate::trial::users::call::{Ended, call};
+use crate::world::World;
 
 impl Operator {
     pub(super) async fn delete_lost_values(self: &Rc<Self>) {
         let (journal, keys) = (&self.journal, &self.journal.plan.keys);
+        let is_lost =
+            |space: usize, key: &Key| self.world().is_value_lost(journal.ids.borrow()[space], key);
         let unplanned = Vec::from_iter(journal.unplanned.borrow().keys().cloned());
         for (space, key) in unplanned {
-            if self.is_value_lost(space, &key)
+            if is_lost(space, &key)
                 && let Ok(client) = self.start_command().await
             {
                 journal
@@ -30,25 +33,11 @@ impl Operator {
                 self.say(format!("gives up {key}, which lacks a chunk: {deleted:?}"));
             }
         }
-        for key in (0..keys.len()).filter(|it| self.is_value_lost(keys[*it].space, &keys[*it].name))
-        {
+        for key in (0..keys.len()).filter(|it| is_lost(keys[*it].space, &keys[*it].name)) {
             // The write must reach the journal even if the caller is aborted.
             let delete = tokio::task::spawn_local(self.clone().delete(key));
             delete.await.expect("a panic ends the run");
         }
-    }
-
-    /// Whether a node on whose disk a bit has flipped complains of chunks, and its record of a key
-    /// needs one that no member has.
-    fn is_value_lost(&self, space: usize, name: &Key) -> bool {
-        let (world, members) = (self.world(), self.world().members());
-        let id = self.journal.ids.borrow()[space];
-        let machines = || members.iter().map(|node| world.machine(*node));
-        machines()
-            .filter(|it| it.has_flipped())
-            .filter(|it| it.complaint().is_some_and(|it| it.contains(REWRITE_VALUES)))
-            .flat_map(|it| it.chunks_of(id, name).unwrap_or_default())
-            .any(|chunk| machines().all(|it| it.lacks_chunk(id, &chunk)))
     }
 
     /// Makes one attempt. If it fails, the complaint stays.
@@ -83,5 +72,19 @@ impl Operator {
         };
         self.say(format!("gives up a value that lacks a chunk: {op}"));
         journal.key(key).ops.push(op);
+    }
+}
+
+impl World {
+    /// Whether a node on whose disk a bit has flipped complains of chunks, and its record of a key
+    /// needs one that no member has.
+    pub(in crate::trial) fn is_value_lost(&self, id: KeyspaceId, name: &Key) -> bool {
+        let members = self.members();
+        let machines = || members.iter().map(|node| self.machine(*node));
+        machines()
+            .filter(|it| it.has_flipped())
+            .filter(|it| it.complaint().is_some_and(|it| it.contains(REWRITE_VALUES)))
+            .flat_map(|it| it.chunks_of(id, name).unwrap_or_default())
+            .any(|chunk| machines().all(|it| it.lacks_chunk(id, &chunk)))
     }
 }

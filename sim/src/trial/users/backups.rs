@@ -241,11 +241,18 @@ impl Backups {
             let value = if entry.has_value() {
                 Some(entry.value)
             } else {
-                client
+                let read = client
                     .get(entry.key.to_bytes())
                     .consistency(Level::Quorum)
-                    .await?
-                    .map(|it| it.value)
+                    .await;
+                // If all its replicas have rotted since the restore, the next attempt restores anew.
+                let id = client.topology().keyspace_named(keyspace).map(|it| it.id);
+                if read.is_err()
+                    && id.is_some_and(|id| self.journal.net.world().is_value_lost(id, &entry.key))
+                {
+                    self.client.drop_keyspace(keyspace).await?;
+                }
+                read?.map(|it| it.value)
             };
             values.extend(value.map(|it| (entry.key, verified(&it))));
         }
