@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use dunlin_client::Consistency::{EachQuorum, Session};
-use dunlin_client::{Client, KeyspaceSettings, RegionSettings, Serial, Status};
+use dunlin_client::{Client, KeyspaceSettings, Level, RegionSettings, Serial, Status};
 use dunlin_sim::{Cluster, Fault, Net, Result};
 
 const EU: &str = "eu-west-1";
@@ -38,6 +38,27 @@ async fn drift_apart(net: &Net, millis: i64) {
     net.crash(node);
     net.restart(node);
     net.sleep(15 * SECOND).await;
+}
+
+#[test]
+fn a_read_does_not_go_back_behind_a_write_that_no_quorum_has_yet() {
+    let cluster = Cluster::new(3).regions([EU, US, US]).steady().seeds(0..1);
+    cluster.run(async |net| {
+        let (eu, us) = (net.client_in(EU).await?, net.client_in(US).await?);
+        eu.put("cart", "old").consistency(Level::All).await?;
+        net.cut_off(EU);
+        net.sleep(10 * SECOND).await;
+        eu.put("cart", "new").consistency(Level::One).await?;
+        let reader = eu.new_session();
+        let seen = reader.get("cart").consistency(Session).await?;
+        let reader = us.resume_session(&reader.session_token())?;
+        let read = || reader.get("cart").consistency(Session);
+        let during = read().timeout(SECOND).await;
+        assert!(during.is_err(), "{during:?}");
+        net.healed().await;
+        assert_eq!(read().await?.map(|it| it.value), seen.map(|it| it.value));
+        Ok(())
+    });
 }
 
 #[test]

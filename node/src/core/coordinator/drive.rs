@@ -213,6 +213,11 @@ impl Coordinator {
             {
                 self.fall_back_to_quorum(number, cx)
             }
+            Ending::Read(ReadEnding::Found { record, ballot })
+                if ballot.is_zero() && flight.goes_back(record.head.version, cx) =>
+            {
+                self.seek_session_version(number, cx)
+            }
             Ending::Write(WriteEnding::GoSerial { tried }) => {
                 self.start_serial(number, tried, cx);
             }

@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-use dunlin_protocol::{Ballot, Level, Operation, Outcome, Receipt, ReplicaSet, Tick};
+use dunlin_protocol::{Ballot, Consistency, Level, Operation, Outcome, Receipt, ReplicaSet, Tick};
 use dunlin_protocol::{RegionAnswers, RegionalReceipt, RequestOptions, Stamp, Topology};
 use dunlin_quorum::Scope;
 
-use super::Caller;
 use super::machine::Machine;
 use super::own::Route;
 use super::requests::Requests;
 use super::selection::{Near, Selection};
+use super::{Caller, Context};
 use crate::core::dispatch::RequestId;
 use crate::core::reply_to::ReplyTo;
 use crate::core::shares::Charge;
@@ -86,6 +86,15 @@ impl Flight {
         let is_quorum =
             level.is_quorum(replicas) && !matches!(self.selection.scope, Scope::Within(_));
         level == Level::Serial || !ballot.is_zero() && is_quorum
+    }
+
+    /// Whether a read at `session` has missed a version that its session has read, and whose write
+    /// may yet be acknowledged.
+    pub(super) fn goes_back(&self, found: Stamp, cx: &Context<'_>) -> bool {
+        found < self.options.session_version
+            && self.options.consistency == Consistency::Session
+            && self.selection.level != Level::All
+            && cx.now.wall + cx.times.max_clock_skew < self.options.acknowledged_by
     }
 
     /// Returns what was done for an operation that ends with `outcome`. If another node decided it,

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use dunlin_protocol::register::Register;
 use dunlin_protocol::{
-    KeyspaceId, Mark, Millis, Outcome, PartitionId, PreferenceList, ReplicaSet, Stamp, Status, Tick,
+    KeyspaceId, Level, Mark, Millis, Outcome, PartitionId, PreferenceList, ReplicaSet, Stamp,
+    Status, Tick,
 };
 use dunlin_storage::{Found, KeyRef, Place, ReadError};
 
@@ -28,6 +29,9 @@ const CONCURRENT: Duration = Duration::from_millis(10);
 /// The backoff between the attempts that a coordinator makes for its client. It doubles.
 const FIRST_BACKOFF: Duration = Duration::from_millis(25);
 const LONGEST_BACKOFF: Duration = Duration::from_millis(400);
+
+/// The pause between the reads of a session that waits for a write.
+const SESSION_BACKOFF: Duration = Duration::from_millis(100);
 
 impl Coordinator {
     /// Admits an operation and starts it. Refuses it if it fails a check.
@@ -221,6 +225,23 @@ impl Coordinator {
             flight.selection = Selection::fallback(flight.operation.keyspace, cx);
             flight.requests.end_round_trip();
             self.begin(number, cx);
+        }
+    }
+
+    /// Repeats a read whose session has seen a write that no quorum has so far. It asks all
+    /// replicas, or waits for that write while some are down. The caller sets the timer.
+    pub(super) fn seek_session_version(&mut self, number: u64, cx: &mut Context<'_>) {
+        let Some(flight) = self.flights.get_mut(&number) else {
+            return;
+        };
+        flight.requests.end_round_trip();
+        let list = &flight.requests.list;
+        if list.nodes.iter().all(|it| cx.peers.is_alive(*it)) {
+            flight.selection = Selection::at(Level::All);
+            self.begin(number, cx);
+        } else {
+            let until = flight.deadline.min(cx.now.tick + SESSION_BACKOFF);
+            flight.machine = Machine::Checking { until };
         }
     }
 
