@@ -209,8 +209,9 @@ fn a_suspicion_of_all_partitions_ends_with_the_last_one() {
         net.crash(1);
         net.sleep(SECOND).await;
         let mut files = net.files(1);
-        let table = files.iter().position(|it| it.0.ends_with(".tbl"));
-        files[table.expect("a table")].1.clear();
+        for (_, table) in files.iter_mut().filter(|it| it.0.ends_with(".tbl")) {
+            table.fill(0);
+        }
         net.replace_files(1, &files);
         net.restart(1);
         net.sleep(10 * SECOND).await;

@@ -73,6 +73,7 @@ pub fn engine_files(disk: &dyn Disk) -> io::Result<Vec<String>> {
     };
     let own = [
         FileDisk::LOCK,
+        super::leftovers::LOST,
         MANIFEST,
         &blob::temporary(MANIFEST),
         RESERVE,

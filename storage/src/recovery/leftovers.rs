@@ -10,6 +10,8 @@ use crate::disk::Disk;
 use crate::error::OpenError;
 
 pub(super) const SUFFIX: &str = ".damaged";
+/// An empty file, which says that listed files were once missing or unreadable, and may come back.
+pub(crate) const LOST: &str = "LOST";
 /// A folder with this many renamed files gets no more of those that were never listed.
 const MOST: usize = 32;
 

@@ -35,7 +35,7 @@ use crate::recovery::contents::Contents;
 use crate::recovery::files::Files;
 use crate::recovery::found::{FoundSegment, find_segments, synced_upto};
 use crate::recovery::fresh::{Fresh, store_manifest};
-use crate::recovery::leftovers::{Leftover, take_out};
+use crate::recovery::leftovers::{LOST, Leftover, take_out};
 use crate::recovery::manifest::load_manifest;
 use crate::recovery::replay::{Replay, Replayed};
 use crate::recovery::report::Recovery;
@@ -423,7 +423,8 @@ fn remove_unlisted(
     is_intact: bool,
 ) -> Result<usize, OpenError> {
     let leftover = |name, is_kept| Leftover { name, is_kept };
-    let has_lost_files = manifest.suspects.is_all();
+    let names = disk.list("").map_err(OpenError::io(LOST))?;
+    let has_lost_files = manifest.suspects.is_all() || names.iter().any(|it| it == LOST);
     let segments = files.segments.iter();
     let segments = segments.filter(|id| !manifest.segments.contains_key(id));
     let segments = segments.map(|id| {

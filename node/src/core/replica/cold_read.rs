@@ -299,11 +299,11 @@ impl ColdRead {
                 partitions,
             } => {
                 let engine = &self.store.engine;
-                let discarded = engine
-                    .discard(&pairs, &whole)
-                    .and_then(|()| engine.clear_suspects_from(partitions));
+                let discarded = engine.discard(&pairs, &whole);
                 if let Err(error) = &discarded {
                     tracing::warn!(%error, "discarded data still takes up space");
+                } else if let Err(error) = engine.clear_suspects_from(partitions) {
+                    tracing::debug!(%error, "unused partitions stay suspect");
                 }
                 Done::Discarded(discarded.is_ok())
             }

@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use dunlin_protocol::PartitionId;
 use dunlin_storage::{Disk, DiskFile, Engine, MemoryDisk, OpenError, Options, Recovery};
 
 use crate::support::{SMALL, flush, key, maintain, record, store};
@@ -106,12 +107,19 @@ impl<F: Fn(&str) -> Option<i32> + Send + Sync> Disk for Refusing<F> {
 #[test]
 fn files_that_come_back_are_kept() {
     let disk = filled(2400);
-    for dir in ["segments/", "tables/"] {
+    for (dir, is_given_up) in [("segments/", false), ("tables/", false), ("tables/", true)] {
         let copy = copy_of(&disk);
         let away = files_in(&copy, dir);
         assert!(away.len() > 32, "{} files in {dir}", away.len());
         away.iter().for_each(|(name, _)| copy.take(name));
-        drop(open(&copy));
+        let (engine, _) = open(&copy);
+        if is_given_up {
+            let all = Vec::from_iter((0..16).map(PartitionId));
+            engine.discard(&[], &all).expect("gives up");
+            engine.clear_suspects_from(16).expect("clears");
+            assert!(engine.suspect_partitions().is_empty());
+        }
+        drop(engine);
         for (name, contents) in &away {
             copy.insert(name, contents);
         }
