@@ -21,6 +21,8 @@ const SPREAD: Duration = Duration::from_secs(5);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time between two looks at the survivors.
 const LOOK: Duration = Duration::from_millis(500);
+/// How long a recovery waits for salvages that are still reading.
+const READ_WITHIN: Duration = Duration::from_secs(600);
 /// Maximum number of salvages in one recovery. A disk that needs more keeps failing.
 const MAX_SALVAGES: usize = 8;
 
@@ -189,6 +191,7 @@ async fn await_copies(
     salvaging: &mut BTreeSet<NodeId>,
 ) -> Result<Option<Damage>, AdminError> {
     let (mut until, mut was_stuck, mut had) = (Instant::now() + CHANGE_TIMEOUT, false, 0);
+    let latest = Instant::now() + READ_WITHIN;
     let is_fragile =
         |it: &Replicas| it.relies_on_followers() || it.new.is_some() && it.old.len() < 2;
     loop {
@@ -198,6 +201,9 @@ async fn await_copies(
             let repair = client.repair_status_of(*node, STATUS_TIMEOUT).await;
             let survey = Survey::ask(client, [*node].into_iter()).await;
             is_stuck |= survey.as_ref().is_ok_and(|it| it.any(|it| it.is_stuck));
+            if repair.as_ref().is_ok_and(is_reading) {
+                until = until.max(latest.min(Instant::now() + CHANGE_TIMEOUT));
+            }
             match repair.map(|it| it.tasks(RepairStatus::SALVAGE)) {
                 Ok(count @ 1..) => {
                     salvaging.insert(*node);
@@ -205,7 +211,7 @@ async fn await_copies(
                 }
                 Err(error) if error.is_retryable() => {}
                 // A restart ends the tasks, too. Only a later survey tells the difference.
-                Ok(0) if survey.is_err() => {}
+                Ok(0) if !survey.is_ok_and(|it| !it.any(|it| it.is_starting)) => {}
                 _ => _ = salvaging.remove(node),
             }
         }
@@ -279,7 +285,7 @@ fn copying(damage: &Damage) -> BTreeSet<NodeId> {
     let all = topology.assignments.iter().flat_map(|it| &it.partitions);
     let nodes = all.flat_map(|it| it.nodes().filter(|node| it.is_copying(*node)));
     nodes
-        .filter(|node| !damage.gone.contains(node) && !topology.newcomers.contains_key(node))
+        .filter(|node| damage.survivors.contains(node))
         .collect()
 }
 
@@ -327,11 +333,14 @@ async fn with_salvage(
     Ok(on_each(nodes, ask).await?.into_iter().flatten().collect())
 }
 
+fn is_reading(status: &RepairStatus) -> bool {
+    status.tasks(RepairStatus::SALVAGE) > status.tasks(Node::SALVAGED)
+}
+
 async fn await_salvage(client: &Client, node: NodeId) -> Result<(), AdminError> {
     let until = Instant::now() + CHANGE_TIMEOUT;
     // What was read may wait for the topology that the caller is about to impose.
-    let is_reading = |it: RepairStatus| it.tasks(RepairStatus::SALVAGE) > it.tasks(Node::SALVAGED);
-    while is_reading(client.repair_status_of(node, CHANGE_TIMEOUT).await?) {
+    while is_reading(&client.repair_status_of(node, CHANGE_TIMEOUT).await?) {
         if Instant::now() >= until {
             return Err(still_salvaging(node));
         }
