@@ -13,7 +13,7 @@ use dunlin_backup::{
     encrypt,
 };
 use dunlin_client::{Client, Key, Level};
-use dunlin_protocol::{Status, Tick};
+use dunlin_protocol::{KeyspaceId, Status, Tick};
 use object_store::memory::InMemory;
 
 use crate::checker::history::Value;
@@ -226,6 +226,25 @@ impl Backups {
         self.drop_restored(&name).await;
     }
 
+    /// Whether a value is lost, and each replica has found a chunk of that keyspace corrupt. A chunk
+    /// that is only missing is the fault of the restore.
+    fn has_rotted(&self, id: KeyspaceId, key: &Key) -> bool {
+        let world = self.journal.net.world();
+        let is_rotten = |node: usize| {
+            let probe = world.machine(node).probe()?;
+            let mut damaged = probe.engine()?.damaged_chunks().into_iter();
+            Some(damaged.any(|it| probe.stored(id.chunks(), it.0) == Some(it.1)))
+        };
+        let mut holders = world.members();
+        holders.retain(|it| {
+            world
+                .machine(*it)
+                .chunks_of(id, key)
+                .is_some_and(|it| !it.is_empty())
+        });
+        world.is_value_lost(id, key) && holders.into_iter().all(|it| is_rotten(it) == Some(true))
+    }
+
     async fn read(&self, keyspace: &str) -> Result<BTreeMap<Key, Value>, dunlin_client::Error> {
         let (client, mut values) = (self.client.in_keyspace(keyspace), BTreeMap::new());
         let mut scan = client.scan().consistency(Level::Quorum);
@@ -247,9 +266,7 @@ impl Backups {
                     .await;
                 // If all its replicas have rotted since the restore, the next attempt restores anew.
                 let id = client.topology().keyspace_named(keyspace).map(|it| it.id);
-                if read.is_err()
-                    && id.is_some_and(|id| self.journal.net.world().is_value_lost(id, &entry.key))
-                {
+                if read.is_err() && id.is_some_and(|id| self.has_rotted(id, &entry.key)) {
                     self.client.drop_keyspace(keyspace).await?;
                 }
                 read?.map(|it| it.value)
