@@ -40,9 +40,9 @@ impl Engine {
         self.mark_noted()
     }
 
-    /// Ends a suspicion of [all](Suspects::is_all) partitions, durably, if it is left only for those
-    /// from `count` on, which the owner does not have. While it lasts, an opening takes every suspect
-    /// partition for lost.
+    /// Ends a suspicion of [all](Suspects::is_all) partitions, durably, if it is left only for
+    /// those from `count` on, which the owner does not have. While it lasts, an opening takes every
+    /// suspect partition for lost.
     ///
     /// # Errors
     /// As for [`discard`](Self::discard).

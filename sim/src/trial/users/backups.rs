@@ -226,8 +226,8 @@ impl Backups {
         self.drop_restored(&name).await;
     }
 
-    /// Whether a value is lost, and each replica has found a chunk of that keyspace corrupt. A chunk
-    /// that is only missing is the fault of the restore.
+    /// Whether a value is lost, and each replica has found a chunk of that keyspace corrupt. A
+    /// chunk that is only missing is the fault of the restore.
     fn has_rotted(&self, id: KeyspaceId, key: &Key) -> bool {
         let world = self.journal.net.world();
         let is_rotten = |node: usize| {
@@ -264,7 +264,7 @@ impl Backups {
                     .get(entry.key.to_bytes())
                     .consistency(Level::Quorum)
                     .await;
-                // If all its replicas have rotted since the restore, the next attempt restores anew.
+                // If all its replicas have rotted, the next attempt restores anew.
                 let id = client.topology().keyspace_named(keyspace).map(|it| it.id);
                 if read.is_err() && id.is_some_and(|id| self.has_rotted(id, &entry.key)) {
                     self.client.drop_keyspace(keyspace).await?;

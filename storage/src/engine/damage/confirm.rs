@@ -68,8 +68,8 @@ impl Engine {
         is_readable(&*self.disk)
     }
 
-    /// Whether all these blocks have been damaged for long enough. A new one restarts the wait, even
-    /// if its partitions have long been suspect.
+    /// Whether all these blocks have been damaged for long enough. A new one restarts the wait,
+    /// even if its partitions have long been suspect.
     fn has_lasted(&self, damaged: &[Damage]) -> bool {
         if !self.open_files.has_retries() {
             return true;
