@@ -24,7 +24,7 @@ pub(super) fn agree_on(keyspace: KeyspaceId, one: &Topology, other: &Topology) -
     one == other
 }
 
-/// Whether two histories mean the same node. Each of them hands out ids by itself.
+/// Whether two histories mean the same node. They assign ids independently.
 fn is_same(one: &Member, other: &Member) -> bool {
     (one.id, one.data, &one.address) == (other.id, other.data, &other.address)
 }

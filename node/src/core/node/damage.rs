@@ -81,7 +81,7 @@ impl Node {
         }
     }
 
-    /// The job whose tasks are those of a salvage that only wait for a new topology.
+    /// The job that counts salvaged replicas which wait for a new topology.
     pub(crate) const SALVAGED: &str = "salvaged";
 
     pub(super) fn damage_jobs(&self) -> impl Iterator<Item = JobStatus> {
