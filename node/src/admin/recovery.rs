@@ -223,6 +223,8 @@ async fn await_copies(
             && is_stuck
             && let Ok(statuses) = statuses_by(client, damage.by).await
             && let Ok(mut more) = boxed(assess(client, &statuses)).await
+            // A node that restarts may have a fallback with the only copy of a record.
+            && copiers(&more.topology).is_disjoint(&(&more.gone - &damage.gone))
         {
             // Without them, no topology can be imposed if the damage has cost the keepers' quorum.
             more.gone.retain(|node| damage.gone.contains(node));
@@ -279,14 +281,16 @@ async fn give_up(client: &Client, damage: &Damage) -> Result<(), AdminError> {
     Ok(())
 }
 
-/// The members that answer, and copy a partition that they do not hold. They may have fallbacks.
-fn copying(damage: &Damage) -> BTreeSet<NodeId> {
-    let topology = &damage.topology;
+/// The members that copy a partition that they do not hold. They may have fallbacks.
+fn copiers(topology: &Topology) -> BTreeSet<NodeId> {
     let all = topology.assignments.iter().flat_map(|it| &it.partitions);
     let nodes = all.flat_map(|it| it.nodes().filter(|node| it.is_copying(*node)));
-    nodes
-        .filter(|node| damage.survivors.contains(node))
-        .collect()
+    nodes.collect()
+}
+
+/// The [`copiers`] that answer.
+fn copying(damage: &Damage) -> BTreeSet<NodeId> {
+    &copiers(&damage.topology) & &damage.survivors
 }
 
 /// Lets replicas that heal restore their fallbacks, before they continue without their sources.
@@ -338,7 +342,7 @@ fn is_reading(status: &RepairStatus) -> bool {
 }
 
 async fn await_salvage(client: &Client, node: NodeId) -> Result<(), AdminError> {
-    let until = Instant::now() + CHANGE_TIMEOUT;
+    let until = Instant::now() + READ_WITHIN;
     // What was read may wait for the topology that the caller is about to impose.
     while is_reading(&client.repair_status_of(node, CHANGE_TIMEOUT).await?) {
         if Instant::now() >= until {

@@ -62,6 +62,53 @@ fn a_read_does_not_go_back_behind_a_write_that_no_quorum_has_yet() {
 }
 
 #[test]
+fn a_read_does_not_go_back_when_the_key_turns_serial() {
+    let cluster = Cluster::new(3).regions([EU, US, US]).steady().seeds(0..1);
+    cluster.run(async |net| {
+        let (eu, us) = (net.client_in(EU).await?, net.client_in(US).await?);
+        net.cut_off(EU);
+        net.sleep(10 * SECOND).await;
+        us.put("cart", "old").consistency(Level::Serial).await?;
+        net.sleep(SECOND).await;
+        eu.put("cart", "new").consistency(Level::One).await?;
+        let reader = eu.new_session();
+        reader.get("cart").consistency(Session).await?;
+        let reader = us.resume_session(&reader.session_token())?;
+        let read = || reader.get("cart").consistency(Session);
+        let during = read().timeout(SECOND).await;
+        assert!(during.is_err(), "{during:?}");
+        // That write was not acknowledged at a quorum, and no longer can be.
+        net.sleep(120 * SECOND).await;
+        assert_eq!(read().await?.expect("a value").value, "old");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_read_that_seeks_a_write_in_flight_outlasts_a_silent_replica() {
+    let regions = [EU, US, US, US, US];
+    let cluster = Cluster::new(5).replicas(5).regions(regions);
+    cluster.steady().seeds(0..1).run(async |net| {
+        let (eu, us) = (net.client_in(EU).await?, net.client_in(US).await?);
+        net.cut_off(EU);
+        let eu_put = eu.put("cart", "new").consistency(Level::One).await?;
+        let reader = eu.new_session();
+        reader.get("cart").consistency(Session).await?;
+        let reader = us.resume_session(&reader.session_token())?;
+        // The other region still counts as alive.
+        let read = reader.get("cart").consistency(Session).timeout(SECOND);
+        let write = async {
+            net.sleep(SECOND / 2).await;
+            us.put("cart", "newer").await
+        };
+        let (read, written) = tokio::join!(read.into_future(), write);
+        assert!(written?.version > eu_put.version);
+        assert_eq!(read?.expect("a value").value, "newer");
+        Ok(())
+    });
+}
+
+#[test]
 fn a_write_follows_what_its_session_saw_by_a_faster_clock() {
     cluster().run(async |net| {
         let [eu, us] = clients(&net).await?;

@@ -9,7 +9,7 @@ use crate::engine::counters::count;
 use crate::error::{Affected, Damage, ReadError, WriteError};
 use crate::findings::{Findings, add_suspects};
 use crate::manifest::Manifest;
-use crate::recovery::leftovers::LOST;
+use crate::recovery::leftovers::store_lost;
 use crate::suspects::Suspects;
 use crate::sync::atomic::Ordering;
 
@@ -52,8 +52,7 @@ impl Engine {
         let all = (0..=u16::MAX).map(PartitionId);
         let mut used = all.clone().take(count as usize);
         if suspects.is_all() && !used.any(|it| suspects.contains(it)) {
-            let marked = self.disk.create(LOST).and_then(|_| self.disk.sync_dir(""));
-            marked.map_err(WriteError::io_or_full(LOST))?;
+            store_lost(&*self.disk, &manifest)?;
             let mut changed = manifest.clone();
             (changed.suspects, changed.lost) = Default::default();
             self.replace_manifest(&mut manifest, changed)?;

@@ -2,6 +2,7 @@
 
 use std::io;
 
+use super::leftovers::LOST;
 use super::leftovers::SUFFIX;
 use crate::disk::reserve::RESERVE;
 use crate::disk::{Disk, FileDisk, blob};
@@ -73,7 +74,8 @@ pub fn engine_files(disk: &dyn Disk) -> io::Result<Vec<String>> {
     };
     let own = [
         FileDisk::LOCK,
-        super::leftovers::LOST,
+        LOST,
+        &blob::temporary(LOST),
         MANIFEST,
         &blob::temporary(MANIFEST),
         RESERVE,

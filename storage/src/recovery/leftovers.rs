@@ -7,11 +7,13 @@
 
 use super::files::is_own;
 use crate::disk::Disk;
-use crate::error::OpenError;
+use crate::disk::blob::{load_blob, store_blob};
+use crate::error::{FileError, OpenError};
+use crate::manifest::Manifest;
 
 pub(super) const SUFFIX: &str = ".damaged";
-/// An empty file, which says that listed files were once missing or unreadable, and may come back.
-pub(crate) const LOST: &str = "LOST";
+/// Holds the ids of segments and tables below which listed files were once missing or unreadable.
+pub(super) const LOST: &str = "LOST";
 /// A folder with this many renamed files gets no more of those that were never listed.
 const MOST: usize = 32;
 
@@ -19,6 +21,23 @@ pub(crate) struct Leftover {
     pub(crate) name: String,
     /// Whether the file may hold lost data, so that it is never removed.
     pub(crate) is_kept: bool,
+}
+
+/// Records that files older than this manifest's next ones are lost, and may come back.
+pub(crate) fn store_lost(disk: &dyn Disk, manifest: &Manifest) -> Result<(), FileError> {
+    let ids = [manifest.next_segment, manifest.next_table].map(u64::to_le_bytes);
+    store_blob(disk, LOST, ids.as_flattened())
+}
+
+/// Returns the ids of segments and tables below which a file may be a lost one.
+pub(super) fn load_lost(disk: &dyn Disk) -> [u64; 2] {
+    match load_blob(disk, LOST) {
+        Ok(None) => [0; 2],
+        Ok(Some(ref bytes)) if let ([segment, table], []) = bytes.as_chunks() => {
+            [*segment, *table].map(u64::from_le_bytes)
+        }
+        _ => [u64::MAX; 2],
+    }
 }
 
 /// Removes leftovers if the directory `is_intact`, and otherwise renames them. Returns the number

@@ -35,7 +35,7 @@ use crate::recovery::contents::Contents;
 use crate::recovery::files::Files;
 use crate::recovery::found::{FoundSegment, find_segments, synced_upto};
 use crate::recovery::fresh::{Fresh, store_manifest};
-use crate::recovery::leftovers::{LOST, Leftover, take_out};
+use crate::recovery::leftovers::{Leftover, load_lost, take_out};
 use crate::recovery::manifest::load_manifest;
 use crate::recovery::replay::{Replay, Replayed};
 use crate::recovery::report::Recovery;
@@ -423,14 +423,18 @@ fn remove_unlisted(
     is_intact: bool,
 ) -> Result<usize, OpenError> {
     let leftover = |name, is_kept| Leftover { name, is_kept };
-    let names = disk.list("").map_err(OpenError::io(LOST))?;
-    let has_lost_files = manifest.suspects.is_all() || names.iter().any(|it| it == LOST);
+    let [lost_segment, lost_table] = if manifest.suspects.is_all() {
+        [u64::MAX; 2]
+    } else {
+        load_lost(disk)
+    };
+    let (next_segment, next_table) = (next_segment.min(lost_segment), next_table.min(lost_table));
     let segments = files.segments.iter();
     let segments = segments.filter(|id| !manifest.segments.contains_key(id));
     let segments = segments.map(|id| {
         // A segment that was replayed has nothing that the index needs.
         let may_hold_lost = id.0 < next_segment && !log.segments.contains_key(id);
-        leftover(id.file_name(), has_lost_files && may_hold_lost)
+        leftover(id.file_name(), may_hold_lost)
     });
     let segments_aside = take_out(disk, SEGMENTS_DIR, segments, is_intact)?;
     disk.sync_dir(SEGMENTS_DIR)
@@ -439,7 +443,7 @@ fn remove_unlisted(
     let tables = files.tables.iter().filter(|id| !is_listed(**id));
     let digests = files.digests.iter();
     let digests = digests.filter(|id| manifest.digests != Some(**id));
-    let names = tables.map(|id| leftover(id.file_name(), has_lost_files && id.0 < next_table));
+    let names = tables.map(|id| leftover(id.file_name(), id.0 < next_table));
     let names = names.chain(digests.map(|id| leftover(id.file_name(), false)));
     let tables_aside = take_out(disk, TABLES_DIR, names, is_intact)?;
     Ok(segments_aside + tables_aside)

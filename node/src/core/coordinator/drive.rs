@@ -213,9 +213,12 @@ impl Coordinator {
             {
                 self.fall_back_to_quorum(number, cx)
             }
-            Ending::Read(ReadEnding::Found { record, ballot })
-                if ballot.is_zero() && flight.goes_back(record.head.version, cx) =>
+            Ending::Read(ReadEnding::Found { record, .. })
+                if flight.goes_back(record.head.version, cx) =>
             {
+                self.seek_session_version(number, cx)
+            }
+            Ending::Read(ReadEnding::Failed(_)) if flight.seeks_version() => {
                 self.seek_session_version(number, cx)
             }
             Ending::Write(WriteEnding::GoSerial { tried }) => {

@@ -91,10 +91,22 @@ impl Flight {
     /// Whether a read at `session` has missed a version that its session has read, and whose write
     /// may yet be acknowledged.
     pub(super) fn goes_back(&self, found: Stamp, cx: &Context<'_>) -> bool {
-        found < self.options.session_version
+        let (version, latest) = (
+            self.options.session_version,
+            cx.now.wall + cx.times.max_clock_skew,
+        );
+        // No write with a future stamp is acknowledged, so none is worth waiting for.
+        let is_in_vain = version.wall() > latest
+            && (self.seeks_version() || !matches!(self.machine, Machine::Read(_)));
+        found < version
             && self.options.consistency == Consistency::Session
-            && self.selection.level != Level::All
-            && cx.now.wall + cx.times.max_clock_skew < self.options.acknowledged_by
+            && latest < self.options.acknowledged_by
+            && !is_in_vain
+    }
+
+    /// Whether a read at `session` asks all replicas for such a version.
+    pub(super) fn seeks_version(&self) -> bool {
+        self.options.consistency == Consistency::Session && self.selection.level == Level::All
     }
 
     /// Returns what was done for an operation that ends with `outcome`. If another node decided it,

@@ -229,17 +229,22 @@ impl Coordinator {
     }
 
     /// Repeats a read whose session has seen a write that no quorum has so far. It asks all
-    /// replicas, or waits for that write while some are down. The caller sets the timer.
+    /// replicas and a quorum in turns, until one has that write. The caller sets the timer.
     pub(super) fn seek_session_version(&mut self, number: u64, cx: &mut Context<'_>) {
         let Some(flight) = self.flights.get_mut(&number) else {
             return;
         };
         flight.requests.end_round_trip();
         let list = &flight.requests.list;
-        if list.nodes.iter().all(|it| cx.peers.is_alive(*it)) {
+        if !flight.seeks_version() && list.nodes.iter().all(|it| cx.peers.is_alive(*it)) {
             flight.selection = Selection::at(Level::All);
-            self.begin(number, cx);
+            // A replica that hangs must leave time for the next quorum.
+            let until = cx.now.tick + flight.deadline.since(cx.now.tick) / 3;
+            let (operation, selection) = (&flight.operation, &flight.selection);
+            let machine = plain_machine(operation, selection, list, until, false, cx);
+            self.start_machine(number, machine, false, cx);
         } else {
+            flight.selection = Selection::fallback(flight.operation.keyspace, cx);
             let until = flight.deadline.min(cx.now.tick + SESSION_BACKOFF);
             flight.machine = Machine::Checking { until };
         }

@@ -102,6 +102,39 @@ impl<F: Fn(&str) -> Option<i32> + Send + Sync> Disk for Refusing<F> {
     }
 }
 
+#[test]
+fn files_that_are_newer_than_a_loss_are_not_kept() {
+    let disk = filled(2400);
+    let away = files_in(&disk, "tables/");
+    disk.take(&away[0].0);
+    let (engine, _) = open(&disk);
+    let all = Vec::from_iter((0..16).map(PartitionId));
+    engine.discard(&[], &all).expect("gives up");
+    engine.clear_suspects_from(16).expect("clears");
+    let mut seen = Vec::new();
+    for n in 0..2000_u64 {
+        store(
+            &engine,
+            key(0, &(n % 200).to_be_bytes()),
+            &record(n + 2, [7; 90]),
+        )
+        .expect("stores");
+        flush(&engine);
+        if n % 20 == 0 {
+            maintain(&engine);
+            seen.extend(files_in(&disk, "tables/"));
+        }
+    }
+    drop(engine);
+    // A crash has kept the inputs of compactions.
+    let kept = files_in(&disk, "tables/");
+    seen.retain(|it| !away.contains(it) && !kept.contains(it));
+    assert!(!seen.is_empty());
+    let before = open(&disk).1.files_aside;
+    seen.iter().for_each(|(name, it)| disk.insert(name, it));
+    assert_eq!(open(&disk).1.files_aside, before);
+}
+
 /// A folder is a mount of its own that is missing at one start, or a backup is copied back in two
 /// parts, with a start in between.
 #[test]

@@ -108,6 +108,14 @@ impl Coordinator {
                 return self.drive(number, cx);
             }
         }
+        if matches!(outcome.status, Status::Ok | Status::NotFound)
+            && let Some(flight) = self.flights.get(&number).filter(|it| !it.answered)
+            && matches!(flight.operation.action, Action::Read { .. })
+            && flight.goes_back(outcome.version, cx)
+        {
+            self.seek_session_version(number, cx);
+            return self.drive(number, cx);
+        }
         self.answer_or_retry(number, outcome, cx);
         self.set_timer(number, cx);
     }
