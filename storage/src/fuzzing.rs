@@ -140,6 +140,7 @@ const OPTIONS: Options = Options {
     fills_cache: true,
     compresses: true,
     garbage_percent: 25,
+    lazy_collection: false,
     open_files: 8,
 };
 

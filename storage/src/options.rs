@@ -73,6 +73,9 @@ pub struct Options {
     /// A segment is collected when more than this percentage of its bytes is dead. 1 to 100.
     /// Default: 20.
     pub garbage_percent: u8,
+    /// Whether collection waits, under load, until all garbage exceeds a budget. More has died by
+    /// then, so less is copied. Default: `true`.
+    pub lazy_collection: bool,
     /// Maximum number of segments and tables that are kept open. Others are opened when they are
     /// read. That costs little compared with the read, but a read that must not wait is then handed
     /// to another thread. At least 8. Default: 512.
@@ -95,6 +98,7 @@ impl Default for Options {
             fills_cache: false,
             compresses: false,
             garbage_percent: 20,
+            lazy_collection: true,
             open_files: 512,
         }
     }

@@ -7,6 +7,7 @@ use dunlin_protocol::parse_duration;
 use dunlin_storage::{Options, Sync};
 use serde::{Deserialize, Serialize};
 
+use super::listener::optional_boolean;
 use super::memory::machine_memory;
 use super::{ConfigProblem, in_range};
 
@@ -55,6 +56,14 @@ pub struct StorageSection {
     /// space but increases write amplification. Default: 20.
     #[serde(deserialize_with = "field::integer::<_, u8, _>")]
     pub garbage_percent: u8,
+    /// Whether collection under load waits until garbage exceeds a budget, which saves most of its
+    /// disk writes. The budget is at most 70% of the live data, and shrinks with the free space.
+    /// Default: `true`, unless `garbage_percent` is changed.
+    #[serde(
+        skip_serializing_if = "Option::is_none",
+        deserialize_with = "optional_boolean"
+    )]
+    pub lazy_collection: Option<bool>,
     /// Maximum number of open segments and tables, 8 to 1,048,576, and at most half of the node's
     /// file descriptor limit. Other files are opened on demand. Default: 4,096.
     #[serde(deserialize_with = "field::integer::<_, u64, _>")]
@@ -100,6 +109,7 @@ impl Default for StorageSection {
             inline_bytes: options.inline_bytes as u64,
             stage_bytes: options.stage_bytes as u64,
             garbage_percent: options.garbage_percent,
+            lazy_collection: None,
             open_files: 4096,
             sync: SyncSection::Always,
             sync_interval_millis: 100,
@@ -223,6 +233,10 @@ impl StorageSection {
             inline_bytes: self.inline_bytes as usize,
             stage_bytes: usize::try_from(self.stage_bytes).unwrap_or(usize::MAX),
             garbage_percent: self.garbage_percent,
+            // `dev` and `node join` write out all defaults, so a value's presence means nothing.
+            lazy_collection: self
+                .lazy_collection
+                .unwrap_or(self.garbage_percent == Self::default().garbage_percent),
             open_files: usize::try_from(self.open_files).unwrap_or(usize::MAX),
             sync,
             pending_limit_bytes: self.pending_limit_bytes,
@@ -353,6 +367,7 @@ scrub_most_rate = 5
             fills_cache: true,
             inline_bytes: 0,
             garbage_percent: 50,
+            lazy_collection: false,
             open_files: 100,
             sync: Sync::Never,
             pending_limit_bytes: 64 << 10,

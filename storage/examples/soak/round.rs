@@ -30,6 +30,7 @@ const OPTIONS: Options = Options {
     fills_cache: true,
     compresses: true,
     garbage_percent: 20,
+    lazy_collection: false,
     open_files: 16,
 };
 

@@ -52,7 +52,10 @@ impl Engine {
         let all = (0..=u16::MAX).map(PartitionId);
         let mut used = all.clone().take(count as usize);
         if suspects.is_all() && !used.any(|it| suspects.contains(it)) {
-            store_lost(&*self.disk, &manifest)?;
+            match store_lost(&*self.disk, [manifest.next_segment, manifest.next_table]) {
+                Err(error) if error.is_disk_full() => return Err(WriteError::DiskFull),
+                stored => stored?,
+            }
             let mut changed = manifest.clone();
             (changed.suspects, changed.lost) = Default::default();
             self.replace_manifest(&mut manifest, changed)?;

@@ -7,9 +7,8 @@
 
 use super::files::is_own;
 use crate::disk::Disk;
-use crate::disk::blob::{load_blob, store_blob};
+use crate::disk::blob::{load_once, store_blob};
 use crate::error::{FileError, OpenError};
-use crate::manifest::Manifest;
 
 pub(super) const SUFFIX: &str = ".damaged";
 /// Holds the ids of segments and tables below which listed files were once missing or unreadable.
@@ -23,15 +22,16 @@ pub(crate) struct Leftover {
     pub(crate) is_kept: bool,
 }
 
-/// Records that files older than this manifest's next ones are lost, and may come back.
-pub(crate) fn store_lost(disk: &dyn Disk, manifest: &Manifest) -> Result<(), FileError> {
-    let ids = [manifest.next_segment, manifest.next_table].map(u64::to_le_bytes);
+/// Records that segments and tables below these ids are lost, and may come back.
+pub(crate) fn store_lost(disk: &dyn Disk, ids: [u64; 2]) -> Result<(), FileError> {
+    let before = load_lost(disk);
+    let ids = [0, 1].map(|at| ids[at].max(before[at]).to_le_bytes());
     store_blob(disk, LOST, ids.as_flattened())
 }
 
 /// Returns the ids of segments and tables below which a file may be a lost one.
 pub(super) fn load_lost(disk: &dyn Disk) -> [u64; 2] {
-    match load_blob(disk, LOST) {
+    match load_once(disk, LOST) {
         Ok(None) => [0; 2],
         Ok(Some(ref bytes)) if let ([segment, table], []) = bytes.as_chunks() => {
             [*segment, *table].map(u64::from_le_bytes)

@@ -51,11 +51,13 @@ pub(super) fn load_manifest(
         match read_header(&*file, id)? {
             Ok(header) if header.id == id && Listing::from(&header).is_sound() => {
                 // Only the lost manifest knew how much of the segment is dead. So all of it counts
-                // as live, and it is not collected before much more has died.
+                // as live, and it is not collected before much more has died. A cold segment may be
+                // longer than its capacity.
+                let len = file.len().map_err(OpenError::io(id.file_name()))?;
                 manifest.segments.insert(
                     id,
                     Listing {
-                        live: header.capacity,
+                        live: header.capacity.max(len),
                         ..Listing::from(&header)
                     },
                 );

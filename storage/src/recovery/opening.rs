@@ -26,7 +26,7 @@ use crate::log::segment::Segment;
 use crate::log::segments::Segments;
 use crate::log::synced::{SYNCED, SyncedMark};
 use crate::log::tail::SegmentTail;
-use crate::manifest::Manifest;
+use crate::manifest::{MANIFEST, Manifest};
 use crate::options::Options;
 use crate::place::{Position, SEGMENTS_DIR, SegmentId, TABLES_DIR};
 use crate::recovery::attempts::Attempts;
@@ -35,7 +35,7 @@ use crate::recovery::contents::Contents;
 use crate::recovery::files::Files;
 use crate::recovery::found::{FoundSegment, find_segments, synced_upto};
 use crate::recovery::fresh::{Fresh, store_manifest};
-use crate::recovery::leftovers::{Leftover, load_lost, take_out};
+use crate::recovery::leftovers::{Leftover, load_lost, store_lost, take_out};
 use crate::recovery::manifest::load_manifest;
 use crate::recovery::replay::{Replay, Replayed};
 use crate::recovery::report::Recovery;
@@ -209,6 +209,10 @@ impl Opened {
         drop(found);
         let files_aside =
             remove_unlisted(disk, &files, &manifest, &log, segment, table, is_intact)?;
+        if findings.damaged.iter().any(|it| it.file == MANIFEST) {
+            // Nothing tells which ids were in use. A disk that is too full for this still opens.
+            let _ = store_lost(disk, [u64::MAX; 2]);
+        }
         let recovery = Recovery {
             is_new,
             segments: segments_found,

@@ -42,6 +42,7 @@ const OPTIONS: Options = Options {
     fills_cache: true,
     compresses: true,
     garbage_percent: 10,
+    lazy_collection: false,
     open_files: 8,
 };
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use dunlin_protocol::PartitionId;
 use dunlin_storage::{Engine, MemoryDisk, Options, WriteError};
 
-use crate::support::{SMALL, flush, key, look, maintain, record, store, tombstone, value};
+use crate::support::{Random, SMALL, flush, key, look, maintain, record, store, tombstone, value};
 
 fn open(disk: &MemoryDisk, options: Options) -> Engine {
     Engine::open(Arc::new(disk.clone()), options)
@@ -61,6 +61,45 @@ fn a_suspect_partition_gives_its_garbage_back() {
         suspect.iter().all(|used| *used < 2 * healthy),
         "{suspect:?} bytes after 500 and 1,500 writes, not {healthy}"
     );
+}
+
+/// Overwrites 400 values at random. Returns the bytes moved, and the most and the last bytes used.
+fn overwrite(lazy_collection: bool, capacity: Option<u64>) -> [u64; 3] {
+    let options = Options {
+        memtable_bytes: 16 << 10,
+        segment_bytes: 64 << 10,
+        pending_limit_bytes: 8 << 10,
+        garbage_percent: 20,
+        lazy_collection,
+        ..SMALL
+    };
+    let (disk, mut random, mut most) = (MemoryDisk::new(), Random(1), 0);
+    let engine = open(&disk, options);
+    disk.set_capacity(capacity);
+    for n in 1..=6_000 {
+        put(&engine, 1, &random.below(400).to_be_bytes(), n, 2_000);
+        maintain(&engine);
+        assert!(!engine.is_disk_full(), "after {n} writes");
+        most = most.max(disk.used());
+    }
+    let moved = engine.stats().moved_bytes;
+    while engine.rest().expect("rests") {
+        maintain(&engine);
+    }
+    [moved, most, disk.used()]
+}
+
+#[test]
+fn lazy_collection_moves_less_and_gives_its_space_back() {
+    let ([eager, needed, least], [lazy, most, at_rest]) =
+        (overwrite(false, None), overwrite(true, None));
+    assert!(2 * lazy < eager, "{lazy} bytes moved, against {eager}");
+    assert!(needed < most && most < 2 * needed, "{most}, {needed}");
+    assert!(at_rest < least * 5 / 4, "{at_rest} at rest, {least}");
+    // It fits wherever eager collection does.
+    for is_lazy in [false, true] {
+        overwrite(is_lazy, Some(needed.midpoint(most)));
+    }
 }
 
 #[test]

@@ -23,6 +23,7 @@ pub(crate) const SMALL: Options = Options {
     fills_cache: false,
     compresses: true,
     garbage_percent: 25,
+    lazy_collection: false,
     open_files: 512,
 };
 

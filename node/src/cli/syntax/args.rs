@@ -343,7 +343,8 @@ reachable from other hosts. To run several nodes, make `id` a list and put
 `{id}` in the per-node paths. These settings are optional:
   log_format (\"text\" or \"json\")
   [storage]  segment_bytes, memtable_bytes, cache_bytes, inline_bytes, compress,
-             stage_bytes, garbage_percent, open_files, sync_interval_millis,
+             stage_bytes, garbage_percent, lazy_collection, open_files,
+             sync_interval_millis,
              sync (\"always\", \"interval\" or \"never\"),
              pending_limit_bytes, disk_reserve_bytes,
              scrub_period (\"7d\" or \"off\"), scrub_least_rate,

@@ -12,15 +12,19 @@ pub(crate) struct Backlog {
     pub(crate) is_due: AtomicBool,
     /// A memtable waits to be flushed.
     pub(crate) has_frozen: AtomicBool,
-    /// A segment for large records was begun. Maintenance looks for garbage then, because neither
-    /// the memtable nor the log tells how much was staged.
-    pub(crate) has_new_stage: AtomicBool,
+    /// Maintenance has to look for garbage: the engine has come to rest, or has begun a segment for
+    /// large records. Neither the memtable nor the log tells how much was staged.
+    pub(crate) is_inventory_stale: AtomicBool,
     /// The log position up to which tables cover all changes.
     pub(crate) covered: AtomicU64,
     /// Bytes that a piece of a compaction may take on a full disk.
     pub(crate) piece_bytes: AtomicU64,
     /// The disk is full, and the reserve has little more than a flush and such a piece need.
     pub(crate) is_reserve_short: AtomicBool,
+    /// Garbage is within its budget, so only cheap or urgent segments are collected.
+    pub(crate) is_lazy: AtomicBool,
+    /// The disk has been full since the opening, perhaps by a quota that its free space hides.
+    pub(crate) was_full: AtomicBool,
     /// The least length that each level has had since the engine was opened.
     pub(crate) shortest_levels: [AtomicU64; MAX_LEVELS],
     /// How many bytes had been flushed when the tables were last at rest with few superseded
@@ -49,10 +53,12 @@ impl Backlog {
         Self {
             is_due: AtomicBool::new(false),
             has_frozen: AtomicBool::new(false),
-            has_new_stage: AtomicBool::new(false),
+            is_inventory_stale: AtomicBool::new(false),
             covered: AtomicU64::new(covered),
             piece_bytes: AtomicU64::new(0),
             is_reserve_short: AtomicBool::new(false),
+            is_lazy: AtomicBool::new(false),
+            was_full: AtomicBool::new(false),
             shortest_levels: [const { AtomicU64::new(u64::MAX) }; MAX_LEVELS],
             flushed_when_tidy: AtomicU64::new(0),
             promises_before: AtomicU64::new(0),

@@ -67,7 +67,7 @@ impl Engine {
         self.is_flush_due()
             || self.backlog.has_frozen.load(Ordering::Relaxed)
             || is_due && !self.wants_compaction()
-            || self.backlog.has_new_stage.load(Ordering::Relaxed)
+            || self.backlog.is_inventory_stale.load(Ordering::Relaxed)
             || self.backlog.is_reclaim_due.load(Ordering::Relaxed)
             || self.backpressure.has_too_much_garbage()
             || self.suspicion.is_unmarked()
@@ -89,8 +89,11 @@ impl Engine {
         if self.rot.take_news() {
             maintenance.collection.reconsider();
         }
-        if self.backlog.has_new_stage.swap(false, Ordering::Relaxed) {
-            // The inventory does not know that segment yet.
+        if self
+            .backlog
+            .is_inventory_stale
+            .swap(false, Ordering::Relaxed)
+        {
             maintenance.collection.inventory.forget();
         }
         if self.is_log_in_the_way() && self.view().frozen.is_empty() {

@@ -15,8 +15,8 @@ use crate::place::{SEGMENTS_DIR, SegmentId};
 
 /// Bytes of zeros that are written ahead at once, when less than a quarter of that is left.
 const ZERO_STEP: u64 = 1 << 20;
-/// Behind larger batches no zeros are written: they would cost as much as they save.
-const ZEROS_PAY_BELOW: u64 = 64 << 10;
+/// While batches are larger on average, no zeros are written: they cost more than they save.
+const ZEROS_PAY_BELOW: u64 = 16 << 10;
 
 impl Engine {
     /// Allocates the room that the options ask for, ahead of the log and for maintenance's reserve,
@@ -203,7 +203,8 @@ impl Engine {
         end: u64,
         batch_len: u64,
     ) -> Result<(), WriteError> {
-        if batch_len > ZEROS_PAY_BELOW || writer.zeroed > end + ZERO_STEP / 4 {
+        writer.mean_batch = (15 * writer.mean_batch + batch_len) / 16;
+        if writer.mean_batch > ZEROS_PAY_BELOW || writer.zeroed > end + ZERO_STEP / 4 {
             return Ok(());
         }
         let Some(reserved) = self.log.reserved_of_active(segment.id) else {

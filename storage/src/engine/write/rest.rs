@@ -18,7 +18,7 @@ impl Engine {
     /// If the log wastes much room, or keys were forgotten, the log continues in a new segment and
     /// the memtable is frozen. The old segments go with the flush that
     /// [`maintain`](Self::maintain) then does. Until something is written again, less room is kept
-    /// ahead of the log, and fewer superseded entries are tolerated.
+    /// ahead of the log, and less garbage and fewer superseded entries are tolerated.
     ///
     /// Returns `true` if there is maintenance to do now. Call this again afterwards. While a write
     /// is pending, the engine is not at rest, and `false` does not mean that all space is free.
@@ -35,9 +35,11 @@ impl Engine {
             return Ok(newest.moment.position <= self.durable_upto().0);
         }
         self.log.rest();
+        let was_lazy = self.log.is_at_rest() && self.backlog.is_lazy.swap(false, Ordering::Relaxed);
+        (self.backlog.is_inventory_stale).fetch_or(was_lazy, Ordering::Relaxed);
         // Nothing should stay of forgotten keys, however little it is.
         let has_forgotten = self.backlog.has_forgotten.swap(false, Ordering::Relaxed);
-        if self.leave_stage(if has_forgotten { 0 } else { self.least_waste() }) {
+        if self.leave_stage(if has_forgotten { 0 } else { self.least_waste() }) || was_lazy {
             return Ok(true);
         }
         let forgotten = self.backlog.forgotten.load(Ordering::Relaxed);

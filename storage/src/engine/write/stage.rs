@@ -169,7 +169,9 @@ impl Engine {
                 }
             })?;
         drop(manifest);
-        self.backlog.has_new_stage.store(true, Ordering::Relaxed);
+        self.backlog
+            .is_inventory_stale
+            .store(true, Ordering::Relaxed);
         Ok(Stage {
             hold,
             end: segment.written(),

@@ -24,6 +24,8 @@ pub(crate) struct Writer {
     pub(crate) mark: SyncedMark,
     /// The current segment was filled with zeros up to this offset.
     pub(crate) zeroed: u64,
+    /// The moving average of the batches' lengths.
+    pub(crate) mean_batch: u64,
     /// Bytes that memtables took after the last step.
     pub(crate) unflushed: u64,
     /// The position at which the next segment of the log begins.
@@ -46,6 +48,7 @@ impl Writer {
             synced,
             mark: SyncedMark::default(),
             zeroed: 0,
+            mean_batch: 0,
             unflushed: 0,
             next_base,
             reserve: Reserve::default(),

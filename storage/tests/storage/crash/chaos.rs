@@ -74,6 +74,7 @@ impl World {
             fills_cache: seed.is_multiple_of(2),
             inline_bytes: random.pick([0, 100, 400]),
             garbage_percent: random.pick([5, 25, 100]),
+            lazy_collection: random.pick([false, true]),
             memtable_bytes: random.pick([2 << 10, 8 << 10, 32 << 10]),
             ..SMALL
         };

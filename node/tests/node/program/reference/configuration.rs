@@ -31,6 +31,7 @@ const LISTENERS: &str = "[http]\nlisten = '0.0.0.0:7480'\n[s3]\nlisten = '0.0.0.
 
 /// Settings whose default is a rule, and no value that could be typed.
 const DERIVED: &[&str] = &[
+    "storage.lazy_collection",
     "redis.consistency",
     "redis.max_value_bytes",
     "s3.consistency",

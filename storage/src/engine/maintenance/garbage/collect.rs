@@ -25,6 +25,9 @@ use crate::log::listing::Listing;
 use crate::log::segment::{Hold, SEGMENT_HEADER_LEN, Segment};
 use crate::place::{Place, SEGMENTS_DIR, SegmentId};
 
+/// A step syncs the copies once so many bytes are unsynced. A sync of the log may wait behind them.
+const SYNC_LEN: u64 = 1 << 20;
+
 impl Engine {
     /// Does the next part of a collection. Returns whether there is more to collect.
     pub(crate) fn collect_step(
@@ -43,6 +46,11 @@ impl Engine {
         };
         let copied = self.copy_live(victim, slice_bytes);
         if let Ok(false) = copied {
+            if victim.cold_end - victim.synced >= SYNC_LEN {
+                victim.synced = victim.cold_end;
+                self.sync_cold(&mut collection.cold)
+                    .inspect_err(|_| collection.victim = None)?;
+            }
             return Ok(true);
         }
         let victim = collection.victim.take().expect("just used");
@@ -83,6 +91,7 @@ impl Engine {
             segment,
             at: SEGMENT_HEADER_LEN as u64,
             cold_end: cold.segment().written(),
+            synced: cold.segment().written(),
             cold,
             skipped_len: (!has_small).then_some(self.options.inline_bytes),
             moved: Vec::new(),
@@ -260,23 +269,13 @@ impl Engine {
         collection: &mut GarbageCollection,
         victim: &Victim,
     ) -> Result<(), WriteError> {
-        let Some(cold) = collection
-            .cold
-            .as_mut()
-            .filter(|_| !victim.moved.is_empty())
-        else {
+        if victim.moved.is_empty() {
+            return Ok(());
+        }
+        self.sync_cold(&mut collection.cold)?;
+        let Some(cold) = &mut collection.cold else {
             return Ok(());
         };
-        if let Err(error) = self.sync_cold(cold) {
-            // Nobody can say what the disk has after a failed sync, and no later sync helps. So
-            // nothing more is written to this file.
-            let (is_listed, name) = (cold.is_listed, cold.segment.id.file_name());
-            collection.cold = None;
-            if !is_listed {
-                self.remove_file(&name);
-            }
-            return Err(error);
-        }
         self.list_cold(cold, victim.cold_end)?;
         victim
             .moved
@@ -284,17 +283,22 @@ impl Engine {
             .try_for_each(|moved| self.move_entry(moved))
     }
 
-    fn sync_cold(&self, cold: &Cold) -> Result<(), WriteError> {
-        let segment = &cold.segment;
-        let sync = || {
-            segment.file.sync()?;
-            if cold.is_listed {
-                Ok(())
-            } else {
-                self.disk.sync_dir(SEGMENTS_DIR)
+    /// Syncs the cold segment, or abandons it. Nobody can say what the disk has after a failed
+    /// sync, and no later sync helps.
+    fn sync_cold(&self, current: &mut Option<Cold>) -> Result<(), WriteError> {
+        let Some(cold) = current else { return Ok(()) };
+        let (is_listed, name) = (cold.is_listed, cold.segment.id.file_name());
+        let mut synced = cold.segment.file.sync();
+        if !is_listed {
+            synced = synced.and_then(|()| self.disk.sync_dir(SEGMENTS_DIR));
+        }
+        if synced.is_err() {
+            *current = None;
+            if !is_listed {
+                self.remove_file(&name);
             }
-        };
-        sync().map_err(WriteError::io_or_full(segment.id.file_name()))
+        }
+        synced.map_err(WriteError::io_or_full(name))
     }
 
     fn list_cold(&self, cold: &mut Cold, end: u64) -> Result<(), WriteError> {

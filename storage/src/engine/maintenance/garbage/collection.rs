@@ -37,6 +37,8 @@ pub(crate) struct Victim {
     pub(crate) at: u64,
     /// The offset in the cold segment after the last frame that was copied.
     pub(crate) cold_end: u64,
+    /// The copies are synced up to this offset.
+    pub(crate) synced: u64,
     /// Records up to this length are not looked up, because they are part of the index.
     pub(crate) skipped_len: Option<usize>,
     pub(crate) moved: Vec<Moved>,

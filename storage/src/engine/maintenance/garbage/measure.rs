@@ -12,6 +12,8 @@ use crate::sync::atomic::Ordering;
 
 /// There may be as much garbage as live data, plus this many segments.
 const GARBAGE_SEGMENTS: u64 = 16;
+/// A segment with this percentage of dead bytes is collected even within the budget.
+const CHEAP_PERCENT: u8 = 90;
 /// While there is other work, maintenance looks at the segments again when this fraction of a
 /// segment (1 / 8) has changed.
 const CHANGED_PART: u64 = 8;
@@ -48,6 +50,7 @@ impl Engine {
         };
         now.flushes != at.flushes
             || now.bytes - at.bytes >= enough
+            || self.backlog.is_lazy.load(Ordering::Relaxed) && self.is_disk_full()
             || inventory.held.iter().any(|held| !held.is_held())
     }
 
@@ -62,24 +65,45 @@ impl Engine {
     /// half of that limit.
     fn measure_garbage(&self, collection: &GarbageCollection) -> bool {
         let manifest = self.lock_manifest();
-        let (mut dead, mut live) = (0, 0);
+        let (mut dead, mut all_dead, mut live) = (0, 0, 0);
         for (id, listing) in &manifest.segments {
             // The next flush removes what was emptied.
-            if !listing.is_before(manifest.position) || collection.done.contains(id) {
-                continue;
-            }
-            let Some(segment) = self.segments.get(*id).filter(|segment| segment.live() > 0) else {
+            let is_in_use = |it: &Arc<Segment>| it.live() > 0 && !collection.done.contains(id);
+            let Some(segment) = self.segments.get(*id).filter(is_in_use) else {
                 continue;
             };
-            // Garbage that is not worth collecting stays, so refusing writes would not help.
-            if self.is_worth_collecting(&segment) {
-                dead += segment.dead();
-            }
             live += segment.live().min(segment.written());
+            if listing.is_before(manifest.position) {
+                all_dead += segment.dead();
+                // Garbage that is not worth collecting stays, so refusing writes would not help.
+                if self.is_worth_collecting(&segment, false) {
+                    dead += segment.dead();
+                }
+            }
         }
+        drop(manifest);
+        let is_lazy = dead > 0 && all_dead < self.garbage_budget(live);
+        self.backlog.is_lazy.store(is_lazy, Ordering::Relaxed);
         let limit = live + GARBAGE_SEGMENTS * self.options.segment_bytes;
         self.backpressure.set_too_much_garbage(dead > limit);
         dead > limit / 2
+    }
+
+    /// Returns how much garbage may wait beside this much live data. It stays below half of the
+    /// limit for writes, and small enough to be collected before the disk fills.
+    fn garbage_budget(&self, live: u64) -> u64 {
+        let was_full = (self.backlog.was_full).fetch_or(self.is_disk_full(), Ordering::Relaxed);
+        if !self.options.lazy_collection
+            || was_full
+            || self.log.is_at_rest()
+            || self.is_disk_short()
+        {
+            return 0;
+        }
+        let small = live / 10 * 7;
+        let large = live / 3 + GARBAGE_SEGMENTS / 2 * self.options.segment_bytes;
+        let free = self.disk.free_bytes().unwrap_or(u64::MAX);
+        small.min(large).min(free / 4)
     }
 
     /// Returns the segment with the largest share of dead bytes, among those that are worth
@@ -90,9 +114,10 @@ impl Engine {
             .segments
             .iter()
             .filter(|(id, listing)| listing.is_before(manifest.position) && !done.contains(id));
+        let is_lazy = self.backlog.is_lazy.load(Ordering::Relaxed);
         let victims = covered
             .filter_map(|(id, _)| self.segments.get(*id))
-            .filter(|segment| self.is_worth_collecting(segment));
+            .filter(|segment| self.is_worth_collecting(segment, is_lazy));
         victims.max_by_key(|segment| segment.dead() * 1000 / segment.written().max(1))
     }
 
@@ -105,17 +130,23 @@ impl Engine {
         let covered = segments
             .iter()
             .filter(|segment| segment.is_cold || segment.base + segment.capacity <= covered);
+        let is_lazy = self.backlog.is_lazy.load(Ordering::Relaxed);
         let (mut dead, mut debt) = (0, 0);
         for segment in covered {
             dead += segment.dead();
-            if self.is_worth_collecting(segment) {
+            if self.is_worth_collecting(segment, is_lazy) {
                 debt += segment.dead();
             }
         }
         (dead, debt)
     }
 
-    fn is_worth_collecting(&self, segment: &Segment) -> bool {
+    fn is_worth_collecting(&self, segment: &Segment, is_lazy: bool) -> bool {
+        let mut percent = self.options.garbage_percent;
+        // Expired values give their room back within seconds.
+        if is_lazy && segment.expiring_since().is_none() {
+            percent = percent.max(CHEAP_PERCENT);
+        }
         let (live, written) = (segment.live(), segment.written());
         // The header does not count: a new segment would have one, too.
         let dead = written.saturating_sub(live + SEGMENT_HEADER_LEN as u64);
@@ -124,7 +155,7 @@ impl Engine {
             && !self.is_spared(segment)
             && (live == PERHAPS_DEAD
                 || segment.is_rotten.load(Ordering::Relaxed)
-                || dead * 100 > written * u64::from(self.options.garbage_percent))
+                || dead * 100 > written * u64::from(percent))
     }
 
     /// Whether a flush would remove a segment: nothing refers to it now, but the last flush does
