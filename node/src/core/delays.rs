@@ -7,7 +7,9 @@ use dunlin_protocol::message::Load;
 
 use crate::core::counters::RequestKind;
 
-/// No request is late within this time, and no step of the node should take longer.
+/// No request is late within this time.
+const LEAST_LATE_MICROS: u64 = 7_000;
+/// No step of the node should take longer.
 const NEGLIGIBLE: Duration = Duration::from_millis(1);
 /// Minimum number of requests from which a p99 is taken.
 const WINDOW_REQUESTS: u64 = 100;
@@ -129,7 +131,7 @@ impl Latencies {
         let mut sorted = Vec::from(self.tails.clone());
         sorted.sort_unstable();
         let baseline = sorted[(sorted.len() - 1) / 2];
-        self.late_micros = (baseline * 7 / 4).max(NEGLIGIBLE.as_micros() as u64);
+        self.late_micros = (baseline * 5 / 2).max(LEAST_LATE_MICROS);
     }
 }
 
@@ -156,10 +158,10 @@ mod tests {
         assert_eq!(late(&mut delays, Level::All, 140_000), 0);
         for _ in 0..2 * WINDOWS {
             delays.freeze_baseline();
-            assert_eq!(late(&mut delays, Level::One, 4_000), 200);
+            assert_eq!(late(&mut delays, Level::One, 8_000), 200);
             assert_eq!(late(&mut delays, Level::All, 150_000), 0);
         }
-        let rounds = (0..WINDOWS).map(|_| late(&mut delays, Level::One, 4_000));
+        let rounds = (0..WINDOWS).map(|_| late(&mut delays, Level::One, 8_000));
         assert_eq!(rounds.min(), Some(0));
         assert_eq!(late(&mut delays, Level::One, u32::MAX), 200);
     }

@@ -43,7 +43,7 @@ fn a_background_scan_falls_to_the_floor_only_while_other_clients_are_late() {
             })
         });
         net.sleep(Duration::from_secs(8)).await;
-        net.inject(Fault::slow_network(Duration::from_millis(3)).lasting(Duration::from_secs(60)));
+        net.inject(Fault::slow_network(Duration::from_millis(6)).lasting(Duration::from_secs(60)));
         let scanners = (0..4).map(|_| background.clone()).map(|it| {
             tokio::spawn(async move {
                 scan_rate(&it, 10).await?;

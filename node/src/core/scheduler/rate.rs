@@ -20,10 +20,10 @@ pub(super) struct Rate {
 
 impl Rate {
     pub(super) fn new(floor: u64) -> Self {
-        let floor = floor.clamp(1, MAX_RATE / 2);
+        let floor = floor.clamp(1, MAX_RATE / 8);
         Self {
             floor,
-            current: 2 * floor,
+            current: 8 * floor,
             ..Self::default()
         }
     }
@@ -108,6 +108,6 @@ mod tests {
         (0..20).for_each(|_| rate.adjust(100, 0, 5_000));
         assert_eq!(rate.get(), 16_000);
         while !rate.rest() {}
-        assert_eq!(rate.get(), 2_000);
+        assert_eq!(rate.get(), 8_000);
     }
 }
