@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use dunlin_client::{Client, Health, NodeId};
+use dunlin_client::{Client, ClusterStatus, Health, NodeId};
 use dunlin_membership::Losses;
 use dunlin_protocol::Topology;
+use dunlin_protocol::availability::Report;
 use tokio::time::{Instant, sleep};
 
 use super::members::POLL_INTERVAL;
@@ -27,16 +28,15 @@ pub async fn drain(client: &Client, node: NodeId, timeout: Duration) -> Result<(
     }
 }
 
-/// Checks that everything has a quorum without the node. Nodes that are drained may stop, too.
+/// Checks that everything has a quorum without the node. Nodes that are drained may stop, too, and
+/// those that are not known to store writes do not count.
 pub fn check(topology: &Topology, statuses: &Statuses, node: NodeId) -> Result<(), AdminError> {
-    let is_drained = |node: &NodeId| {
-        let answer = statuses
-            .answers
-            .get(node)
-            .and_then(|answer| answer.as_ref().ok());
-        answer.is_some_and(|status| status.health == Health::Drained)
+    let is_there = |node: NodeId| {
+        let own = statuses.answers.get(&node).and_then(|it| it.as_ref().ok());
+        let stores =
+            |it: &ClusterStatus| Report::new(it.health, &it.reason, [].into()).is_healthy();
+        statuses.is_alive(node) && own.is_some_and(|it| it.health != Health::Drained && stores(it))
     };
-    let is_there = |node: NodeId| statuses.is_alive(node) && !is_drained(&node);
     let losses = Losses::with_only(topology, |other| other != node && is_there(other));
     if losses.are_none() {
         return Ok(());
@@ -47,7 +47,7 @@ pub fn check(topology: &Topology, statuses: &Statuses, node: NodeId) -> Result<(
     let advice = match &away[..] {
         [] => "there are too few replicas".to_owned(),
         away => format!(
-            "first start these nodes, or end their drain: {}",
+            "first get these nodes ready (`dunlin status` says how), or end their drain: {}",
             away.join(", ")
         ),
     };

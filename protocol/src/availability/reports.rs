@@ -23,6 +23,7 @@ pub enum Access {
 pub struct Report {
     health: Health,
     is_healthy: bool,
+    has_old_topology: bool,
     pub(super) decides_serial: bool,
     /// The nodes that it reaches, including itself.
     pub(super) reaches: BTreeSet<NodeId>,
@@ -40,6 +41,10 @@ impl Report {
     pub const CLOCK_DIFFERS: &str = "its machine's clock";
     /// How a node's reason begins if it serves all requests but serial ones.
     pub const REGIONAL_CLOCK: &str = "only its own region has confirmed its clock";
+    /// How a node's reason begins if it cannot route requests, although it may still serve reads.
+    pub const OLD_TOPOLOGY: &str = "it has not stored the newest topology yet";
+    /// How a ready node's reason begins if it or its clients are shedding load.
+    pub const OVERLOADED: &str = "it is overloaded";
 
     /// Creates the report of a node that reaches these nodes.
     pub fn new(health: Health, reason: &str, reaches: BTreeSet<NodeId>) -> Self {
@@ -47,6 +52,7 @@ impl Report {
             health,
             is_healthy: matches!(health, Health::Ready | Health::Drained)
                 || reason.starts_with(Self::CLOCK_DIFFERS),
+            has_old_topology: reason.starts_with(Self::OLD_TOPOLOGY),
             decides_serial: !reason.starts_with(Self::REGIONAL_CLOCK),
             reaches,
         }
@@ -58,11 +64,18 @@ impl Report {
         Self::new(health, reason, alive.map(|member| member.node).collect())
     }
 
+    /// Whether the node stores writes in time, in all its partitions.
+    pub fn is_healthy(&self) -> bool {
+        self.is_healthy
+    }
+
     /// Whether the node serves clients.
     pub fn coordinates(&self) -> bool {
         match self.health {
             Health::Starting | Health::Drained | Health::Failed => false,
-            Health::Ready | Health::Lagging | Health::Suspect | Health::Full => true,
+            Health::Ready | Health::Lagging | Health::Suspect | Health::Full => {
+                !self.has_old_topology
+            }
         }
     }
 }
