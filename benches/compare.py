@@ -23,6 +23,7 @@ from pathlib import Path
 import cluster_parts
 import feature_parts
 import machine
+import overload
 import pages
 import peer_parts
 import results
@@ -56,6 +57,7 @@ PARTS = {
     "serial": Part(cluster_parts.serial),
     "own": Part(cluster_parts.own, ("wrk",)),
     "hot-key": Part(feature_parts.hot_key),
+    "overload": Part(overload.measure),
     "watches": Part(feature_parts.watch),
     "expiry": Part(feature_parts.expiry, ("cc",)),
     "keyspaces": Part(feature_parts.many_keyspaces),

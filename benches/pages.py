@@ -102,7 +102,7 @@ def filled(template: str, figures: Figures) -> str:
     text = template.format_map(figures | {"rows": "\n".join(figures.get("rows", []))})
     wrapper = textwrap.TextWrapper(100, break_long_words=False, break_on_hyphens=False)
     blocks = text.strip().split("\n\n")
-    return "\n\n".join(it if it.startswith(("|", "#")) else wrapper.fill(it) for it in blocks)
+    return "\n\n".join(it if it.startswith(("|", "#", "![")) else wrapper.fill(it) for it in blocks)
 
 
 def templates() -> dict[str, str]:

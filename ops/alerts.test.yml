@@ -17,6 +17,17 @@ tests:
         exp_samples:
           - { labels: '{alertname="DunlinNodeDown", instance="c"}', value: 1 }
 
+  - name: node 1 is overloaded for a moment, and node 2 for long
+    interval: 1m
+    input_series:
+      - { series: 'dunlin_overloaded{job="dunlin", instance="a", node="1"}', values: 0x9 1 0x5 }
+      - { series: 'dunlin_overloaded{job="dunlin", instance="b", node="2"}', values: 0x4 1x10 }
+    promql_expr_test:
+      - expr: count by (node) (ALERTS{alertname="DunlinOverloaded", alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - { labels: '{node="2"}', value: 1 }
+
   - name: node 1 repairs a chunk, and node 2 cannot
     interval: 1m
     input_series:

@@ -34,6 +34,14 @@ groups:
           summary: Node {{ $labels.node }} on {{ $labels.instance }} is {{ $labels.state }}.
           description: Run `dunlin status`. It says why, and what to do.
 
+      - alert: DunlinOverloaded
+        expr: dunlin_overloaded == 1
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: Node {{ $labels.node }} is overloaded, so it or its clients refuse requests.
+          description: Run `dunlin top` to see where the load comes from. Lower it, set a quota, or add nodes.
+
       - alert: DunlinNodeRemoved
         expr: max by (job) (dunlin_auto_removed_nodes) > 0
         for: 2m

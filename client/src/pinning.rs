@@ -175,12 +175,15 @@ impl Client {
 
     /// Resolves the client's name for one request. Fetches a newer topology before it fails.
     pub(crate) async fn bind(&self, timeout: Duration) -> Result<Binding<'_>, Error> {
-        let (name, mut is_refreshed) = (self.keyspace(), false);
+        let (name, mut refreshes, mut asked_at) = (self.keyspace(), 0, None);
         loop {
             let (fixed, names) = (self.fixed(), self.core.names());
             let holder = names.holder(name);
             let Some(keyspace) = holder.filter(|_| fixed.is_none() || fixed == holder) else {
-                if std::mem::replace(&mut is_refreshed, true) {
+                // A node vouches for a topology only by saying that it has no newer one.
+                refreshes += 1;
+                let epoch = Some(names.topology.epoch);
+                if std::mem::replace(&mut asked_at, epoch) == epoch || refreshes > 2 {
                     return Err(match fixed {
                         Some(_) => Error::keyspace_changed(name),
                         None => Error::no_keyspace(name),

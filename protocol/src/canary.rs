@@ -71,6 +71,8 @@ pub enum Canary {
     RecoveryDropsFastWrite,
     /// A proposer refuses an operation while a replica holds its proposal.
     RefusalLeavesProposal,
+    /// Clients and nodes take on every request, however long it has to wait.
+    NothingIsShed,
 }
 
 thread_local! {

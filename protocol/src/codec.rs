@@ -333,6 +333,7 @@ impl ClientRequest {
             Self::Join(_) => Opcode::ClientJoin,
             Self::AcceptClock => Opcode::ClientAcceptClock,
             Self::LearnTopology(_) => Opcode::ClientLearnTopology,
+            Self::Overloaded => Opcode::ClientOverloaded,
             Self::Recovery(_) => Opcode::ClientRecovery,
             Self::Drain(_) => Opcode::ClientDrain,
             Self::Upgrade(_) => Opcode::ClientUpgrade,
@@ -369,6 +370,7 @@ impl ClientRequest {
             | Self::Activity
             | Self::DiskSpace
             | Self::AutoRemove
+            | Self::Overloaded
             | Self::AcceptClock => (),
             Self::Batch(batch) => compact::encode_only(out, batch),
             Self::SetAutoRemove(millis, epoch) => encode_body(out, &(millis, epoch)),
@@ -470,6 +472,7 @@ impl ClientRequest {
             Opcode::ClientEditKeyspace => decode_body(opcode, &frame.body)
                 .map(|(keyspace, edit, epoch)| Self::EditKeyspace(keyspace, edit, epoch)),
             Opcode::ClientAcceptClock => empty(frame).map(|()| Self::AcceptClock),
+            Opcode::ClientOverloaded => empty(frame).map(|()| Self::Overloaded),
             Opcode::ClientRecovery => decode_body(opcode, &frame.body).map(Self::Recovery),
             Opcode::ClientLearnTopology => {
                 decode_body(opcode, &frame.body).map(Self::LearnTopology)

@@ -68,6 +68,8 @@ impl Version {
     /// The first version with [`RecoveryStatus`](crate::message::RecoveryStatus), and in which a
     /// salvage makes quorums [need all replicas](crate::Replicas::need_all).
     pub const RECOVERY: Self = Self(4);
+    /// The version that brought [`Overloaded`](crate::message::ClientRequest::Overloaded).
+    pub const OVERLOAD: Self = Self(4);
 
     /// Returns the newest version that both sides support, or `None` if there is none. Each pair
     /// has the oldest and the newest version of one side.

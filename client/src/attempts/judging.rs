@@ -5,7 +5,7 @@ use std::time::Duration;
 use dunlin_protocol::message::{ClientReply, ReplyBody};
 use dunlin_protocol::{Counts, Millis, OpId, Outcome, Status, Tick, Times};
 
-use super::{Attempts, IdSource, Kind, Refresh};
+use super::{Attempts, Event, IdSource, Kind, Refresh};
 
 /// After this many refused operation ids, the coordinator draws the id.
 const MAX_REDRAWS: u32 = 2;
@@ -19,7 +19,23 @@ pub(crate) fn is_stale(id: OpId, elapsed: Duration, now: Millis) -> bool {
     now > id.wall() + elapsed + Times::default().max_clock_skew
 }
 
+impl Event {
+    pub(crate) fn is_overload(&self) -> bool {
+        matches!(self, Self::Reply(ClientReply { body: ReplyBody::Outcome(it), .. }) if it.status == Status::Overloaded)
+    }
+}
+
 impl Attempts {
+    /// Returns whether the last refusal was for overload.
+    pub(crate) fn is_shed(&self) -> bool {
+        (self.refusal.as_ref()).is_some_and(|it| it.status == Status::Overloaded)
+    }
+
+    /// Lets a refusal for overload end the operation, unless it is in doubt.
+    pub(crate) fn forbid_retry(&mut self) {
+        self.may_retry_overload = false;
+    }
+
     /// Counts an attempt that may have been carried out.
     pub(super) fn count(&mut self, now: Tick) {
         self.counted += 1;
@@ -121,6 +137,13 @@ impl Attempts {
                 self.refusal = Some(outcome);
                 self.next = self.next.wrapping_add(1);
                 self.pause(now);
+                // A last attempt with little time would turn a refusal into doubt.
+                let least = (self.timeout / 2).min(super::sending::SHORTEST);
+                let may_retry =
+                    self.may_retry_overload && self.pause_until + least <= self.deadline;
+                if self.is_shed() && self.counted == 0 && !may_retry {
+                    self.end();
+                }
             }
             // Only this node has the problem. Another one may accept the request, or this one may
             // do so later.

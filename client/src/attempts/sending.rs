@@ -8,7 +8,7 @@ use super::{Attempts, IdSource, Kind};
 use crate::session::Session;
 
 /// The shortest time that an attempt gets.
-const SHORTEST: Duration = Duration::from_millis(250);
+pub(super) const SHORTEST: Duration = Duration::from_millis(250);
 /// The slowest link, in bytes per second, over which the first attempt with a large value arrives
 /// in time.
 pub(super) const SLOWEST_LINK: u32 = 1 << 20;

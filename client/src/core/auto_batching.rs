@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use dunlin_protocol::message::{Batch, BatchAction, BatchResult};
 use dunlin_protocol::{
-    Action, KeyspaceId, Level, Mark, Millis, OpId, Operation, RequestOptions, Stamp, Tick,
-    Topology, Version,
+    Action, KeyspaceId, Level, LoadClass, Mark, Millis, OpId, Operation, RequestOptions, Stamp,
+    Tick, Ticket, Topology, Version,
 };
 use tokio::sync::oneshot;
 
@@ -150,6 +150,12 @@ impl Core {
     async fn send_open(self: Arc<Self>, shared: Arc<Mutex<Option<OpenBatch>>>) {
         let batch = lock(&shared).take().expect("only this task takes it");
         drop(shared);
+        let is_write = batch.members[0].0.action.is_write();
+        let class = LoadClass::of(batch.keyspace, is_write, batch.options.consistency);
+        let entry = class
+            .filter(|_| batch.members.len() > 1)
+            .zip(Some(Ticket::batch(batch.members.len())));
+        let slot = self.enter_gate(entry, batch.deadline).await;
         // A cancelled write must not get a later id than its caller's next one.
         let waiting = batch.members.into_iter().filter(|(_, it)| !it.is_closed());
         let (items, senders): (Vec<_>, Vec<_>) = waiting.unzip();
@@ -162,16 +168,19 @@ impl Core {
             timeout: batch.deadline.since(began),
             is_observed: true,
             is_background: false,
+            has_slot: true,
         };
-        let attempts = if items.len() < 2 {
-            vec![ItemAttempt::unsent_as(BatchResult::Skipped)]
+        let attempts = if items.len() < 2 || slot.is_err() {
+            vec![ItemAttempt::unsent_as(BatchResult::Skipped); items.len()]
         } else {
             Mark::AutoBatch.meet();
             let attempts = boxed(self.attempt_batches(&terms, &items)).await;
             let is_open =
                 |it: &&ItemAttempt| matches!(it.result, BatchResult::Skipped | BatchResult::Tried);
             let (open, now) = (attempts.iter().filter(is_open).count(), self.ticks.now());
-            if now.since(began) > SLOW || open > items.len().div_ceil(4) {
+            let has_failed = now.since(began) > SLOW || open > items.len().div_ceil(4);
+            // Single operations would only add to an overload.
+            if has_failed && !self.gates.is_queueing(class) {
                 self.auto_batches
                     .from
                     .store((now + PAUSE).0, Ordering::Relaxed);

@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use dunlin_protocol::message::{Batch, BatchAction, BatchResult, ReplyBody};
 use dunlin_protocol::{
-    Content, Key, KeyspaceId, Millis, Mutation, NodeId, OpId, Operation, Outcome, RequestOptions,
-    Stamp, Status, Tick, Topology, Version,
+    Content, Key, KeyspaceId, LoadClass, Millis, Mutation, NodeId, OpId, Operation, Outcome,
+    RequestOptions, Stamp, Status, Tick, Ticket, Topology, Version,
 };
 
+use super::gates::{SHED, Slot};
 use super::{Core, OPERATION_BYTES, Shape};
 use crate::attempts::{Attempts, STALE_STAMP, Step, is_stale, ttl_until};
 use crate::net::connection::Connection;
@@ -35,6 +36,8 @@ pub(crate) struct BatchTerms {
     /// Whether the observer has already seen the operations begin.
     pub(crate) is_observed: bool,
     pub(crate) is_background: bool,
+    /// Whether the operations have a slot already.
+    pub(crate) has_slot: bool,
 }
 
 /// One operation of a batch.
@@ -68,6 +71,8 @@ pub(crate) struct ItemAttempt {
     pub(crate) number: Option<u64>,
     /// The coordinator, if it has run out of time.
     pub(crate) timed_out: Option<NodeId>,
+    /// Whether it was not sent, because the cluster has no capacity for its batch.
+    is_shed: bool,
 }
 
 /// The operations that go to one node in one batch.
@@ -142,8 +147,8 @@ impl Core {
         groups
     }
 
-    /// Sends one batch. Returns `None` if that is not possible at once. Single operations then
-    /// dial, wait for capacity, or report an error.
+    /// Sends one batch. Returns `None` if that is not possible. Single operations then dial, wait
+    /// for memory, or report an error.
     async fn attempt(
         self: &Arc<Self>,
         terms: &BatchTerms,
@@ -151,6 +156,14 @@ impl Core {
         group: &Group,
     ) -> Option<Vec<ItemAttempt>> {
         let (node, count) = (group.node, group.items.len());
+        let deadline = self.ticks.now() + terms.timeout;
+        let class = (terms.class(&items[group.items[0]])).filter(|_| !terms.has_slot);
+        let ticket = Ticket::batch(count).with_bytes(group.bytes);
+        let Ok(mut slot) = self.enter_gate(class.zip(Some(ticket)), deadline).await else {
+            let mut shed = ItemAttempt::unsent_as(BatchResult::Skipped);
+            shed.is_shed = true;
+            return Some(vec![shed; count]);
+        };
         let connection = self
             .pool
             .live(node)
@@ -161,7 +174,7 @@ impl Core {
         let permits = u32::try_from(group.bytes + count * OPERATION_BYTES).ok()?;
         let _room = self.bytes.try_acquire_many(permits).ok()?;
         let sent = self.ticks.now();
-        let (first, until) = self.prepare(terms, &items[group.items[0]], group, sent)?;
+        let (first, until) = self.prepare(terms, &items[group.items[0]], group, sent..deadline)?;
         let item = |(index, at): (usize, &usize)| {
             let BatchItem {
                 key,
@@ -190,12 +203,13 @@ impl Core {
             Shape::of(&first, &terms.topology).filter(|_| regional.is_none_or(|it| it.is_local()));
         let shape = shape.map(|it| it.with_bytes(group.weight()));
         let results = self
-            .exchange_batch(&connection, batch, shape, sent..until)
+            .exchange_batch(&connection, batch, shape, sent..until, &mut slot)
             .await;
         let results = results.unwrap_or_else(|| vec![BatchResult::Skipped; count]);
         let is_late = self.ticks.now().since(sent).as_millis() >= first.timeout_millis.into();
         let attempt = |(index, result)| ItemAttempt {
             timed_out: is_late.then_some(node),
+            is_shed: false,
             result,
             op_id: if first.op_id.is_zero() {
                 OpId::ZERO
@@ -236,6 +250,7 @@ impl Core {
             start: sent,
             end: until,
         }: Range<Tick>,
+        slot: &mut Option<Slot>,
     ) -> Option<Vec<BatchResult>> {
         let (node, count, op_id, is_write) = (
             connection.node,
@@ -256,6 +271,9 @@ impl Core {
         let in_doubt = || is_write.then(|| vec![BatchResult::Tried; count]);
         let Some(reply) = reply else {
             self.session().unanswered(node, now);
+            if let Some(slot) = slot {
+                slot.note(Status::Timeout);
+            }
             return in_doubt();
         };
         self.saw_epoch(reply.epoch);
@@ -271,7 +289,13 @@ impl Core {
                 }
                 Some(body.results)
             }
-            ReplyBody::Outcome(refusal) if !refusal.status.is_indefinite() => None,
+            ReplyBody::Outcome(refusal) if !refusal.status.is_indefinite() => {
+                if refusal.status == Status::Overloaded {
+                    slot.as_mut()?.note_refusal(Duration::MAX);
+                }
+                slot.as_mut()?.note(refusal.status);
+                None
+            }
             _ => in_doubt(),
         }
     }
@@ -283,11 +307,11 @@ impl Core {
         terms: &BatchTerms,
         first: &BatchItem,
         group: &Group,
-        now: Tick,
+        Range { start: now, end }: Range<Tick>,
     ) -> Option<(Operation, Tick)> {
         let operation = terms.operation(first);
         let crossing = self.crossing(&operation, terms.options.consistency, &terms.topology);
-        let attempts = Attempts::new(operation, terms.timeout, vec![group.node], now, 0);
+        let attempts = Attempts::new(operation, end.since(now), vec![group.node], now, 0);
         let mut attempts = attempts.with_crossing(crossing).with_batch(group.weight());
         let mut session = self.session();
         let steps = [(); 2].map(|()| attempts.poll(now, &mut session));
@@ -339,6 +363,7 @@ impl ItemAttempt {
             op_id: OpId::ZERO,
             number: None,
             timed_out: None,
+            is_shed: false,
         }
     }
 
@@ -354,6 +379,7 @@ impl ItemAttempt {
             ..Outcome::of(status)
         };
         Some(match self.result {
+            _ if self.is_shed => Outcome::because(Status::Overloaded, SHED),
             BatchResult::Read {
                 version,
                 expires_at,
@@ -376,6 +402,14 @@ impl ItemAttempt {
 }
 
 impl BatchTerms {
+    fn class(&self, item: &BatchItem) -> Option<LoadClass> {
+        LoadClass::of(
+            self.keyspace,
+            item.action.is_write(),
+            self.options.consistency,
+        )
+    }
+
     /// Returns the single operation of an item, without an id.
     fn operation(&self, item: &BatchItem) -> Operation {
         let action = item.action.to_action();

@@ -170,6 +170,7 @@ impl Core {
             *names = Arc::new(newer);
             self.pool.retain(|node| topology.member(node).is_some());
             self.bulk.retain(|node| topology.member(node).is_some());
+            (self.gates).retain(|keyspace| topology.keyspace(keyspace).is_some());
             self.avoidance
                 .retain(|node| topology.member(node).is_some());
             self.session()

@@ -8,6 +8,7 @@ mod distance;
 mod failover;
 mod fetching;
 mod flights;
+mod gates;
 mod names;
 mod nearness;
 mod own;
@@ -29,7 +30,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use dunlin_protocol::message::ScanRequest;
-use dunlin_protocol::phrase::CLIENT_OVERLOADED;
 use dunlin_protocol::{Consistency, RegionalReceipt, RequestOptions, Version};
 use dunlin_protocol::{
     Epoch, Millis, NodeId, OpId, Operation, Outcome, SplitMix, Stamp, Status, Topology, UploadId,
@@ -74,6 +74,7 @@ pub(crate) struct Core {
     session: Mutex<Session>,
     avoidance: Avoidance,
     auto_batches: AutoBatches,
+    gates: gates::Gates,
     pacer: Mutex<pacing::Pacer>,
     nearness: Mutex<nearness::Nearness>,
     ticks: Ticks,
@@ -169,6 +170,7 @@ impl Core {
             session: Mutex::new(session),
             avoidance: Avoidance::new(ticks),
             auto_batches: AutoBatches::default(),
+            gates: gates::Gates::default(),
             pacer: Mutex::default(),
             nearness: Mutex::new(nearness::Nearness::new(&names.topology, contacted)),
             ticks,
@@ -371,29 +373,10 @@ impl Core {
             }
         }
         let deadline = start + timeout;
-        let size = u32::try_from(OPERATION_BYTES + operation.byte_len()).unwrap_or(u32::MAX);
-        let permits = size.min(self.options.max_bytes_in_flight);
-        let room = tokio::time::timeout_at(
-            self.ticks.instant(deadline),
-            self.bytes.acquire_many(permits),
-        )
-        .await;
-        let Ok(Ok(_room)) = room else {
-            // A write whose id the caller chose may have been sent before, until whatever time.
-            let is_tried = operation.action.is_write() && !operation.op_id.is_zero();
-            let status = if is_tried || tried.is_some() {
-                Status::Timeout
-            } else {
-                Status::Overloaded
-            };
-            let outcome = Outcome::because(status, CLIENT_OVERLOADED);
-            return Ended {
-                is_displaced: false,
-                outcome,
-                op_id: tried.unwrap_or(operation.op_id),
-                receipt: None,
-                refused_with: is_tried.then_some(Status::Overloaded),
-            };
+        let waiting = self.wait_for_room(&operation, &options, tried, deadline);
+        let (mut slot, _room) = match waiting.await {
+            Ok(room) => room,
+            Err(ended) => return *ended,
         };
 
         let turn = self.next_turn();
@@ -423,6 +406,9 @@ impl Core {
             let step = attempts.poll(now, &mut self.session());
             match step {
                 Step::Done(mut outcome) => {
+                    if let Some(slot) = &mut slot {
+                        slot.note(outcome.status);
+                    }
                     if outcome.status == Status::Connect && !has_tried && now >= deadline {
                         outcome = asking::unsent(timeout);
                     } else if outcome.status == Status::Connect {
@@ -452,6 +438,7 @@ impl Core {
                     attempts.displace(Outcome::because(Status::UnknownKeyspace, why));
                 }
                 Step::Send { node, attempt } => {
+                    slot.take_if(|it| has_tried && !it.covers(&attempts));
                     has_tried = true;
                     self.send(&mut attempts, &options, &mut flights, node, attempt)
                 }
@@ -459,7 +446,14 @@ impl Core {
                     .next(self.ticks.instant(flights.deadline(until)))
                     .await
                 {
-                    Some((attempt, event)) => self.report(&mut attempts, attempt, event),
+                    Some((attempt, event)) => {
+                        if let Some(slot) = slot.as_mut().filter(|_| event.is_overload())
+                            && !slot.note_refusal(deadline.since(self.ticks.now()))
+                        {
+                            attempts.forbid_retry();
+                        }
+                        self.report(&mut attempts, attempt, event);
+                    }
                     None => {
                         if let Some((attempt, _)) = flights.connecting.take() {
                             self.report(&mut attempts, attempt, Event::NotSent);

@@ -113,6 +113,8 @@ export function findings(member, cluster, recent) {
     if (status.health !== "ready") {
       const tone = ["failed", "full", "suspect"].includes(status.health) ? "bad" : "warn";
       add(tone, status.health, `Node ${node} is not ready: ${status.reason}`);
+    } else if (status.reason.startsWith("it is overloaded")) {
+      add("warn", "overloaded", `Node ${node}: ${status.reason}.`);
     } else if (!activity) {
       add("info", "ready", `Metrics are missing for node ${node}. ${member.error?.detail ?? ""}`);
     }

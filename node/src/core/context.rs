@@ -16,6 +16,7 @@ use crate::core::distance::{Distance, are_apart};
 use crate::core::outbox::Outbox;
 use crate::core::peers::Peers;
 use crate::core::replica::{Asker, IngestCall, Replica};
+use crate::core::shedding::Shedding;
 use crate::core::tracer::{Ending, Tracer};
 
 /// The time, the node's own replica, and what is known of the other nodes.
@@ -29,6 +30,7 @@ pub(crate) struct Context<'a> {
     pub(crate) peers: &'a mut Peers,
     pub(crate) counters: &'a mut Counters,
     pub(crate) delays: &'a mut Delays,
+    pub(crate) shedding: &'a mut Shedding,
     pub(crate) dispatch: &'a mut Dispatch,
     pub(crate) tracer: &'a mut Tracer,
     pub(crate) out: &'a mut dyn Outbox,

@@ -61,6 +61,7 @@ impl RequestKind {
             | ClientRequest::Join(_)
             | ClientRequest::Upgrade(_)
             | ClientRequest::AcceptClock
+            | ClientRequest::Overloaded
             | ClientRequest::LearnTopology(_)
             | ClientRequest::Recovery(_)
             | ClientRequest::Drain(_) => None,

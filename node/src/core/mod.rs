@@ -28,6 +28,7 @@ mod replica;
 mod reply_to;
 mod scheduler;
 mod shares;
+mod shedding;
 mod throttle;
 mod timekeeper;
 mod topology;

@@ -43,6 +43,11 @@ pub trait Outbox {
     /// Queues a reply to a client. Drops it if the stream is gone.
     fn reply_client(&mut self, to: ReplyTo, reply: &ClientReply);
 
+    /// Returns the shortest round trip to a client. The default suits one without a network.
+    fn round_trip(&self, _to: ReplyTo) -> std::time::Duration {
+        std::time::Duration::ZERO
+    }
+
     /// Sends a datagram of the failure detector, or drops it.
     fn datagram(&mut self, to: NodeId, bytes: &[u8]);
 

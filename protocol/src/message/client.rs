@@ -173,6 +173,8 @@ pub enum ClientRequest {
     SetAutoRemove(u64, Epoch),
     /// Tell what bears on a recovery, with the undecided keys after this one.
     Recovery(Option<(Unit, Key)>),
+    /// Says that the client has refused requests, because the cluster does not keep up.
+    Overloaded,
 }
 
 impl ClientRequest {
@@ -220,6 +222,7 @@ impl ClientRequest {
             Self::Upgrade(Upgrade::Show) | Self::Activity | Self::DiskSpace | Self::Pace(_) => None,
             // The node checks each keyspace that it would show.
             Self::Hot(_) | Self::AutoRemove => None,
+            Self::Overloaded => None,
             Self::ConfigureKeyspace(change, extended, _) if extended.is_own() => {
                 Some(change.needs())
             }

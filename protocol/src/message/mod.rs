@@ -115,10 +115,11 @@ pub enum Opcode {
     ClientActivity = 0x5c,
     ClientDiskSpace = 0x5d,
     ClientConfigureKeyspace = 0x5e,
+    ClientOverloaded = 0x5f,
 }
 
 impl Opcode {
-    const ALL: [Self; 51] = [
+    const ALL: [Self; 52] = [
         Self::Hello,
         Self::Welcome,
         Self::Trace,
@@ -170,6 +171,7 @@ impl Opcode {
         Self::ClientAutoRemove,
         Self::ClientSetAutoRemove,
         Self::ClientRecovery,
+        Self::ClientOverloaded,
     ];
 
     /// The first version that has this kind of message.
@@ -222,6 +224,7 @@ impl Opcode {
             Self::ClientConfigureKeyspace => Version::DEFAULT_LEVELS,
             Self::ClientFollow => Version::WITNESSES,
             Self::ClientRecovery => Version::RECOVERY,
+            Self::ClientOverloaded => Version::OVERLOAD,
             Self::PeerOutage | Self::ClientAutoRemove | Self::ClientSetAutoRemove => {
                 Version::AUTO_REMOVE
             }

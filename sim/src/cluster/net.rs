@@ -183,6 +183,12 @@ impl Net {
         self.world.play(self.world.now(), fault, Origin::Test);
     }
 
+    /// Lets each node process only so many bytes a second from now on, so that a test can overload
+    /// the cluster. What it receives beyond that has to wait.
+    pub fn limit_throughput(&self, bytes_per_second: u32) {
+        self.world.network.lock().cost_per_byte = Duration::from_secs(1) / bytes_per_second.max(1);
+    }
+
     /// Ends all faults, starts all nodes, and waits until they serve and see each other. After
     /// that, only the test itself can cause faults.
     pub async fn healed(&self) {

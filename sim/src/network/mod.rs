@@ -109,6 +109,8 @@ impl SharedNetwork {
             last: BTreeMap::new(),
             numbered: 0,
             is_steady: false,
+            cost_per_byte: Duration::ZERO,
+            busy_until: BTreeMap::new(),
             trace,
         };
         Self(Arc::new(Mutex::new(network)))
@@ -139,6 +141,9 @@ pub(crate) struct Network {
     numbered: u64,
     /// Whether packets take on average as long as their distance says, for measurements.
     pub(crate) is_steady: bool,
+    /// How long a node works on each byte that it receives, which gives it a capacity.
+    pub(crate) cost_per_byte: Duration,
+    busy_until: BTreeMap<Site, Tick>,
     pub(crate) trace: Trace,
 }
 
@@ -251,7 +256,12 @@ impl Network {
             });
             return [None, None];
         }
-        let due = self.due(now, from, to);
+        let mut due = self.due(now, from, to);
+        if matches!(to, Site::Node(_)) && !self.cost_per_byte.is_zero() {
+            let busy_until = self.busy_until.entry(to).or_default();
+            due = due.max(*busy_until) + self.cost_per_byte * len as u32;
+            *busy_until = due;
+        }
         numbers[3] = due.0;
         self.trace.add(now, "sent", &numbers, || {
             format!("{from} to {to}: {len} bytes")

@@ -14,6 +14,7 @@ mod locks;
 mod machines;
 mod operators;
 mod overlap;
+mod overload;
 mod regions;
 mod renames;
 mod repeat;

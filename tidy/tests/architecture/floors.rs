@@ -19,7 +19,7 @@ const FLOORS: &[(&str, &[&str])] = &[
             "operation",
             "condition mutation receipt",
             "record",
-            "outliers s3_keys system tokens topology x509",
+            "concurrency outliers s3_keys system tokens topology x509",
             "time",
         ],
     ),

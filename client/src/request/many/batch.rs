@@ -316,6 +316,7 @@ impl Draft {
             timeout,
             is_observed: false,
             is_background: self.client.is_background,
+            has_slot: false,
         })
     }
 

@@ -109,7 +109,9 @@ pub(crate) async fn status(common: &Common, output: &mut Output) -> Result<(), F
         .zip(&states)
         .map(|(member, state)| {
             let (own, end) = (own.get(&member.node), ends.get(&member.node));
-            let word = if state.is_ready() && lags.is_catching_up(member.node) {
+            let word = if state.is_overloaded() {
+                "overloaded"
+            } else if state.is_ready() && lags.is_catching_up(member.node) {
                 "catching up"
             } else {
                 state.word
@@ -145,10 +147,12 @@ pub(crate) async fn status(common: &Common, output: &mut Output) -> Result<(), F
         .zip(&states)
         .filter(|(_, state)| !state.is_ready() || !state.reason.is_empty())
     {
-        output.line(format!(
-            "node {} is {}: {}",
-            member.node, state.word, state.reason
-        ))?;
+        let (node, word, reason) = (member.node, state.word, &state.reason);
+        output.line(if state.is_overloaded() {
+            format!("node {node}: {reason}")
+        } else {
+            format!("node {node} is {word}: {reason}")
+        })?;
     }
     lags::print(&lags, &topology, output)?;
     ages.print(&topology, output)?;
@@ -229,6 +233,7 @@ fn status_object(
             "round_trip_micros": member.round_trip_micros,
             "answers": own.is_some(),
             "ready": state.is_ready(),
+            "overloaded": state.is_overloaded(),
             "state": state.word,
             "reason": state.reason,
             "keys": own.map(|own| own.keys),

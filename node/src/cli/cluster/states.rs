@@ -63,6 +63,10 @@ impl State {
     pub(super) fn is_ready(&self) -> bool {
         self.word == Health::Ready.word()
     }
+
+    pub(super) fn is_overloaded(&self) -> bool {
+        self.reason.starts_with(Report::OVERLOADED)
+    }
 }
 
 impl QuorumWrites {

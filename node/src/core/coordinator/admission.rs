@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use dunlin_membership::Placement;
 use dunlin_protocol::{
-    Action, Attributes, Canary, ChunkKey, Condition, Edit, Keyspace, KeyspaceId, Level, Manifest,
-    Mark, Millis, Mutation, OpId, Operation, Outcome, Partitioning, Stamp, Status, Topology,
-    system,
+    Action, Attributes, Canary, ChunkKey, Condition, Edit, Keyspace, KeyspaceId, Level, LoadClass,
+    Manifest, Mark, Millis, Mutation, OpId, Operation, Outcome, Partitioning, Stamp, Status,
+    Topology, system,
 };
 use dunlin_protocol::{Consistency, Version};
 
@@ -15,6 +15,7 @@ use super::reply::undecided;
 use super::selection::serial_is_off;
 use super::{Context, Coordinator, Request, Requester};
 use crate::core::shares::Claim;
+use crate::core::shedding::Shedding;
 
 /// Maximum timeout of an operation. A longer one that a client asks for is cut to this.
 pub(super) const LONGEST_TIMEOUT: Duration = Duration::from_secs(120);
@@ -24,19 +25,20 @@ impl Coordinator {
     /// Returns its timeout. If this fails, the operation had no effect.
     pub(super) fn admit(
         &mut self,
-        requester: Requester,
+        requester: &mut Requester,
         request: &mut Request,
         cx: &mut Context<'_>,
     ) -> Result<Duration, Outcome> {
         let operation = &request.operation;
-        self.check_capacity(operation)
-            .inspect_err(|it| self.note_refusal(requester, operation, it, cx))?;
+        (self.check_capacity(operation))
+            .and_then(|()| shed(requester, request, cx))
+            .inspect_err(|it| self.note_refusal(*requester, operation, it, cx))?;
         let timeout = self.check_request(request, cx)?;
         let operation = &request.operation;
         // What the nodes need themselves has no quota.
         if matches!(requester, Requester::Client(_)) {
             self.check_quotas(operation, cx)
-                .inspect_err(|it| self.note_refusal(requester, operation, it, cx))?;
+                .inspect_err(|it| self.note_refusal(*requester, operation, it, cx))?;
         }
         Ok(timeout)
     }
@@ -296,6 +298,25 @@ impl Coordinator {
         }
         Ok(())
     }
+}
+
+/// Refuses a client's operation if its class is overloaded.
+fn shed(requester: &mut Requester, request: &Request, cx: &mut Context<'_>) -> Result<(), Outcome> {
+    let operation = &request.operation;
+    // A query settles work that has begun.
+    if let Requester::Client(caller) = requester
+        && operation.action != Action::Outcome
+    {
+        let is_write = operation.action.is_write();
+        let class = LoadClass::of(operation.keyspace, is_write, request.options.consistency);
+        // A large value takes long to arrive, and has cost most of its work by then.
+        let is_new = is_write && !operation.tried && !operation.is_foreign && caller.is_interactive;
+        let (write, to) = ((operation.op_id, operation.timeout_millis), caller.to);
+        let is_late = || is_new && Shedding::is_late(write, cx.now.wall, || cx.out.round_trip(to));
+        let entry = class.map(|it| (it, it.single(operation.key.as_bytes())));
+        caller.admitted = cx.shedding.admit(entry, is_late, cx.now.tick)?;
+    }
+    Ok(())
 }
 
 /// Refuses an operation whose client has yet to hear that its keyspace was renamed. A retry is no

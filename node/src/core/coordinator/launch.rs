@@ -37,11 +37,11 @@ impl Coordinator {
     /// Admits an operation and starts it. Refuses it if it fails a check.
     pub(crate) fn operate(
         &mut self,
-        requester: Requester,
+        mut requester: Requester,
         mut request: Request,
         cx: &mut Context<'_>,
     ) {
-        match self.admit(requester, &mut request, cx) {
+        match self.admit(&mut requester, &mut request, cx) {
             Ok(timeout) => self.launch(requester, request, cx.now.tick + timeout, cx),
             Err(refused) => self.deliver(requester, refused, cx),
         }

@@ -10,6 +10,7 @@ use dunlin_quorum::{ReadEnding, WriteEnding};
 
 use crate::core::counters::RequestKind;
 use crate::core::reply_to::ReplyTo;
+use crate::core::shedding::Admitted;
 
 use super::Context;
 
@@ -22,6 +23,8 @@ pub(crate) struct Caller {
     pub(crate) since: Tick,
     /// As what the request is counted.
     pub(crate) kind: RequestKind,
+    /// What it holds of the concurrency limit.
+    pub(crate) admitted: Option<Admitted>,
     /// Whether background work yields to its latency.
     pub(crate) is_interactive: bool,
     /// The keyspace that it reads only by its right to a former name. Later writes stay hidden.
@@ -72,6 +75,7 @@ pub(super) fn send_body(caller: Caller, mut body: ReplyBody, cx: &mut Context<'_
     };
     let held_micros = u32::try_from(held.as_micros()).unwrap_or(u32::MAX);
     let is_batch = matches!(body, ReplyBody::Batch(_));
+    (cx.shedding).answered(caller.admitted, status, caller.since, cx.now.tick);
     if caller.is_interactive {
         cx.delays.record(caller.kind, is_batch, held_micros);
     }

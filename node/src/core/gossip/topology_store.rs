@@ -121,6 +121,11 @@ impl TopologyStore {
             .fold(self.placement().epoch(), Epoch::max)
     }
 
+    /// Whether this node has a newer topology that it has yet to store.
+    pub(crate) fn is_outdated(&self) -> bool {
+        self.latest() > self.placement().epoch()
+    }
+
     /// Whether the present topology is known to be whole.
     pub(crate) fn is_whole(&self) -> bool {
         self.placement().extension().is_some()

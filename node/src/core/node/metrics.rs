@@ -29,6 +29,8 @@ pub struct NodeMetrics {
     pub clock_deviation: i64,
     /// Its worst problem.
     pub health: Health,
+    /// Whether it or its clients are shedding load.
+    pub is_overloaded: bool,
     /// What it has counted since it was started.
     pub counters: Counters,
     /// Operations and scans of clients that are not answered yet.
@@ -150,6 +152,7 @@ impl Node {
             jobs: self.jobs(),
             background_rate: self.machines.jobs.scheduler.rate(),
             longest_step: self.delays.longest_step(),
+            is_overloaded: self.shedding.is_overloaded(),
             slow_steps: self.delays.slow_steps,
             repair: self.repair_status(now),
             auto_remove: self.auto_remove_status(now),

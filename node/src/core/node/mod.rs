@@ -44,6 +44,7 @@ use crate::core::outbox::Outbox;
 use crate::core::peers::Peers;
 use crate::core::repair::Healing;
 use crate::core::replica::{Parked, ParkedCalls, Replica, ReplicaConfig, Store};
+use crate::core::shedding::Shedding;
 use crate::core::timekeeper::Timekeeper;
 use crate::core::tracer::{Tracer, TracerConfig};
 
@@ -110,6 +111,7 @@ pub struct Node {
     was_ready: bool,
     counters: Counters,
     delays: Delays,
+    shedding: Shedding,
     /// Bytes that the data directory occupies.
     disk_bytes: u64,
     /// The capacity of its file system, as last measured.
@@ -121,6 +123,7 @@ pub struct Node {
     /// Whether the node serves no clients, because an operator is about to stop it.
     is_drained: bool,
     backlog: Backlog,
+    unstored: Backlog,
     healing: Healing,
     tracer: Tracer,
     feed: Feed,
@@ -170,6 +173,7 @@ impl Node {
             was_ready: false,
             counters: Counters::default(),
             delays: Delays::default(),
+            shedding: Shedding::default(),
             disk_bytes: 0,
             disk_space: None,
             directory_gone: false,
@@ -177,6 +181,7 @@ impl Node {
             is_stopping: false,
             is_drained: false,
             backlog: Backlog::default(),
+            unstored: Backlog::default(),
             healing,
             tracer: Tracer::new(seed ^ life.id),
             feed: Feed::default(),
@@ -327,6 +332,8 @@ impl Node {
         );
         if cfg!(debug_assertions) {
             self.machines.check();
+            let is_counted = self.machines.coordinator.in_flight() > 0 || self.shedding.is_idle();
+            debug_assert!(is_counted, "each admitted request is answered");
         }
     }
 
@@ -429,6 +436,7 @@ impl Node {
                 self.replica.cuts.reserved(until);
             }
             Input::TopologyStored => {
+                self.unstored.progressed();
                 if self.gossip.stored() {
                     self.move_in(now, judging, out);
                 }
@@ -472,11 +480,13 @@ impl Node {
 
     fn handle_timeout(&mut self, now: Now, judging: Now, out: &mut dyn Outbox) {
         self.backlog.note(now.tick, self.replica.replies.len() > 0);
+        (self.unstored).note(now.tick, self.gossip.topologies.is_outdated());
         if self.gossip.next_timeout() <= now.tick {
             self.gossip.handle_timeout(now, &mut self.peers, out);
         }
         self.with_machines(judging, out, Machines::handle_timeout);
         if self.next_round() <= now.tick {
+            self.shedding.handle_round(now.tick);
             self.with_machines(judging, out, Machines::handle_round);
             self.heal(judging, out);
             self.inspect(judging, out);
@@ -556,6 +566,7 @@ impl Node {
             peers: &mut self.peers,
             counters: &mut self.counters,
             delays: &mut self.delays,
+            shedding: &mut self.shedding,
             dispatch: &mut self.dispatch,
             tracer: &mut self.tracer,
             out,

@@ -209,6 +209,7 @@ impl Node {
             self.gossip
                 .founding()
                 .filter(|_| request != ClientRequest::Status)
+                .or_else(|| self.old_topology(&request))
                 .or_else(|| self.old_name(&request))
                 .or_else(|| self.missing_right(rights, &request))
                 .or_else(|| self.unknown_rules(version, &request))
@@ -247,6 +248,7 @@ impl Node {
             _ => None,
         };
         let caller = || Caller {
+            admitted: None,
             is_interactive,
             former,
             to,
@@ -328,6 +330,10 @@ impl Node {
             ClientRequest::AcceptClock => {
                 let outcome = self.accept_clock(now);
                 self.reply_client(now, to, ReplyBody::Outcome(outcome), out);
+            }
+            ClientRequest::Overloaded => {
+                self.shedding.note_refusal();
+                self.reply_client(now, to, ReplyBody::Outcome(Outcome::of(Status::Ok)), out);
             }
             ClientRequest::Drain(is_drained) => self.set_drained(now, to, is_drained, out),
             ClientRequest::Status => {

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use dunlin_membership::name_keyspaces;
 use dunlin_protocol::availability::Report;
+use dunlin_protocol::message::ClientRequest;
 use dunlin_protocol::message::{Health, NodeSummary, ReplyBody};
-use dunlin_protocol::{KeyspaceId, Moving, NodeList, Now, Replicas, Tick};
+use dunlin_protocol::{KeyspaceId, Moving, NodeList, Now, Replicas, Status, Tick};
 
 use super::Node;
 use super::time::explain;
@@ -17,20 +18,20 @@ use crate::core::topology::Prospect;
 /// A node is lagging if its log has made no progress for this long while replies wait for it.
 const LAGGING_AFTER: Duration = Duration::from_secs(2);
 
-/// Measures how long replies have waited for a log that makes no progress.
+/// Measures how long replies, or a topology, have waited for a disk that makes no progress.
 #[derive(Debug, Default)]
 pub(super) struct Backlog {
-    /// When replies were first seen to wait, since the last progress.
+    /// When they were first seen to wait, since the last progress.
     since: Option<Tick>,
 }
 
 impl Backlog {
-    /// Notes whether replies wait. Called with every timeout.
+    /// Notes whether they wait. Called with every timeout.
     pub(super) fn note(&mut self, now: Tick, is_waiting: bool) {
         self.since = is_waiting.then(|| self.since.unwrap_or(now));
     }
 
-    /// Notes that the log made progress.
+    /// Notes that the disk made progress.
     pub(super) fn progressed(&mut self) {
         self.since = None;
     }
@@ -168,6 +169,14 @@ impl Node {
         )
     }
 
+    /// Returns the refusal of a request for the newest topology, if this node knows that it has an
+    /// old one. A client with an even older one still gets it, and so learns of other nodes.
+    pub(super) fn old_topology(&self, request: &ClientRequest) -> Option<(Status, String)> {
+        let is_asked = matches!(request, ClientRequest::Topology { epoch } if *epoch >= self.placement().epoch());
+        (is_asked && self.gossip.topologies.is_outdated())
+            .then(|| (Status::NotReady, Report::OLD_TOPOLOGY.to_owned()))
+    }
+
     /// Returns the node's worst problem with an explanation, or [`Health::Ready`].
     pub(super) fn health(&self, now: Now) -> (Health, String) {
         let engine = self.replica.engine();
@@ -195,6 +204,10 @@ impl Node {
                 self.id
             );
             return (Health::Drained, reason);
+        }
+        if self.unstored.age(now.tick) >= LAGGING_AFTER && !engine.is_disk_full() {
+            let reason = format!("{}: check whether its disk hangs", Report::OLD_TOPOLOGY);
+            return (Health::Lagging, reason);
         }
         if engine.is_disk_full() {
             let reason = "its disk is full: it refuses writes until there is free space; reads and deletes still work";
@@ -232,6 +245,13 @@ impl Node {
                 (Health::Lagging, reason)
             }
             _ => match self.gossip.timekeeper.deviation() {
+                None | Some(Deviation::Slewing { .. }) if self.shedding.is_overloaded() => {
+                    let reason = format!(
+                        "{}, so it or its clients refuse some requests. `dunlin top` shows the load: lower it, or add nodes",
+                        Report::OVERLOADED
+                    );
+                    (Health::Ready, reason)
+                }
                 Some(slewing @ Deviation::Slewing { .. }) => (Health::Ready, explain(slewing)),
                 Some(deviation) => (Health::Lagging, explain(deviation)),
                 None => (Health::Ready, self.clock_remarks(now)),

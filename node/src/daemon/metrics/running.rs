@@ -33,6 +33,11 @@ pub(super) fn write(page: &mut Page, node: &NodeMetrics, transport: &TransportMe
     let help = "1 for the state of the node, 0 for the others. `dunlin status` shows the reason";
     page.gauges("dunlin_health", help, health);
     page.gauge(
+        "dunlin_overloaded",
+        "1 while the node or its clients keep refusing requests because of overload",
+        node.is_overloaded.into(),
+    );
+    page.gauge(
         "dunlin_suspect_partitions",
         "Partitions that may have lost data here. The node does not serve them",
         node.suspect_partitions.into(),

@@ -354,6 +354,10 @@ impl Outbox for &Driver {
         self.transport.reply_client(to, reply);
     }
 
+    fn round_trip(&self, to: ReplyTo) -> Duration {
+        self.transport.client_round_trip(to)
+    }
+
     fn datagram(&mut self, to: NodeId, bytes: &[u8]) {
         self.transport.datagram(to, bytes);
     }

@@ -58,6 +58,10 @@ impl ClientStream for QuicStream {
         true
     }
 
+    fn round_trip(&self) -> Duration {
+        self.client.connection.min_rtt()
+    }
+
     fn finish(&self) {
         self.queue.finish();
     }

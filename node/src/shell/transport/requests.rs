@@ -1,12 +1,23 @@
 //! Sends requests to peers, with the traces that they belong to.
 
+use std::time::Duration;
+
 use dunlin_protocol::message::{Opcode, PeerRequest};
 use dunlin_protocol::{NodeId, TraceParent};
 
 use super::carrier::{Shared, Transport};
+use super::table::Stream;
 use crate::core::{Input, ReplyTo};
 
 impl Transport {
+    /// Returns the shortest round trip of the connection over which a client's request came.
+    pub fn client_round_trip(&self, to: ReplyTo) -> Duration {
+        match self.shared.table.borrow().streams.get(&to.stream) {
+            Some(Stream::Client(stream)) => stream.round_trip(),
+            _ => Duration::ZERO,
+        }
+    }
+
     /// Queues a request to a peer. Returns `false` if there is no connection or its queue is full.
     pub fn request(&self, to: NodeId, request_id: u64, request: &PeerRequest) -> bool {
         self.request_traced(to, request_id, request, None)

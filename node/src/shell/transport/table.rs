@@ -102,6 +102,10 @@ pub(super) enum Stream {
 pub(super) trait ClientStream {
     /// Queues a reply. Returns `false` if the request is not known any more.
     fn reply(&self, number: u64, reply: &ClientReply, audit: &Audit) -> bool;
+    /// Returns the shortest round trip of its connection.
+    fn round_trip(&self) -> std::time::Duration {
+        std::time::Duration::ZERO
+    }
     /// Ends the stream after the queued replies.
     fn finish(&self);
     /// Ends the stream, because the transport closes.

@@ -8,6 +8,19 @@ use super::check;
 const GOLDEN: &str = include_str!("../../../../compat/snapshots/wire-4-recovery.txt");
 
 #[test]
+fn a_report_of_overload_is_what_it_was() {
+    check(
+        (
+            include_str!("../../../../compat/snapshots/wire-4-overload.txt"),
+            "ClientOverloaded",
+        ),
+        &[ClientRequest::Overloaded],
+        ClientRequest::write,
+        ClientRequest::read,
+    );
+}
+
+#[test]
 fn messages_are_what_they_were() {
     let unit = Unit {
         keyspace: KeyspaceId(5),

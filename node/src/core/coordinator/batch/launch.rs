@@ -6,8 +6,8 @@ use std::time::Duration;
 use dunlin_protocol::message::{Batch, BatchAction, BatchResult};
 use dunlin_protocol::register::Register;
 use dunlin_protocol::{
-    Action, Attributes, Key, Keyspace, Level, Mutation, Outcome, PreferenceList, Stamp, Status,
-    Terms, Tick, Version,
+    Action, Attributes, Key, Keyspace, Level, LoadClass, Mutation, Outcome, PreferenceList, Stamp,
+    Status, Terms, Tick, Ticket, Version,
 };
 use dunlin_quorum::KeyTally;
 use dunlin_storage::{Found, KeyRef, Place, ReadError};
@@ -19,6 +19,7 @@ use crate::core::coordinator::selection::{Near, Selection, plan_read};
 use crate::core::coordinator::{Caller, Context, Coordinator, Owner, Request, reply};
 use crate::core::replica::{Work, takes_batches};
 use crate::core::shares::Claim;
+use crate::core::shedding::Shedding;
 
 /// How much longer a batch waits for the disk than a single write, for each key.
 const CHECK_PER_KEY: Duration = Duration::from_millis(1);
@@ -28,11 +29,25 @@ impl Coordinator {
     /// if the consistency may rely on it.
     pub(crate) fn batch(
         &mut self,
-        caller: Caller,
+        mut caller: Caller,
         batch: Batch,
         fresh: &[Option<Tick>],
         cx: &mut Context<'_>,
     ) {
+        let level = batch.level.unwrap_or(Level::Quorum);
+        let consistency = batch.consistency.unwrap_or(level.into());
+        let class = LoadClass::of(batch.keyspace, batch.is_write(), consistency);
+        let (write, to) = ((batch.op_id, batch.timeout_millis), caller.to);
+        // A large batch takes long to arrive.
+        let is_late = || {
+            batch.byte_len() <= Batch::MAX_ITEM_BYTES
+                && Shedding::is_late(write, cx.now.wall, || cx.out.round_trip(to))
+        };
+        let entry = class.zip(Some(Ticket::batch(batch.items.len())));
+        match cx.shedding.admit(entry, is_late, cx.now.tick) {
+            Ok(admitted) => caller.admitted = admitted,
+            Err(refused) => return reply::send(caller, refused, cx),
+        }
         let mut flight = match self.admit_batch(caller, batch, fresh, cx) {
             Ok(flight) => flight,
             Err(refused) => return reply::send(caller, refused, cx),

@@ -1,0 +1,53 @@
+"""The part of `compare.py` that offers 0.5 to 3 times the capacity."""
+
+from plan import Figures, Plan, row
+
+LOADS = (0.5, 0.8, 1.0, 1.5, 2.0, 3.0)
+IN_DOUBT = ("TIMEOUT", "OUTCOME_UNKNOWN")
+
+
+def measure(plan: Plan) -> Figures:
+    seconds = 2 * plan.sizes.seconds
+    work = ["bench", "put", "--level", "serial", "--keys", 50_000_000, "--timeout", "250ms"]
+    rows = [row("Offered load", "Successes", "p99, ms", "In doubt"), "|---:|---:|---:|---:|"]
+    shares, tails = [], []
+    with plan.cluster(keys=0) as (cluster, _):
+        capacity = cluster.ask(*work, "--seconds", seconds, "--clients", 256)["per_second"]
+        for load in LOADS:
+            rate = int(load * capacity)
+            told = cluster.ask(*work, "--seconds", seconds, "--rate", rate, "--clients", rate // 3)
+            answers = told["operations"] + sum(told["errors"].values())
+            doubt = sum(told["errors"].get(it, 0) for it in IN_DOUBT) / answers
+            shares.append(told["per_second"] / capacity)
+            tails.append(told["latency_micros"]["p99"] / 1e3)
+            rows.append(row(load, f"{shares[-1]:.2f}", f"{tails[-1]:.0f}", f"{doubt:.1%}"))
+    panels = panel(0, "Successes / capacity", shares, 1.0) + panel(340, "p99, ms", tails, 250)
+    style = 'font-family="system-ui, sans-serif" font-size="13" fill="#7a828e"'
+    opening = f'<svg xmlns="http://www.w3.org/2000/svg" width="680" viewBox="0 0 680 230" {style}>'
+    svg = "\n".join([opening, *panels, "</svg>\n"])
+    return {"rows": rows, "capacity": capacity, "overload.svg": svg}
+
+
+def panel(left: int, title: str, values: list[float], mark: float) -> list[str]:
+    """Returns the SVG elements of one line chart, with a dashed line at `mark`."""
+    top = 1.1 * max(mark, *values)
+
+    def x(load: float) -> int:
+        return round(left + 45 + 90 * load)
+
+    def y(value: float) -> int:
+        return round(185 - 155 * value / top)
+
+    def text(across: int, down: int, words: object, anchor: str) -> str:
+        return f'<text x="{across}" y="{down}" text-anchor="{anchor}">{words}</text>'
+
+    points = " ".join(f"{x(load)},{y(it)}" for load, it in zip(LOADS, values, strict=True))
+    return [
+        text(x(0), 18, title, "start"),
+        text(x(1.5), 222, "Offered load / capacity", "middle"),
+        *(text(x(it), 202, it, "middle") for it in range(4)),
+        *(text(x(0) - 6, y(it) + 4, f"{it:g}", "end") for it in (0, mark)),
+        f'<path d="M{x(0)} {y(top)}V{y(0)}H{x(3)}" fill="none" stroke="#7a828e"/>',
+        f'<path d="M{x(0)} {y(mark)}H{x(3)}" stroke="#7a828e" stroke-dasharray="3 4"/>',
+        f'<polyline points="{points}" fill="none" stroke="#2f81f7" stroke-width="2"/>',
+    ]

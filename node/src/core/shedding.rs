@@ -1,0 +1,109 @@
+//! [`Shedding`]: refuses the requests of clients that would only wait
+//! (docs/decisions/load-shedding.md).
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use dunlin_protocol::{
+    Canary, ConcurrencyLimit, LoadClass, Millis, OpId, Outcome, Status, Tick, Ticket,
+};
+
+/// The queueing delay that a node tolerates. Clients hold back their requests earlier.
+const TARGET: Duration = Duration::from_millis(50);
+const INITIAL_LIMIT: usize = 4_096;
+/// No write is late within this time.
+const LEAST_LATE: Duration = Duration::from_millis(40);
+/// With fewer requests in flight, a node has nothing better to do than a late one.
+const BUSY: usize = 16;
+/// The node is overloaded if two of this many rounds had refusals.
+const ROUNDS: u32 = 5;
+
+#[derive(Default)]
+pub(crate) struct Shedding {
+    limits: BTreeMap<LoadClass, ConcurrencyLimit>,
+    /// A bit for each round with refusals. The lowest one is the present round.
+    refusals: u8,
+    last_round: Tick,
+}
+
+/// What an admitted request holds until it is answered.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Admitted(LoadClass, Ticket);
+
+impl Shedding {
+    /// Admits a request. `is_late` tells whether it has waited too long before it arrived.
+    pub(crate) fn admit(
+        &mut self,
+        entry: Option<(LoadClass, Ticket)>,
+        is_late: impl FnOnce() -> bool,
+        now: Tick,
+    ) -> Result<Option<Admitted>, Outcome> {
+        let Some((class, ticket)) = entry.filter(|_| !Canary::NothingIsShed.is_planted()) else {
+            return Ok(None);
+        };
+        let new = || ConcurrencyLimit::new(INITIAL_LIMIT, TARGET, now);
+        let limit = self.limits.entry(class).or_insert_with(new);
+        let why = if limit.is_hot(ticket) {
+            return Ok(None);
+        } else if limit.in_flight() >= BUSY && is_late() {
+            "the request has waited too long on its way here"
+        } else if limit.try_begin(ticket) {
+            return Ok(Some(Admitted(class, ticket)));
+        } else {
+            "requests of this keyspace arrive faster than the cluster completes them"
+        };
+        Err(Outcome::because(Status::Overloaded, why))
+    }
+
+    /// Returns whether a write has waited too long in its client and in QUIC's buffers. Only the id
+    /// of a first attempt shows that.
+    pub(crate) fn is_late(
+        (id, timeout_millis): (OpId, u32),
+        wall: Millis,
+        round_trip: impl FnOnce() -> Duration,
+    ) -> bool {
+        let tolerated = LEAST_LATE.max(Duration::from_millis(timeout_millis.into()) / 6);
+        let age = wall.since(id.wall());
+        // A packet may have been lost.
+        !id.is_zero() && age > tolerated && age > tolerated + 2 * round_trip()
+    }
+
+    /// Notes the answer to a client's request that arrived at `since`.
+    pub(crate) fn answered(
+        &mut self,
+        admitted: Option<Admitted>,
+        status: Status,
+        since: Tick,
+        now: Tick,
+    ) {
+        if status == Status::Overloaded {
+            self.note_refusal();
+        }
+        if let Some(Admitted(class, ticket)) = admitted
+            && let Some(limit) = self.limits.get_mut(&class)
+        {
+            let took = ConcurrencyLimit::is_timed(status).then(|| now.since(since));
+            limit.end(ticket, took, now);
+        }
+    }
+
+    /// Notes that this node or a client has refused a request for overload.
+    pub(crate) fn note_refusal(&mut self) {
+        self.refusals |= 1;
+    }
+
+    pub(crate) fn handle_round(&mut self, now: Tick) {
+        let last = std::mem::replace(&mut self.last_round, now);
+        self.limits.retain(|_, it| !it.is_idle_since(last));
+        self.refusals = self.refusals << 1 & ((1 << ROUNDS) - 1);
+    }
+
+    pub(crate) fn is_overloaded(&self) -> bool {
+        self.refusals.count_ones() >= 2
+    }
+
+    /// Whether all admitted requests are answered.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.limits.values().all(|it| it.is_idle_since(Tick::NEVER))
+    }
+}
