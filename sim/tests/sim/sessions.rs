@@ -85,6 +85,34 @@ fn a_read_does_not_go_back_when_the_key_turns_serial() {
 }
 
 #[test]
+fn a_read_does_not_wait_for_a_version_that_no_replica_has() {
+    Cluster::new(1)
+        .replicas(1)
+        .steady()
+        .seeds(0..1)
+        .run(async |net| {
+            let client = net.client().await?;
+            client.put("cart", "old").await?;
+            net.crash(1);
+            net.sleep(SECOND).await;
+            let snapshot = net.files(1);
+            net.restart(1);
+            net.sleep(5 * SECOND).await;
+            client.put("cart", "new").await?;
+            let reader = client.new_session();
+            reader.get("cart").consistency(Session).await?;
+            net.crash(1);
+            net.sleep(SECOND).await;
+            net.replace_files(1, &snapshot);
+            net.restart(1);
+            net.sleep(5 * SECOND).await;
+            let found = reader.get("cart").consistency(Session).await?;
+            assert_eq!(found.expect("a value").value, "old");
+            Ok(())
+        });
+}
+
+#[test]
 fn a_read_that_seeks_a_write_in_flight_outlasts_a_silent_replica() {
     let regions = [EU, US, US, US, US];
     let cluster = Cluster::new(5).replicas(5).regions(regions);

@@ -91,17 +91,11 @@ impl Flight {
     /// Whether a read at `session` has missed a version that its session has read, and whose write
     /// may yet be acknowledged.
     pub(super) fn goes_back(&self, found: Stamp, cx: &Context<'_>) -> bool {
-        let (version, latest) = (
-            self.options.session_version,
-            cx.now.wall + cx.times.max_clock_skew,
-        );
-        // No write with a future stamp is acknowledged, so none is worth waiting for.
-        let is_in_vain = version.wall() > latest
-            && (self.seeks_version() || !matches!(self.machine, Machine::Read(_)));
-        found < version
+        // What no replica has is lost, as after a rollback.
+        found < self.options.session_version
             && self.options.consistency == Consistency::Session
-            && latest < self.options.acknowledged_by
-            && !is_in_vain
+            && !self.seeks_version()
+            && cx.now.wall + cx.times.max_clock_skew < self.options.acknowledged_by
     }
 
     /// Whether a read at `session` asks all replicas for such a version.

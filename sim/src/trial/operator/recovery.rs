@@ -347,11 +347,12 @@ impl Operator {
                     .ok();
             }
             let is_stuck = self.needs_recovery();
-            if std::mem::replace(&mut was_stuck, is_stuck)
-                && is_stuck
-                && let Err(error) = Box::pin(self.recover()).await
-            {
-                journal.remark(|| format!("cannot recover: {error}"));
+            if std::mem::replace(&mut was_stuck, is_stuck) && is_stuck {
+                match Box::pin(self.recover()).await {
+                    // What is left may need a moment to heal.
+                    Ok(()) => was_stuck = false,
+                    Err(error) => journal.remark(|| format!("cannot recover: {error}")),
+                }
             }
             for node in self
                 .world()
