@@ -77,13 +77,19 @@ test("a node that avoids itself is not listed among the others", () => {
   const said = (...avoiding) => {
     const nodes = [1, 2, 3].map((node) => {
       const activity = { avoids: avoiding.includes(node) ? [2] : [] };
-      return { node, alive: true, status: { health: "ready" }, activity };
+      return { node, alive: true, status: { health: "ready", reason: "" }, activity };
     });
     return findings(nodes[1], { nodes }, { syncs: new Map() })[0].text;
   };
   assert.match(said(1, 3), /avoided by nodes 1 and 3\.$/);
   assert.match(said(1, 2), /avoided by node 1 and by itself\.$/);
   assert.match(said(2), /avoided by itself\.$/);
+});
+
+test("a ready node that sheds load is called overloaded", () => {
+  const status = { health: "ready", reason: "it is overloaded, so it refuses requests" };
+  const nodes = [{ node: 1, alive: true, status }];
+  assert.equal(findings(nodes[0], { nodes }, { syncs: new Map() })[0].word, "overloaded");
 });
 
 test("a slow disk is listed before the nodes that are avoided", () => {
