@@ -7,13 +7,14 @@ IN_DOUBT = ("TIMEOUT", "OUTCOME_UNKNOWN")
 
 
 def measure(plan: Plan) -> Figures:
-    seconds = 2 * plan.sizes.seconds
+    seconds = plan.sizes.seconds
     work = ["bench", "put", "--level", "serial", "--keys", 50_000_000, "--timeout", "250ms"]
     rows = [row("Offered load", "Successes", "p99, ms", "In doubt"), "|---:|---:|---:|---:|"]
     shares, tails = [], []
     with plan.cluster(keys=0) as (cluster, _):
-        capacity = cluster.ask(*work, "--seconds", seconds, "--clients", 256)["per_second"]
         for load in LOADS:
+            # It falls as the data grows.
+            capacity = cluster.ask(*work, "--seconds", seconds, "--clients", 256)["per_second"]
             rate = int(load * capacity)
             told = cluster.ask(*work, "--seconds", seconds, "--rate", rate, "--clients", rate // 3)
             answers = told["operations"] + sum(told["errors"].values())
@@ -25,7 +26,7 @@ def measure(plan: Plan) -> Figures:
     style = 'font-family="system-ui, sans-serif" font-size="13" fill="#7a828e"'
     opening = f'<svg xmlns="http://www.w3.org/2000/svg" width="680" viewBox="0 0 680 230" {style}>'
     svg = "\n".join([opening, *panels, "</svg>\n"])
-    return {"rows": rows, "capacity": capacity, "overload.svg": svg}
+    return {"rows": rows, "overload.svg": svg}
 
 
 def panel(left: int, title: str, values: list[float], mark: float) -> list[str]:
