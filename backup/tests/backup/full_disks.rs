@@ -157,6 +157,8 @@ fn full_replicas_that_each_lack_other_writes_are_saved() {
         let mut saved = shelf.contents(&client, &run).await?;
         saved.retain(|key, _| !key.starts_with(b"weak"));
         assert!(saved == acknowledged);
+        // A backup is certain to have writes at level `one` only once the replicas are in sync.
+        client.await_repair(None, Some(30 * SECOND), |_| ()).await?;
         let next = shelf.backup(&client, only).once().await?;
         assert!(shelf.contents(&client, &next).await? == contents(&client, "default").await?);
         Ok(())
