@@ -229,7 +229,7 @@ impl Coordinator {
     }
 
     /// Repeats a read whose session has seen a write that no quorum has so far. It asks all
-    /// replicas and a quorum in turns, until all answer or one has that write. The caller sets the timer.
+    /// replicas and a quorum in turns, until all answer or one has it. The caller sets the timer.
     pub(super) fn seek_session_version(&mut self, number: u64, cx: &mut Context<'_>) {
         let Some(flight) = self.flights.get_mut(&number) else {
             return;

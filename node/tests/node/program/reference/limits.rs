@@ -132,7 +132,7 @@ fn the_page_has_the_real_limits() {
         ("Client connections", count(network.max_clients), "`network.max_clients`. A new connection evicts an idle one"),
         ("Client connections from one address", count(network.max_clients_per_address), "`network.max_clients_per_address`"),
         ("Memory for one connection", bytes(network.connection_memory_bytes), "`network.connection_memory_bytes`. Further requests wait"),
-        ("Operations in flight", count(node.max_in_flight), "`OVERLOADED`. Fewer [under overload](../operations.md#overload)"),
+        ("Operations in flight", count(node.max_in_flight), "`OVERLOADED`. Fewer under overload"),
         ("Keys and values in those operations", bytes(node.max_in_flight_bytes), "`OVERLOADED`"),
         ("One keyspace's share of both limits", format!("{0}/{1}", constant("node/src/core", "SHARE_FACTOR"), constant("node/src/core", "SHARE_FACTOR") + 1), "One key can take half of that. `OVERLOADED`"),
         ("Serial operations queued for one key", format!("{}, with {}", count(node.max_queued), bytes(node.max_queued_bytes)), "`OVERLOADED`"),
