@@ -9,7 +9,7 @@ use crate::level::Level;
 use crate::status::Status;
 use crate::time::Tick;
 
-/// Latency alone does not take the limit below this, so a light load is never held back.
+/// Latency alone does not take the limit below this.
 const FLOOR: usize = 64;
 /// Refusals take it down to this, so that many clients fit.
 const LEAST: usize = 2;

@@ -221,6 +221,6 @@ fn batch_action(operation: &Operation, options: &RequestOptions) -> Option<Batch
     is_plain.then(|| BatchItem::action_of(mutation.clone()))
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

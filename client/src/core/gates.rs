@@ -2,7 +2,7 @@
 //! is definite, and costs the nodes nothing (docs/decisions/load-shedding.md).
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use dunlin_protocol::message::ClientRequest;
@@ -13,6 +13,7 @@ use dunlin_protocol::{
 };
 use tokio::sync::{SemaphorePermit, oneshot};
 
+use super::auto_batching::lock;
 use super::{ANSWER_TIMEOUT, Core, Ended, OPERATION_BYTES};
 use crate::attempts::Attempts;
 use crate::task::boxed;
@@ -21,7 +22,7 @@ use crate::ticks::Ticks;
 const INITIAL_LIMIT: usize = 128;
 /// The queueing delay that a client may cause in the cluster. Nodes tolerate more.
 const TARGET: Duration = Duration::from_millis(30);
-/// The length of a queue has a trend if it has changed alike in so many samples.
+/// A queue's length is sampled this often, and `TREND` samples in a row make a trend.
 const SAMPLE: Duration = Duration::from_millis(100);
 const TREND: u8 = 3;
 /// With more time left, a refused request needs no budget, because it backs off for longer.
@@ -342,10 +343,6 @@ impl Core {
             }
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ const TARGET: Duration = Duration::from_millis(50);
 const INITIAL_LIMIT: usize = 4_096;
 /// No write is late within this time.
 const LEAST_LATE: Duration = Duration::from_millis(40);
-/// With fewer requests in flight, a node has nothing better to do than a late one.
+/// Late writes are refused only with this many requests in flight.
 const BUSY: usize = 16;
 /// The node is overloaded if two of this many rounds had refusals.
 const ROUNDS: u32 = 5;

@@ -91,11 +91,11 @@ fn overwrite(lazy_collection: bool, capacity: Option<u64>) -> [u64; 3] {
 
 #[test]
 fn lazy_collection_moves_less_and_gives_its_space_back() {
-    let ([eager, needed, least], [lazy, most, at_rest]) =
+    let ([eager, needed, least], [lazy, most, idle]) =
         (overwrite(false, None), overwrite(true, None));
     assert!(2 * lazy < eager, "{lazy} bytes moved, against {eager}");
     assert!(needed < most && most < 2 * needed, "{most}, {needed}");
-    assert!(at_rest < least * 5 / 4, "{at_rest} at rest, {least}");
+    assert!(idle < least * 5 / 4, "{idle} when idle, {least}");
     // It fits wherever eager collection does.
     for is_lazy in [false, true] {
         overwrite(is_lazy, Some(needed.midpoint(most)));

@@ -12,7 +12,7 @@ pub(crate) struct Backlog {
     pub(crate) is_due: AtomicBool,
     /// A memtable waits to be flushed.
     pub(crate) has_frozen: AtomicBool,
-    /// Maintenance has to look for garbage: the engine has come to rest, or has begun a segment for
+    /// Maintenance has to look for garbage: the engine has become idle, or has begun a segment for
     /// large records. Neither the memtable nor the log tells how much was staged.
     pub(crate) is_inventory_stale: AtomicBool,
     /// The log position up to which tables cover all changes.
