@@ -150,7 +150,7 @@ impl Client {
         keyspace: Option<&str>,
         mut report: impl FnMut(&Comparison),
     ) -> Result<Comparison, Error> {
-        let topology = self.refresh_topology().await?;
+        let topology = self.topology_with(keyspace.as_slice()).await?;
         let keyspaces = chosen(&topology, keyspace)?;
         let names: BTreeMap<_, _> = keyspaces.into_iter().map(|it| (it.id, it.name)).collect();
         let partitioning = topology.partitioning;

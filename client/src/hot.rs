@@ -138,7 +138,7 @@ impl Client {
         let mut topology = self.topology();
         let is_unknown = |name: &&str| topology.keyspace_named(name).is_none();
         if keyspaces.is_some_and(|names| names.iter().any(is_unknown)) {
-            topology = self.refresh_topology().await?;
+            topology = self.topology_with(keyspaces.unwrap_or_default()).await?;
         }
         let request = ClientRequest::Hot(AskHot {
             keyspaces: keyspaces.map(|it| ids_of(&topology, it)).transpose()?,

@@ -96,7 +96,7 @@ impl Client {
         timeout: Duration,
     ) -> Result<KeyReplicas, Error> {
         let key = Key::new(key.into_bytes()?)?;
-        let topology = self.refresh_topology().await?;
+        let topology = self.topology_with(&[self.keyspace()]).await?;
         self.check_unrenamed(&topology)?;
         let unknown = || {
             let why = format!("no keyspace is named `{}`", self.keyspace());

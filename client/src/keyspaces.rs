@@ -326,6 +326,29 @@ impl Client {
         Err(Error::refused(Status::KeyspaceFull, message))
     }
 
+    /// Counts so many requests towards the keyspace's quota, for work that needs none of its own.
+    /// Waits as long as the quota admits any.
+    #[doc(hidden)]
+    pub async fn charge(&self, count: usize) -> Result<(), Error> {
+        if count == 0 {
+            return Ok(());
+        }
+        let names = self.core.names();
+        let keyspace = self
+            .keyspace_id()
+            .and_then(|it| names.topology.keyspace(it));
+        match keyspace.filter(|it| it.max_requests > 0 && names.version() >= Version::OVERLOAD) {
+            Some(keyspace) if count as u64 / 60 > keyspace.max_requests => {
+                let why = format!(
+                    "{count} commands at once exceed a minute of the request quota: send fewer"
+                );
+                Err(Error::refused(Status::InvalidArgument, why))
+            }
+            Some(keyspace) => crate::boxed(self.core.charge(keyspace.id, count)).await,
+            None => Ok(()),
+        }
+    }
+
     /// How long any node may take to say what it holds. It may have to be connected first.
     fn status_timeout(&self) -> Duration {
         STATUS_TIMEOUT + self.distance() * 4
@@ -339,7 +362,7 @@ impl Client {
 
     /// Returns the newest topology. Fails if a rollback may have changed what a name means.
     async fn confirmed_topology(&self, name: &str) -> Result<Arc<Topology>, Error> {
-        self.refresh_topology().await?;
+        self.topology_with(&[name]).await?;
         let (core, id) = (&self.core, self.core.names().holder(name));
         core.compare_after_reconnect(id, core.timeout()).await?;
         Ok(core.topology())

@@ -93,6 +93,23 @@ impl Client {
         Ok(self.bind(self.core.timeout()).await?.fix())
     }
 
+    /// Returns the topology after asking a majority of the keepers, as far as they answer soon.
+    #[doc(hidden)]
+    pub async fn confirm_topology(&self) -> Arc<Topology> {
+        self.core.consult_keepers(self.core.timeout()).await;
+        self.topology()
+    }
+
+    /// Refreshes the topology, and [confirms](Self::confirm_topology) it if it lacks a keyspace.
+    #[doc(hidden)]
+    pub async fn topology_with(&self, names: &[&str]) -> Result<Arc<Topology>, Error> {
+        let topology = self.refresh_topology().await?;
+        if names.iter().all(|it| topology.keyspace_named(it).is_some()) {
+            return Ok(topology);
+        }
+        Ok(self.confirm_topology().await)
+    }
+
     /// Returns whether a keyspace that still exists had the client's name recently.
     #[doc(hidden)]
     pub fn has_former_keyspace(&self) -> bool {
@@ -176,6 +193,7 @@ impl Client {
     /// Resolves the client's name for one request. Fetches a newer topology before it fails.
     pub(crate) async fn bind(&self, timeout: Duration) -> Result<Binding<'_>, Error> {
         let (name, mut refreshes, mut asked_at) = (self.keyspace(), 0, None);
+        let mut has_consulted = false;
         loop {
             let (fixed, names) = (self.fixed(), self.core.names());
             let holder = names.holder(name);
@@ -184,6 +202,11 @@ impl Client {
                 refreshes += 1;
                 let epoch = Some(names.topology.epoch);
                 if std::mem::replace(&mut asked_at, epoch) == epoch || refreshes > 2 {
+                    if fixed.is_none() && !std::mem::replace(&mut has_consulted, true) {
+                        self.core.consult_keepers(timeout).await;
+                        asked_at = Some(self.topology().epoch);
+                        continue;
+                    }
                     return Err(match fixed {
                         Some(_) => Error::keyspace_changed(name),
                         None => Error::no_keyspace(name),

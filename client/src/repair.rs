@@ -87,7 +87,7 @@ impl Client {
     ) -> Result<RepairProgress, Error> {
         let start = Instant::now();
         let timeout = limit.map_or(AWAY_AFTER, |limit| limit.min(AWAY_AFTER));
-        let mut topology = self.refresh_topology().await?;
+        let mut topology = self.topology_with(keyspace.as_slice()).await?;
         let keyspaces = chosen(&topology, keyspace)?;
         let mut left = holders(&topology, &keyspaces);
         let mut progress = RepairProgress {

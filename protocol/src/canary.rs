@@ -73,6 +73,10 @@ pub enum Canary {
     RefusalLeavesProposal,
     /// Clients and nodes take on every request, however long it has to wait.
     NothingIsShed,
+    /// A node reports nothing wrong while its disk hangs.
+    HungDiskIsHealthy,
+    /// A node vouches for a topology that it knows to be old, and clients take its word.
+    SickNodeVouches,
 }
 
 thread_local! {
@@ -110,6 +114,9 @@ impl Canary {
         Self::RecoverEvictsStrangers,
         Self::RecoveryDropsFastWrite,
         Self::RefusalLeavesProposal,
+        Self::NothingIsShed,
+        Self::HungDiskIsHealthy,
+        Self::SickNodeVouches,
     ];
 
     /// Whether this build has the bugs.

@@ -252,6 +252,7 @@ impl PeerRequest {
             Self::Found { .. } => Opcode::PeerFound,
             Self::Commits(_) => Opcode::PeerCommits,
             Self::Repair(RepairRequest::Blocks(_) | RepairRequest::Load(_)) => Opcode::PeerBulk,
+            Self::Repair(RepairRequest::Notice(_)) => Opcode::PeerNotice,
             Self::Repair(_) => Opcode::PeerRepair,
             Self::OperateAt(..) => Opcode::PeerOperateAt,
             Self::Relay(_) => Opcode::PeerRelay,
@@ -304,7 +305,7 @@ impl PeerRequest {
             Opcode::PeerChange => decode_body(opcode, &frame.body).map(Self::Change),
             Opcode::PeerCommits => compact::decode_only(frame, Self::Commits),
             Opcode::PeerFindEmpty => decode_body(opcode, &frame.body).map(Self::FindEmpty),
-            Opcode::PeerRepair | Opcode::PeerBulk => {
+            Opcode::PeerRepair | Opcode::PeerBulk | Opcode::PeerNotice => {
                 decode_body(opcode, &frame.body).map(Self::Repair)
             }
             Opcode::PeerRelay => decode_body(opcode, &frame.body).map(Self::Relay),
@@ -334,6 +335,8 @@ impl ClientRequest {
             Self::AcceptClock => Opcode::ClientAcceptClock,
             Self::LearnTopology(_) => Opcode::ClientLearnTopology,
             Self::Overloaded => Opcode::ClientOverloaded,
+            Self::Charge(..) => Opcode::ClientCharge,
+            Self::Neighbors(_) => Opcode::ClientNeighbors,
             Self::Recovery(_) => Opcode::ClientRecovery,
             Self::Drain(_) => Opcode::ClientDrain,
             Self::Upgrade(_) => Opcode::ClientUpgrade,
@@ -374,6 +377,8 @@ impl ClientRequest {
             | Self::AcceptClock => (),
             Self::Batch(batch) => compact::encode_only(out, batch),
             Self::SetAutoRemove(millis, epoch) => encode_body(out, &(millis, epoch)),
+            Self::Charge(keyspace, count) => encode_body(out, &(keyspace, count)),
+            Self::Neighbors(keyspace) => encode_body(out, keyspace),
             Self::Pace(bytes) => encode_body(out, bytes),
             Self::Hot(asked) => encode_body(out, asked),
             Self::Change { change, epoch } => encode_body(out, &(change, epoch)),
@@ -472,6 +477,10 @@ impl ClientRequest {
             Opcode::ClientEditKeyspace => decode_body(opcode, &frame.body)
                 .map(|(keyspace, edit, epoch)| Self::EditKeyspace(keyspace, edit, epoch)),
             Opcode::ClientAcceptClock => empty(frame).map(|()| Self::AcceptClock),
+            Opcode::ClientCharge => {
+                decode_body(opcode, &frame.body).map(|(id, count)| Self::Charge(id, count))
+            }
+            Opcode::ClientNeighbors => decode_body(opcode, &frame.body).map(Self::Neighbors),
             Opcode::ClientOverloaded => empty(frame).map(|()| Self::Overloaded),
             Opcode::ClientRecovery => decode_body(opcode, &frame.body).map(Self::Recovery),
             Opcode::ClientLearnTopology => {

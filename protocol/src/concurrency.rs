@@ -11,6 +11,8 @@ use crate::time::Tick;
 
 /// Latency alone does not take the limit below this.
 const FLOOR: usize = 64;
+/// Beside other keyspaces, the floor and the target are this many times lower.
+const SHARED: u32 = 8;
 /// Refusals take it down to this, so that many clients fit.
 const LEAST: usize = 2;
 /// The most that one window shrinks the limit by.
@@ -96,6 +98,7 @@ impl Ticket {
 #[derive(Clone, Debug)]
 pub struct ConcurrencyLimit {
     target: Duration,
+    is_shared: bool,
     initial: usize,
     limit: usize,
     in_flight: usize,
@@ -118,6 +121,9 @@ struct Window {
     squares: f64,
     peak: usize,
     ended: u32,
+    expired: u32,
+    /// The shortest duration.
+    least: Option<Duration>,
     refused: u32,
 }
 
@@ -126,6 +132,7 @@ impl ConcurrencyLimit {
     pub fn new(initial: usize, target: Duration, now: Tick) -> Self {
         Self {
             target,
+            is_shared: false,
             initial,
             limit: initial,
             in_flight: 0,
@@ -145,6 +152,20 @@ impl ConcurrencyLimit {
     pub fn is_timed(status: Status) -> bool {
         use Status::{NotFound, Ok, PreconditionFailed, ReadTimeout, Timeout};
         [Ok, NotFound, PreconditionFailed, Timeout, ReadTimeout].contains(&status)
+    }
+
+    /// Sets whether other keyspaces wait behind these requests. The queue is kept shorter then, at
+    /// some cost in throughput.
+    pub fn set_shared(&mut self, is_shared: bool) {
+        self.is_shared = is_shared;
+    }
+
+    fn target(&self) -> Duration {
+        self.target / if self.is_shared { SHARED } else { 1 }
+    }
+
+    fn floor(&self) -> usize {
+        FLOOR / if self.is_shared { SHARED as usize } else { 1 }
     }
 
     /// Returns the present limit.
@@ -201,6 +222,11 @@ impl ConcurrencyLimit {
         self.window.refused += 1;
     }
 
+    /// Notes that a request in flight has timed out, although it had ample time.
+    pub fn note_timeout(&mut self) {
+        self.window.expired += 1;
+    }
+
     /// Ends a request. `took` is `None` if it was refused, which says nothing about latency.
     pub fn end(&mut self, ticket: Ticket, took: Option<Duration>, now: Tick) {
         let took = took.filter(|_| self.excess_of(ticket) < HOT / 2);
@@ -210,6 +236,7 @@ impl ConcurrencyLimit {
         }
         let seconds = took.unwrap_or_default().as_secs_f64();
         self.window.ended += 1;
+        self.window.least = self.window.least.into_iter().chain(took).min();
         self.window.seconds += seconds;
         self.window.squares += seconds * seconds;
         // One very long request must not put off the next change for as long.
@@ -229,17 +256,20 @@ impl ConcurrencyLimit {
         let factor = self.measure(window);
         let (used, is_reached) = (self.limit.min(window.peak), window.peak >= self.limit);
         let scaled = |count: usize, factor: f64| (count as f64 * factor).ceil() as usize;
-        let floor = FLOOR.min(self.limit);
+        let floor = self.floor().min(self.limit);
         self.slow = if factor < 1.0 {
             self.slow.saturating_add(1)
         } else {
             0
         };
-        let is_saturated = is_reached && factor < 1.25 && self.baseline() > self.target / 2;
+        let is_saturated = is_reached && factor < 1.25 && self.baseline() > self.target() / 2;
         self.saturated = self.saturated.wrapping_add(is_saturated.into());
         // A few refusals may come from one hot partition, which must not slow down the others.
         if 10 * window.refused > window.ended {
             self.limit = scaled(used, DECREASE).max(LEAST);
+        } else if 2 * window.expired > window.ended {
+            // The latency is unknown, and even the floor may be too much.
+            self.limit = scaled(self.limit, DECREASE).max(self.limit.min(FLOOR / SHARED as usize));
         } else if is_saturated && self.saturated % PROBE_EVERY == 2 {
             // The baseline may contain a queue that these requests keep up.
             self.limit = (self.limit / 4).max(floor);
@@ -247,7 +277,7 @@ impl ConcurrencyLimit {
             self.limit = scaled(self.limit, factor);
         } else if self.slow == 0 {
             self.limit = scaled(self.limit, factor).min(self.limit.max(self.initial));
-        } else if self.slow >= 4 && self.limit <= FLOOR {
+        } else if self.slow >= 4 && self.limit <= self.floor() {
             // These requests do not cause the delay: a replica may be farther away now.
             self.baseline = Some(self.latency);
         } else if self.slow >= 2 || is_reached {
@@ -262,8 +292,10 @@ impl ConcurrencyLimit {
         }
         // Weighted by time, this shows a queue that has formed at only one of many nodes.
         self.latency = Duration::from_secs_f64(window.squares / window.seconds);
-        let baseline = self.baseline.unwrap_or(self.latency).min(self.latency);
-        let tolerated = *self.baseline.insert(baseline) / 2 + self.target;
+        // The first window may have a queue already.
+        let baseline =
+            (self.baseline.or(window.least)).map_or(self.latency, |it| it.min(self.latency));
+        let tolerated = *self.baseline.insert(baseline) / 2 + self.target();
         match self
             .latency
             .saturating_sub(baseline)

@@ -35,7 +35,7 @@ impl Key {
     pub const LOCK: &[u8] = b"lock:";
 
     /// The prefix of *internal keys*, which hold multipart uploads. They share the replicas and
-    /// quotas of their keyspace. None of its bytes occurs in UTF-8, so it contains no delimiter.
+    /// byte quota of a keyspace. None of its bytes occurs in UTF-8, so it contains no delimiter.
     #[doc(hidden)]
     pub const INTERNAL: &[u8] = b"\xff\xf8\xfc\xf5\xfe\xf9\xf7\xfb\xf6\xfd\xfa\xf5\xf8\xfe\xf7\xfc";
 
@@ -45,6 +45,10 @@ impl Key {
     pub fn is_hidden(key: &[u8], prefix: &[u8]) -> bool {
         key.starts_with(Self::INTERNAL) && !prefix.starts_with(Self::INTERNAL)
     }
+
+    /// How the keys end that clients read to probe a node.
+    #[doc(hidden)]
+    pub const PROBE: &str = "\0probe";
 
     /// Makes a key of these bytes.
     pub fn new(bytes: impl Into<Bytes>) -> Result<Self, KeyError> {

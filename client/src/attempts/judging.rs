@@ -165,6 +165,12 @@ impl Attempts {
                 self.refusal = Some(outcome);
                 self.end();
             }
+            Status::KeyspaceFull
+                if self.kind == Kind::Write(IdSource::Caller) && self.counted == 0 =>
+            {
+                self.refusal = Some(outcome);
+                self.end();
+            }
             // No node accepts such a request, so no earlier attempt was applied either.
             Status::InvalidKey
             | Status::InvalidArgument

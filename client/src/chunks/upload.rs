@@ -19,8 +19,8 @@ use super::{Length, MIN_WINDOW, Source, operation_on, put_of, window_for};
 use crate::core::{Core, IfUnavailable};
 use crate::error::Error;
 
-/// An upload is background work after this many bytes.
-const UNPACED_BYTES: u64 = 8 << 20;
+/// After this many bytes, an upload yields even to the small requests of its own keyspace.
+const LONG_UPLOAD_BYTES: u64 = 8 << 20;
 
 /// Sends the chunks of one value, a few at the same time.
 #[derive(Clone)]
@@ -32,7 +32,7 @@ pub(crate) struct Upload {
     pub(crate) id: UploadId,
     /// Whether some chunks may be there already.
     pub(crate) is_resumed: bool,
-    /// Whether even the first chunks are paced.
+    /// Whether the chunks are paced.
     pub(crate) is_background: bool,
     /// Maximum length of the value.
     pub(crate) max_len: u64,
@@ -134,7 +134,7 @@ impl Upload {
                 let count = window.poll(context)?;
                 // What all uploads hold beyond the usual is bounded together.
                 let has_room = count < MIN_WINDOW
-                    || count < window.size && self.core.has_spare_chunk_capacity();
+                    || count < window.size && self.core.has_spare_chunk_capacity(self.keyspace);
                 if !has_room {
                     return Poll::Pending;
                 }
@@ -166,7 +166,7 @@ impl Upload {
                 hashes.push(hash);
                 let upload = self.clone();
                 window.chunks.push(Box::pin(async move {
-                    if upload.is_background || total > UNPACED_BYTES {
+                    if upload.is_background {
                         upload.core.pace(1, piece.len()).await;
                     }
                     let began = Instant::now();
@@ -195,7 +195,12 @@ impl Upload {
         bytes: Bytes,
         if_unavailable: IfUnavailable,
     ) -> Result<(), Error> {
-        let _room = self.core.reserve_chunk(bytes.len()).await;
+        let is_long = u64::from(chunk.index) * bytes.len() as u64 >= LONG_UPLOAD_BYTES;
+        let yields = !self.is_background && (is_long || self.core.has_neighbors(self.keyspace));
+        let _room = self
+            .core
+            .reserve_chunk(self.keyspace, bytes.len(), yields)
+            .await;
         if self.is_resumed && self.has(chunk, if_unavailable).await? {
             return Ok(());
         }

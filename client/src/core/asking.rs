@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use dunlin_protocol::message::{ClientReply, ClientRequest, ReplyBody, ScanRequest, Upgrade};
 use dunlin_protocol::{
-    Consistency, Epoch, Level, Millis, NodeId, Outcome, PartitionId, Status, Version,
+    Consistency, Epoch, KeyspaceId, Level, Millis, NodeId, Outcome, PartitionId, Status, Version,
 };
 
 use super::failover::{Failover, IfUnavailable};
@@ -83,6 +83,22 @@ impl Core {
             ready => ready,
         })
         .await
+    }
+
+    /// Counts requests towards a keyspace's quota.
+    pub(crate) async fn charge(&self, keyspace: KeyspaceId, count: usize) -> Result<(), Error> {
+        let mut left = u32::try_from(count).unwrap_or(u32::MAX);
+        while left > 0 {
+            let request = ClientRequest::Charge(keyspace, left);
+            let reply = self.ask(&request, self.nearest_first(), self.timeout());
+            let counted = match reply.await?.body {
+                ReplyBody::Outcome(it) if it.status != Status::Ok => return Err(Error::of(it)),
+                ReplyBody::Outcome(it) => it.number.and_then(|it| it.try_into().ok()),
+                _ => None,
+            };
+            left = left.saturating_sub(counted.unwrap_or(left).max(1));
+        }
+        Ok(())
     }
 
     /// Sends a request that can be repeated to one node after the other until one answers.

@@ -158,7 +158,7 @@ impl Avoidance {
     pub(super) fn probe(&self, pool: &Pool, topology: &Topology, keyspace: KeyspaceId) {
         let due = {
             let (outliers, now) = (&mut self.state().outliers, self.ticks.now());
-            // Probes count for a quota, like any other request.
+            // Earlier releases count probes towards a quota.
             let has_quota = topology
                 .keyspace(keyspace)
                 .is_some_and(|it| it.max_requests > 0);
@@ -244,7 +244,7 @@ impl Drop for Timing {
 /// Returns a quorum read of a key that the node holds, and that nobody writes. It tries the link to
 /// the node, its admission and the links to its peers.
 fn probe_of(node: NodeId, topology: &Topology, keyspace: KeyspaceId) -> Option<Operation> {
-    let key_of = |number| format!("\0{number}\0probe");
+    let key_of = |number| format!("\0{number}{}", Key::PROBE);
     let is_held = |key: &String| {
         let holders = topology.holders(keyspace, topology.partition_of(keyspace, key.as_bytes()));
         holders.into_iter().flatten().any(|it| it.id == node)

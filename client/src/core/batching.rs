@@ -272,7 +272,7 @@ impl Core {
         let Some(reply) = reply else {
             self.session().unanswered(node, now);
             if let Some(slot) = slot {
-                slot.note(Status::Timeout);
+                slot.note(Status::Timeout, Duration::ZERO);
             }
             return in_doubt();
         };
@@ -293,7 +293,7 @@ impl Core {
                 if refusal.status == Status::Overloaded {
                     slot.as_mut()?.note_refusal(Duration::MAX);
                 }
-                slot.as_mut()?.note(refusal.status);
+                slot.as_mut()?.note(refusal.status, Duration::ZERO);
                 None
             }
             _ => in_doubt(),

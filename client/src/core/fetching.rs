@@ -5,7 +5,7 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use dunlin_protocol::message::{ClientRequest, Hello, ReplyBody};
-use dunlin_protocol::{Epoch, Level, Member, NodeId, Status, Tick, Topology};
+use dunlin_protocol::{Canary, Epoch, Level, Member, NodeId, Status, Tick, Topology};
 use tokio::task::JoinSet;
 
 use super::{ANSWER_TIMEOUT, Core, Names, Purpose, decode_topology};
@@ -39,7 +39,7 @@ impl Core {
         }
     }
 
-    fn nearest_first(&self) -> Vec<NodeId> {
+    pub(super) fn nearest_first(&self) -> Vec<NodeId> {
         let topology = self.topology();
         let route = Route {
             epoch: topology.epoch,
@@ -94,7 +94,7 @@ impl Core {
             let body = match asked {
                 Ok(reply) => reply.body,
                 Err(error) => self
-                    .ask_contact_points(&request, &present, deadline)
+                    .ask_contact_points(&present, deadline)
                     .await
                     .ok_or(error)?,
             };
@@ -121,43 +121,89 @@ impl Core {
         })
     }
 
+    /// Asks the keepers for a newer topology, until a majority has none. The word of one node is
+    /// not enough, since it may be cut off. If too few answer in time, their word has to do.
+    pub(crate) fn consult_keepers(self: &Arc<Self>, timeout: Duration) -> Boxed<'_, ()> {
+        Box::pin(async move {
+            let timeout = (timeout / 2).min(ANSWER_TIMEOUT + 4 * self.distance());
+            let agreed = async { while !self.keepers_agree().await {} };
+            let _ = tokio::time::timeout(timeout, agreed).await;
+        })
+    }
+
+    /// Returns `false` as soon as the client has a newer topology, which may be outdated too.
+    async fn keepers_agree(self: &Arc<Self>) -> bool {
+        let (known, mut asked, mut agreeing) = (self.topology(), JoinSet::new(), Vec::new());
+        let keepers = known.keepers.nodes();
+        for node in keepers.filter(|_| !Canary::SickNodeVouches.is_planted()) {
+            let core = self.clone();
+            asked.spawn(boxed(async move {
+                core.refresh_from(node).await.map(|()| node)
+            }));
+        }
+        while self.topology().epoch == known.epoch
+            && !known.keepers.has_quorum(|it| agreeing.contains(&it))
+            && let Some(joined) = asked.join_next().await
+        {
+            agreeing.extend(joined.ok().and_then(Result::ok));
+        }
+        self.topology().epoch == known.epoch
+    }
+
     /// Asks the contact points, because all members may have moved since this client last heard of
     /// them.
     async fn ask_contact_points(
-        &self,
-        request: &ClientRequest,
-        present: &Topology,
+        self: &Arc<Self>,
+        present: &Arc<Topology>,
         deadline: Tick,
     ) -> Option<ReplyBody> {
-        let addresses = &self.options.contact_points;
-        for _ in addresses {
-            let left = deadline.since(self.ticks.now());
-            if left.is_zero() {
-                break;
-            }
-            // A dead address may take all the time, so the next call continues after it.
-            let turn = self.contact_turn.fetch_add(1, Ordering::Relaxed);
-            let address = &addresses[turn as usize % addresses.len()];
-            let within = left.min(self.options.connect_timeout);
-            let asked = async {
-                let hello = Hello::new(Some(present.cluster), None);
-                let first = self.dialer.dial(address, None, &hello, within).await.ok()?;
-                let Some(member) = present.member(first.node) else {
-                    return Some(first.ask(request).ok()?.await.ok()?.body);
-                };
-                // Operations need a connection on which the node has confirmed its directory.
-                let hello = hello.with_callee(member.id, member.data);
-                let dialed = self.dialer.dial(address, Some(member.id), &hello, within);
-                let connection = check_directory(dialed.await.ok()?, member).await.ok()?;
-                let reply = connection.ask(request).ok()?.await.ok()?;
-                self.pool.add(Arc::new(connection));
-                Some(reply.body)
-            };
-            if let Ok(Some(body)) = tokio::time::timeout(left, asked).await {
-                return Some(body);
+        let mut asked = JoinSet::new();
+        for address in &self.options.contact_points {
+            let (core, present, address) = (self.clone(), present.clone(), address.clone());
+            asked.spawn(boxed(async move {
+                core.ask_contact_point(&address, &present).await
+            }));
+        }
+        let (mut until, mut fallback) = (deadline, None);
+        while let Ok(Some(joined)) =
+            tokio::time::timeout_at(self.ticks.instant(until), asked.join_next()).await
+        {
+            match joined.ok().flatten() {
+                Some(ReplyBody::Topology(bytes)) if !bytes.is_empty() => {
+                    return Some(ReplyBody::Topology(bytes));
+                }
+                // The quickest one may be outdated, so the others get a moment.
+                Some(body) => {
+                    until = until.min(self.ticks.now() + ANSWER_TIMEOUT);
+                    fallback = fallback
+                        .filter(|it| matches!(it, ReplyBody::Topology(_)))
+                        .or(Some(body));
+                }
+                None => {}
             }
         }
-        None
+        fallback
+    }
+
+    async fn ask_contact_point(&self, address: &str, present: &Topology) -> Option<ReplyBody> {
+        let request = &ClientRequest::Topology {
+            epoch: present.epoch,
+        };
+        let (hello, within) = (
+            Hello::new(Some(present.cluster), None),
+            self.options.connect_timeout,
+        );
+        let first = self.dialer.dial(address, None, &hello, within).await.ok()?;
+        let Some(member) = present.member(first.node) else {
+            return Some(first.ask(request).ok()?.await.ok()?.body);
+        };
+        // Operations need a connection on which the node has confirmed its directory.
+        let hello = hello.with_callee(member.id, member.data);
+        let dialed = self.dialer.dial(address, Some(member.id), &hello, within);
+        let connection = check_directory(dialed.await.ok()?, member).await.ok()?;
+        let reply = connection.ask(request).ok()?.await.ok()?;
+        self.pool.add(Arc::new(connection));
+        Some(reply.body)
     }
 
     pub(super) fn adopt(&self, newer: Names) -> Arc<Topology> {

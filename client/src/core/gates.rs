@@ -5,17 +5,19 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use dunlin_protocol::message::ClientRequest;
+use dunlin_protocol::message::{ClientRequest, ReplyBody};
 use dunlin_protocol::phrase::CLIENT_OVERLOADED;
 use dunlin_protocol::{
-    Action, Canary, ConcurrencyLimit, KeyspaceId, LoadClass, OpId, Operation, Outcome,
+    Action, Canary, ConcurrencyLimit, KeyspaceId, LoadClass, NodeId, OpId, Operation, Outcome,
     RequestOptions, Status, Tick, Ticket, Version,
 };
 use tokio::sync::{SemaphorePermit, oneshot};
+use tokio::time::Timeout;
 
 use super::auto_batching::lock;
 use super::{ANSWER_TIMEOUT, Core, Ended, OPERATION_BYTES};
 use crate::attempts::Attempts;
+use crate::net::connection::PendingReply;
 use crate::task::boxed;
 use crate::ticks::Ticks;
 
@@ -30,13 +32,20 @@ const AMPLE: Duration = Duration::from_millis(500);
 const CAREFUL_FOR: Duration = Duration::from_secs(10);
 /// Minimum time between two reports of overload.
 const REPORT_EVERY: Duration = Duration::from_millis(500);
+/// With this much in flight, a client asks whether other keyspaces wait behind its requests. Their
+/// answer counts for `SHARED_FOR`.
+const CROWDED: usize = 8;
+pub(super) const SHARED_FOR: Duration = Duration::from_secs(2);
 
+const SILENT: &str = "the cluster has not answered earlier requests, so this one was not sent";
 pub(super) const SHED: &str =
     "requests arrive faster than the cluster completes them, so this one was not sent";
 
 /// A gate for each class of requests.
 #[derive(Debug, Default)]
 pub(super) struct Gates {
+    /// For each keyspace: when to ask next whether others are in use, and until when some are.
+    neighbors: Arc<Mutex<BTreeMap<KeyspaceId, (Tick, Tick)>>>,
     all: Mutex<BTreeMap<LoadClass, Arc<Mutex<Gate>>>>,
     next_report: Mutex<Tick>,
 }
@@ -51,6 +60,10 @@ struct Gate {
     retries: RetryBudget,
     /// After a timeout, requests get more time to complete, and less to wait.
     careful_until: Tick,
+    /// When a request last ended with its first attempt.
+    answered_at: Tick,
+    /// When any request last had a reply, or the gate was last empty.
+    heard_at: Tick,
 }
 
 /// Allows a retry for every tenth request of about the last second.
@@ -81,10 +94,15 @@ pub(super) struct Slot {
     /// `None` once the duration says nothing about the cluster's latency.
     since: Option<Tick>,
     refusals: u8,
+    /// Whether its first attempt got no answer in time.
+    is_late: bool,
 }
 
 /// A request has waited for as long as it could.
-pub(super) struct Shed;
+pub(super) struct Shed {
+    /// Whether no request of its class has had a reply for long.
+    is_outage: bool,
+}
 
 impl Gates {
     /// Waits for a slot, as long as enough time is left to use it.
@@ -94,6 +112,7 @@ impl Gates {
         ticket: Ticket,
         ticks: Ticks,
         deadline: Tick,
+        has_neighbors: impl FnOnce() -> bool,
     ) -> Result<Option<Slot>, Shed> {
         let now = ticks.now();
         let shared = Arc::clone(lock(&self.all).entry(class).or_insert_with(|| {
@@ -104,11 +123,19 @@ impl Gates {
                 sample: Sample::default(),
                 retries: RetryBudget::default(),
                 careful_until: now,
+                answered_at: now,
+                heard_at: now,
             }))
         }));
         let waiting = {
             let mut gate = lock(&shared);
             gate.retries.earn(now);
+            if gate.limit.in_flight() == 0 {
+                gate.heard_at = now;
+            }
+            if gate.limit.in_flight() >= CROWDED {
+                gate.limit.set_shared(has_neighbors());
+            }
             // A short timeout is no overload while the cluster answers quickly.
             let is_hurried = deadline.since(now) <= 2 * TARGET && gate.limit.latency() < TARGET / 2;
             if gate.limit.is_hot(ticket) {
@@ -130,8 +157,10 @@ impl Gates {
             slot.since = Some(ticks.now());
             return Ok(Some(slot));
         }
-        lock(&shared).sample.has_shed = true;
-        Err(Shed)
+        let mut gate = lock(&shared);
+        gate.sample.has_shed = true;
+        let is_outage = ticks.now().since(gate.heard_at) > 2 * ANSWER_TIMEOUT;
+        Err(Shed { is_outage })
     }
 
     /// Returns whether requests of a class wait.
@@ -217,15 +246,27 @@ impl Slot {
             ticket,
             since,
             refusals: 0,
+            is_late: false,
         }
     }
 
-    /// Notes how the request has ended.
-    pub(super) fn note(&mut self, status: Status) {
+    /// Notes how a request with this timeout has ended.
+    pub(super) fn note(&mut self, status: Status, timeout: Duration) {
         self.since = self.since.filter(|_| ConcurrencyLimit::is_timed(status));
         if matches!(status, Status::Timeout | Status::ReadTimeout) {
-            lock(&self.gate).careful_until = self.ticks.now() + CAREFUL_FOR;
+            let mut gate = lock(&self.gate);
+            (gate.careful_until, self.is_late) = (self.ticks.now() + CAREFUL_FOR, true);
+            if timeout >= AMPLE {
+                gate.limit.note_timeout();
+            }
+        } else if self.is_late {
+            lock(&self.gate).heard_at = self.ticks.now();
         }
+    }
+
+    /// Gives the slot back unused.
+    pub(super) fn give_back(mut self) {
+        self.since = None;
     }
 
     /// Notes that a node has refused the request for overload. Returns whether to retry it with
@@ -233,6 +274,7 @@ impl Slot {
     pub(super) fn note_refusal(&mut self, left: Duration) -> bool {
         (self.since, self.refusals) = (None, self.refusals.saturating_add(1));
         let mut gate = lock(&self.gate);
+        gate.heard_at = self.ticks.now();
         if self.refusals == 1 {
             gate.limit.note_refusal();
         }
@@ -240,9 +282,12 @@ impl Slot {
     }
 
     /// Whether the request keeps the slot for its next attempt. That bounds the quick retries under
-    /// overload, while a partition that keeps failing cannot take all slots.
-    pub(super) fn covers(&self, attempts: &Attempts) -> bool {
-        self.refusals == 1 && attempts.is_shed()
+    /// overload, and the hedges while all requests are slow. A partition that keeps failing cannot
+    /// take all slots.
+    pub(super) fn covers(&mut self, attempts: &Attempts, is_hedge: bool) -> bool {
+        self.is_late = true;
+        let are_all_slow = |since| lock(&self.gate).answered_at <= since;
+        self.refusals == 1 && attempts.is_shed() || is_hedge && self.since.is_some_and(are_all_slow)
     }
 }
 
@@ -265,6 +310,9 @@ impl Drop for Slot {
     fn drop(&mut self) {
         let (now, mut gate) = (self.ticks.now(), lock(&self.gate));
         let took = self.since.map(|since| now.since(since));
+        if took.is_some() && !self.is_late {
+            (gate.answered_at, gate.heard_at) = (now, now);
+        }
         gate.limit.end(self.ticket, took, now);
         let admitted = Vec::from_iter(std::iter::from_fn(|| gate.admit()));
         drop(gate);
@@ -276,43 +324,66 @@ impl Drop for Slot {
     }
 }
 
-impl Core {
-    /// Waits until an operation may be sent, and for its memory. A batch may have `tried` it.
-    pub(super) async fn wait_for_room(
-        &self,
-        operation: &Operation,
-        options: &RequestOptions,
-        tried: Option<OpId>,
-        deadline: Tick,
-    ) -> Result<(Option<Slot>, SemaphorePermit<'_>), Box<Ended>> {
-        let is_write = operation.action.is_write();
-        let refuse = |why: &str| {
-            // A write whose id the caller chose may have been sent before, until whatever time.
-            let is_chosen = is_write && !operation.op_id.is_zero();
-            let status = if is_chosen || tried.is_some() {
-                Status::Timeout
-            } else {
-                Status::Overloaded
-            };
-            let op_id = tried.unwrap_or(operation.op_id);
-            Box::new(Ended {
-                refused_with: is_chosen.then_some(Status::Overloaded),
-                ..Ended::unsent(Outcome::because(status, why), op_id)
-            })
-        };
+/// What decides whether an operation may be sent.
+#[derive(Clone, Copy)]
+pub(super) struct Admission {
+    entry: Option<(LoadClass, Ticket)>,
+    bytes: usize,
+    op_id: OpId,
+    /// Whether it is a write whose id the caller chose, and so may have been sent at any time.
+    is_chosen: bool,
+    is_tried: bool,
+}
+
+impl Admission {
+    /// A batch may have `tried` the operation.
+    pub(super) fn of(operation: &Operation, options: &RequestOptions, tried: Option<OpId>) -> Self {
+        let (is_write, bytes) = (operation.action.is_write(), operation.byte_len());
         // Work that has begun goes first.
         let class = LoadClass::of(operation.keyspace, is_write, options.consistency)
             .filter(|_| tried.is_none() && operation.action != Action::Outcome);
-        let (key, bytes) = (operation.key.as_bytes(), operation.byte_len());
-        let entry = class.map(|it| (it, it.single(key).with_bytes(bytes)));
-        let entered = self.enter_gate(entry, deadline).await;
-        let slot = entered.map_err(|Shed| refuse(SHED))?;
-        let size = u32::try_from(OPERATION_BYTES + bytes).unwrap_or(u32::MAX);
+        Self {
+            entry: class.map(|it| (it, it.single(operation.key.as_bytes()).with_bytes(bytes))),
+            bytes,
+            op_id: tried.unwrap_or(operation.op_id),
+            is_chosen: is_write && !operation.op_id.is_zero(),
+            is_tried: tried.is_some(),
+        }
+    }
+
+    fn refuse(self, why: &str) -> Box<Ended> {
+        let status = if self.is_chosen || self.is_tried {
+            Status::Timeout
+        } else {
+            Status::Overloaded
+        };
+        Box::new(Ended {
+            refused_with: self.is_chosen.then_some(Status::Overloaded),
+            ..Ended::unsent(Outcome::because(status, why), self.op_id)
+        })
+    }
+}
+
+impl Core {
+    /// Waits until an operation may be sent, and for its memory.
+    pub(super) async fn wait_for_room(
+        &self,
+        admission: Admission,
+        deadline: Tick,
+    ) -> Result<(Option<Slot>, SemaphorePermit<'_>), Box<Ended>> {
+        let entered = self.enter_gate(admission.entry, deadline).await;
+        let slot =
+            entered.map_err(|it| admission.refuse(if it.is_outage { SILENT } else { SHED }))?;
+        let size = u32::try_from(OPERATION_BYTES + admission.bytes).unwrap_or(u32::MAX);
         let room = (self.bytes).acquire_many(size.min(self.options.max_bytes_in_flight));
         match tokio::time::timeout_at(self.ticks.instant(deadline), room).await {
             Ok(Ok(room)) => Ok((slot, room)),
-            _ => Err(refuse(CLIENT_OVERLOADED)),
+            _ => Err(admission.refuse(CLIENT_OVERLOADED)),
         }
+    }
+
+    pub(super) fn is_connected_to_any(&self, nodes: &[NodeId]) -> bool {
+        nodes.iter().any(|it| self.pool.live(*it).is_some())
     }
 
     /// Waits until a request may be sent. One without a class, or for a hot key, needs no slot.
@@ -324,8 +395,15 @@ impl Core {
         let Some((class, ticket)) = entry.filter(|_| !Canary::NothingIsShed.is_planted()) else {
             return Ok(None);
         };
-        let entered = self.gates.enter(class, ticket, self.ticks, deadline).await;
-        entered.inspect_err(|Shed| self.report_overload())
+        let has_neighbors = || self.has_neighbors(class.keyspace);
+        let entered = self
+            .gates
+            .enter(class, ticket, self.ticks, deadline, has_neighbors);
+        let entered = entered.await;
+        if entered.as_ref().is_err_and(|it| !it.is_outage) {
+            self.report_overload();
+        }
+        entered
     }
 
     /// Tells the nodes of an overload that they cannot see, for `dunlin status` and alerts.
@@ -335,13 +413,45 @@ impl Core {
             return;
         }
         *next = now + REPORT_EVERY;
+        for reply in self.ask_connected(&ClientRequest::Overloaded) {
+            tokio::spawn(boxed(reply));
+        }
+    }
+
+    /// Returns whether a node has recently served another keyspace. Asks again if that is due.
+    pub(crate) fn has_neighbors(&self, keyspace: KeyspaceId) -> bool {
+        // One of them is `system`.
+        if self.topology().keyspaces.len() <= 2 {
+            return false;
+        }
+        let (now, mut all) = (self.ticks.now(), lock(&self.gates.neighbors));
+        let (ask_at, until) = all.entry(keyspace).or_default();
+        let is_shared = now < *until;
+        if now < *ask_at {
+            return is_shared;
+        }
+        *ask_at = now + REPORT_EVERY;
+        all.retain(|_, (ask_at, _)| now < *ask_at + SHARED_FOR);
+        drop(all);
+        for reply in self.ask_connected(&ClientRequest::Neighbors(keyspace)) {
+            let (all, ticks) = (self.gates.neighbors.clone(), self.ticks);
+            tokio::spawn(boxed(async move {
+                if let Ok(Ok(reply)) = reply.await
+                    && matches!(reply.body, ReplyBody::Outcome(it) if it.number == Some(1))
+                {
+                    lock(&all).entry(keyspace).or_default().1 = ticks.now() + SHARED_FOR;
+                }
+            }));
+        }
+        is_shared
+    }
+
+    fn ask_connected(&self, request: &ClientRequest) -> Vec<Timeout<PendingReply>> {
         let topology = self.topology();
         let live = (topology.members.iter()).filter_map(|it| self.pool.live(it.id));
-        for connection in live.filter(|it| it.version >= Version::OVERLOAD) {
-            if let Ok(reply) = connection.ask(&ClientRequest::Overloaded) {
-                tokio::spawn(boxed(tokio::time::timeout(ANSWER_TIMEOUT, reply)));
-            }
-        }
+        let asked = live.filter(|it| it.version >= Version::OVERLOAD);
+        let asked = asked.filter_map(|it| it.ask(request).ok());
+        Vec::from_iter(asked.map(|it| tokio::time::timeout(ANSWER_TIMEOUT, it)))
     }
 }
 
@@ -371,7 +481,7 @@ mod tests {
             let (began, deadline) = (Instant::now(), self.1.now() + 3_000 * MILLI);
             let _slot = self
                 .0
-                .enter(class, Ticket::batch(1), self.1, deadline)
+                .enter(class, Ticket::batch(1), self.1, deadline, || false)
                 .await
                 .ok()?;
             let _turn = self.2.acquire().await;

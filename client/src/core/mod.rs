@@ -81,8 +81,6 @@ pub(crate) struct Core {
     names: Mutex<Arc<Names>>,
     /// The highest epoch that a reply has named.
     heard: AtomicU64,
-    /// How many contact points were asked for a topology.
-    contact_turn: AtomicU64,
     /// The pool's number of reconnects when the topology was last compared with a node's.
     compared_at: AtomicU64,
     /// Locked during a refresh. Holds the number of the last one that found nothing newer.
@@ -95,6 +93,7 @@ pub(crate) struct Core {
     searching: AtomicBool,
     bytes: Semaphore,
     chunk_bytes: Semaphore,
+    chunk_shares: Mutex<transfer::ChunkShares>,
     seed: AtomicU64,
     turn: AtomicUsize,
     sent: AtomicU64,
@@ -158,7 +157,9 @@ impl Core {
         let contacted = connection.node;
         pool.add(connection);
         let bulk = Arc::new(Pool::new(dialer.clone(), options.connect_timeout));
-        let bytes = Semaphore::new(options.max_bytes_in_flight as usize);
+        // A front end bounds its memory by tenant, and none must wait here for another.
+        let bytes = (dialer.doors.is_empty()).then_some(options.max_bytes_in_flight as usize);
+        let bytes = Semaphore::new(bytes.unwrap_or(Semaphore::MAX_PERMITS));
         let chunk_bytes = Semaphore::new(options.max_bytes_in_flight as usize);
         Self {
             options,
@@ -176,7 +177,6 @@ impl Core {
             ticks,
             names: Mutex::new(Arc::new(names)),
             heard: AtomicU64::new(0),
-            contact_turn: AtomicU64::new(0),
             compared_at: AtomicU64::new(0),
             fetching: tokio::sync::Mutex::default(),
             refreshes: AtomicU64::new(0),
@@ -184,6 +184,7 @@ impl Core {
             searching: AtomicBool::new(false),
             bytes,
             chunk_bytes,
+            chunk_shares: Mutex::default(),
             seed: AtomicU64::new(seed),
             turn: AtomicUsize::new(usize::try_from(seed % 1_024).unwrap_or(0)),
             sent: AtomicU64::new(0),
@@ -373,8 +374,8 @@ impl Core {
             }
         }
         let deadline = start + timeout;
-        let waiting = self.wait_for_room(&operation, &options, tried, deadline);
-        let (mut slot, _room) = match waiting.await {
+        let admission = gates::Admission::of(&operation, &options, tried);
+        let (mut slot, mut room) = match self.wait_for_room(admission, deadline).await {
             Ok(room) => room,
             Err(ended) => return *ended,
         };
@@ -401,13 +402,23 @@ impl Core {
             attempts.resume(op_id);
         }
         let (mut flights, mut has_tried) = (Flights::default(), false);
+        let (mut has_sent, mut is_parked) = (false, false);
         loop {
+            // An outage is no overload, but all that waited for its end may cause one.
+            if is_parked && !has_sent && self.is_connected_to_any(attempts.nodes()) {
+                drop(room);
+                is_parked = false;
+                (slot, room) = match Box::pin(self.wait_for_room(admission, deadline)).await {
+                    Ok(room) => room,
+                    Err(ended) => return *ended,
+                };
+            }
             let now = self.ticks.now();
             let step = attempts.poll(now, &mut self.session());
             match step {
                 Step::Done(mut outcome) => {
                     if let Some(slot) = &mut slot {
-                        slot.note(outcome.status);
+                        slot.note(outcome.status, timeout);
                     }
                     if outcome.status == Status::Connect && !has_tried && now >= deadline {
                         outcome = asking::unsent(timeout);
@@ -438,9 +449,13 @@ impl Core {
                     attempts.displace(Outcome::because(Status::UnknownKeyspace, why));
                 }
                 Step::Send { node, attempt } => {
-                    slot.take_if(|it| has_tried && !it.covers(&attempts));
+                    slot.take_if(|it| has_sent && !it.covers(&attempts, !flights.sent.is_empty()));
                     has_tried = true;
-                    self.send(&mut attempts, &options, &mut flights, node, attempt)
+                    self.send(&mut attempts, &options, &mut flights, node, attempt);
+                    has_sent |= !flights.sent.is_empty();
+                    if !has_sent && !self.is_connected_to_any(attempts.nodes()) {
+                        is_parked |= slot.take().map(gates::Slot::give_back).is_some();
+                    }
                 }
                 Step::Wait(until) => match flights
                     .next(self.ticks.instant(flights.deadline(until)))

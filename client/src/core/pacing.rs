@@ -57,20 +57,31 @@ impl Core {
         self.pacer.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Reports bulk work that does not wait. Returns its rate if the cluster has other clients.
+    pub(super) fn note_bulk(self: &Arc<Self>, bytes: usize) -> Option<u64> {
+        let is_known = self.names().version() >= Version::SCHEDULER;
+        let mut pacer = is_known.then(|| self.renewed_pacer())?;
+        pacer.spent_bytes += bytes as u64;
+        pacer.rate(self.ticks.now())
+    }
+
+    fn renewed_pacer<'a>(self: &'a Arc<Self>) -> MutexGuard<'a, Pacer> {
+        let mut pacer = self.pacer();
+        if pacer.renew_at <= self.ticks.now() {
+            pacer.renew_at = Tick::NEVER;
+            tokio::spawn(boxed(self.clone().renew_rate()));
+        }
+        pacer
+    }
+
     /// Waits until a step of bulk work may begin. A read names the size of the step before.
     pub(crate) async fn pace(self: &Arc<Self>, keys: usize, bytes: usize) {
         if self.names().version() < Version::SCHEDULER {
             return;
         }
         let now = self.ticks.now();
-        let begins = {
-            let mut pacer = self.pacer();
-            if pacer.renew_at <= now {
-                pacer.renew_at = Tick::NEVER;
-                tokio::spawn(boxed(self.clone().renew_rate()));
-            }
-            pacer.reserve(now, keys as u64 * Load::KEY_BYTES + bytes as u64)
-        };
+        let bytes = keys as u64 * Load::KEY_BYTES + bytes as u64;
+        let begins = self.renewed_pacer().reserve(now, bytes);
         if begins > now {
             Mark::BulkWorkPaced.meet();
             Box::pin(tokio::time::sleep_until(self.ticks.instant(begins))).await;

@@ -2,16 +2,19 @@
 //!
 //! Storing a chunk twice does no harm, so a transfer needs no operation id.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_protocol::message::{ClientReply, ReplyBody};
 use dunlin_protocol::{Consistency, RequestOptions, Version};
-use dunlin_protocol::{Level, NodeId, Operation, Outcome, Status};
-use tokio::sync::SemaphorePermit;
+use dunlin_protocol::{KeyspaceId, Level, NodeId, Operation, Outcome, Status, Tick};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 
+use super::auto_batching::lock;
 use super::failover::{Failover, IfUnavailable};
+use super::gates::SHARED_FOR;
 use super::{ANSWER_TIMEOUT, Core, Purpose};
 use crate::error::{ConnectError, Error};
 
@@ -22,6 +25,14 @@ const NEAR: Duration = Duration::from_millis(1);
 /// How many round trips a chunk may take beyond the time limit. A connection needs ten to reach
 /// its speed, and lost packets cost some more.
 const CHUNK_TRIPS: u32 = 24;
+
+/// Uploads that yield have in flight what this rate, or the higher rate of background work, sends
+/// during a round trip and this time. Near the nodes, that is at least one chunk.
+const MIN_UPLOAD_RATE: u64 = 64 << 20;
+const CHUNK_TIME: Duration = Duration::from_millis(16);
+
+/// For each keyspace with uploads: its room for chunks, and when it last asked for some.
+pub(super) type ChunkShares = BTreeMap<KeyspaceId, (Arc<Semaphore>, Tick)>;
 
 /// A node that gave no answer.
 struct Silence {
@@ -36,17 +47,43 @@ impl Core {
         self.pool.max_value_len()
     }
 
-    /// Waits until there is room for a chunk among those that are under way.
-    pub(crate) async fn reserve_chunk(&self, len: usize) -> Option<SemaphorePermit<'_>> {
-        let len = u32::try_from(len).unwrap_or(u32::MAX);
-        let permits = len.min(self.options.max_bytes_in_flight);
-        // The semaphore is never closed.
-        self.chunk_bytes.acquire_many(permits).await.ok()
+    /// Waits until there is room for a chunk among those in flight. Beside another keyspace's
+    /// uploads, it gets half of the room. If it `yields`, only what keeps small requests fast.
+    pub(crate) async fn reserve_chunk(
+        self: &Arc<Self>,
+        keyspace: KeyspaceId,
+        len: usize,
+        yields: bool,
+    ) -> Option<(OwnedSemaphorePermit, SemaphorePermit<'_>)> {
+        let (all, now) = (self.options.max_bytes_in_flight as usize, self.ticks.now());
+        let (own, is_alone) = {
+            let mut shares = lock(&self.chunk_shares);
+            shares.retain(|_, it| Arc::strong_count(&it.0) > 1 || now.since(it.1) < SHARED_FOR);
+            let new = || (Semaphore::new(all).into(), now);
+            let share = shares.entry(keyspace).or_insert_with(new);
+            share.1 = now;
+            (share.0.clone(), shares.len() == 1)
+        };
+        let mut weight = if is_alone { 1 } else { 2 };
+        if let Some(rate) = yields.then(|| self.note_bulk(len)).flatten() {
+            let time = CHUNK_TIME + self.chunk_distance();
+            weight =
+                weight.max(all / (rate.max(MIN_UPLOAD_RATE) as f64 * time.as_secs_f64()) as usize);
+        }
+        // The semaphores are never closed.
+        let own = own.acquire_many_owned((len * weight).min(all) as u32).await;
+        let room = self.chunk_bytes.acquire_many(len.min(all) as u32).await;
+        own.ok().zip(room.ok())
     }
 
-    /// Returns whether less than half of the room for chunks is taken.
-    pub(crate) fn has_spare_chunk_capacity(&self) -> bool {
-        self.chunk_bytes.available_permits() > self.options.max_bytes_in_flight as usize / 2
+    /// Returns whether less than half of the room for a keyspace's chunks is taken.
+    pub(crate) fn has_spare_chunk_capacity(&self, keyspace: KeyspaceId) -> bool {
+        let has_room =
+            |it: &Semaphore| it.available_permits() > self.options.max_bytes_in_flight as usize / 2;
+        has_room(&self.chunk_bytes)
+            && lock(&self.chunk_shares)
+                .get(&keyspace)
+                .is_none_or(|it| has_room(&it.0))
     }
 
     /// Returns how long one node may take for a chunk, and how long all may take together.

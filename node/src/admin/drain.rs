@@ -5,10 +5,10 @@ use std::time::Duration;
 use dunlin_client::{Client, ClusterStatus, Health, NodeId};
 use dunlin_membership::Losses;
 use dunlin_protocol::Topology;
-use dunlin_protocol::availability::Report;
 use tokio::time::{Instant, sleep};
 
 use super::members::POLL_INTERVAL;
+use super::statuses::report;
 use super::{AdminError, Statuses, counted};
 
 /// Sends a node's clients to other nodes, and waits until it has answered all their requests.
@@ -33,9 +33,8 @@ pub async fn drain(client: &Client, node: NodeId, timeout: Duration) -> Result<(
 pub fn check(topology: &Topology, statuses: &Statuses, node: NodeId) -> Result<(), AdminError> {
     let is_there = |node: NodeId| {
         let own = statuses.answers.get(&node).and_then(|it| it.as_ref().ok());
-        let stores =
-            |it: &ClusterStatus| Report::new(it.health, &it.reason, [].into()).is_healthy();
-        statuses.is_alive(node) && own.is_some_and(|it| it.health != Health::Drained && stores(it))
+        let stays = |it: &ClusterStatus| it.health != Health::Drained && report(it).is_healthy();
+        statuses.is_alive(node) && own.is_some_and(stays)
     };
     let losses = Losses::with_only(topology, |other| other != node && is_there(other));
     if losses.are_none() {

@@ -9,7 +9,7 @@ use dunlin_protocol::{Change, Member, Topology};
 
 use super::invitations::{Purpose, claim};
 use super::members::{CHANGE_TIMEOUT, decide};
-use super::statuses::is_alive;
+use super::statuses::{ANSWER_TIMEOUT, is_alive, report};
 use super::{AdminError, issuer};
 
 /// Enrols an invited machine, or finds that it is a member. Returns its id and its certificate.
@@ -34,7 +34,10 @@ pub async fn enrol(client: &Client, joining: &Joining) -> Result<(NodeId, String
         (None, Purpose::Replace { gone, site, force }) => {
             // It may have come back since somebody wanted to replace it.
             if !force && is_alive(&client.status().await?, gone) {
-                return Err(AdminError::StillAlive(gone));
+                let own = client.status_of(gone, ANSWER_TIMEOUT + 4 * client.distance());
+                if !own.await.is_ok_and(|it| !report(&it).takes_writes()) {
+                    return Err(AdminError::StillAlive(gone));
+                }
             }
             let like = topology.member(gone);
             let by = site.member(&joining.address, joining.data(), like);

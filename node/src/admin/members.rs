@@ -16,17 +16,20 @@ pub const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time between two requests that ask whether something has ended.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Checks that the members that are alive can finish `plan`, in which `node` leaves.
+/// Checks that the members that work can finish `plan`, in which `node` leaves.
 pub fn check_leave(plan: &Plan, statuses: &Statuses, node: NodeId) -> Result<(), AdminError> {
-    let is_alive = |node| statuses.is_alive(node);
-    let mut obstacles = plan.obstacles(is_alive).sentences();
-    if !plan.next.keepers.has_quorum(is_alive) {
+    // A full node can hand its data over, but cannot take any.
+    let is_there = |it| statuses.takes_writes(it) || it == node && statuses.is_working(it);
+    let mut obstacles = plan.obstacles(is_there).sentences();
+    if !plan.next.keepers.has_quorum(|it| statuses.is_working(it)) {
         let keepers = "the nodes that keep the topology have no quorum: start those that are down";
         obstacles.push(keepers.to_owned());
     }
     if obstacles.is_empty() {
         return Ok(());
     }
+    let sick = statuses.answering().filter(|it| !is_there(it.node));
+    obstacles.extend(sick.map(|it| format!("Node {} counts as down: {}", it.node, it.reason)));
     Err(AdminError::QuorumAtRisk(format!(
         "node {node} could not leave: {}. With --force, the other partitions move in the meantime",
         obstacles.join(". ")
@@ -60,9 +63,12 @@ pub fn complete(
 
 /// Checks that `plan` leaves no more partitions without a quorum than `topology` does.
 pub fn check_set(topology: &Topology, plan: &Plan, statuses: &Statuses) -> Result<(), AdminError> {
-    let missing = |of| Losses::with_only(of, |node| statuses.is_alive(node)).missing_quorums();
-    if missing(&plan.next) > missing(topology) {
-        let message = "some partitions would have no quorum after this, because other nodes are down: start those first, or add --force";
+    let loses = |is_there: fn(&Statuses, NodeId) -> bool| {
+        let missing = |of| Losses::with_only(of, |it| is_there(statuses, it)).missing_quorums();
+        missing(&plan.next) > missing(topology)
+    };
+    if loses(Statuses::takes_writes) || loses(Statuses::is_working) {
+        let message = "some partitions would have no quorum after this, because other nodes are down or take no writes: get those ready first, or add --force";
         return Err(AdminError::QuorumAtRisk(message.to_owned()));
     }
     Ok(())

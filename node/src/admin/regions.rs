@@ -87,7 +87,10 @@ impl Survey {
         let regions = regions.map(|name| Region::of(name, &topology, &statuses, &lags));
         let regions: Vec<_> = regions.collect();
         let mut warnings = Vec::new();
-        if !topology.keepers.has_quorum(|node| statuses.is_alive(node)) {
+        if !topology
+            .keepers
+            .has_quorum(|node| statuses.is_working(node))
+        {
             warnings.push(format!(
                 "node {by} reaches no majority of the keepers, so members and keyspaces cannot be changed now"
             ));

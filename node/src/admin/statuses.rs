@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use dunlin_client::boxed;
 use dunlin_client::{Client, ClusterStatus, Error, NodeId};
+use dunlin_protocol::availability::Report;
 use dunlin_protocol::{Epoch, Version};
 use tokio::task::JoinSet;
 
 use super::AdminError;
 
 /// How long a near member has to answer.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// How many round trips more it has: two to connect, one to answer, and one for a lost packet.
 const TRIPS: u32 = 4;
 
@@ -64,10 +65,30 @@ impl Statuses {
         is_alive(&self.seen, node)
     }
 
+    /// Returns whether `node` is alive, and can take part in a change. One that has not answered
+    /// may only be far away.
+    pub fn is_working(&self, node: NodeId) -> bool {
+        self.is_alive(node) && self.report_of(node).is_none_or(|it| !it.is_stuck())
+    }
+
+    /// Returns whether its disk is not full either.
+    pub fn takes_writes(&self, node: NodeId) -> bool {
+        self.is_alive(node) && self.report_of(node).is_none_or(|it| it.takes_writes())
+    }
+
+    /// Returns what a member says of itself, if it has answered.
+    fn report_of(&self, node: NodeId) -> Option<Report> {
+        Some(report(self.answers.get(&node)?.as_ref().ok()?))
+    }
+
     /// Returns the states of the members that have answered.
     pub fn answering(&self) -> impl Iterator<Item = &ClusterStatus> + Clone {
         self.answers.values().flatten()
     }
+}
+
+pub(super) fn report(status: &ClusterStatus) -> Report {
+    Report::of_status(status.health, &status.reason, &status.members)
 }
 
 pub(super) fn is_alive(seen: &ClusterStatus, node: NodeId) -> bool {

@@ -5,7 +5,9 @@ use std::net::SocketAddr;
 use dunlin_protocol::forms::field;
 use serde::{Deserialize, Serialize};
 
-use super::{ConfigProblem, in_range};
+use super::{ConfigProblem, in_range, machine_memory};
+
+const MAX_DEFAULT_MEMORY: u64 = 256 << 20;
 
 /// The HTTP interface. Without this section, the node serves no HTTP.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -28,14 +30,15 @@ pub struct HttpSection {
         deserialize_with = "field::integer::<_, usize, _>"
     )]
     pub max_connections: usize,
-    /// Maximum number of connections from one address, from 1. Default: 512.
+    /// Maximum number of connections from one address, from 1. Each token or certificate there has
+    /// this limit to itself, and leaves a sixteenth of `max_connections` to others. Default: 512.
     #[serde(
         default = "default_connections_per_address",
         deserialize_with = "field::integer::<_, usize, _>"
     )]
     pub max_connections_per_address: usize,
     /// Maximum number of watches, from 1. Connections with a watch do not count toward the
-    /// connection limits. One address gets the same share of watches as of `memory_bytes`. Default:
+    /// connection limits. A client gets the same share of watches as of `memory_bytes`. Default:
     /// 2,048.
     #[serde(
         default = "default_watches",
@@ -44,11 +47,14 @@ pub struct HttpSection {
     )]
     pub max_watches: usize,
     /// Memory for the values of all requests in flight, from 16 MiB. A quarter is reserved for
-    /// requests that need at most 256 KiB. The clients of one address get half, or their share of
-    /// the connections if that is more. Default: 256 MiB.
+    /// requests that need at most 256 KiB. A token or certificate gets up to three quarters of
+    /// what the others leave. Without one, an address gets up to half, or its share of the
+    /// connections if that is more. Default: a sixteenth of the machine's or container's memory,
+    /// from 64 to 256 MiB.
     #[serde(
         default = "default_memory_bytes",
-        deserialize_with = "field::size::<_, usize, _>"
+        deserialize_with = "field::size::<_, usize, _>",
+        skip_serializing_if = "is_default_memory"
     )]
     pub memory_bytes: usize,
     /// Timeout for each of these steps of a client, 1,000 to 600,000: the TLS handshake, sending
@@ -86,7 +92,7 @@ fn default_watches() -> usize {
 }
 
 fn default_memory_bytes() -> usize {
-    256 << 20
+    (machine_memory().unwrap_or(u64::MAX) / 16).clamp(64 << 20, MAX_DEFAULT_MEMORY) as usize
 }
 
 fn default_stall_timeout_millis() -> u64 {
@@ -100,6 +106,11 @@ fn default_idle_timeout_millis() -> u64 {
 /// Files that `dunlin` writes leave the default out, so that older releases can read them.
 fn is_default_idle_timeout(millis: &u64) -> bool {
     *millis == default_idle_timeout_millis()
+}
+
+/// The service may run with less memory than the command that writes its file.
+pub(super) fn is_default_memory(bytes: &usize) -> bool {
+    *bytes == default_memory_bytes()
 }
 
 fn is_default_watches(watches: &usize) -> bool {

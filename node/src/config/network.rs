@@ -6,7 +6,7 @@ use dunlin_protocol::Version;
 use dunlin_protocol::forms::field;
 use serde::{Deserialize, Serialize};
 
-use super::{ConfigProblem, Wan, in_range};
+use super::{ConfigProblem, Wan, in_range, machine_memory};
 use crate::core::CoordinatorConfig;
 
 /// Maximum of [`TransportSettings::max_mtu`].
@@ -97,13 +97,14 @@ pub struct NetworkSection {
     /// one. Default: 4,096.
     #[serde(deserialize_with = "field::integer::<_, usize, _>")]
     pub max_clients: usize,
-    /// Maximum number of client connections from one address, from 1. Raise it if all clients come
-    /// through one gateway. Default: 2,048.
+    /// Maximum number of client connections from one address with the same certificate name,
+    /// from 1. Raise it if all clients come through one gateway. Default: 2,048.
     #[serde(deserialize_with = "field::integer::<_, usize, _>")]
     pub max_clients_per_address: usize,
-    /// Memory for the requests, replies and connections of all clients, from 64 MiB. One address
-    /// gets at most half. The nodes of a file share it equally, but each has at least 64 MiB.
-    /// Default: 1 GiB for each node.
+    /// Memory for the requests, replies and connections of all clients, from 64 MiB. Those with
+    /// the same address and certificate name get at most half. The nodes of a file share it
+    /// equally, but each has at least 64 MiB. Default: a quarter of the machine's or container's
+    /// memory, and at most 1 GiB for each node.
     #[serde(
         skip_serializing_if = "Option::is_none",
         deserialize_with = "field::size::<_, usize, _>"
@@ -200,8 +201,12 @@ impl NetworkSection {
             1 << 20,
         )?;
         let usual = TransportSettings::default().client_memory;
-        let all = self.client_memory_bytes.unwrap_or(usual * nodes);
         let least = 64 << 20;
+        let fitting = || {
+            let quarter = machine_memory().unwrap_or(u64::MAX) / 4;
+            quarter.clamp(least as u64, (usual * nodes) as u64) as usize
+        };
+        let all = self.client_memory_bytes.unwrap_or_else(fitting);
         in_range(
             "network.client_memory_bytes",
             all as u64,

@@ -100,8 +100,14 @@ impl RedisSection {
 
     /// Returns the effective address and limits.
     pub fn listener(&self, http: Option<&HttpSection>) -> HttpSection {
-        super::listener::inherit!(self, http; tls open_to_everybody max_connections
-            max_connections_per_address memory_bytes stall_timeout_millis)
+        let mut listener: HttpSection = super::listener::inherit!(self, http; tls open_to_everybody
+            max_connections max_connections_per_address memory_bytes stall_timeout_millis);
+        // The default of a small machine must not make `max_value_bytes` invalid.
+        if self.memory_bytes.is_none() && super::http::is_default_memory(&listener.memory_bytes) {
+            let needed = self.max_value_bytes.unwrap_or(0).min(64 << 20) * 4;
+            listener.memory_bytes = listener.memory_bytes.max(needed);
+        }
+        listener
     }
 
     pub(super) fn check(self, http: Option<&HttpSection>) -> Result<Self, ConfigProblem> {

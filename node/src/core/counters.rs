@@ -62,6 +62,8 @@ impl RequestKind {
             | ClientRequest::Upgrade(_)
             | ClientRequest::AcceptClock
             | ClientRequest::Overloaded
+            | ClientRequest::Charge(..)
+            | ClientRequest::Neighbors(_)
             | ClientRequest::LearnTopology(_)
             | ClientRequest::Recovery(_)
             | ClientRequest::Drain(_) => None,

@@ -32,6 +32,8 @@ pub(crate) enum Owner {
     Scan,
     /// A batch of the coordinator.
     Batch,
+    /// A count for a quota, which only asks this node.
+    Quota,
     Job(JobKind),
 }
 
@@ -65,6 +67,7 @@ impl Owner {
         Self::Job(JobKind::Relay),
         Self::Batch,
         Self::Job(JobKind::Load),
+        Self::Quota,
     ];
 
     /// The owner of a number. A peer may name one that nobody has.

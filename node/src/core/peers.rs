@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use dunlin_protocol::message::Notice;
 use dunlin_protocol::{
     BootNumber, Epoch, KeyspaceId, NodeId, PreferenceList, ReplicaSet, Size, Tick, Topology,
     Traffic,
@@ -16,6 +17,8 @@ const SLACK: Duration = Duration::from_millis(100);
 /// How long a reply outweighs the failure detector's verdict that its node is down. A verdict on a
 /// node that has crashed takes longer than this and a round of gossip.
 const REPLY_COUNTS: Duration = Duration::from_secs(2);
+/// How long a notice counts. Its sender repeats it every second.
+const NOTICE_COUNTS: Duration = Duration::from_secs(3);
 
 /// The other nodes as this one sees them.
 #[derive(Debug)]
@@ -45,6 +48,8 @@ pub(crate) struct Peers {
     sizes: BTreeMap<NodeId, Vec<(KeyspaceId, Size)>>,
     /// Their sums.
     total_sizes: BTreeMap<KeyspaceId, Size>,
+    /// The last notice of each node, including this one, and when it arrived.
+    notices: BTreeMap<NodeId, (Tick, Notice)>,
 }
 
 impl Peers {
@@ -65,6 +70,7 @@ impl Peers {
             behind: BTreeSet::new(),
             sizes: BTreeMap::new(),
             total_sizes: BTreeMap::new(),
+            notices: BTreeMap::new(),
         }
     }
 
@@ -78,6 +84,7 @@ impl Peers {
         self.connected.remove(&node);
         self.replied.remove(&node);
         self.latencies.remove(&node);
+        self.notices.remove(&node);
         self.avoidance.reset(node);
     }
 
@@ -139,6 +146,40 @@ impl Peers {
     /// Returns whether a request to the node has a chance: it is connected and not down.
     pub(crate) fn is_alive(&self, node: NodeId) -> bool {
         node == self.me || self.connected.contains_key(&node) && !self.is_down(node)
+    }
+
+    /// Notes what a node says of itself, and forgets the notices that were not repeated. Returns
+    /// whether this one or the one before it has anything to say.
+    pub(crate) fn note(&mut self, node: NodeId, notice: Notice, now: Tick) -> bool {
+        if node == self.me {
+            (self.notices).retain(|it, (at, _)| *it == node || now.since(*at) < NOTICE_COUNTS);
+        }
+        if notice == Notice::default() {
+            return self.notices.remove(&node).is_some();
+        }
+        self.notices.insert(node, (now, notice));
+        true
+    }
+
+    fn notice_of(&self, node: NodeId) -> Option<&Notice> {
+        self.notices.get(&node).map(|it| &it.1)
+    }
+
+    /// Whether a node is alive, and its disk has neither failed nor hangs.
+    pub(crate) fn is_working(&self, node: NodeId) -> bool {
+        self.is_alive(node) && self.notice_of(node).is_none_or(|it| !it.is_stuck)
+    }
+
+    /// Whether its disk is not full either.
+    pub(crate) fn takes_writes(&self, node: NodeId) -> bool {
+        self.is_working(node) && self.notice_of(node).is_none_or(|it| !it.is_full)
+    }
+
+    /// Returns the requests per second that each other node gets for a keyspace, if it gets any.
+    pub(crate) fn demands(&self, keyspace: KeyspaceId) -> impl Iterator<Item = u64> {
+        let others = self.notices.iter().filter(|(node, _)| **node != self.me);
+        let all = others.flat_map(|(_, (_, notice))| &notice.demand);
+        all.filter(move |it| it.0 == keyspace).map(|it| it.1)
     }
 
     /// The number of nodes that are alive, with this one.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use dunlin_protocol::{
-    Canary, ConcurrencyLimit, LoadClass, Millis, OpId, Outcome, Status, Tick, Ticket,
+    Canary, ConcurrencyLimit, KeyspaceId, LoadClass, Millis, OpId, Outcome, Status, Tick, Ticket,
 };
 
 /// The queueing delay that a node tolerates. Clients hold back their requests earlier.
@@ -96,6 +96,11 @@ impl Shedding {
         let last = std::mem::replace(&mut self.last_round, now);
         self.limits.retain(|_, it| !it.is_idle_since(last));
         self.refusals = self.refusals << 1 & ((1 << ROUNDS) - 1);
+    }
+
+    /// Whether another keyspace has had requests in the last second or two.
+    pub(crate) fn has_other_than(&self, keyspace: KeyspaceId) -> bool {
+        self.limits.keys().any(|it| it.keyspace != keyspace)
     }
 
     pub(crate) fn is_overloaded(&self) -> bool {

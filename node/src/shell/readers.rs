@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 
 use crate::core::{ColdRead, ReadDone};
-use crate::shell::log_writer::WriterPlace;
+use crate::shell::log_writer::{WriterPlace, next_latency};
 use crate::shell::thread::{lower_priority, start};
 
 /// Number of reading threads. Each waits for one read at a time, so this and the disk's latency
@@ -144,7 +144,7 @@ impl Readers {
                 continue;
             };
             while let Some(read) = self.next(queue) {
-                tokio::time::sleep(latency()).await;
+                tokio::time::sleep(next_latency(&**latency).await).await;
                 self.shared.carry_out(read);
             }
         }

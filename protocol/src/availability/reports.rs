@@ -24,6 +24,8 @@ pub struct Report {
     health: Health,
     is_healthy: bool,
     has_old_topology: bool,
+    has_hung_disk: bool,
+    has_full_disk: bool,
     pub(super) decides_serial: bool,
     /// The nodes that it reaches, including itself.
     pub(super) reaches: BTreeSet<NodeId>,
@@ -43,6 +45,10 @@ impl Report {
     pub const REGIONAL_CLOCK: &str = "only its own region has confirmed its clock";
     /// How a node's reason begins if it cannot route requests, although it may still serve reads.
     pub const OLD_TOPOLOGY: &str = "it has not stored the newest topology yet";
+    /// How a node's reason begins if its disk hangs.
+    pub const DISK_HANGS: &str = "its disk has completed no write";
+    /// How a node's reason begins if its disk is full, even if it is drained.
+    pub const DISK_FULL: &str = "its disk is full";
     /// How a ready node's reason begins if it or its clients are shedding load.
     pub const OVERLOADED: &str = "it is overloaded";
 
@@ -53,6 +59,8 @@ impl Report {
             is_healthy: matches!(health, Health::Ready | Health::Drained)
                 || reason.starts_with(Self::CLOCK_DIFFERS),
             has_old_topology: reason.starts_with(Self::OLD_TOPOLOGY),
+            has_hung_disk: reason.starts_with(Self::DISK_HANGS),
+            has_full_disk: health == Health::Full || reason.starts_with(Self::DISK_FULL),
             decides_serial: !reason.starts_with(Self::REGIONAL_CLOCK),
             reaches,
         }
@@ -66,7 +74,17 @@ impl Report {
 
     /// Whether the node stores writes in time, in all its partitions.
     pub fn is_healthy(&self) -> bool {
-        self.is_healthy
+        self.is_healthy && self.takes_writes()
+    }
+
+    /// Whether the node stores nothing, not even a topology, and so takes no part in any change.
+    pub fn is_stuck(&self) -> bool {
+        self.health == Health::Failed || self.has_old_topology || self.has_hung_disk
+    }
+
+    /// Whether the node is not known to refuse writes, or to leave them unanswered.
+    pub fn takes_writes(&self) -> bool {
+        !self.is_stuck() && !self.has_full_disk
     }
 
     /// Whether the node serves clients.
@@ -116,8 +134,8 @@ impl Reports {
     pub(super) fn usable(&self, by: &Report, list: &PreferenceList, access: Access) -> ReplicaSet {
         let serves = |node| match (access, self.all.get(node)) {
             (Access::Read, _) | (Access::Write, None) => true,
-            (Access::Write, Some(own)) => !matches!(own.health, Health::Full | Health::Failed),
-            (Access::CertainWrite, own) => own.is_some_and(|own| own.is_healthy),
+            (Access::Write, Some(own)) => own.takes_writes(),
+            (Access::CertainWrite, own) => own.is_some_and(Report::is_healthy),
         };
         let nodes = list.nodes.iter().enumerate();
         let usable = nodes.filter(|(_, node)| by.reaches.contains(node) && serves(*node));

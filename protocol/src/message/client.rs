@@ -175,6 +175,11 @@ pub enum ClientRequest {
     Recovery(Option<(Unit, Key)>),
     /// Says that the client has refused requests, because the cluster does not keep up.
     Overloaded,
+    /// Count up to so many requests towards a keyspace's quota. The outcome's number says how many
+    /// were counted.
+    Charge(KeyspaceId, u32),
+    /// Tell whether other keyspaces than this one are in use. If so, the outcome's number is 1.
+    Neighbors(KeyspaceId),
 }
 
 impl ClientRequest {
@@ -223,6 +228,9 @@ impl ClientRequest {
             // The node checks each keyspace that it would show.
             Self::Hot(_) | Self::AutoRemove => None,
             Self::Overloaded => None,
+            Self::Charge(keyspace, _) | Self::Neighbors(keyspace) => {
+                Some((keyspace.owner(), Right::Read))
+            }
             Self::ConfigureKeyspace(change, extended, _) if extended.is_own() => {
                 Some(change.needs())
             }

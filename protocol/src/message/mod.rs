@@ -51,7 +51,7 @@ pub use peer::{
 };
 pub use recovery::RecoveryStatus;
 pub use repair::{
-    AskChanges, AskRoots, AskSurvey, Changes, Cut, KeyspaceRepair, Load, RepairReply,
+    AskChanges, AskRoots, AskSurvey, Changes, Cut, KeyspaceRepair, Load, Notice, RepairReply,
     RepairRequest, RepairStatus, Roots, Unit,
 };
 pub use upgrade::{Upgrade, Versions};
@@ -83,6 +83,7 @@ pub enum Opcode {
     PeerReply = 0x1f,
     PeerCommits = 0x24,
     PeerOutage = 0x25,
+    PeerNotice = 0x26,
     PeerBulk = 0x2c,
     ClientOperate = 0x40,
     ClientScan = 0x41,
@@ -116,10 +117,12 @@ pub enum Opcode {
     ClientDiskSpace = 0x5d,
     ClientConfigureKeyspace = 0x5e,
     ClientOverloaded = 0x5f,
+    ClientCharge = 0x60,
+    ClientNeighbors = 0x61,
 }
 
 impl Opcode {
-    const ALL: [Self; 52] = [
+    const ALL: [Self; 55] = [
         Self::Hello,
         Self::Welcome,
         Self::Trace,
@@ -172,6 +175,9 @@ impl Opcode {
         Self::ClientSetAutoRemove,
         Self::ClientRecovery,
         Self::ClientOverloaded,
+        Self::ClientCharge,
+        Self::ClientNeighbors,
+        Self::PeerNotice,
     ];
 
     /// The first version that has this kind of message.
@@ -224,7 +230,10 @@ impl Opcode {
             Self::ClientConfigureKeyspace => Version::DEFAULT_LEVELS,
             Self::ClientFollow => Version::WITNESSES,
             Self::ClientRecovery => Version::RECOVERY,
-            Self::ClientOverloaded => Version::OVERLOAD,
+            Self::ClientOverloaded
+            | Self::ClientCharge
+            | Self::ClientNeighbors
+            | Self::PeerNotice => Version::OVERLOAD,
             Self::PeerOutage | Self::ClientAutoRemove | Self::ClientSetAutoRemove => {
                 Version::AUTO_REMOVE
             }

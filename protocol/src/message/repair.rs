@@ -51,6 +51,20 @@ pub enum RepairRequest {
     /// Tell how busy clients keep the node. The flag says whether the sender's background work
     /// may be delaying them. From version 3.
     Load(bool),
+    /// Note what the sender cannot do, and what it needs of quotas. From version 4.
+    Notice(Notice),
+}
+
+/// What a node tells all members each second, unless it is the default.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Notice {
+    /// Its disk has failed or hangs, so it stores nothing, not even a topology.
+    pub is_stuck: bool,
+    /// Its disk is full.
+    pub is_full: bool,
+    /// The requests that it got in the last second, for keyspaces with a request quota.
+    pub demand: Vec<(KeyspaceId, u64)>,
 }
 
 /// The reply to the [`RepairRequest`] of the same name.

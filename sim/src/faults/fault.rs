@@ -333,6 +333,11 @@ impl Fault {
         Self::new(Kind::SlowDisk { node, by })
     }
 
+    /// A node's disk completes nothing until the fault ends.
+    pub(crate) fn hung_disk(node: usize) -> Self {
+        Self::slow_disk(node, Duration::MAX)
+    }
+
     /// A node's disk fails to sync once.
     pub fn failing_disk(node: usize) -> Self {
         Self::new(Kind::FailingDisk { node })

@@ -83,6 +83,9 @@ impl fmt::Display for Kind {
                 let (by, way) = (millionths.unsigned_abs(), side(*millionths));
                 write!(f, "the clock of node {node} gets {by} µs {way} each second")
             }
+            Self::SlowDisk { node, by } if *by == std::time::Duration::MAX => {
+                write!(f, "the disk of node {node} hangs")
+            }
             Self::SlowDisk { node, by } => {
                 let by = by.as_millis();
                 write!(f, "the disk of node {node} takes {by} ms longer")

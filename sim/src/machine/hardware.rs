@@ -101,7 +101,9 @@ impl Hardware {
     /// Draws the duration of one write.
     pub(crate) fn write_time(&mut self) -> Duration {
         let slowdown = self.slowdowns.values().max().copied().unwrap_or_default();
-        if self.is_steady {
+        if slowdown == Duration::MAX {
+            slowdown
+        } else if self.is_steady {
             STEADY_WRITE + slowdown
         } else {
             self.write_time.mul_f64(0.5 + self.random.fraction()) + slowdown

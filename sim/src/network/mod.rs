@@ -259,8 +259,8 @@ impl Network {
         let mut due = self.due(now, from, to);
         if matches!(to, Site::Node(_)) && !self.cost_per_byte.is_zero() {
             let busy_until = self.busy_until.entry(to).or_default();
-            due = due.max(*busy_until) + self.cost_per_byte * len as u32;
-            *busy_until = due;
+            *busy_until = now.max(*busy_until) + self.cost_per_byte * len as u32;
+            due = due.max(*busy_until);
         }
         numbers[3] = due.0;
         self.trace.add(now, "sent", &numbers, || {

@@ -43,6 +43,8 @@ fn catchers(canary: Canary) -> &'static [Invariant] {
         Canary::ChunksStayRotten => &[Invariant::AllIsWell],
         Canary::ClockStepIsAdopted => &[Invariant::TimeHolds],
         Canary::RemovalTrustsOneView => &[Invariant::RemovalsAreJustified],
+        Canary::NothingIsShed => &[Invariant::OverloadEnds],
+        Canary::HungDiskIsHealthy | Canary::SickNodeVouches => &[Invariant::SicknessCounts],
         _ => &[Invariant::Linearizable],
     }
 }
@@ -71,6 +73,8 @@ pub(super) fn only(canary: Canary) -> Option<&'static [Part]> {
         Canary::RefusalLeavesProposal => {
             &[Part::Plain, Part::Serial, Part::Partitions, Part::Crashes]
         }
+        Canary::NothingIsShed => &[Part::Plain, Part::Overload],
+        Canary::HungDiskIsHealthy | Canary::SickNodeVouches => &[Part::Plain, Part::SickNode],
         _ => return None,
     })
 }

@@ -54,6 +54,10 @@ pub(super) enum Invariant {
     RefusalsHold,
     /// `recover` gives up nothing while members that it lacks can reach it, and one run is enough.
     RecoverIsRight,
+    /// A node whose disk hangs counts as absent, vouches for nothing, and can be replaced.
+    SicknessCounts,
+    /// Two seconds after an overload, requests succeed.
+    OverloadEnds,
 }
 
 impl Invariant {
@@ -84,6 +88,8 @@ impl Invariant {
             Self::RemovalsAreJustified => "a node is removed although that is forbidden",
             Self::RefusalsHold => "a refused write takes effect",
             Self::RecoverIsRight => "recover does the wrong thing",
+            Self::SicknessCounts => "a sick node misleads or obstructs the operator",
+            Self::OverloadEnds => "requests still fail after an overload",
             Self::DeadNodesGo => "a dead node is not removed",
         }
     }

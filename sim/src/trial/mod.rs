@@ -22,6 +22,8 @@ mod removals;
 pub mod scale;
 mod settling;
 #[cfg(test)]
+mod sick;
+#[cfg(test)]
 mod strained;
 mod tombstones;
 mod users;

@@ -197,14 +197,18 @@ fn unsynced_since(world: &World, node: usize, at: Tick, interval: Duration) -> T
     for played in world.played().iter().rev().filter(|it| it.began <= at) {
         let has_lasted = |by| played.ended.is_none_or(|ended| ended + by >= since);
         since = match played.fault.kind {
-            Kind::SlowDisk { node: slow, by } if slow == node && has_lasted(by) => {
+            Kind::SlowDisk { node: slow, by }
+                if slow == node && by < Duration::MAX && has_lasted(by) =>
+            {
                 before(since, by * 2)
             }
             Kind::Pause { node: still }
             | Kind::Frozen { node: still }
             | Kind::FullDisk { node: still }
-                if still == node && has_lasted(Duration::ZERO) =>
-            {
+            | Kind::SlowDisk {
+                node: still,
+                by: Duration::MAX,
+            } if still == node && has_lasted(Duration::ZERO) => {
                 since.min(before(played.began, interval))
             }
             _ => since,

@@ -12,7 +12,7 @@ macro_rules! parts {
         }
 
         impl Part {
-            /// All parts: users, then operators, then faults.
+            /// All parts.
             pub const ALL: &[Self] = &[$(Self::$part),*];
 
             /// Returns its name on the command line.
@@ -102,6 +102,12 @@ parts! {
     EmptyVolumes = "empty-volumes",
     /// A node is away for longer than the grace period.
     Absence = "absence",
+    /// Disks hang.
+    HungDisks = "hung-disks",
+    /// The operator works through a node whose disk hangs, and replaces it.
+    SickNode = "sick-node",
+    /// A client sends more than the nodes can take.
+    Overload = "overload",
 }
 
 /// A set of parts.

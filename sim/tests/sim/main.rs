@@ -23,4 +23,5 @@ mod sessions;
 mod slow_nodes;
 mod sorted;
 mod survivors;
+mod tenants;
 mod turns;

@@ -14,7 +14,7 @@ use dunlin_client::{Client, ClusterStatus, NodeId, NodeSummary};
 use dunlin_membership::abridge;
 use dunlin_node::admin::{Lags, Moves, Obstacles, Statuses};
 use dunlin_node::transport::tls::Expiry;
-use dunlin_protocol::availability::Availability;
+use dunlin_protocol::availability::{Availability, Report};
 use dunlin_protocol::{Keyspace, Status, Topology};
 use serde_json::{Map, Value, json};
 
@@ -74,7 +74,9 @@ pub(crate) async fn status(common: &Common, output: &mut Output) -> Result<(), F
     let availability = Availability::of(&topology, &all.reports(), &rights);
     let moves = Moves::of(&topology);
     let is_alive = |node| seen.members.iter().any(|m| m.node == node && m.alive);
-    let obstacles = Obstacles::of(&topology, is_alive).sentences();
+    let is_stuck = |it: &ClusterStatus| Report::new(it.health, &it.reason, [].into()).is_stuck();
+    let is_working = |node| is_alive(node) && !own.get(&node).is_some_and(is_stuck);
+    let obstacles = Obstacles::of(&topology, is_working).sentences();
     let names = || topology.keyspaces.iter().map(|it| it.name.as_str());
     let obstacles = Vec::from_iter(obstacles.into_iter().map(|it| rights.redact(it, names())));
     // The nodes tell nothing about the contents of the other keyspaces.

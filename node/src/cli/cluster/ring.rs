@@ -127,7 +127,10 @@ async fn show_plan(common: &Common, planned: Planned, output: &mut Output) -> Re
 }
 
 async fn show(common: &Common, output: &mut Output) -> Result<(), Failure> {
-    let topology = with_client(common, async |client| Ok(client.refresh_topology().await?)).await?;
+    let topology = with_client(common, async |it| {
+        Ok(it.topology_with(&[&common.keyspace]).await?)
+    })
+    .await?;
     let Some(keyspace) = topology.keyspace_named(&common.keyspace) else {
         let message = format!(
             "there is no keyspace `{}`: `dunlin keyspace list` shows them",

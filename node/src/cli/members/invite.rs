@@ -59,7 +59,7 @@ pub(super) async fn invite(
             (plan, Purpose::Join(site), format!("Invite {new}"))
         }
         Some((gone, force)) => {
-            if statuses.is_alive(gone) && !force {
+            if statuses.takes_writes(gone) && !force {
                 return Err(AdminError::StillAlive(gone).into());
             }
             let plan = Plan::of_machine(&topology, &site, nodes, Some(gone), &statuses)?;
@@ -74,7 +74,7 @@ pub(super) async fn invite(
         None => Some(root(&context)?),
         Some(_) => None,
     };
-    let obstacles = plan.obstacles(|node| statuses.is_alive(node)).sentences();
+    let obstacles = plan.obstacles(|node| statuses.is_working(node)).sentences();
     if !output.is_json() {
         obstacles.iter().for_each(|it| say(&format!("note: {it}")));
     }

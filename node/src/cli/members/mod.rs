@@ -74,16 +74,16 @@ enum RawTask {
         #[command(flatten)]
         new: RawNew,
     },
-    /// Invite a new machine to replace a permanently lost node
+    /// Invite a new machine to replace a lost or failed node
     ///
     /// Works like `invite`. By default, the new node inherits the region, zone and weight of the
-    /// lost node.
+    /// lost node. A node whose disk has failed, hangs or is full need not be stopped first.
     Replace {
         /// Id of the lost node
         gone: u64,
         #[command(flatten)]
         new: RawNew,
-        /// Replace the node even if it is alive
+        /// Replace the node even if it is alive and takes writes
         #[arg(long)]
         force: bool,
     },

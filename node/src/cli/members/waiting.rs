@@ -54,11 +54,13 @@ async fn watch(
     let (mut left, mut told) = (0, BTreeSet::new());
     let mut was_hopeless = false;
     for look in 0.. {
+        let is_over =
+            |it: &Topology| leaving.map_or(Moves::of(it).is_over, |node| it.member(node).is_none());
         let topology = client.refresh_topology().await?;
-        let moves = Moves::of(&topology);
-        if leaving.map_or(moves.is_over, |node| topology.member(node).is_none()) {
+        if is_over(&topology) && is_over(&*client.confirm_topology().await) {
             break;
         }
+        let moves = Moves::of(&topology);
         // More partitions may begin to move meanwhile.
         progress.found(moves.partitions.saturating_sub(left));
         for _ in moves.partitions..left {
@@ -67,8 +69,10 @@ async fn watch(
         left = moves.partitions;
         if look % LOOKS == 0 {
             let statuses = ask_all(common, client).await?;
-            let obstacles = Obstacles::of(&topology, |node| statuses.is_alive(node)).lasting();
-            let is_blocked = is_blocked(&topology, &moves, &obstacles);
+            let obstacles = Obstacles::of(&topology, |node| statuses.is_working(node)).lasting();
+            // A disk that hangs may come back by itself.
+            let is_blocked = is_blocked(&topology, &moves, &obstacles)
+                && !obstacles.nodes().any(|it| statuses.is_alive(it));
             if is_blocked && was_hopeless {
                 let message = obstacles.sentences().join(". ");
                 return Err(Failure::new(Status::Unavailable, message));
@@ -91,7 +95,9 @@ async fn watch(
             }
             for own in statuses.answering() {
                 let (node, reason) = (own.node, &own.reason);
-                if matches!(own.health, Health::Suspect | Health::Full | Health::Failed) {
+                if own.health == Health::Suspect
+                    || statuses.is_alive(node) && !statuses.takes_writes(node)
+                {
                     let about = reason.replace(|c: char| c.is_ascii_digit(), "");
                     let state = own.health.word();
                     tell(

@@ -35,9 +35,9 @@ impl Coordinator {
             .inspect_err(|it| self.note_refusal(*requester, operation, it, cx))?;
         let timeout = self.check_request(request, cx)?;
         let operation = &request.operation;
-        // What the nodes need themselves has no quota.
+        // What the nodes need themselves has no quota. Only valid requests count.
         if matches!(requester, Requester::Client(_)) {
-            self.check_quotas(operation, cx)
+            self.take_operation(operation, cx)
                 .inspect_err(|it| self.note_refusal(*requester, operation, it, cx))?;
         }
         Ok(timeout)

@@ -328,7 +328,9 @@ impl Coordinator {
             Requester::Peer(to) => {
                 reply::send_peer(to, PeerReplyBody::Receipted(outcome, receipt), cx)
             }
-            Requester::Scan { .. } | Requester::Job(..) => self.deliver(requester, outcome, cx),
+            Requester::Scan { .. } | Requester::Quota(_) | Requester::Job(..) => {
+                self.deliver(requester, outcome, cx)
+            }
         }
     }
 
@@ -338,6 +340,7 @@ impl Coordinator {
             Requester::Client(caller) => reply::send(caller, outcome, cx),
             Requester::Peer(to) => reply::send_peer(to, PeerReplyBody::Outcome(outcome), cx),
             Requester::Scan { number, row } => self.scan_row(number, row, outcome, cx),
+            Requester::Quota(number) => self.judge_overwrite(number, outcome, cx),
             Requester::Job(id, _) => cx.dispatch.push_outcome(id, outcome),
         }
     }

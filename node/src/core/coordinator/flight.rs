@@ -24,6 +24,8 @@ pub(crate) enum Requester {
     Peer(ReplyTo),
     /// A scan of this coordinator, which reads the key of this row.
     Scan { number: u64, row: usize },
+    /// The write with this number, which fits its quota only if the key has a value.
+    Quota(u64),
     /// A job of this node, which gets the outcome under this id.
     Job(RequestId, Route),
 }

@@ -12,6 +12,7 @@ mod batch;
 mod decoding;
 mod drive;
 mod flight;
+mod internal_keys;
 mod job_turns;
 mod launch;
 mod load;
@@ -137,6 +138,7 @@ pub(crate) struct Coordinator {
     acceptors: serial::Acceptors,
     commits: serial::CommitBatches,
     quotas: Quotas,
+    internal_keys: internal_keys::InternalKeys,
     rounds: Rounds,
     /// What keyspaces and keys hold of the room for operations and scans.
     shares: Shares,
@@ -161,6 +163,7 @@ impl Coordinator {
             acceptors: serial::Acceptors::default(),
             commits: serial::CommitBatches::default(),
             quotas: Quotas::default(),
+            internal_keys: Default::default(),
             rounds: Rounds::default(),
             shares: Shares::new(config.max_in_flight, config.max_in_flight_bytes),
             hot: HotKeys::new(!seed),
@@ -179,7 +182,7 @@ impl Coordinator {
                 && matches!(flight.requester, Requester::Client(_) | Requester::Peer(_))
         };
         let flights = self.flights.values().filter(|flight| is_others(flight));
-        flights.count() + self.scans.len() + self.batches.len()
+        flights.count() + self.scans.len() + self.batches.len() + self.quotas.overwrites.len()
     }
 
     /// Size of the keys and values in all operations and scans.
@@ -224,6 +227,7 @@ impl Coordinator {
         let bytes = bytes
             .chain(self.serial.iter().map(|(_, key)| key.requests.byte_len()))
             .chain(self.batches.values().map(|batch| batch.bytes))
+            .chain((self.quotas.overwrites.values()).map(|it| it.request.operation.byte_len()))
             .chain(self.scans.values().map(ScanFlight::byte_len));
         let bytes: usize = bytes.sum();
         debug_assert_eq!(self.in_flight_bytes, bytes, "all that is held is counted");

@@ -98,7 +98,7 @@ impl Coordinator {
             Requester::Client(_) | Requester::Peer(_) => {
                 check_name(&flight.operation, cx.placement)
             }
-            Requester::Scan { .. } | Requester::Job(..) => Ok(()),
+            Requester::Scan { .. } | Requester::Quota(_) | Requester::Job(..) => Ok(()),
         };
         // This node may no longer be the replica whose watermark the read relied on.
         let select =

@@ -1,82 +1,248 @@
 //! The quotas of keyspaces: requests a second, keys and bytes.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use dunlin_protocol::{
-    Action, ChunkKey, Edit, Keyspace, KeyspaceId, Mutation, Operation, Outcome, Size, Status, Tick,
+    Action, ChunkKey, Edit, Key, Keyspace, KeyspaceId, Level, Mutation, Operation, Outcome,
+    RequestOptions, Size, Status, Tick, Version,
 };
 
-use super::reply::undecided;
-use super::{Context, Coordinator};
+use super::internal_keys::NEAR;
+use super::own::own_request;
+use super::{Context, Coordinator, Request, Requester, check_name};
+use crate::core::dispatch::Owner;
 
 /// A keyspace that was idle gets this much of its requests at once.
 const BURST: Duration = Duration::from_secs(1);
+
+/// The most requests that one [charge](Coordinator::charge) counts.
+const MAX_CHARGE: u32 = 1_024;
 
 /// How long the sizes that were counted are used.
 const COUNTED_FOR: Duration = Duration::from_secs(1);
 
 /// What this node knows of keyspaces that have a quota and were used recently.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(super) struct Quotas {
     /// A token bucket for each keyspace: when it will be full again, if nothing more is taken. A
     /// full one is left out.
     full_at: BTreeMap<KeyspaceId, Tick>,
+    /// The requests of this round, including those that were refused.
+    demand: BTreeMap<KeyspaceId, u64>,
+    /// For the keyspaces that want more than an equal share of their quota here: by how much the
+    /// shares that other nodes leave unused multiply it.
+    boosts: BTreeMap<KeyspaceId, f64>,
+    /// The writes to full keyspaces that wait for a read of their key.
+    pub(super) overwrites: BTreeMap<u64, Overwrite>,
     /// How much keyspaces hold in the partitions that this node counts, after the time until which
     /// that is used.
     counted: (Tick, BTreeMap<KeyspaceId, Size>),
 }
 
+/// A write that fits only if it replaces a value.
+pub(super) struct Overwrite {
+    requester: Requester,
+    pub(super) request: Request,
+    deadline: Tick,
+    refusal: Outcome,
+}
+
 impl Coordinator {
-    /// Checks the quotas for a client's operation, and counts it. This comes after all other
-    /// checks, because only requests that are carried out count.
-    pub(super) fn check_quotas(
+    /// Starts a client's operation if its keyspace has room for it. Like all refusals at admission,
+    /// one says nothing about earlier attempts.
+    pub(super) fn launch_within_quota(
+        &mut self,
+        requester: Requester,
+        request: Request,
+        deadline: Tick,
+        cx: &mut Context<'_>,
+    ) {
+        let operation = &request.operation;
+        let Err(refusal) = self.check_growth(operation, None, cx) else {
+            return self.launch(requester, request, deadline, cx);
+        };
+        let keyspace = cx.placement.topology().keyspace(operation.keyspace);
+        let bytes = growth(operation, None).map_or(0, |it| it.bytes);
+        if operation.keyspace.is_chunks()
+            || keyspace.is_some_and(|it| (1..bytes).contains(&it.max_bytes))
+        {
+            return self.deliver(requester, refusal, cx);
+        }
+        let level = match request.options.consistency.base_level() {
+            Level::Serial => Level::Quorum,
+            _ => Level::One,
+        };
+        let (key, action) = (operation.key.clone(), Action::Read { value: true });
+        // Half of the time is left for the write.
+        let (options, timeout) = (RequestOptions::at(level), deadline.since(cx.now.tick) / 2);
+        let (keyspace, id) = (operation.keyspace, operation.op_id);
+        let read = own_request(keyspace, key, options, id, action, timeout, cx);
+        let number = cx.dispatch.draw(Owner::Nobody);
+        self.in_flight_bytes += operation.byte_len();
+        let overwrite = Overwrite {
+            requester,
+            request,
+            deadline,
+            refusal,
+        };
+        self.quotas.overwrites.insert(number, overwrite);
+        self.launch(Requester::Quota(number), read, cx.now.tick + timeout, cx);
+    }
+
+    /// Starts or refuses a write to a full keyspace, once its key was read.
+    pub(super) fn judge_overwrite(&mut self, number: u64, read: Outcome, cx: &mut Context<'_>) {
+        let Some(waiting) = self.quotas.overwrites.remove(&number) else {
+            return;
+        };
+        let operation = &waiting.request.operation;
+        self.in_flight_bytes -= operation.byte_len();
+        let checked = check_name(operation, cx.placement).and_then(|()| match read.status {
+            Status::Ok => self.check_growth(operation, read.content.map(|it| it.full_len()), cx),
+            Status::NotFound => Err(waiting.refusal),
+            status => {
+                let why = format!("the keyspace is full, and a read of the key got {status}");
+                Err(Outcome::because(Status::NotReady, why))
+            }
+        });
+        match checked {
+            Ok(()) => self.launch(waiting.requester, waiting.request, waiting.deadline, cx),
+            Err(refusal) => self.deliver(waiting.requester, refusal, cx),
+        }
+    }
+
+    /// Checks that an operation fits if its key has a value of this length, or none.
+    fn check_growth(
         &mut self,
         operation: &Operation,
+        old_len: Option<u64>,
         cx: &mut Context<'_>,
     ) -> Result<(), Outcome> {
-        // An earlier attempt may have been applied.
-        let in_doubt = operation.tried && operation.action.is_write();
         let keyspace = cx.placement.topology().keyspace(operation.keyspace);
-        if let Some((keyspace, growth)) = keyspace.zip(growth_by(operation))
-            && let Some(why) = self.exceeded_quota(keyspace, growth, cx)
-        {
-            return Err(undecided(Status::KeyspaceFull, why, in_doubt));
+        let Some(mut limited) = keyspace.filter(|it| it.has_size_quota()).map(Cow::Borrowed) else {
+            return Ok(());
+        };
+        if limited.max_keys > 0 && operation.key.as_bytes().starts_with(Key::INTERNAL) {
+            limited.to_mut().max_keys = limited.max_keys.saturating_add(NEAR);
         }
-        self.take_request(operation.keyspace, in_doubt, cx)
+        let why = growth(operation, old_len).and_then(|it| self.exceeded_quota(&limited, it, cx));
+        why.map_or(Ok(()), |it| Err(Outcome::because(Status::KeyspaceFull, it)))
+    }
+
+    /// Counts a client's operation. The bookkeeping of clients and front ends has a bucket of its
+    /// own, under the id of the chunks, so it is bounded and takes nothing from the tenant.
+    pub(super) fn take_operation(
+        &mut self,
+        operation: &Operation,
+        cx: &Context<'_>,
+    ) -> Result<(), Outcome> {
+        let keyspace = operation.keyspace.owner();
+        if cx
+            .placement
+            .topology()
+            .keyspace(keyspace)
+            .is_none_or(|it| it.max_requests == 0)
+        {
+            return Ok(());
+        }
+        let key = operation.key.as_bytes();
+        let is_bookkeeping = match operation.action {
+            Action::Outcome => true,
+            Action::Read { value: false }
+                if operation.keyspace.is_chunks() || key.ends_with(Key::PROBE.as_bytes()) =>
+            {
+                true
+            }
+            _ => key.starts_with(Key::INTERNAL),
+        };
+        self.take_from(
+            if is_bookkeeping {
+                keyspace.chunks()
+            } else {
+                keyspace
+            },
+            cx,
+        )
     }
 
     /// Counts a client's request for a keyspace. Refuses it if the keyspace has used up what this
-    /// node lets through. `in_doubt` says whether an earlier attempt may have been applied.
+    /// node lets through.
     pub(crate) fn take_request(
         &mut self,
         keyspace: KeyspaceId,
-        in_doubt: bool,
         cx: &Context<'_>,
     ) -> Result<(), Outcome> {
-        let keyspace = cx.placement.topology().keyspace(keyspace);
+        self.take_from(keyspace.owner(), cx)
+    }
+
+    fn take_from(&mut self, bucket: KeyspaceId, cx: &Context<'_>) -> Result<(), Outcome> {
+        let keyspace = cx.placement.topology().keyspace(bucket);
         let Some(keyspace) = keyspace.filter(|keyspace| keyspace.max_requests > 0) else {
             return Ok(());
         };
         let (most, nodes) = (keyspace.max_requests, cx.peers.count_alive());
-        if self.quotas.take(keyspace.id, most, nodes, cx.now.tick) {
+        if self.quotas.take(bucket, most, nodes, cx.now.tick) {
             return Ok(());
         }
         let message = format!(
             "`{}` has a quota of {most} requests per second, split among {nodes} nodes",
             keyspace.name
         );
-        Err(undecided(Status::TooManyRequests, message, in_doubt))
+        Err(Outcome::because(Status::TooManyRequests, message))
+    }
+
+    /// Counts work that a front end has done without requests, as far as the quota allows.
+    pub(crate) fn charge(&mut self, keyspace: KeyspaceId, count: u32, cx: &Context<'_>) -> Outcome {
+        let mut outcome = Outcome::of(Status::Ok);
+        for taken in 1..=count.min(MAX_CHARGE) {
+            match self.take_request(keyspace, cx) {
+                Ok(()) => outcome.number = Some(taken.into()),
+                Err(refusal) if taken == 1 => return refusal,
+                Err(_) => break,
+            }
+        }
+        outcome
     }
 
     /// Gives back requests that were counted and had no result.
     pub(super) fn refund_requests(&mut self, keyspace: KeyspaceId, count: u32, cx: &Context<'_>) {
-        if let Some(full_at) = self.quotas.full_at.get_mut(&keyspace)
-            && let Some(keyspace) = cx.placement.topology().keyspace(keyspace)
+        if self.quotas.full_at.contains_key(&keyspace)
+            && let Some(it) = cx.placement.topology().keyspace(keyspace)
         {
-            let each = refill_time(keyspace.max_requests, cx.peers.count_alive());
+            let each = (self.quotas).refill_time(keyspace, it.max_requests, cx.peers.count_alive());
+            let full_at = self.quotas.full_at.entry(keyspace).or_default();
             *full_at = cx.now.tick + full_at.since(cx.now.tick).saturating_sub(each * count);
         }
+    }
+
+    /// Divides what some nodes leave of a request quota among those that want more. Call it every
+    /// second. Returns this node's demand.
+    pub(crate) fn share_quotas(&mut self, cx: &Context<'_>) -> Vec<(KeyspaceId, u64)> {
+        let demand = std::mem::take(&mut self.quotas.demand);
+        let before = std::mem::take(&mut self.quotas.boosts);
+        let nodes = cx.peers.count_alive() as f64;
+        for (id, own) in demand.iter().filter(|_| cx.has_version(Version::OVERLOAD)) {
+            let keyspace = cx.placement.topology().keyspace(*id);
+            let share = keyspace.map_or(0, |it| it.max_requests) as f64 / nodes;
+            if *own as f64 <= share {
+                continue;
+            }
+            let (mut left, mut wanting) = (nodes, 1.0);
+            for used in cx.peers.demands(*id).map(|it| it as f64 / share) {
+                if used > 1.0 {
+                    wanting += 1.0;
+                } else {
+                    left -= used;
+                }
+            }
+            // In the first round, the demand of the others may still be on its way.
+            let boost = before
+                .get(id)
+                .map_or(1.0, |_| f64::max(left / wanting, 1.0));
+            self.quotas.boosts.insert(*id, boost);
+        }
+        Vec::from_iter(demand)
     }
 
     /// How much the keyspaces with a quota for that hold, in the partitions that this node counts.
@@ -100,16 +266,22 @@ impl Coordinator {
             // silent one has counted stays.
             cx.replica.take_inventory(cx.placement);
             *counted = cx.replica.counted_sizes(cx.placement.topology(), |_| true);
+            for (id, size) in counted.iter_mut() {
+                if let Some(keyspace) = cx.placement.topology().keyspace(*id) {
+                    size.keys = self
+                        .internal_keys
+                        .keys_without(keyspace, *size, cx.now.tick);
+                }
+            }
         }
         counted
     }
 
-    /// Returns why a keyspace has no room for another key with this many bytes, or `None` if it
-    /// has. The key may be there already, but only its replicas know that.
+    /// Returns why a keyspace has no room to grow by so much, or `None` if it has.
     pub(super) fn exceeded_quota(
         &mut self,
         keyspace: &Keyspace,
-        bytes: u64,
+        Size { keys, bytes }: Size,
         cx: &mut Context<'_>,
     ) -> Option<String> {
         if !keyspace.has_size_quota() {
@@ -123,13 +295,14 @@ impl Coordinator {
             .copied()
             .unwrap_or_default();
         let name = &keyspace.name;
-        if max_keys > 0 && size.keys >= max_keys {
+        if max_keys > 0 && keys > 0 && size.keys >= max_keys {
             let keys = size.keys;
             return Some(format!(
                 "`{name}` has about {keys} keys, and a quota of {max_keys}"
             ));
         }
-        let is_too_large = max_bytes > 0 && size.bytes.saturating_add(bytes) > max_bytes;
+        let is_too_large =
+            max_bytes > 0 && bytes > 0 && size.bytes.saturating_add(bytes) > max_bytes;
         is_too_large.then(|| {
             let held = size.bytes;
             format!(
@@ -139,25 +312,28 @@ impl Coordinator {
     }
 }
 
-/// The bytes that a write may add to its keyspace, or `None` if it adds none.
-fn growth_by(operation: &Operation) -> Option<u64> {
+/// What a write adds to its keyspace if its key has a value of this length, or none.
+fn growth(operation: &Operation, old_len: Option<u64>) -> Option<Size> {
     let Action::Write { mutation, .. } = &operation.action else {
         return None;
     };
     if operation.keyspace.is_chunks() {
-        return least_value_len(operation);
+        return least_value_len(operation).map(|bytes| Size { keys: 0, bytes });
     }
-    let value_len = match mutation {
-        Mutation::Put { value, .. } => value.len() as u64,
-        Mutation::PutChunked { manifest, .. } => manifest.value_len(),
+    let (new_len, replaced) = match mutation {
+        Mutation::Put { value, .. } => (value.len() as u64, old_len),
+        Mutation::PutChunked { manifest, .. } => (manifest.value_len(), old_len),
         Mutation::Edit { edit, .. } => match edit {
-            Edit::Append { bytes, .. } => bytes.len() as u64,
-            Edit::Increment { by, .. } => by.to_string().len() as u64,
+            Edit::Append { bytes, .. } => (bytes.len() as u64, None),
+            Edit::Increment { by, .. } => (by.to_string().len() as u64, old_len),
             Edit::Keep => return None,
         },
         Mutation::Delete => return None,
     };
-    Some(value_len + operation.key.as_bytes().len() as u64)
+    let keys = u64::from(old_len.is_none());
+    let bytes = new_len + keys * operation.key.as_bytes().len() as u64;
+    let bytes = bytes.saturating_sub(replaced.unwrap_or(0));
+    Some(Size { keys, bytes })
 }
 
 /// Returns how long a value is at least of which the operation stores a chunk. No chunk before
@@ -174,12 +350,13 @@ pub(super) fn least_value_len(operation: &Operation) -> Option<u64> {
     Some((u64::from(chunk.index) + 1) * value.len() as u64)
 }
 
-/// The time in which one request refills, if `nodes` nodes share `most` requests a second.
-fn refill_time(most: u64, nodes: usize) -> Duration {
-    Duration::from_nanos(1_000_000_000 * nodes as u64 / most.max(1))
-}
-
 impl Quotas {
+    /// The time in which one request refills, if `nodes` nodes share `most` requests a second.
+    fn refill_time(&self, keyspace: KeyspaceId, most: u64, nodes: usize) -> Duration {
+        let equal = Duration::from_nanos(1_000_000_000 * nodes as u64 / most.max(1));
+        (self.boosts.get(&keyspace)).map_or(equal, |boost| equal.div_f64(*boost))
+    }
+
     /// Takes a request out of the part that this node has of a quota: of `most` requests a second,
     /// which `nodes` nodes share. Returns `false`, and takes nothing, if none is left.
     pub(super) fn take(
@@ -189,7 +366,8 @@ impl Quotas {
         nodes: usize,
         now: Tick,
     ) -> bool {
-        let each = refill_time(most, nodes);
+        *self.demand.entry(keyspace).or_default() += 1;
+        let each = self.refill_time(keyspace, most, nodes);
         let latest = now + BURST.max(each);
         self.full_at.retain(|_, full_at| *full_at > now);
         let full_at = self.full_at.entry(keyspace).or_insert(now);

@@ -107,6 +107,6 @@ pub(super) fn sender_of(flight: &Flight) -> Option<ReplyTo> {
     match flight.requester {
         Requester::Client(caller) => Some(caller.to),
         Requester::Peer(to) => Some(to),
-        Requester::Scan { .. } | Requester::Job(..) => None,
+        Requester::Scan { .. } | Requester::Quota(_) | Requester::Job(..) => None,
     }
 }

@@ -104,7 +104,7 @@ impl Machines {
     ) {
         cx.peers.avoidance.replied(from, id.0, &body, cx.now.tick);
         let asked = match id.owner() {
-            Owner::Nobody | Owner::Gossip => None,
+            Owner::Nobody | Owner::Gossip | Owner::Quota => None,
             Owner::Operation | Owner::Proposer => self.coordinator.asked_for_key(id),
             Owner::Scan => self.coordinator.asked_for_scan(id),
             Owner::Batch => self.coordinator.asked_for_batch(id),
@@ -137,7 +137,9 @@ impl Machines {
     pub(super) fn handle_timeout(&mut self, cx: &mut Context<'_>) {
         while let Some(number) = cx.dispatch.pop_timer(cx.now.tick) {
             match Owner::of(number) {
-                Owner::Nobody | Owner::Gossip => debug_assert!(false, "they set no timers"),
+                Owner::Nobody | Owner::Gossip | Owner::Quota => {
+                    debug_assert!(false, "they set no timers")
+                }
                 Owner::Operation => self.coordinator.flight_timeout(number, cx),
                 Owner::Proposer => self.coordinator.serial_timeout(number, cx),
                 Owner::Scan => self.coordinator.scan_timeout(number, cx),
@@ -158,6 +160,7 @@ impl Machines {
                 Owner::Nobody | Owner::Gossip => {}
                 Owner::Operation | Owner::Proposer => self.coordinator.replica_reply(id, reply, cx),
                 Owner::Scan => self.coordinator.scan_reply(id, reply, cx),
+                Owner::Quota => self.coordinator.internal_keys_reply(id, reply, cx),
                 Owner::Batch => self.coordinator.batch_reply(id, reply, cx),
                 Owner::Job(kind) => {
                     self.with_jobs(cx, |jobs, cx| jobs.get(kind).handle_reply(id, reply, cx));

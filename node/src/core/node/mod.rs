@@ -9,6 +9,7 @@ mod hot;
 mod machines;
 mod metrics;
 mod observation;
+mod peer_requests;
 mod recovery;
 mod repair;
 mod replica_scan;
@@ -124,6 +125,7 @@ pub struct Node {
     is_drained: bool,
     backlog: Backlog,
     unstored: Backlog,
+    unreserved: Backlog,
     healing: Healing,
     tracer: Tracer,
     feed: Feed,
@@ -182,6 +184,7 @@ impl Node {
             is_drained: false,
             backlog: Backlog::default(),
             unstored: Backlog::default(),
+            unreserved: Backlog::default(),
             healing,
             tracer: Tracer::new(seed ^ life.id),
             feed: Feed::default(),
@@ -303,6 +306,7 @@ impl Node {
         }
         self.start_computations(moment.cluster, out);
         if let Some(until) = self.next_reserve(self.time(now)) {
+            self.unreserved.note(now.tick, true);
             out.store_reserve(until);
         }
         // Small changes are normally stored later. A stopping node has no later.
@@ -431,6 +435,7 @@ impl Node {
             Input::Read(done) => self.read_done(judging, done, out),
             Input::Computed(computed) => self.take_computed(judging, computed, out),
             Input::Reserved { until } => {
+                self.unreserved.progressed();
                 self.clock.set_reserve(until);
                 self.gossip.reserved(until);
                 self.replica.cuts.reserved(until);
@@ -487,6 +492,7 @@ impl Node {
         self.with_machines(judging, out, Machines::handle_timeout);
         if self.next_round() <= now.tick {
             self.shedding.handle_round(now.tick);
+            self.send_notice(judging, out);
             self.with_machines(judging, out, Machines::handle_round);
             self.heal(judging, out);
             self.inspect(judging, out);

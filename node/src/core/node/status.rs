@@ -5,12 +5,14 @@ use std::time::Duration;
 
 use dunlin_membership::name_keyspaces;
 use dunlin_protocol::availability::Report;
-use dunlin_protocol::message::ClientRequest;
-use dunlin_protocol::message::{Health, NodeSummary, ReplyBody};
-use dunlin_protocol::{KeyspaceId, Moving, NodeList, Now, Replicas, Status, Tick};
+use dunlin_protocol::message::{
+    ClientRequest, Health, NodeSummary, Notice, PeerRequest, RepairRequest, ReplyBody,
+};
+use dunlin_protocol::{Canary, KeyspaceId, Moving, NodeList, Now, Replicas, Status, Tick, Version};
 
 use super::Node;
 use super::time::explain;
+use crate::core::outbox::Outbox;
 use crate::core::repair::Healing;
 use crate::core::timekeeper::Deviation;
 use crate::core::topology::Prospect;
@@ -18,7 +20,7 @@ use crate::core::topology::Prospect;
 /// A node is lagging if its log has made no progress for this long while replies wait for it.
 const LAGGING_AFTER: Duration = Duration::from_secs(2);
 
-/// Measures how long replies, or a topology, have waited for a disk that makes no progress.
+/// Measures how long replies, a topology or the clock have waited for a stalled disk.
 #[derive(Debug, Default)]
 pub(super) struct Backlog {
     /// When they were first seen to wait, since the last progress.
@@ -37,7 +39,10 @@ impl Backlog {
     }
 
     fn age(&self, now: Tick) -> Duration {
-        self.since.map_or(Duration::ZERO, |since| now.since(since))
+        let since = self
+            .since
+            .filter(|_| !Canary::HungDiskIsHealthy.is_planted());
+        since.map_or(Duration::ZERO, |since| now.since(since))
     }
 }
 
@@ -102,7 +107,7 @@ impl Node {
             (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
         for moving in self.healing.damaged_replicas(&self.gossip, &self.replica) {
             let (soundness, is_alive) = (self.machines.jobs.topology.soundness(), |n| {
-                self.peers.is_alive(n)
+                self.peers.is_working(n)
             });
             match soundness.prospect(self.id, moving, topology, is_alive) {
                 Prospect::Heals => {}
@@ -173,8 +178,32 @@ impl Node {
     /// old one. A client with an even older one still gets it, and so learns of other nodes.
     pub(super) fn old_topology(&self, request: &ClientRequest) -> Option<(Status, String)> {
         let is_asked = matches!(request, ClientRequest::Topology { epoch } if *epoch >= self.placement().epoch());
-        (is_asked && self.gossip.topologies.is_outdated())
+        (is_asked && self.gossip.topologies.is_outdated() && !Canary::SickNodeVouches.is_planted())
             .then(|| (Status::NotReady, Report::OLD_TOPOLOGY.to_owned()))
+    }
+
+    /// For how long the disk has made no progress. The clock's reserve shows that on an idle node.
+    fn stall(&self, now: Tick) -> Duration {
+        self.backlog.age(now).max(self.unreserved.age(now))
+    }
+
+    /// Tells all members what this node cannot do, and what it needs of quotas.
+    pub(super) fn send_notice(&mut self, now: Now, out: &mut dyn Outbox) {
+        let (mut notice, engine) = (Notice::default(), self.replica.engine());
+        let stall = self.stall(now.tick).max(self.unstored.age(now.tick));
+        notice.is_stuck = engine.is_poisoned() || stall >= LAGGING_AFTER;
+        notice.is_full = engine.is_disk_full();
+        self.with_coordinator(now, out, |coordinator, cx| {
+            coordinator.count_internal_keys(cx);
+            notice.demand = coordinator.share_quotas(cx);
+            if cx.has_version(Version::OVERLOAD) && cx.peers.note(cx.me, notice.clone(), now.tick) {
+                let request = PeerRequest::Repair(RepairRequest::Notice(notice));
+                let (me, members) = (cx.me, &cx.placement.topology().members);
+                for member in members.iter().filter(|it| it.id != me) {
+                    cx.tell(member.id, &request);
+                }
+            }
+        });
     }
 
     /// Returns the node's worst problem with an explanation, or [`Health::Ready`].
@@ -198,20 +227,17 @@ impl Node {
             let reason = strangers.unwrap_or_else(|| self.unconfirmed_clock());
             return (Health::Starting, reason);
         }
+        let sickness = self.sickness(now.tick);
         if self.is_drained {
+            let before = sickness.map_or(String::new(), |(_, why)| why + "; ");
             let reason = format!(
-                "it is drained, and can be stopped: it serves clients again after its next start, or after `dunlin node drain {} --undo`",
+                "{before}it is drained, and can be stopped: it serves clients again after its next start, or after `dunlin node drain {} --undo`",
                 self.id
             );
             return (Health::Drained, reason);
         }
-        if self.unstored.age(now.tick) >= LAGGING_AFTER && !engine.is_disk_full() {
-            let reason = format!("{}: check whether its disk hangs", Report::OLD_TOPOLOGY);
-            return (Health::Lagging, reason);
-        }
-        if engine.is_disk_full() {
-            let reason = "its disk is full: it refuses writes until there is free space; reads and deletes still work";
-            return (Health::Full, reason.to_owned());
+        if let Some(sickness) = sickness {
+            return sickness;
         }
         match self.suspect_partitions() {
             0 => {}
@@ -236,26 +262,38 @@ impl Node {
             );
             return (Health::Lagging, reason);
         }
-        match self.backlog.age(now.tick) {
-            age if age >= LAGGING_AFTER => {
+        match self.gossip.timekeeper.deviation() {
+            None | Some(Deviation::Slewing { .. }) if self.shedding.is_overloaded() => {
                 let reason = format!(
-                    "its disk has completed no write for {} s, although some are waiting",
-                    age.as_secs()
+                    "{}, so it or its clients refuse some requests. `dunlin top` shows the load: lower it, or add nodes",
+                    Report::OVERLOADED
                 );
-                (Health::Lagging, reason)
+                (Health::Ready, reason)
             }
-            _ => match self.gossip.timekeeper.deviation() {
-                None | Some(Deviation::Slewing { .. }) if self.shedding.is_overloaded() => {
-                    let reason = format!(
-                        "{}, so it or its clients refuse some requests. `dunlin top` shows the load: lower it, or add nodes",
-                        Report::OVERLOADED
-                    );
-                    (Health::Ready, reason)
-                }
-                Some(slewing @ Deviation::Slewing { .. }) => (Health::Ready, explain(slewing)),
-                Some(deviation) => (Health::Lagging, explain(deviation)),
-                None => (Health::Ready, self.clock_remarks(now)),
-            },
+            Some(slewing @ Deviation::Slewing { .. }) => (Health::Ready, explain(slewing)),
+            Some(deviation) => (Health::Lagging, explain(deviation)),
+            None => (Health::Ready, self.clock_remarks(now)),
         }
+    }
+
+    /// Explains why the disk takes no writes, if it does not.
+    fn sickness(&self, now: Tick) -> Option<(Health, String)> {
+        if self.replica.engine().is_disk_full() {
+            let effect =
+                "it refuses writes until there is free space; reads and deletes still work";
+            return Some((Health::Full, format!("{}: {effect}", Report::DISK_FULL)));
+        }
+        if self.unstored.age(now) >= LAGGING_AFTER {
+            let reason = format!("{}: check whether its disk hangs", Report::OLD_TOPOLOGY);
+            return Some((Health::Lagging, reason));
+        }
+        let seconds = Some(self.stall(now))
+            .filter(|it| *it >= LAGGING_AFTER)?
+            .as_secs();
+        let reason = format!(
+            "{} for {seconds} s, although some are waiting",
+            Report::DISK_HANGS
+        );
+        Some((Health::Lagging, reason))
     }
 }

@@ -80,11 +80,12 @@ impl Reconfigurer {
         // A forced drain must also end without a quorum.
         if !is_recorded && record.after().is_none()
             || !cx.clock.is_confirmed()
+            || !cx.peers.is_working(cx.me)
             || !cx
                 .placement
                 .topology()
                 .keepers
-                .has_quorum(|it| cx.peers.is_alive(it))
+                .has_quorum(|it| cx.peers.is_working(it))
         {
             return false;
         }

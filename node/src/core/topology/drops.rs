@@ -132,7 +132,7 @@ fn outcome_for(waiter: &DropWaiter, cx: &Context<'_>) -> Option<Outcome> {
         None => return Some(Outcome::because(Status::Ok, "the keyspace is dropped")),
         Some(keyspace) if is_late => wait_of(keyspace, cx),
         Some(keyspace) => topology.drop_waits_for(keyspace, |node, epoch| {
-            cx.peers.is_alive(node) || cx.peers.has_epoch(node, epoch)
+            cx.peers.is_working(node) || cx.peers.has_epoch(node, epoch)
         }),
     };
     let message = match wait {

@@ -12,20 +12,22 @@ use crate::core::job::JobContext;
 const GATHERING: Duration = Duration::from_secs(5);
 
 impl Reconfigurer {
-    /// Lets the new members settle that run, unless others may follow in a moment. The first living
-    /// keeper of the topology does this. If it does not get it done, the next one tries it later.
+    /// Lets the new members settle that take writes, unless others may follow in a moment. The
+    /// first working keeper does this. If it does not get it done, the next one tries it later.
     pub(super) fn settle_newcomers(&mut self, cx: &mut JobContext<'_, '_>) {
         if !matches!(self.step, Step::Idle) {
             return;
         }
         let topology = cx.placement.topology();
         let keepers = topology.keepers.nodes();
-        let mut living = keepers.filter(|node| cx.peers.is_alive(*node));
+        let mut living = keepers.filter(|node| cx.peers.is_working(*node));
         let Some(rank) = living.position(|node| node == cx.me) else {
             return;
         };
         let newcomers = &topology.newcomers;
-        let running = newcomers.keys().filter(|node| cx.peers.is_alive(**node));
+        let running = newcomers
+            .keys()
+            .filter(|node| cx.peers.takes_writes(**node));
         let running: Vec<NodeId> = running.copied().collect();
         if running.is_empty() {
             self.newcomer_since = None;

@@ -30,7 +30,7 @@ impl Plan {
         Self {
             task: wanted.task.clone(),
             waiter: wanted.to,
-            alive: members.filter(|it| cx.peers.is_alive(*it)).collect(),
+            alive: members.filter(|it| cx.peers.is_working(*it)).collect(),
             fenced: open.filter(is_fenced).collect(),
             now: cx.now.wall,
             present,
@@ -69,7 +69,7 @@ impl Plan {
             Task::Change(Change::AlterKeyspace { .. }, _) | Task::LeaveRegion(..)
         );
         if is_alter && missing(&next.topology) > missing(present) {
-            let message = "partitions would have no quorum, because nodes are down: start or replace those first";
+            let message = "partitions would have no quorum, because nodes are down or their disks fail: start or replace those first";
             return Err(Outcome::because(Status::Unavailable, message));
         }
         let mut next = renames::record(present, next, self.now);

@@ -30,9 +30,9 @@ pub(super) fn awaited(topology: &Topology, rename: Rename, cx: &Context<'_>) -> 
     })
 }
 
-/// Returns the nodes that it still waits for once all living ones have heard of it.
+/// Returns the nodes that it still waits for once all working ones have heard of it.
 fn missed(topology: &Topology, rename: Rename, cx: &Context<'_>) -> BTreeSet<NodeId> {
-    let knows = |node| cx.peers.is_alive(node) || cx.peers.has_epoch(node, rename.1);
+    let knows = |node| cx.peers.is_working(node) || cx.peers.has_epoch(node, rename.1);
     unaware(topology, rename.0, knows)
 }
 

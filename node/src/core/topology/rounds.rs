@@ -91,21 +91,21 @@ impl Reconfigurer {
     }
 
     /// Returns whether to read the stored topology now, although nothing is to be changed. A member
-    /// that is down may have decided a later one, and told nobody.
+    /// that is down or stuck may have decided a later one, and told nobody.
     fn has_to_look(&mut self, cx: &Context<'_>) -> bool {
         if cx.now.tick < self.look_at {
             return false;
         }
         self.look_at = cx.now.tick + LOOK;
-        let (topology, is_alive) = (cx.placement.topology(), |node| cx.peers.is_alive(node));
-        let is_one_down = topology.members.iter().any(|member| !is_alive(member.id));
-        is_one_down && cx.clock.is_confirmed() && topology.keepers.has_quorum(is_alive)
+        let (topology, works) = (cx.placement.topology(), |node| cx.peers.is_working(node));
+        let is_one_down = topology.members.iter().any(|member| !works(member.id));
+        is_one_down && cx.clock.is_confirmed() && topology.keepers.has_quorum(works)
     }
 
-    /// The member to which the others report now: a living one that keeps the topology.
+    /// The member to which the others report now: a working one that keeps the topology.
     pub(super) fn keeper_in_turn(&self, cx: &Context<'_>) -> Option<NodeId> {
         let keepers = cx.placement.topology().keepers.nodes();
-        let alive: Vec<NodeId> = keepers.filter(|node| cx.peers.is_alive(*node)).collect();
+        let alive: Vec<NodeId> = keepers.filter(|node| cx.peers.is_working(*node)).collect();
         let turn = cx.now.wall.0 / TURN.as_millis() as u64;
         let place = turn.checked_rem(alive.len() as u64)?;
         alive.get(place as usize).copied()
@@ -135,8 +135,8 @@ impl Reconfigurer {
         }
     }
 
-    /// The partitions that a majority of the new replicas has copied, and every one that lives or
-    /// holds nothing yet.
+    /// The partitions that a majority of the new replicas has copied, and every one that takes
+    /// writes or holds nothing yet.
     fn finished(&mut self, cx: &Context<'_>) -> Vec<Moving> {
         let topology = cx.placement.topology();
         let replicas = |moving: &Moving| {
@@ -144,7 +144,12 @@ impl Reconfigurer {
             let replicas = assignment.partitions.get(usize::from(moving.partition.0))?;
             (replicas.number == moving.number).then_some((replicas, replicas.new.as_ref()?))
         };
-        self.copied.retain(|moving, _| replicas(moving).is_some());
+        // The others may have relied on a sick replica to cover the leavers, so they report again.
+        let is_newly_sick = |it: &Holder| self.soundness.is_newly_sick(it.node, cx.now.tick);
+        let is_valid = |moving: &Moving| {
+            replicas(moving).is_some_and(|(_, new)| !new.iter().any(is_newly_sick))
+        };
+        self.copied.retain(|moving, _| is_valid(moving));
         let is_finished = |(moving, nodes): &(&Moving, &BTreeSet<NodeId>)| {
             let Some((replicas, new)) = replicas(moving) else {
                 return false;
@@ -158,15 +163,15 @@ impl Reconfigurer {
                 old.iter()
                     .any(|it| (it.node, it.since) == (new.node, new.since))
             };
-            missing.retain(|holder| cx.peers.is_alive(holder.node) || !is_old(holder));
+            missing.retain(|holder| cx.peers.takes_writes(holder.node) || !is_old(holder));
             // A damaged one cannot copy, or has lost what it had copied. It begins anew.
             let soundness = &self.soundness;
             let is_sound = |it: &&Holder| !soundness.is_damaged(it.node, **moving, replicas);
             copied.retain(is_sound);
             missing.retain(is_sound);
-            // One that died since may never come back with its copy, and the old replicas forget
-            // theirs.
-            copied.retain(|holder| cx.peers.is_alive(holder.node));
+            // One that has failed since may never come back with its copy, and the old replicas
+            // forget theirs.
+            copied.retain(|holder| cx.peers.is_working(holder.node));
             let list = cx.placement.list_of(replicas);
             let copied = copied
                 .iter()

@@ -24,6 +24,8 @@ pub(crate) struct Soundness {
     damaged: BTreeMap<Place, BTreeMap<NodeId, Report>>,
     /// Whether each member is alive, and since when that is so.
     members: BTreeMap<NodeId, (bool, Tick)>,
+    /// The live members that take no writes: whether each is stuck, and since when that is so.
+    sick: BTreeMap<NodeId, (bool, Tick)>,
 }
 
 /// A member's reports of its damage in one partition.
@@ -66,6 +68,13 @@ impl Soundness {
             (node, known.copied().unwrap_or((is_alive, now)))
         };
         self.members = topology.members.iter().map(|m| state(m.id)).collect();
+        let is_sick = |node: &&NodeId| peers.is_alive(**node) && !peers.takes_writes(**node);
+        let sickness = |node: &NodeId| {
+            let is_stuck = !peers.is_working(*node);
+            let known = self.sick.get(node).filter(|(was, _)| *was == is_stuck);
+            (*node, known.copied().unwrap_or((is_stuck, now)))
+        };
+        self.sick = self.members.keys().filter(is_sick).map(sickness).collect();
         self.damaged.retain(|_, of| {
             // Silence withdraws no report: a member that hangs counts as alive for some seconds.
             of.retain(|node, report| {
@@ -88,6 +97,21 @@ impl Soundness {
     pub(crate) fn down(&self) -> impl Iterator<Item = (NodeId, Tick)> {
         let down = self.members.iter().filter(|(_, (is_alive, _))| !is_alive);
         down.map(|(node, (_, since))| (*node, *since))
+    }
+
+    /// Whether a member works, and has been alive for long enough to report damage.
+    fn is_reliable(&self, node: NodeId, now: Tick) -> bool {
+        self.has_been(node, true, REPORTED_WITHIN, now) && !self.is_stuck(node, Duration::ZERO, now)
+    }
+
+    fn is_stuck(&self, node: NodeId, time: Duration, now: Tick) -> bool {
+        (self.sick.get(&node))
+            .is_some_and(|(is_stuck, since)| *is_stuck && now.since(*since) >= time)
+    }
+
+    /// Whether a member has fallen sick so recently that others may not know it.
+    pub(super) fn is_newly_sick(&self, node: NodeId, now: Tick) -> bool {
+        (self.sick.get(&node)).is_some_and(|(_, since)| now.since(*since) < REPORTED_WITHIN)
     }
 
     /// Whether a member has been alive, or down, for this long.
@@ -129,7 +153,7 @@ impl Soundness {
         topology: &Topology,
         now: Tick,
     ) -> BTreeMap<NodeId, Vec<Moving>> {
-        let is_alive = |node| self.has_been(node, true, REPORTED_WITHIN, now);
+        let is_alive = |node| self.is_reliable(node, now);
         let mut renewable = BTreeMap::<_, Vec<Moving>>::new();
         for (node, report) in self.damaged.values().flatten() {
             let prospect = self.prospect(*node, report.moving, topology, is_alive);
@@ -203,12 +227,14 @@ impl Soundness {
     }
 
     /// Returns the chore that gives partitions a quorum again which lack it only because members
-    /// that leave are down, if there are any. Where regions confirm writes by themselves, half of
-    /// the replicas may lack some, and only an operator can give members up.
+    /// that leave are down or stuck, if there are any. Where regions confirm writes by themselves,
+    /// half of the replicas may lack some, and only an operator can give members up.
     pub(super) fn do_without(&self, topology: &Topology, now: Tick) -> Option<Chore> {
         let leaving = topology.members.iter().filter(|member| member.is_leaving);
         let mut gone: Vec<NodeId> = leaving.map(|member| member.id).collect();
-        gone.retain(|node| self.has_been(*node, false, GONE_AFTER, now));
+        gone.retain(|node| {
+            self.has_been(*node, false, GONE_AFTER, now) || self.is_stuck(*node, GONE_AFTER, now)
+        });
         if gone.is_empty() {
             return None;
         }
@@ -221,10 +247,8 @@ impl Soundness {
                     partition,
                     number: replicas.number,
                 };
-                let is_there = |node| {
-                    self.has_been(node, true, REPORTED_WITHIN, now)
-                        && !self.is_damaged(node, moving, replicas)
-                };
+                let is_there =
+                    |node| self.is_reliable(node, now) && !self.is_damaged(node, moving, replicas);
                 if !replicas.has_quorum(|node| !gone.contains(&node))
                     && can_do_without(replicas, &gone, is_there)
                 {

@@ -11,12 +11,12 @@ use std::io;
 use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
 
 use dunlin_protocol::{NodeId, Status};
-use dunlin_storage::Sync;
+use dunlin_storage::{Options, Sync};
 
 use super::{DaemonError, address_warnings};
 use crate::ServeError;
 use crate::admin::counted;
-use crate::config::{Config, check_public_address};
+use crate::config::{Config, check_public_address, machine_memory};
 use crate::transport::Socket;
 use sandbox::Sandbox;
 
@@ -107,6 +107,9 @@ pub fn check(configs: &[Config], may_run: bool) -> Vec<Finding> {
         return report.findings;
     };
     settings(first, configs, &mut report);
+    if let Some(total) = machine_memory() {
+        memory(configs, total, &mut report);
+    }
     let sandbox = Sandbox::find(first);
     let grants = |error: &io::Error| sandbox.as_ref().is_some_and(|it| it.grants_port(error));
     let mut any_runs = false;
@@ -157,6 +160,31 @@ fn held(address: SocketAddr, protocol: &str) -> String {
 
 fn granted(address: SocketAddr) -> String {
     format!("this user may not bind {address}, but the service may")
+}
+
+/// Adds up the memory that the settings allow, and compares it with the `total` of the process.
+fn memory(configs: &[Config], total: u64, report: &mut Report) {
+    /// Three running interpreters, and those that are kept.
+    const LUA_MIB: u64 = 240;
+    let sum = |of: fn(&Config) -> u64| configs.iter().map(of).sum::<u64>() >> 20;
+    // Beyond this, the cache gives way.
+    let cache = sum(|it| it.storage.cache_bytes.min(Options::default().cache_bytes));
+    let writes = sum(|it| 2 * it.storage.memtable_bytes + it.storage.pending_limit_bytes);
+    let clients = sum(|it| it.network.client_memory as u64);
+    let listeners = configs[0].listeners().into_iter();
+    let listeners = listeners.map(|it| it.1.memory_bytes as u64).sum::<u64>() >> 20;
+    let has_scripts = configs[0].redis.as_ref().is_some_and(|it| it.scripts);
+    let lua = if has_scripts { LUA_MIB } else { 0 };
+    let (needed, total) = (cache + writes + clients + listeners + lua, total >> 20);
+    let message =
+        format!("the settings allow {needed} MiB under load, and the process has {total} MiB");
+    if needed <= total {
+        return report.pass("memory", message);
+    }
+    let message = format!(
+        "{message}, so it may be killed. Add memory, or lower `network.client_memory_bytes` ({clients} MiB), the listeners' `memory_bytes` ({listeners} MiB), `storage.memtable_bytes` and `storage.pending_limit_bytes` ({writes} MiB), or `storage.cache_bytes` ({cache} MiB)"
+    );
+    report.warn("memory", message);
 }
 
 /// Looks for settings that are valid, but probably not what was meant.

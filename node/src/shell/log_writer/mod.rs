@@ -42,9 +42,19 @@ pub enum WriterPlace {
     /// On the runtime's thread, after a delay. For simulations with disks in memory and virtual
     /// time.
     Task {
-        /// Returns how long the next write or read takes.
+        /// Returns how long the next write or read takes, or `Duration::MAX` while the disk hangs.
         latency: Rc<dyn Fn() -> Duration>,
     },
+}
+
+/// Waits while a simulated disk hangs, and returns how long the next access takes.
+pub(super) async fn next_latency(latency: &dyn Fn() -> Duration) -> Duration {
+    loop {
+        match latency() {
+            Duration::MAX => tokio::time::sleep(SLOW_SYNC).await,
+            time => return time,
+        }
+    }
 }
 
 /// The node's handle on the writer: takes orders, and tells the progress.
@@ -170,9 +180,9 @@ impl LogWriter {
 
     /// Does the work if it has no thread. Never ends.
     pub(crate) async fn run_task(&self) {
-        if self.latency.is_none() {
+        let Some(latency) = &self.latency else {
             return std::future::pending().await;
-        }
+        };
         // A stopping node restarts this task.
         self.end_sync();
         loop {
@@ -185,10 +195,7 @@ impl LogWriter {
             if self.task.borrow().is_none() {
                 continue;
             }
-            let latency = self
-                .latency
-                .as_ref()
-                .map_or(Duration::ZERO, |latency| latency());
+            let latency = next_latency(&**latency).await;
             let pause = self
                 .task
                 .borrow()

@@ -12,6 +12,7 @@ use quinn::Connection;
 use super::budget::{Budget, Held};
 use super::endpoint::{CLIENT_WINDOWS, NARROW_WINDOW, set_windows, window};
 use super::frames::{READ_AHEAD_BYTES, close};
+use super::tls::name_of;
 use crate::config::TransportSettings;
 
 /// Memory in bytes that a client's connection may take without any request: QUIC's buffers in both
@@ -25,7 +26,7 @@ pub(super) struct ConnectionLimits {
     max_handshakes: usize,
     connection_bytes: usize,
     budget: Rc<Budget>,
-    addresses: RefCell<BTreeMap<IpAddr, Rc<Address>>>,
+    addresses: RefCell<BTreeMap<(IpAddr, String), Rc<Address>>>,
     clients: RefCell<BTreeMap<u64, Rc<Client>>>,
     /// Number of clients in the node's own process. They need no slot.
     own_clients: Cell<usize>,
@@ -51,9 +52,10 @@ pub struct TransportMetrics {
     pub region_bytes: BTreeMap<String, u64>,
 }
 
-/// The clients and handshakes of one address.
+/// The handshakes of one address, or its clients whose certificates have the same name. So the
+/// tenants behind one gateway do not share a limit.
 struct Address {
-    ip: IpAddr,
+    key: (IpAddr, String),
     /// At most half of the memory for all clients.
     budget: Rc<Budget>,
     clients: Cell<usize>,
@@ -129,7 +131,7 @@ impl ConnectionLimits {
 
     /// Begins a handshake. Returns `None` if there are too many, or too many from this address.
     pub(super) fn begin_handshake(self: &Rc<Self>, from: IpAddr) -> Option<Handshake> {
-        let address = self.address(from);
+        let address = self.address(from, String::new());
         if self.handshakes.get() >= self.max_handshakes
             || address.handshakes.get() >= self.max_handshakes.div_ceil(2)
         {
@@ -147,7 +149,7 @@ impl ConnectionLimits {
     /// Gives a slot to a client. If none is free, closes the connection that has been idle
     /// longest. Returns `None` if all clients are busy.
     pub(super) fn enter(&self, connection: &Connection) -> Option<Rc<Client>> {
-        let address = self.address(connection.remote_address().ip());
+        let address = self.address(connection.remote_address().ip(), name_of(connection));
         let has_memory = || address.budget.fits(IDLE_BYTES);
         let has_slot = (address.clients.get() < self.max_per_address
             || self.close_idle(Some(&address)))
@@ -246,13 +248,12 @@ impl ConnectionLimits {
         self.now.get()
     }
 
-    fn address(&self, ip: IpAddr) -> Rc<Address> {
-        let ip = site(ip);
+    fn address(&self, ip: IpAddr, name: String) -> Rc<Address> {
         let mut addresses = self.addresses.borrow_mut();
-        let address = addresses.entry(ip).or_insert_with(|| {
+        let address = addresses.entry((site(ip), name)).or_insert_with_key(|key| {
             let budget = self.budget.part(self.budget.limit() / 2);
             Rc::new(Address {
-                ip,
+                key: key.clone(),
                 budget,
                 clients: Cell::new(0),
                 handshakes: Cell::new(0),
@@ -263,7 +264,7 @@ impl ConnectionLimits {
 
     fn forget_unused(&self, address: &Address) {
         if address.clients.get() == 0 && address.handshakes.get() == 0 {
-            self.addresses.borrow_mut().remove(&address.ip);
+            self.addresses.borrow_mut().remove(&address.key);
         }
     }
 }

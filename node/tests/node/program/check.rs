@@ -61,6 +61,12 @@ fn the_check_finds_each_mistake_of_a_new_node_and_creates_nothing() {
         ("{ id = 1", "{ id = 2", 2, "format:INVALID_CONFIG"),
         (http, &taken, 1, "port:ADDRESS_IN_USE"),
         ("[http]", "[http]\ntls = false", 0, "settings:warning"),
+        (
+            "[http]",
+            "[http]\nmemory_bytes = '1TiB'",
+            0,
+            "memory:warning",
+        ),
     ] {
         fs::write(home.path("node.toml"), CONFIG.replace(old, new)).expect("written");
         assert_eq!(check(&home, "node.toml", code).join(" "), expected, "{new}");

@@ -55,7 +55,7 @@ fn keyspaces_are_created_altered_listed_and_dropped() {
     let size = " 5 of 5  10 B of 1.0 GiB";
     assert!(listed.text().contains(size), "{}", listed.text());
     // The nodes tell each other once a second how much they have.
-    let mut puts = (0..1000).map(|_| home.dunlin("put f 1 --keyspace logs"));
+    let mut puts = (0..1000).map(|n| home.dunlin(&format!("put f{n} 1 --keyspace logs")));
     let refused = puts.find(|put| put.code != Some(0));
     let refused = refused.expect("it is full").expect(7);
     assert!(refused.err.contains("KEYSPACE_FULL"), "{}", refused.err);

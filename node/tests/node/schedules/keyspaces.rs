@@ -3,7 +3,8 @@
 use dunlin_node::Node;
 use dunlin_protocol::message::{PeerReplyBody, PeerRequest};
 use dunlin_protocol::{
-    Action, Change, Edit, Expiry, KeyspaceId, Level, Mutation, Operation, Setting, Stamp, Status,
+    Action, Change, Condition, Edit, Expiry, KeyspaceId, Level, Mutation, Operation, Setting,
+    Stamp, Status,
 };
 
 use super::net::{Body, Message, Net, increment, operation, put, read, value};
@@ -303,13 +304,13 @@ fn each_node_lets_through_its_part_of_the_requests() {
     }
     let other = net.operate(0, put("k", "1", Level::Quorum));
     assert_eq!(other.status, Status::Ok, "{}", other.message);
-    // An earlier attempt may have been applied, so this one must not say that nothing was done.
+    // The client knows whether an earlier attempt may have been applied.
     let retry = Operation {
         op_id: Stamp::from_hlc(net.wall().0 << 16, 9),
         tried: true,
         ..write()
     };
-    assert_eq!(net.operate(0, retry).status, Status::Timeout);
+    assert_eq!(net.operate(0, retry).status, Status::TooManyRequests);
     net.pass(500);
     assert_eq!(net.operate(0, write()).status, Status::Ok);
     // A node that is down leaves its part to the others.
@@ -319,6 +320,24 @@ fn each_node_lets_through_its_part_of_the_requests() {
     assert_eq!(passed.count(), 3);
     limit(&mut net, keyspace, Setting::MaxRequests(0));
     assert_eq!(net.operate(0, write()).status, Status::Ok);
+}
+
+#[test]
+fn busy_nodes_share_what_idle_ones_leave_of_the_requests() {
+    let mut net = super::upgrades::upgraded();
+    limit(&mut net, KeyspaceId::DEFAULT, Setting::MaxRequests(30));
+    for busy in [1, 2, 3, 1] {
+        let mut second = || {
+            let asked = (0..10).map(|_| {
+                net.pass(100);
+                let mut get = |at: usize| net.operate(at % busy, read("k", Level::One)).status;
+                (0..6).filter(|at| get(*at) == Status::NotFound).count()
+            });
+            asked.sum::<usize>()
+        };
+        let passed = Vec::from_iter((0..7).map(|_| second()));
+        assert!((27..=33).contains(&passed[6]), "{busy}: {passed:?}");
+    }
 }
 
 /// The node that a client asks has counted it.
@@ -362,11 +381,16 @@ fn full_keyspace_refuses_what_adds_to_it() {
             edit: Edit::Keep,
             expiry: Expiry::After(60_000),
         };
+        let longer = match quota {
+            Setting::MaxKeys(_) => Status::Ok,
+            _ => Status::KeyspaceFull,
+        };
         for (operation, expected) in [
             (put("c", "1", Level::Quorum), Status::KeyspaceFull),
-            // Nobody looks whether the key is there.
-            (put("a", "1", Level::Quorum), Status::KeyspaceFull),
-            (increment("a"), Status::KeyspaceFull),
+            (increment("c"), Status::KeyspaceFull),
+            (put("a", "12345", Level::Quorum), longer),
+            (put("a", "11", Level::Quorum), Status::Ok),
+            (increment("a"), Status::Ok),
             (read("a", Level::Quorum), Status::Ok),
             (mutate("a", expire), Status::Ok),
         ] {
@@ -376,9 +400,9 @@ fn full_keyspace_refuses_what_adds_to_it() {
         let retry = Operation {
             op_id: Stamp::from_hlc(net.wall().0 << 16, 9),
             tried: true,
-            ..here(put("a", "1", Level::Quorum))
+            ..here(put("c", "1", Level::Quorum))
         };
-        assert_eq!(net.operate(1, retry).status, Status::Timeout);
+        assert_eq!(net.operate(1, retry).status, Status::KeyspaceFull);
         let deleted = net.operate(1, here(mutate("b", Mutation::Delete)));
         assert_eq!(deleted.status, Status::Ok, "{}", deleted.message);
         count(&mut net);
@@ -405,34 +429,45 @@ fn nodes_add_up_what_each_of_them_has_counted() {
         );
         assert_eq!(written.status, Status::Ok, "{}", written.message);
     }
-    for (quota, expected) in [(KEYS, Status::KeyspaceFull), (KEYS + 1, Status::Ok)] {
+    // This needs room for a new key, and adds none.
+    const FITS: Status = Status::PreconditionFailed;
+    let probe = || {
+        let mut probe = put("new", "1", Level::Serial);
+        if let Action::Write { conditions, .. } = &mut probe.action {
+            conditions.push(Condition::Present);
+        }
+        probe
+    };
+    for (quota, expected) in [(KEYS, Status::KeyspaceFull), (KEYS + 1, FITS)] {
         limit(&mut net, keyspace, Setting::MaxKeys(quota));
         // They tell each other once a second.
         (0..2).for_each(|_| net.pass(1_000));
         for node in 0..6 {
-            let written = net.operate(node, within(keyspace, put("k1", "1", Level::Quorum)));
+            let written = net.operate(node, within(keyspace, probe()));
             assert_eq!(written.status, expected, "{}", written.message);
         }
     }
     // What a node that is down has counted stays, and nobody counts it twice once it is back.
-    let status = |net: &mut Net, key| {
+    let status = |net: &mut Net, write| {
         (0..2).for_each(|_| net.pass(1_000));
-        let written = within(keyspace, put(key, "1", Level::Quorum));
-        net.operate(0, written).status
+        net.operate(0, within(keyspace, write)).status
     };
-    assert_eq!(status(&mut net, "last"), Status::Ok);
-    assert_eq!(status(&mut net, "k1"), Status::KeyspaceFull);
+    assert_eq!(
+        status(&mut net, put("last", "1", Level::Quorum)),
+        Status::Ok
+    );
+    assert_eq!(status(&mut net, probe()), Status::KeyspaceFull);
     net.hold(|message| message.from == 5 || message.to == 5);
     net.lose(5);
-    assert_eq!(status(&mut net, "k1"), Status::KeyspaceFull);
+    assert_eq!(status(&mut net, probe()), Status::KeyspaceFull);
     let deleted = net.operate(0, within(keyspace, mutate("last", Mutation::Delete)));
     assert_eq!(deleted.status, Status::Ok, "{}", deleted.message);
-    assert_eq!(status(&mut net, "k1"), Status::Ok);
+    assert_eq!(status(&mut net, probe()), FITS);
     net.let_go();
     net.restart(5);
     for _ in 0..20 {
         net.pass(100);
-        let written = net.operate(0, within(keyspace, put("k1", "1", Level::Quorum)));
-        assert_eq!(written.status, Status::Ok, "{}", written.message);
+        let written = net.operate(0, within(keyspace, probe()));
+        assert_eq!(written.status, FITS, "{}", written.message);
     }
 }

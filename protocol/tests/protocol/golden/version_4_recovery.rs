@@ -1,6 +1,8 @@
-//! The bytes of the messages for a recovery, which wire version 4 adds.
+//! The bytes of the messages that wire version 4 adds.
 
-use dunlin_protocol::message::{ClientReply, ClientRequest, RecoveryStatus, ReplyBody, Unit};
+use dunlin_protocol::message::{
+    ClientReply, ClientRequest, Notice, PeerRequest, RecoveryStatus, RepairRequest, ReplyBody, Unit,
+};
 use dunlin_protocol::{Epoch, Key, KeyspaceId, Millis, NodeId, PartitionId};
 
 use super::check;
@@ -8,15 +10,28 @@ use super::check;
 const GOLDEN: &str = include_str!("../../../../compat/snapshots/wire-4-recovery.txt");
 
 #[test]
-fn a_report_of_overload_is_what_it_was() {
+fn the_messages_about_load_are_what_they_were() {
+    let golden = include_str!("../../../../compat/snapshots/wire-4-overload.txt");
+    for (name, request) in [
+        ("ClientOverloaded", ClientRequest::Overloaded),
+        ("ClientCharge", ClientRequest::Charge(KeyspaceId(5), 6)),
+        ("ClientNeighbors", ClientRequest::Neighbors(KeyspaceId(5))),
+    ] {
+        check(
+            (golden, name),
+            &[request],
+            ClientRequest::write,
+            ClientRequest::read,
+        );
+    }
+    let mut notice = Notice::default();
+    (notice.is_stuck, notice.demand) = (true, vec![(KeyspaceId(5), 6)]);
+    let request = PeerRequest::Repair(RepairRequest::Notice(notice));
     check(
-        (
-            include_str!("../../../../compat/snapshots/wire-4-overload.txt"),
-            "ClientOverloaded",
-        ),
-        &[ClientRequest::Overloaded],
-        ClientRequest::write,
-        ClientRequest::read,
+        (golden, "PeerNotice"),
+        &[request],
+        PeerRequest::write,
+        PeerRequest::read,
     );
 }
 

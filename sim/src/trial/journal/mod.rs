@@ -223,12 +223,10 @@ impl Journal {
                 options.chunk_len = CHUNK_LEN;
             }
             // All founders may be gone before the client's next request.
-            if self
-                .plan
-                .rounds
-                .iter()
-                .any(|it| it.parts.has_any(&[Part::Members, Part::Invitations]))
-            {
+            if self.plan.rounds.iter().any(|it| {
+                it.parts
+                    .has_any(&[Part::Members, Part::Invitations, Part::SickNode])
+            }) {
                 let spares = self
                     .net
                     .world()

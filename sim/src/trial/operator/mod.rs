@@ -4,8 +4,10 @@ mod absence;
 mod accidents;
 mod auto_remove;
 mod lost_values;
+mod overload;
 mod recovery;
 mod rollback;
+mod sickness;
 mod upgrade;
 
 use std::cell::{Cell, RefCell};
@@ -25,6 +27,8 @@ use crate::world::World;
 pub(super) struct Operator {
     journal: Rc<Journal>,
     pub(super) client: Client,
+    /// The client that causes overloads, if the plan has any.
+    flooder: Option<Client>,
     /// The first loss of machines in this round that no recovery has followed.
     accident: RefCell<Option<Accident>>,
     /// Whether machines were lost in this round.
@@ -64,8 +68,13 @@ impl Operator {
             };
             journal.ids.borrow_mut().push(id);
         }
+        let mut flooder = None;
+        if (journal.plan.rounds.iter()).any(|it| it.parts.has(Part::Overload)) {
+            flooder = Some(journal.connect(0, |_| ()).await);
+        }
         Rc::new(Self {
             journal,
+            flooder,
             client,
             accident: RefCell::default(),
             has_lost: Cell::default(),
@@ -110,6 +119,8 @@ impl Operator {
             Part::Regions => Box::pin(self.lose_region(random)).await,
             Part::Recover => Box::pin(self.lose_nodes(random)).await,
             Part::AutoRemove => Box::pin(self.rely_on_auto_remove(node, random)).await,
+            Part::SickNode => Box::pin(self.work_through_sick_node(node)).await,
+            Part::Overload => Box::pin(self.overload(random)).await,
             Part::Rollback => self.roll_back(random).await,
             Part::Invitations => {
                 self.say("invites a node");

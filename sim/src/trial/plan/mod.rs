@@ -192,6 +192,7 @@ impl Plan {
             Part::Replicas,
             Part::Recover,
             Part::AutoRemove,
+            Part::SickNode,
         ];
         let is_fixed = !self.rounds.iter().any(|it| it.parts.has_any(&moving));
         self.spaces[self.keys[key].space]

@@ -69,6 +69,7 @@ impl Preset {
             Part::Absence if self.days.is_some() => 0.6,
             // These cost much time, or take promises away.
             Part::Absence | Part::Recover | Part::Rollback | Part::AutoRemove => density / 2.0,
+            Part::SickNode | Part::Overload => density / 2.0,
             _ => density,
         };
         let drawn = Part::ALL

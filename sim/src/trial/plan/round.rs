@@ -12,7 +12,7 @@ use crate::random::Random;
 use crate::trial::part::{Part, Parts};
 
 /// The operator's parts, each with its highest number of changes in a round.
-const CHANGES: [(Part, u64); 11] = [
+const CHANGES: [(Part, u64); 13] = [
     (Part::Members, 3),
     (Part::Regions, 1),
     (Part::Homes, 2),
@@ -24,6 +24,8 @@ const CHANGES: [(Part, u64); 11] = [
     (Part::Invitations, 1),
     (Part::Renewal, 2),
     (Part::AutoRemove, 1),
+    (Part::SickNode, 1),
+    (Part::Overload, 1),
 ];
 /// For how many seconds after the faults the users accompany an operator who is late.
 const LATE_SECONDS: u64 = 30;

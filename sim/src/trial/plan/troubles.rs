@@ -224,6 +224,7 @@ impl Round {
             ),
             Part::PausedVms => Fault::frozen(node),
             Part::EmptyVolumes => Fault::empty_volume(node),
+            Part::HungDisks => Fault::hung_disk(node),
             Part::Disks if random.chance(0.1) => Fault::full_disk(node),
             _ => return,
         };

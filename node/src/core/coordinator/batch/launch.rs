@@ -6,8 +6,8 @@ use std::time::Duration;
 use dunlin_protocol::message::{Batch, BatchAction, BatchResult};
 use dunlin_protocol::register::Register;
 use dunlin_protocol::{
-    Action, Attributes, Key, Keyspace, Level, LoadClass, Mutation, Outcome, PreferenceList, Stamp,
-    Status, Terms, Tick, Ticket, Version,
+    Action, Attributes, Key, Keyspace, Level, LoadClass, Mutation, Outcome, PreferenceList, Size,
+    Stamp, Status, Terms, Tick, Ticket, Version,
 };
 use dunlin_quorum::KeyTally;
 use dunlin_storage::{Found, KeyRef, Place, ReadError};
@@ -184,15 +184,14 @@ impl Coordinator {
                 || value.len() > self.config.max_value_bytes
                 || (1..value.len() as u64).contains(&keyspace.max_value_len)
                 || attributes.byte_len() > Attributes::MAX_LEN;
+            let bytes = (key_len + value.len()) as u64;
             if is_too_large
-                || self
-                    .exceeded_quota(keyspace, (key_len + value.len()) as u64, cx)
-                    .is_some()
+                || (self.exceeded_quota(keyspace, Size { keys: 1, bytes }, cx)).is_some()
             {
                 return false;
             }
         }
-        keyspace.max_requests == 0 || self.take_request(keyspace.id, false, cx).is_ok()
+        keyspace.max_requests == 0 || self.take_request(keyspace.id, cx).is_ok()
     }
 }
 

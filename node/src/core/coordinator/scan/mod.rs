@@ -152,7 +152,7 @@ impl Coordinator {
             Ok(op_id) => op_id,
             Err(refused) => return refuse(refused, cx),
         };
-        if let Err(refused) = self.take_request(request.keyspace, false, cx) {
+        if let Err(refused) = self.take_request(request.keyspace, cx) {
             return refuse(refused, cx);
         }
         request.limit = request.limit.clamp(1, PAGE_ENTRIES);

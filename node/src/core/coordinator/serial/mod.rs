@@ -91,7 +91,7 @@ impl Coordinator {
             && let Action::Read { value } = flight.operation.action
             && matches!(
                 flight.requester,
-                Requester::Client(_) | Requester::Scan { .. }
+                Requester::Client(_) | Requester::Scan { .. } | Requester::Quota(_)
             )
             && !flight.answered
             && cx.now.tick < flight.deadline
@@ -142,7 +142,7 @@ impl Coordinator {
         let mut others = open.without(followers).without(flight.handed_to).iter();
         let first = others.find(|replica| cx.peers.is_responsive(list.nodes[*replica]))?;
         let may_leave = match flight.requester {
-            Requester::Client(_) | Requester::Scan { .. } => true,
+            Requester::Client(_) | Requester::Scan { .. } | Requester::Quota(_) => true,
             // It stays in the region to which it goes, and so never comes back.
             Requester::Peer(_) => flight.serial.is_from_region && !near().contains(first),
             Requester::Job(..) => false,

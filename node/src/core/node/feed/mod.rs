@@ -47,7 +47,9 @@ pub(super) struct Feed {
     /// The memory that the polls count for, and those of each client's stream.
     bytes: usize,
     streams: BTreeMap<u64, usize>,
-    queued: VecDeque<u64>,
+    /// The polls that wait for a turn, which keyspaces take in order, and whose turn was last.
+    queued: BTreeMap<KeyspaceId, VecDeque<u64>>,
+    last_turn: Option<KeyspaceId>,
     /// When each poll that is parked ends.
     parked: BTreeSet<(Tick, u64)>,
     reading: usize,
@@ -87,8 +89,24 @@ impl Feed {
             && self.parked.remove(&(poll.until, id))
         {
             poll.state = State::Queued;
-            self.queued.push_back(id);
+            self.enqueue(id);
         }
+    }
+
+    fn enqueue(&mut self, id: u64) {
+        let keyspace = self.polls[&id].asked.keyspace;
+        self.queued.entry(keyspace).or_default().push_back(id);
+    }
+
+    fn dequeue(&mut self) -> Option<u64> {
+        let later = self.queued.keys().find(|it| Some(**it) > self.last_turn);
+        let keyspace = *later.or(self.queued.keys().next())?;
+        self.last_turn = Some(keyspace);
+        let mut queue = self.queued.remove(&keyspace)?;
+        let id = queue.pop_front();
+        self.queued
+            .extend((!queue.is_empty()).then_some((keyspace, queue)));
+        id
     }
 
     /// Ends all waiting, because readers need the cuts of a new placement.
@@ -120,7 +138,7 @@ impl Node {
             if self.feed.bytes + poll.bytes > MAX_POLL_BYTES || own > MAX_POLL_BYTES / 4 {
                 return Err(Outcome::because(Status::Overloaded, "too many watches"));
             }
-            self.with_coordinator(now, out, |it, cx| it.take_request(keyspace, false, cx))?;
+            self.with_coordinator(now, out, |it, cx| it.take_request(keyspace, cx))?;
             Ok(poll)
         });
         let poll = match poll {
@@ -132,8 +150,8 @@ impl Node {
         feed.bytes += poll.bytes;
         *feed.streams.entry(to.stream).or_default() += poll.bytes;
         self.replica.watchers.add(feed.last_id, &poll.interest());
-        feed.queued.push_back(feed.last_id);
         feed.polls.insert(feed.last_id, poll);
+        feed.enqueue(feed.last_id);
     }
 
     /// Checks that the node may tell the changes of a keyspace.
@@ -169,7 +187,7 @@ impl Node {
         self.send_pages(now, out);
         while self.feed.reading < MAX_READING
             && self.feed.unsent_bytes < MAX_UNSENT_BYTES
-            && let Some(id) = self.feed.queued.pop_front()
+            && let Some(id) = self.feed.dequeue()
         {
             if let Err(body) = self.look(id, now)
                 && let Some(poll) = self.end_poll(id)
@@ -335,7 +353,7 @@ impl Node {
         if is_damaged || draft.page.epoch != self.gossip.placement().epoch() {
             poll.woken = None;
             self.feed.progress_cache.clear();
-            return self.feed.queued.push_back(id);
+            return self.feed.enqueue(id);
         }
         let none = PartitionSet::default();
         let read = read.map_err(refusal);

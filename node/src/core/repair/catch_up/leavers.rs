@@ -35,7 +35,7 @@ impl CatchUp {
             let is_left_to_others = replicas.is_copying(cx.me)
                 && replicas
                     .voters()
-                    .any(|it| stays(it.node) && cx.peers.is_alive(it.node));
+                    .any(|it| stays(it.node) && cx.peers.takes_writes(it.node));
             if is_left_to_others || replicas.voters().count() == 1 {
                 continue;
             }

@@ -39,6 +39,8 @@ const DERIVED: &[&str] = &[
     "listen",
     "cluster.founders.host",
     "storage.cache_bytes",
+    "network.client_memory_bytes",
+    "http.memory_bytes",
 ];
 
 /// A struct that a table of a file is read into.

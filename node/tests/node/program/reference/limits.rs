@@ -130,7 +130,7 @@ fn the_page_has_the_real_limits() {
     ]);
     section(page, "A node", &[
         ("Client connections", count(network.max_clients), "`network.max_clients`. A new connection evicts an idle one"),
-        ("Client connections from one address", count(network.max_clients_per_address), "`network.max_clients_per_address`"),
+        ("Client connections from one address and certificate name", count(network.max_clients_per_address), "`network.max_clients_per_address`"),
         ("Memory for one connection", bytes(network.connection_memory_bytes), "`network.connection_memory_bytes`. Further requests wait"),
         ("Operations in flight", count(node.max_in_flight), "`OVERLOADED`. Fewer under overload"),
         ("Keys and values in those operations", bytes(node.max_in_flight_bytes), "`OVERLOADED`"),
@@ -139,9 +139,9 @@ fn the_page_has_the_real_limits() {
     ]);
     section(page, "HTTP", &[
         ("Connections", count(http.max_connections), "`http.max_connections`"),
-        ("Connections from one address", count(http.max_connections_per_address), "`http.max_connections_per_address`"),
-        ("Watches", count(http.max_watches), "`http.max_watches`. One address gets half. `OVERLOADED`"),
-        ("Memory for the values of all requests", bytes(http.memory_bytes), "`http.memory_bytes`"),
+        ("Connections from one address, for each token or certificate", count(http.max_connections_per_address), "`http.max_connections_per_address`"),
+        ("Watches", count(http.max_watches), "`http.max_watches`. A client gets the same share as of the memory. `OVERLOADED`"),
+        ("Memory for the values of all requests", bytes(constant("node/src/config", "MAX_DEFAULT_MEMORY")), "`http.memory_bytes`. Less on small machines"),
         ("Concurrent requests on an HTTP/2 connection", count(constant("front/src", "MAX_STREAMS")), ""),
         ("Headers of a request", format!("{}, with {}", count(constant("front/src", "MAX_FIELDS")), bytes(constant("front/src", "MAX_HEADER_BYTES"))), ""),
         ("The parameter `timeout`", time(longest_http), ""),
