@@ -1,14 +1,15 @@
 //! `Budget`: the memory that the values of all requests share, and the places for watches.
 
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use dunlin_client::Status;
 use dunlin_protocol::WHOLE_LEN;
-use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
 
 use crate::deadline::Deadline;
+use crate::pool::{Owner, Part, Pool};
 use crate::refusal::{Error, refusal};
 
 /// How long a request waits for memory. The queue is short: most requests take milliseconds.
@@ -16,32 +17,31 @@ const MEMORY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Memory is counted in units of this many bytes.
 const UNIT: usize = 1_024;
 
-/// Memory for the values of requests under way.
+/// Memory for the values of requests in flight.
 ///
 /// Transfers of large values and long lists may take hours on a slow line. They get three quarters
 /// at most. The last quarter is for requests that need little. Lists, batches and ranges, which
 /// need more for a moment, may borrow half of it.
 #[derive(Clone, Debug)]
 pub struct Budget {
-    little: Pool,
-    /// The part of `little` that may be borrowed.
-    spare: Pool,
-    much: Pool,
-    /// One unit for each watch.
-    watches: Pool,
+    pools: Arc<Pools>,
+    owner: Owner,
     deadline: Option<Deadline>,
 }
 
-#[derive(Clone, Debug)]
-struct Pool {
-    /// Its own units, and then those of the pools that it is a part of.
-    units: Arc<[Arc<Semaphore>]>,
-    total: usize,
+#[derive(Debug)]
+struct Pools {
+    little: Arc<Pool>,
+    /// Limits what is borrowed from `little`.
+    spare: Arc<Pool>,
+    much: Arc<Pool>,
+    /// One unit for each watch.
+    watches: Arc<Pool>,
 }
 
 /// Reserved memory. It returns when this is dropped.
 #[derive(Debug)]
-pub struct Reserved(Vec<OwnedSemaphorePermit>);
+pub struct Reserved([Option<Part>; 2]);
 
 /// Bytes that keep their memory reserved until their last copy is dropped.
 struct Held {
@@ -56,37 +56,42 @@ impl Budget {
 
     /// Creates a budget of this many bytes.
     pub fn new(bytes: usize) -> Self {
+        Self::with_watches(bytes, 0)
+    }
+
+    /// Also has places for this many watches.
+    pub fn with_watches(bytes: usize, watches: usize) -> Self {
         let total = bytes / UNIT;
-        let little = Pool::new(total / 4, &[]);
+        let pools = Pools {
+            little: Pool::new(total / 4),
+            spare: Pool::new(total / 8),
+            much: Pool::new(total - total / 4),
+            watches: Pool::new(watches),
+        };
+        let (id, percent) = (0, 100);
         Self {
-            spare: Pool::new(little.total / 2, &little.units),
-            much: Pool::new(total - little.total, &[]),
-            little,
-            watches: Pool::new(0, &[]),
+            pools: pools.into(),
+            owner: Owner { id, percent },
             deadline: None,
         }
     }
 
-    /// Adds places for this many watches.
-    pub fn with_watches(self, count: usize) -> Self {
+    /// Returns the budget of a tenant or an address, which gets up to this many percent of what the
+    /// others leave.
+    pub fn share(&self, owner: impl Hash, percent: usize) -> Self {
+        let mut hasher = DefaultHasher::new();
+        owner.hash(&mut hasher);
+        let id = hasher.finish();
         Self {
-            watches: Pool::new(count, &[]),
-            ..self
+            owner: Owner { id, percent },
+            ..self.clone()
         }
     }
 
-    /// Returns the budget of one address, which is this many percent of the whole one.
-    pub fn share(&self, percent: usize) -> Self {
-        let part = |pool: &Pool| pool.total * percent / 100;
-        let little = Pool::new(part(&self.little), &self.little.units);
-        let outer = [&self.spare.units[..1], &little.units].concat();
-        Self {
-            spare: Pool::new(part(&self.spare), &outer),
-            much: Pool::new(part(&self.much), &self.much.units),
-            little,
-            watches: Pool::new(part(&self.watches).max(1), &self.watches.units),
-            deadline: None,
-        }
+    /// Returns a number that stands for the owner of this share.
+    #[cfg(feature = "listener")]
+    pub(crate) fn owner(&self) -> u64 {
+        self.owner.id
     }
 
     /// Returns the same budget for a request that waits no longer than until its deadline.
@@ -99,18 +104,19 @@ impl Budget {
 
     /// Returns the number of bytes that are reserved.
     pub fn used(&self) -> usize {
-        (self.little.used() + self.much.used()) * UNIT
+        (self.pools.little.used() + self.pools.much.used()) * UNIT
     }
 
     /// Returns the number of watches.
     pub fn watches(&self) -> usize {
-        self.watches.used()
+        self.pools.watches.used()
     }
 
     /// Reserves the place of a watch. Fails at once if there is none: watches last long.
     pub fn reserve_watch(&self) -> Result<Reserved, Error> {
-        self.watches.try_acquire(1).ok_or_else(|| {
-            let message = "too many watches: `http.max_watches` is reached, or this address has \
+        let place = self.pools.watches.try_acquire(self.owner, 1);
+        place.map(Reserved::of).ok_or_else(|| {
+            let message = "too many watches: `http.max_watches` is reached, or this client has \
                            used its share";
             refusal(Status::Overloaded, message)
         })
@@ -119,111 +125,91 @@ impl Budget {
     /// Reserves memory that nobody needs soon. Returns `None` unless the budget is ample, so that
     /// such reservations leave most of it to transfers.
     pub fn reserve_if_ample(&self, bytes: usize) -> Option<Reserved> {
-        let count = bytes.div_ceil(UNIT);
-        self.is_ample().then(|| self.much.try_acquire(count))?
+        let take = || self.try_take(&self.pools.much, bytes).map(Reserved::of);
+        self.is_ample().then(take)?
     }
 
     /// Whether transfers take so little that a new one may have more than it needs.
     pub fn is_ample(&self) -> bool {
-        let is_free = |units: &Arc<Semaphore>| units.available_permits() > self.much.total * 3 / 4;
-        self.much.units.iter().all(is_free)
+        self.pools.much.is_ample(self.owner)
     }
 
     /// Reserves memory that is in use already, so that waiting would not save any.
     pub fn try_reserve(&self, bytes: usize) -> Result<Reserved, Error> {
-        let count = bytes.div_ceil(UNIT);
-        let fallback = if bytes <= Self::LITTLE {
-            &self.little
-        } else {
-            &self.spare
+        let fallback = || {
+            let borrowed = match bytes {
+                0..=Self::LITTLE => None,
+                _ => Some(self.try_take(&self.pools.spare, bytes)?),
+            };
+            let own = self.try_take(&self.pools.little, bytes)?;
+            Some(Reserved([Some(own), borrowed]))
         };
-        let reserved = self
-            .much
-            .try_acquire(count)
-            .or_else(|| fallback.try_acquire(count));
-        reserved.ok_or_else(exhausted)
+        let reserved = self.try_take(&self.pools.much, bytes).map(Reserved::of);
+        reserved.or_else(fallback).ok_or_else(exhausted)
     }
 
     /// Reserves memory for a request that is soon over. Waits for a moment if there is none left.
     pub async fn reserve(&self, bytes: usize) -> Result<Reserved, Error> {
+        let (pools, owner, count) = (&*self.pools, self.owner, bytes.div_ceil(UNIT));
         if bytes <= Self::LITTLE {
-            return self.wait(self.little.acquire(bytes)).await;
+            return (self.wait(pools.little.acquire(owner, count)).await).map(Reserved::of);
         }
+        let borrow = async {
+            let borrowed = pools.spare.acquire(owner, count).await;
+            let own = pools.little.acquire(owner, borrowed.count()).await;
+            Reserved([Some(own), Some(borrowed)])
+        };
         let either = async {
             tokio::select! {
                 biased;
-                reserved = self.much.acquire(bytes) => reserved,
-                reserved = self.spare.acquire(bytes) => reserved,
+                part = pools.much.acquire(owner, count) => Reserved::of(part),
+                reserved = borrow => reserved,
             }
         };
         self.wait(either).await
     }
 
-    /// Reserves memory for a transfer, which takes as long as the client does.
-    pub async fn reserve_for_transfer(&self, bytes: usize) -> Result<Reserved, Error> {
-        self.wait(self.much.acquire(bytes)).await
+    /// Reserves more for a request that has some. It must not wait only behind later requests,
+    /// which may be waiting for what it has, so it takes the first of all pools that has room.
+    pub async fn reserve_more(&self, bytes: usize) -> Result<Reserved, Error> {
+        tokio::select! {
+            biased;
+            reserved = self.reserve(bytes) => reserved,
+            reserved = self.reserve_for_transfer(bytes) => reserved,
+        }
     }
 
-    async fn wait(
-        &self,
-        acquiring: impl Future<Output = Result<Reserved, AcquireError>>,
-    ) -> Result<Reserved, Error> {
+    /// Reserves memory for a transfer, which takes as long as the client does.
+    pub async fn reserve_for_transfer(&self, bytes: usize) -> Result<Reserved, Error> {
+        let acquiring = self.pools.much.acquire(self.owner, bytes.div_ceil(UNIT));
+        self.wait(acquiring).await.map(Reserved::of)
+    }
+
+    fn try_take(&self, pool: &Arc<Pool>, bytes: usize) -> Option<Part> {
+        pool.try_acquire(self.owner, bytes.div_ceil(UNIT))
+    }
+
+    async fn wait<T>(&self, acquiring: impl Future<Output = T>) -> Result<T, Error> {
         let left = self.deadline.map_or(MEMORY_TIMEOUT, Deadline::left);
-        match tokio::time::timeout(MEMORY_TIMEOUT.min(left), acquiring).await {
-            Ok(Ok(reserved)) => Ok(reserved),
-            _ => Err(exhausted()),
-        }
+        let acquired = tokio::time::timeout(MEMORY_TIMEOUT.min(left), acquiring).await;
+        acquired.map_err(|_| exhausted())
     }
 }
 
 fn exhausted() -> Error {
-    refusal(
-        Status::Overloaded,
-        "the memory of this interface is exhausted, or this address has used its \
-                 share",
-    )
-}
-
-impl Pool {
-    fn new(total: usize, outer: &[Arc<Semaphore>]) -> Self {
-        let own = [Arc::new(Semaphore::new(total))];
-        Self {
-            units: [&own, outer].concat().into(),
-            total,
-        }
-    }
-
-    fn used(&self) -> usize {
-        self.total - self.units[0].available_permits()
-    }
-
-    fn try_acquire(&self, count: usize) -> Option<Reserved> {
-        let count = u32::try_from(count).ok()?;
-        let take = |units: &Arc<Semaphore>| units.clone().try_acquire_many_owned(count).ok();
-        self.units
-            .iter()
-            .map(take)
-            .collect::<Option<_>>()
-            .map(Reserved)
-    }
-
-    async fn acquire(&self, bytes: usize) -> Result<Reserved, AcquireError> {
-        let count = bytes.div_ceil(UNIT).min(self.total);
-        let count = u32::try_from(count).unwrap_or(u32::MAX);
-        let mut permits = Vec::with_capacity(self.units.len());
-        for units in self.units.iter() {
-            permits.push(units.clone().acquire_many_owned(count).await?);
-        }
-        Ok(Reserved(permits))
-    }
+    let message = "the memory of this interface is exhausted, or this client has used its share";
+    refusal(Status::Overloaded, message)
 }
 
 impl Reserved {
+    fn of(part: Part) -> Self {
+        Self([Some(part), None])
+    }
+
     /// Returns what exceeds this many bytes to the budget.
     pub fn shrink(&mut self, bytes: usize) {
-        for permits in &mut self.0 {
-            let surplus = permits.num_permits().saturating_sub(bytes.div_ceil(UNIT));
-            drop(permits.split(surplus));
+        for part in self.0.iter_mut().flatten() {
+            part.shrink(bytes.div_ceil(UNIT));
         }
     }
 
@@ -297,13 +283,11 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn an_address_gets_half() {
         let budget = Budget::new(4 * 8 * UNIT);
-        let (one, other) = (budget.share(50), budget.share(50));
-        let mut first = one.reserve(8 * UNIT).await.expect("it is free");
+        let (one, other) = (budget.share(1, 50), budget.share(2, 50));
+        let first = one.reserve(8 * UNIT).await.expect("it is free");
         assert!(one.reserve(1).await.is_err());
         let second = other.reserve(8 * UNIT).await.expect("half is free");
-        assert!(budget.share(50).reserve(1).await.is_err());
-        first.shrink(3 * UNIT);
-        assert!(one.reserve(1).await.is_ok() && budget.share(50).reserve(1).await.is_ok());
+        assert!(budget.share(3, 50).reserve(1).await.is_err());
         drop((first, second));
         assert!(budget.reserve(8 * UNIT).await.is_ok());
     }

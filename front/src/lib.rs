@@ -18,6 +18,7 @@ mod link;
 mod listener;
 #[cfg(feature = "listener")]
 mod metrics;
+mod pool;
 #[cfg(feature = "listener")]
 mod pulse;
 mod refusal;

@@ -9,6 +9,7 @@ mod cursor;
 mod deadline;
 mod json;
 mod keyspace_id;
+mod line;
 mod metrics;
 mod problem;
 mod receipt;

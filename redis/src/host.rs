@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use dunlin_client::{Client, Error};
-use dunlin_front::Boxed;
+use dunlin_front::{Boxed, Budget};
 use dunlin_protocol::Rights;
 
 /// The defaults describe a connection that is open to everybody, and that nobody observes.
@@ -36,6 +36,11 @@ pub(crate) trait Host: Send + Sync {
 
     fn address(&self) -> Option<IpAddr> {
         None
+    }
+
+    /// Counts the connection for a tenant, and returns its memory if it has a share of its own.
+    fn enter(&self, _tenant: &str) -> Result<Option<Budget>, Error> {
+        Ok(None)
     }
 
     /// An idle connection may lose its slot to a new one.

@@ -6,7 +6,8 @@ use std::sync::{Arc, OnceLock};
 
 use dunlin_client::{Client, Error, boxed};
 use dunlin_front::{
-    Boxed, Busy, Certified, Cluster, Connection, Front, Handler, Listener, Protocol, Settings, Slot,
+    Boxed, Budget, Busy, Certified, Cluster, Connection, Front, Handler, Listener, Protocol,
+    Settings, Slot,
 };
 use dunlin_protocol::Rights;
 use prometheus_client::metrics::counter::Counter;
@@ -161,6 +162,10 @@ impl Host for Accepted {
 
     fn address(&self) -> Option<IpAddr> {
         Some(self.slot.remote)
+    }
+
+    fn enter(&self, tenant: &str) -> Result<Option<Budget>, Error> {
+        self.slot.enter(tenant).map(Some)
     }
 
     fn set_busy(&mut self, is_busy: bool) {

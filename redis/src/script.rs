@@ -11,11 +11,12 @@ use crate::resp::Reply;
 /// An interpreter with a cache of scripts.
 pub(crate) trait Scripts: Send + Sync {
     /// Caches a script, and returns its name.
-    fn remember(&self, source: &[u8]) -> Result<String, Reply>;
+    fn remember(&self, owner: String, source: &[u8]) -> Result<String, Reply>;
 
     fn find(&self, name: &[u8]) -> Option<Bytes>;
 
-    fn forget_all(&self);
+    /// Forgets the scripts of an owner, or all.
+    fn forget(&self, owner: Option<&str>);
 
     /// Fails if the script does not compile.
     fn check(&self, owner: String, source: Bytes) -> Boxed<'_, Result<(), Reply>>;

@@ -1,39 +1,46 @@
-//! `ConnectionLimits`: how many connections there may be, in total and from one address, and their
-//! memory.
+//! `ConnectionLimits`: how many connections there may be, and their memory.
+//!
+//! A connection counts for its address until it shows a credential, and then for that tenant at
+//! that address. So the tenants behind one load balancer do not share a limit.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use dunlin_client::Status;
 use tokio::sync::Notify;
 
 use crate::budget::Budget;
 use crate::metrics::Metrics;
 use crate::pulse::Pulse;
+use crate::refusal::{Error, refusal};
 use crate::settings::Settings;
 
-/// The connections of each address. If there are too many, the one that has been idle longest makes
-/// way for a new one. Those that have a watch do not count: the budget limits watches.
+/// How much a tenant may have of the memory that the others leave.
+const TENANT_PERCENT: usize = 75;
+/// A tenant leaves one in so many of the connections that others do not use.
+const HEADROOM: usize = 16;
+
+/// The connections. If there are too many, an idle one makes way for a new one.
+/// Those that have a watch do not count: the budget limits watches.
 #[derive(Clone, Debug)]
 pub(crate) struct ConnectionLimits {
-    taken: Arc<Mutex<BTreeMap<IpAddr, Taken>>>,
+    taken: Arc<Mutex<Vec<Connection>>>,
     budget: Budget,
     total: usize,
     per_address: usize,
-    /// How much of the memory one address may have.
+    /// How much of the memory one address may have without credentials.
     percent: usize,
     metrics: Metrics,
 }
 
-/// What the clients of one address have.
 #[derive(Debug)]
-struct Taken {
-    connections: Vec<Connection>,
-    budget: Budget,
-}
-
-#[derive(Clone, Debug)]
 struct Connection {
+    address: IpAddr,
+    /// The owner of the budget of its last request.
+    owner: Arc<AtomicU64>,
     pulse: Pulse,
     lost: Arc<Notify>,
 }
@@ -43,9 +50,10 @@ struct Connection {
 pub struct Slot {
     limits: ConnectionLimits,
     address: IpAddr,
+    owner: Arc<AtomicU64>,
     /// The whole address of the client.
     pub remote: IpAddr,
-    /// The memory that all connections of the address share.
+    /// The memory that the address's clients without credentials share.
     pub budget: Budget,
     /// Tracks the requests of the connection. While it has none, it can lose the slot.
     pub pulse: Pulse,
@@ -66,65 +74,98 @@ impl ConnectionLimits {
         }
     }
 
+    fn taken(&self) -> MutexGuard<'_, Vec<Connection>> {
+        self.taken.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Returns a slot, or `None` if there are too many connections and none is idle.
     pub(crate) fn take(&self, remote: IpAddr) -> Option<Slot> {
         let address = network_of(remote);
-        let mut taken = self.taken.lock().unwrap_or_else(PoisonError::into_inner);
-        if is_full(taken.get(&address).into_iter(), self.per_address)
-            && !close_idle(&mut taken, Some(address))
+        let (budget, mut taken) = (self.budget.share(address, self.percent), self.taken());
+        if !make_room(&mut taken, self.per_address, |it| it.is_of(&budget))
+            || !make_room(&mut taken, self.total, |_| true)
         {
             self.metrics.refused.inc();
             return None;
         }
-        if is_full(taken.values(), self.total) && !close_idle(&mut taken, None) {
-            self.metrics.refused.inc();
-            return None;
-        }
         self.metrics.connections.inc();
-        let own = taken.entry(address).or_insert_with(|| Taken {
-            connections: Vec::new(),
-            budget: self.budget.share(self.percent),
-        });
         let (pulse, lost) = (Pulse::new(), Arc::new(Notify::new()));
-        own.connections.push(Connection {
+        let owner = Arc::new(AtomicU64::new(budget.owner()));
+        taken.push(Connection {
+            address,
+            owner: owner.clone(),
             pulse: pulse.clone(),
             lost: lost.clone(),
         });
         Some(Slot {
             limits: self.clone(),
             address,
+            owner,
             remote,
-            budget: own.budget.clone(),
+            budget,
             pulse,
             lost,
         })
     }
 }
 
-/// Whether these addresses have `limit` connections without a watch.
-fn is_full<'a>(addresses: impl Iterator<Item = &'a Taken> + Clone, limit: usize) -> bool {
-    let all: usize = addresses.clone().map(|own| own.connections.len()).sum();
-    let connections = addresses.flat_map(|own| &own.connections);
-    all >= limit && connections.filter(|one| !one.pulse.has_endless()).count() >= limit
+impl Slot {
+    /// Counts the connection for the tenant with this verified token or name, and returns that
+    /// tenant's memory. Fails if it has too many connections.
+    pub fn enter(&self, tenant: &str) -> Result<Budget, Error> {
+        let limits = &self.limits;
+        let budget = limits.budget.share(tenant, TENANT_PERCENT);
+        if self.owner.load(Relaxed) != budget.owner() {
+            let mut taken = limits.taken();
+            let is_kept = |it: &&Connection| {
+                !it.is_of(&budget) && it.pulse.idle_since().is_none() && !it.pulse.has_endless()
+            };
+            let left = limits
+                .total
+                .saturating_sub(taken.iter().filter(is_kept).count());
+            let most = (left - left / HEADROOM).max(1);
+            let is_beside = |it: &Connection| it.address == self.address && it.is_of(&budget);
+            if !make_room(&mut taken, limits.per_address, is_beside)
+                || !make_room(&mut taken, most, |it| it.is_of(&budget))
+            {
+                limits.metrics.refused.inc();
+                let message = "this token or certificate has too many busy connections";
+                return Err(refusal(Status::Overloaded, message));
+            }
+            self.owner.store(budget.owner(), Relaxed);
+        }
+        Ok(budget)
+    }
 }
 
-/// Closes the connection that has been idle longest, of this address or of all. Returns `false` if
-/// none is idle.
-fn close_idle(taken: &mut BTreeMap<IpAddr, Taken>, address: Option<IpAddr>) -> bool {
-    let addresses = taken
-        .iter()
-        .filter(|(own, _)| address.is_none_or(|address| address == **own));
-    let connections = addresses.flat_map(|(address, own)| {
-        let numbered = own.connections.iter().enumerate();
-        numbered.filter_map(move |(at, one)| Some((one.pulse.idle_since()?, *address, at)))
-    });
-    let Some((_, address, at)) = connections.min() else {
-        return false;
-    };
-    if let Some(own) = taken.get_mut(&address) {
-        own.connections.remove(at).lost.notify_one();
+impl Connection {
+    fn is_of(&self, budget: &Budget) -> bool {
+        self.owner.load(Relaxed) == budget.owner()
     }
-    true
+}
+
+/// If `limit` connections count, closes the one that has been idle longest, of the owner who has
+/// most. Returns `false` if none is idle.
+fn make_room(
+    taken: &mut Vec<Connection>,
+    limit: usize,
+    counts: impl Fn(&Connection) -> bool,
+) -> bool {
+    let counted = taken.iter().enumerate();
+    let counted = counted.filter(|(_, it)| counts(it) && !it.pulse.has_endless());
+    if taken.len() < limit || counted.clone().count() < limit {
+        return true;
+    }
+    let mut owned = BTreeMap::<u64, usize>::new();
+    for (_, it) in counted.clone() {
+        *owned.entry(it.owner.load(Relaxed)).or_default() += 1;
+    }
+    let rank = |it: &Connection| Reverse(owned.get(&it.owner.load(Relaxed)));
+    let idle = counted.filter_map(|(at, it)| Some((rank(it), it.pulse.idle_since()?, at)));
+    let closed = idle
+        .min()
+        .map(|(_, _, at)| taken.remove(at).lost.notify_one());
+    closed.is_some()
 }
 
 /// Returns the address, or the /64 network of an IPv6 address, because one machine has all of it.
@@ -138,15 +179,7 @@ fn network_of(address: IpAddr) -> IpAddr {
 impl Drop for Slot {
     fn drop(&mut self) {
         self.limits.metrics.connections.dec();
-        let taken = &self.limits.taken;
-        let mut taken = taken.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(own) = taken.get_mut(&self.address) {
-            own.connections
-                .retain(|one| !Arc::ptr_eq(&one.lost, &self.lost));
-            if own.connections.is_empty() {
-                taken.remove(&self.address);
-            }
-        }
+        (self.limits.taken()).retain(|it| !Arc::ptr_eq(&it.lost, &self.lost));
     }
 }
 
@@ -197,6 +230,47 @@ pub(super) mod tests {
             let _first = half().await.expect("it is free");
             assert_eq!(half().await.is_ok(), gets_all);
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_tenant_leaves_connections_and_memory_to_others_at_its_address() {
+        for (per_address, expected) in [(16, 16), (32, 30)] {
+            let limits = limits(&Settings {
+                max_connections: 32,
+                max_connections_per_address: per_address,
+                ..Settings::new(([127, 0, 0, 1], 0).into())
+            });
+            let enter = |tenant| {
+                let slot = limits.take([192, 0, 2, 1].into())?;
+                Some((slot.pulse.begin(), slot.enter(tenant).ok()?, slot))
+            };
+            let noisy = Vec::from_iter(std::iter::from_fn(|| enter("noisy")));
+            assert_eq!(noisy.len(), expected);
+            let _all = noisy[0].1.reserve_for_transfer(usize::MAX / 2).await;
+            assert!(noisy[1].1.reserve_for_transfer(1).await.is_err());
+            let (_busy, quiet, _slot) = enter("quiet").expect("it has a limit of its own");
+            assert!(quiet.reserve_for_transfer(5 << 20).await.is_ok());
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_tenant_with_most_connections_loses_an_idle_one() {
+        let limits = limits(&Settings {
+            max_connections: 8,
+            ..Settings::new(([127, 0, 0, 1], 0).into())
+        });
+        let enter = |tenant| {
+            let slot = limits.take([192, 0, 2, 1].into()).expect("all are idle");
+            slot.enter(tenant).map(|_| slot).expect("all are idle")
+        };
+        let quiet = enter("quiet");
+        let _noisy = Vec::from_iter((0..20).map(|_| enter("noisy")));
+        assert!(
+            limits
+                .taken()
+                .iter()
+                .any(|it| Arc::ptr_eq(&it.lost, &quiet.lost))
+        );
     }
 
     #[tokio::test]

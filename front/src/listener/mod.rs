@@ -93,7 +93,7 @@ impl Listener {
         if protocol.is_eager || !settings.is_open {
             link.demand();
         }
-        let budget = Budget::new(settings.memory).with_watches(settings.max_watches);
+        let budget = Budget::with_watches(settings.memory, settings.max_watches);
         let front = Front {
             metrics: Metrics::new(protocol.name, budget.clone(), cluster.metrics.clone()),
             tokens: TokenCache::new(link.clone()),

@@ -67,7 +67,7 @@ impl BodyError {
     }
 }
 
-/// Reads a short body as a whole. The bytes keep their part of the budget while anybody has them.
+/// Reads a short body as a whole. Returns it with its part of the budget.
 ///
 /// If the client announces a body that is too large, this fails before the client sends any of it.
 pub async fn receive(
@@ -76,7 +76,7 @@ pub async fn receive(
     max_len: usize,
     budget: &Budget,
     stall_timeout: Duration,
-) -> Result<Bytes, BodyError> {
+) -> Result<(Bytes, Reserved), BodyError> {
     let too_large = |len| BodyError::TooLarge { len, max_len };
     let announced = announced_len(headers);
     if let Some(len) = announced.filter(|len| *len > max_len as u64) {
@@ -85,7 +85,13 @@ pub async fn receive(
     let expected = announced.map_or(max_len, |len| len as usize);
     // The headers stay in memory until the body is there.
     let head_len: usize = headers.iter().map(|(_, value)| value.len()).sum();
-    let reserved = budget.reserve(expected + head_len).await?;
+    // A long body borrows nothing, so that its request can do that later.
+    let mut reserved = match expected + head_len {
+        len if len > 4 * Budget::LITTLE && announced.is_some() => {
+            budget.reserve_for_transfer(len).await?
+        }
+        len => budget.reserve(len).await?,
+    };
     let mut bytes = BytesMut::with_capacity(announced.map_or(0, |_| expected));
     let (mut end, mut goal) = (Instant::now() + stall_timeout, PIECE);
     loop {
@@ -93,7 +99,8 @@ pub async fn receive(
             return Err(BodyError::Stalled);
         };
         let Some(frame) = frame else {
-            return Ok(reserved.hold(bytes.freeze()));
+            reserved.shrink(bytes.len() + head_len);
+            return Ok((bytes.freeze(), reserved));
         };
         // Trailers have no meaning here.
         let data = frame

@@ -43,7 +43,7 @@ const GRACE: Duration = Duration::from_secs(1);
 const FAREWELL: Duration = Duration::from_millis(200);
 const KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
 
-/// Answers a request from an address. Its extensions have the address's [`Budget`](crate::Budget),
+/// Answers a request from an address. Its extensions have an `Arc` of the [`Slot`](crate::Slot),
 /// [`Closing`], and [`Certified`](crate::Certified) if the client has shown a certificate.
 pub type Respond =
     Arc<dyn Fn(axum::extract::Request, IpAddr) -> Boxed<'static, Response> + Send + Sync>;
@@ -115,6 +115,7 @@ async fn talk(connection: Connection, respond: &Respond, settings: &Settings) {
         slot,
         mut outdated,
     } = connection;
+    let slot = Arc::new(slot);
     let pulse = &slot.pulse;
     let has_asked = AtomicBool::new(false);
     let closing = watch::Sender::new(false);
@@ -126,7 +127,7 @@ async fn talk(connection: Connection, respond: &Respond, settings: &Settings) {
         if let Some(certified) = &certified {
             request.extensions_mut().insert(certified.clone());
         }
-        request.extensions_mut().insert(slot.budget.clone());
+        request.extensions_mut().insert(slot.clone());
         request
             .extensions_mut()
             .insert(Closing(closing.subscribe()));
@@ -157,6 +158,7 @@ async fn talk(connection: Connection, respond: &Respond, settings: &Settings) {
     http.http1().max_buf_size(MAX_HEADER_BYTES);
     http.http2()
         .max_header_list_size(MAX_HEADER_BYTES as u32)
+        .max_send_buf_size(64 << 10)
         .max_concurrent_streams(MAX_STREAMS);
     let mut connection = pin!(http.serve_connection(TokioIo::new(stream), service));
     let mut is_outdated = false;

@@ -4,14 +4,14 @@
 //! its keyspace: [`App::keyspace`](super::App::keyspace). Its [`Pass`] repeats
 //! the check while it is in flight.
 
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 
 use axum::extract::Request;
 use axum::http::header::AUTHORIZATION;
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, StatusCode};
 use dunlin_client::Status;
-use dunlin_front::{Certified, Credential, Deadline, Pass, TokenCache, web};
+use dunlin_front::{Certified, Credential, Deadline, Pass, Slot, TokenCache, web};
 use dunlin_protocol::Rights;
 
 use crate::problem::Problem;
@@ -47,9 +47,12 @@ impl Access {
     }
 }
 
-/// Finds out the rights of a client for the handlers. Refuses clients that the cluster does not
-/// know.
+/// Finds out the rights and the budget of a client for the handlers. Refuses clients that the
+/// cluster does not know.
 pub(super) async fn check(access: &Access, request: &mut Request) -> Result<(), Problem> {
+    let slot = request.extensions_mut().remove::<Arc<Slot>>();
+    let slot = slot.expect("the connection adds it");
+    let mut budget = slot.budget.clone();
     let rights = match access {
         Access::Open => {
             web::check_host(request.uri(), request.headers(), |_| false)
@@ -66,17 +69,18 @@ pub(super) async fn check(access: &Access, request: &mut Request) -> Result<(), 
                     Some(deadline) => deadline.bound(tokens.rights_of(token)).await??,
                     None => tokens.rights_of(token).await?,
                 };
+                let unknown = || stranger("there is no such token, or it has expired");
+                let rights = rights.ok_or_else(unknown)?;
+                budget = slot.enter(token)?;
                 let pass = Pass::new(Credential::Token(tokens.clone(), token.to_owned()));
                 request.extensions_mut().insert(pass);
-                rights.ok_or_else(|| stranger("there is no such token, or it has expired"))?
+                rights
             }
             None => {
-                let shown = request
-                    .extensions()
-                    .get()
-                    .cloned()
-                    .map(Credential::Certificate);
+                let shown = request.extensions().get::<Certified>().cloned();
                 let shown = shown.ok_or_else(|| stranger("the request has neither"))?;
+                budget = slot.enter(&shown.name)?;
+                let shown = Credential::Certificate(shown);
                 let rights = shown.rights()?;
                 request.extensions_mut().insert(Pass::new(shown));
                 rights
@@ -84,6 +88,7 @@ pub(super) async fn check(access: &Access, request: &mut Request) -> Result<(), 
         },
     };
     request.extensions_mut().insert(rights);
+    request.extensions_mut().insert(budget);
     Ok(())
 }
 

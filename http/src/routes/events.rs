@@ -7,7 +7,6 @@ use std::io;
 use std::time::Duration;
 
 use axum::body::Body;
-use bytes::Bytes;
 use dunlin_client::boxed;
 use dunlin_client::{ChangeToken, Status, Watch, WatchEvent};
 use dunlin_front::{Budget, Closing, Pass, Reserved};
@@ -17,9 +16,10 @@ use tokio::sync::mpsc::{self, Permit, Sender};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::App;
-use super::lines::Queue;
+use super::lines::body_of;
 use super::scan::Entry;
 use crate::json;
+use crate::line::Line;
 use crate::problem::{Problem, json_line};
 
 /// Longest silence of a stream. Proxies give up after a minute, and some after half of one.
@@ -28,13 +28,13 @@ const HEARTBEAT: Duration = Duration::from_secs(15);
 const CHECK_PERIOD: Duration = Duration::from_secs(2);
 /// A client that takes no event for this long is slow, and the pages that wait for it count in the
 /// budget.
-const SLOW_AFTER: Duration = Duration::from_secs(1);
+const SLOW_AFTER: Duration = Duration::from_millis(250);
 /// Memory for the page of one node: 128 KiB, and the value that fills it.
 const PAGE_MEMORY: usize = (128 << 10) + WHOLE_LEN;
-/// Pages that are reserved at most. More would not fit into the share of one address.
+/// Pages that are reserved at most. More would not fit into the share of one client.
 const MOST_PAGES: usize = 64;
 
-type Out = Sender<io::Result<Bytes>>;
+type Out = Sender<io::Result<Line>>;
 
 /// What a request says about its stream.
 pub(super) struct Terms {
@@ -92,7 +92,7 @@ impl Events {
         let (mut closing, duration) = (self.closing.clone(), self.terms.duration);
         let began = event("ready", Some(watch.token()), &Progress::default());
         // The queue is empty.
-        let _ = out.try_send(Ok(began));
+        let _ = out.try_send(Ok(began.into()));
         tokio::spawn(boxed(async move {
             let _place = place;
             let ended = tokio::select! {
@@ -105,10 +105,10 @@ impl Events {
             };
             if let Err(problem) = ended {
                 // The connection ends if the client stalls.
-                let _ = out.send(Ok(event("failure", None, &problem))).await;
+                let _ = out.send(Ok(event("failure", None, &problem).into())).await;
             }
         }));
-        Body::from_stream(Queue(queue))
+        body_of(queue)
     }
 
     /// Sends events and heartbeats until the stream ends.
@@ -119,7 +119,7 @@ impl Events {
         let beat_text = match self.terms.heartbeat {
             // A browser hides comments from its scripts.
             Some(_) => event("heartbeat", None, &Progress::default()),
-            None => Bytes::from_static(b":\n\n"),
+            None => b":\n\n".to_vec(),
         };
         let (mut changes, mut beat) = (0, Instant::now() + heartbeat);
         while Some(changes) != self.terms.limit {
@@ -144,7 +144,7 @@ impl Events {
                     self.text_of(next, watch.token())
                 }
                 Some(None) => break,
-                None => (Instant::now() >= beat).then(|| beat_text.clone()),
+                None => (Instant::now() >= beat).then(|| beat_text.clone().into()),
             };
             if let Some(text) = text {
                 room.send(Ok(text));
@@ -159,7 +159,7 @@ impl Events {
     async fn room<'a>(
         &self,
         out: &'a Out,
-    ) -> Result<Option<Permit<'a, io::Result<Bytes>>>, Problem> {
+    ) -> Result<Option<Permit<'a, io::Result<Line>>>, Problem> {
         if let Ok(room) = timeout(SLOW_AFTER, out.reserve()).await {
             return Ok(room.ok());
         }
@@ -174,10 +174,15 @@ impl Events {
     }
 
     /// Returns the text of an event, or `None` for a kind that HTTP does not have.
-    fn text_of(&self, next: WatchEvent, token: ChangeToken) -> Option<Bytes> {
+    fn text_of(&self, next: WatchEvent, token: ChangeToken) -> Option<Line> {
         let id = Some(token);
-        Some(match next {
-            WatchEvent::Put(entry) => event("put", id, &Entry::of(&entry, self.terms.keys_only)),
+        let text = match next {
+            WatchEvent::Put(entry) => {
+                let keys_only = self.terms.keys_only;
+                let encode =
+                    |it: &[u8]| event("put", id.clone(), &Entry::of(&entry, it, keys_only));
+                return Some(Line::with_value(&entry.value, encode));
+            }
             WatchEvent::Delete { key, version, .. } => {
                 let (key, key_base64) = json::write(key.as_bytes());
                 let deleted = Deleted {
@@ -193,13 +198,14 @@ impl Events {
                 event("progress", id, &Progress { fresh_millis })
             }
             _ => return None,
-        })
+        };
+        Some(text.into())
     }
 }
 
 /// Returns one event. JSON escapes every line end, so no value can end its event or add another.
-fn event(name: &str, id: Option<ChangeToken>, data: &impl Serialize) -> Bytes {
+fn event(name: &str, id: Option<ChangeToken>, data: &impl Serialize) -> Vec<u8> {
     let id = id.map(|id| format!("id: {id}\n")).unwrap_or_default();
     let head = format!("event: {name}\n{id}data: ");
-    [head.as_bytes(), &json_line(data), b"\n"].concat().into()
+    [head.as_bytes(), &json_line(data), b"\n"].concat()
 }

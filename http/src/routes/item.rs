@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize, Serializer};
 use utoipa::ToSchema;
 
 use crate::json::{self, Attribute};
+use crate::line::Line;
 use crate::problem::{Problem, json_line};
 
 /// Maximum size of a value that an item of a request reads.
@@ -193,19 +194,10 @@ fn as_text<S: Serializer>(version: &Stamp, serializer: S) -> Result<S::Ok, S::Er
 }
 
 impl Item {
-    /// Returns how much memory the item and the value that it may bring take.
+    /// Returns how much memory the request and the value that it may bring take.
     pub(super) fn memory(&self) -> usize {
-        let texts = [
-            &self.key,
-            &self.key_base64,
-            &self.value,
-            &self.value_base64,
-            &self.if_value,
-            &self.if_value_base64,
-        ];
-        let own: usize = texts.into_iter().flatten().map(String::len).sum();
         let brings_value = self.op == Some(Op::Get) || self.return_current;
-        size_of::<Write>() + own + if brings_value { VALUE_BYTES } else { 0 }
+        size_of::<Write>() + if brings_value { VALUE_BYTES } else { 0 }
     }
 
     /// Returns the key.
@@ -353,21 +345,21 @@ impl Task {
 
 impl Single {
     /// Returns the status, and the result as JSON.
-    pub(super) async fn carry_out(self, bounds: Bounds) -> (Status, Vec<u8>) {
+    pub(super) async fn carry_out(self, bounds: Bounds) -> (Status, Line) {
         let refusal = Refusal::default();
         let result = match self {
             Self::Get(get) => read(*get, bounds).await,
             Self::Write(write) => {
                 let write = write.consistency(bounds.level).report_refusal(&refusal);
                 let write = bounds.timeout.into_iter().fold(write, Write::timeout);
-                write.await.map(|it| json_line(&ItemResult::of_write(it)))
+                (write.await).map(|it| json_line(&ItemResult::of_write(it)).into())
             }
         };
         match result {
             Ok(line) => (Status::Ok, line),
             Err(error) => (
                 error.status(),
-                json_line(&Problem::of_write(error, &refusal)),
+                json_line(&Problem::of_write(error, &refusal)).into(),
             ),
         }
     }
@@ -382,7 +374,7 @@ pub(super) fn refused(status: Status, message: String) -> Error {
     }
 }
 
-async fn read(get: GetStream, bounds: Bounds) -> Result<Vec<u8>, Error> {
+async fn read(get: GetStream, bounds: Bounds) -> Result<Line, Error> {
     let read = bounds
         .timeout
         .into_iter()
@@ -400,10 +392,12 @@ async fn read(get: GetStream, bounds: Bounds) -> Result<Vec<u8>, Error> {
     let (version, expires_at) = (found.version, found.expires_at);
     let attributes = found.attributes.clone();
     let value = found.into_bytes().await?;
-    Ok(json_line(&ItemResult::of_read(
-        &value,
-        &attributes,
-        version,
-        expires_at,
-    )))
+    Ok(Line::with_value(&value, |value| {
+        json_line(&ItemResult::of_read(
+            value,
+            &attributes,
+            version,
+            expires_at,
+        ))
+    }))
 }

@@ -259,8 +259,9 @@ async fn take_value(
     let len = announced_len(headers);
     let bounded = || budget.until(Deadline::after(plan.timeout));
     if len.is_some_and(|len| len <= SMALL as u64) {
-        let value = receive(headers, body, SMALL, &bounded(), app.stall_timeout).await?;
-        return Ok(client.put(&plan.key, value));
+        let (value, reserved) =
+            receive(headers, body, SMALL, &bounded(), app.stall_timeout).await?;
+        return Ok(client.put(&plan.key, reserved.hold(value)));
     }
     let failure = Failure::default();
     let mut source = Source::new(body, app.stall_timeout, failure.clone());

@@ -22,7 +22,7 @@ use utoipa::ToSchema;
 
 use super::audit;
 use super::openapi::{KeyspacePath, NoKeyspace, NotJson, Refused};
-use super::post::{parse, receive_json};
+use super::post::receive_json;
 use super::{App, json_response};
 use crate::deadline::{change_within, read_within};
 use crate::keyspace_id;
@@ -284,8 +284,10 @@ pub(super) async fn create(
         let settings = if body.is_end_stream() {
             Settings::default()
         } else {
-            let body = receive_json(&app, &budget, &head.headers, body, SETTINGS_LEN).await?;
-            parse(&body).inspect(|_| entry.describe(&body))?
+            let receiving = receive_json(&app, &budget, &head.headers, body, SETTINGS_LEN);
+            let (settings, body, _reserved) = receiving.await?;
+            entry.describe(&body);
+            settings
         };
         let client = app.pinned(&name)?;
         if keyspace_id::wanted().is_some() {
@@ -335,8 +337,9 @@ pub(super) async fn alter(
     let change = async {
         rights.check(&name, Right::Admin)?;
         let limit = check_change(&app, &head)?;
-        let body = receive_json(&app, &budget, &head.headers, body, SETTINGS_LEN).await?;
-        let settings = parse::<Settings>(&body).inspect(|_| entry.describe(&body))?;
+        let receiving = receive_json::<Settings>(&app, &budget, &head.headers, body, SETTINGS_LEN);
+        let (settings, body, _reserved) = receiving.await?;
+        entry.describe(&body);
         let settings = settings.check()?;
         if !settings.is_own() {
             rights.check("*", Right::Admin)?;

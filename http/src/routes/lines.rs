@@ -5,7 +5,7 @@
 
 use std::io;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use axum::body::Body;
@@ -22,6 +22,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
 use super::scan::{Entry, cursor_of};
+use crate::line::Line;
 use crate::problem::{Problem, json_line};
 
 /// The type of a stream.
@@ -50,8 +51,13 @@ struct Summary {
     cursor: Option<String>,
 }
 
-/// The lines that wait to be sent.
-pub(super) struct Queue(pub(super) mpsc::Receiver<io::Result<Bytes>>);
+/// The lines that wait, and the rest of the one that is being sent.
+struct Queue(mpsc::Receiver<io::Result<Line>>, Line);
+
+/// Returns the body that has these lines.
+pub(super) fn body_of(queue: mpsc::Receiver<io::Result<Line>>) -> Body {
+    Body::from_stream(Queue(queue, Line::default()))
+}
 
 /// The line of an error. Its sender learns when the server has taken all of it.
 struct LastLine {
@@ -70,6 +76,7 @@ pub(super) async fn answer(mut lines: Lines, budget: &Budget) -> Result<Response
     let len: usize = first.iter().flatten().map(len).sum();
     // Only a long list has to compete with large values.
     if !lines.pages.is_over() || len > Budget::LITTLE {
+        reserved.shrink(len);
         reserved = budget.reserve_for_transfer(STREAM_BYTES).await?;
     } else {
         reserved.shrink(2 * len);
@@ -85,7 +92,7 @@ pub(super) async fn answer(mut lines: Lines, budget: &Budget) -> Result<Response
         }
     }));
     let kind = HeaderValue::from_static(LINES);
-    Ok(([(CONTENT_TYPE, kind)], Body::from_stream(Queue(queue))).into_response())
+    Ok(([(CONTENT_TYPE, kind)], body_of(queue)).into_response())
 }
 
 impl Lines {
@@ -113,18 +120,19 @@ impl Lines {
         mut self,
         mut page: Option<Vec<dunlin_client::Entry>>,
         mut since: Instant,
-        out: &mpsc::Sender<io::Result<Bytes>>,
+        out: &mpsc::Sender<io::Result<Line>>,
     ) -> Option<()> {
         let mut count = 0;
         while let Some(entries) = page {
             for entry in entries {
-                let line = json_line(&Entry::of(&entry, self.keys_only));
+                let encode = |it: &[u8]| json_line(&Entry::of(&entry, it, self.keys_only));
+                let line = Line::with_value(&entry.value, encode);
                 let room = out.reserve().await.ok()?;
                 if let Err(problem) = self.pass.check() {
                     drop(room);
                     return fail(&problem.into(), out).await;
                 }
-                room.send(Ok(line.into()));
+                room.send(Ok(line));
                 (count, since) = (count + 1, Instant::now());
             }
             page = match self.advance(since).await {
@@ -145,13 +153,13 @@ impl Lines {
 }
 
 /// Sends the line of an error, and then breaks the response off.
-async fn fail(problem: &Problem, out: &mpsc::Sender<io::Result<Bytes>>) -> Option<()> {
+async fn fail(problem: &Problem, out: &mpsc::Sender<io::Result<Line>>) -> Option<()> {
     let (taken, is_taken) = oneshot::channel();
     let line = LastLine {
         bytes: json_line(problem),
         _taken: taken,
     };
-    out.send(Ok(Bytes::from_owner(line))).await.ok()?;
+    out.send(Ok(Bytes::from_owner(line).into())).await.ok()?;
     // With HTTP/2, the reset of a stream discards what waits for the client's window.
     let _ = is_taken.await;
     let failure = io::Error::other(problem.detail().to_owned());
@@ -162,7 +170,15 @@ impl Stream for Queue {
     type Item = io::Result<Bytes>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.0.poll_recv(context)
+        loop {
+            if let Some(piece) = self.1.next() {
+                return Poll::Ready(Some(Ok(piece)));
+            }
+            match ready!(self.0.poll_recv(context)) {
+                Some(Ok(line)) => self.1 = line,
+                end => return Poll::Ready(end.and_then(Result::err).map(Err)),
+            }
+        }
     }
 }
 

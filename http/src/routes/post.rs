@@ -11,8 +11,9 @@ use axum::response::Response;
 use bytes::Bytes;
 use dunlin_client::Refusal;
 use dunlin_front::web::receive;
-use dunlin_front::{Budget, Deadline, Pass};
+use dunlin_front::{Budget, Deadline, Pass, Reserved};
 use dunlin_protocol::{Right, Rights};
+use http_body_util::BodyExt;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use utoipa::ToSchema;
@@ -117,7 +118,7 @@ pub(super) async fn batch(
     let pass = Pass::bind(&head.extensions, &client, Right::Read);
     let bounded = budget.until(deadline);
     let receiving = receive_json(&app, &bounded, &head.headers, body, BATCH_LEN);
-    let batch: Batch = parse(&deadline.suspend(receiving).await?)?;
+    let (batch, _, parsed): (Batch, _, _) = deadline.suspend(receiving).await?;
     if batch.has_writes() {
         rights.check(keyspace, Right::Write)?;
         pass.require(Right::Write);
@@ -141,14 +142,14 @@ pub(super) async fn batch(
             Right::Write,
         );
     }
-    let reserved = budget.until(deadline).reserve(batch.memory()).await?;
+    let reserved = budget.until(deadline).reserve_more(batch.memory()).await?;
     let terms = Terms {
         level,
         op_id,
         has_session: session::Session::of(&head.extensions).is_some(),
         deadline: timeout.map(|_| deadline),
     };
-    batch::answer(client, batch, terms, pass, reserved)
+    batch::answer(client, batch, terms, pass, [parsed, reserved])
 }
 
 /// Writes a key under conditions and limits
@@ -201,8 +202,8 @@ pub(super) async fn write(
     Pass::bind(&head.extensions, &client, Right::Write);
     let bounded = budget.until(deadline);
     let receiving = receive_json(&app, &bounded, &head.headers, body, WRITE_LEN);
-    let item: Item = parse(&deadline.suspend(receiving).await?)?;
-    let _reserved = budget.until(deadline).reserve(item.memory()).await?;
+    let (item, _, _parsed): (Item, _, _) = deadline.suspend(receiving).await?;
+    let reserved = budget.until(deadline).reserve_more(item.memory()).await?;
     let mut write = item.write(op, &client)?.consistency(level);
     if let Some(op_id) = operation_id::of(&head.headers)? {
         if let Some(now) = client.cluster_time() {
@@ -219,24 +220,26 @@ pub(super) async fn write(
             version: written.version.to_string(),
         })
     });
-    Ok(receipt::show(
-        answer.map_err(|error| Problem::of_write(error, &refusal)),
-        receipt,
-        &client,
-    ))
+    let answer = answer.map_err(|error| Problem::of_write(error, &refusal));
+    // The body keeps the memory, because a problem may show the current value.
+    let hold = move |error| {
+        let _ = &reserved;
+        error
+    };
+    Ok(receipt::show(answer, receipt, &client).map(|body| Body::new(body.map_err(hold))))
 }
 
-/// Reads a body that says that it is JSON.
+/// Parses a body that says that it is JSON. Also returns the body, and memory for either.
 ///
 /// Browsers send other types to any host without asking it. So a page of another host could change
 /// keys without this check.
-pub(super) async fn receive_json(
+pub(super) async fn receive_json<T: DeserializeOwned>(
     app: &App,
     budget: &Budget,
     headers: &HeaderMap,
     body: Body,
     max_len: usize,
-) -> Result<Bytes, Problem> {
+) -> Result<(T, Bytes, Reserved), Problem> {
     let kind = headers
         .get(CONTENT_TYPE)
         .and_then(|kind| kind.to_str().ok());
@@ -246,11 +249,9 @@ pub(super) async fn receive_json(
         return Err(Problem::http(StatusCode::UNSUPPORTED_MEDIA_TYPE, message));
     }
     headers::refuse_encoding(headers)?;
-    Ok(receive(headers, body, max_len, budget, app.stall_timeout).await?)
-}
-
-pub(super) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, Problem> {
+    let (body, reserved) = receive(headers, body, max_len, budget, app.stall_timeout).await?;
     let wrong = |error: &dyn std::fmt::Display| Problem::invalid(format!("the JSON: {error}"));
-    let body = dunlin_protocol::forms::decode(body).map_err(|error| wrong(&error))?;
-    serde_json::from_slice(&body).map_err(|error| wrong(&error))
+    let text = dunlin_protocol::forms::decode(&body).map_err(|error| wrong(&error))?;
+    let parsed = serde_json::from_slice(&text).map_err(|error| wrong(&error))?;
+    Ok((parsed, body, reserved))
 }

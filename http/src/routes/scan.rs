@@ -200,7 +200,7 @@ pub(super) async fn list(
     let page = Page {
         entries: entries
             .iter()
-            .map(|entry| Entry::of(entry, keys_only))
+            .map(|entry| Entry::of(entry, &entry.value, keys_only))
             .collect(),
         cursor: cursor_of(&pages),
     };
@@ -215,12 +215,13 @@ pub(super) fn cursor_of(pages: &Pages) -> Option<String> {
 }
 
 impl Entry {
-    pub(super) fn of(entry: &dunlin_client::Entry, keys_only: bool) -> Self {
+    /// Describes an entry, but with this value.
+    pub(super) fn of(entry: &dunlin_client::Entry, value: &[u8], keys_only: bool) -> Self {
         let (key, key_base64) = json::write(entry.key.as_bytes());
         // A list does not bring large values.
         let is_there = !keys_only && entry.has_value();
         let (value, value_base64) = if is_there {
-            json::write(&entry.value)
+            json::write(value)
         } else {
             (None, None)
         };

@@ -372,3 +372,22 @@ fn what_people_type_means_the_same_as_the_clean_form() {
         (&json!("one"), &json!(604_800_000))
     );
 }
+
+#[test]
+fn long_texts_arrive_whole_and_surplus_items_are_only_counted() {
+    let setup = Setup::new();
+    let (mut http, text) = (setup.connect(), "\0€\"".repeat(40_000));
+    http.send("PUT", "/v1/kv/default/a", &[], text.as_bytes())
+        .expect(204);
+    let get = json!({"op": "get", "key": "a"});
+    let batch = post(&mut http, "batch", &json!({"items": [get, get]}));
+    assert!(batch["results"][0]["value"] == text && batch["results"][1]["value"] == text);
+    let lines = [("Accept", "application/x-ndjson")];
+    assert!(http.send("GET", "/v1/kv/default", &lines, b"").json()["value"] == text);
+    let mut items = vec![get; 1_000];
+    items.extend([json!("no item"), json!([])]);
+    let body = json!({ "items": items }).to_string();
+    let refused = http.send("POST", "/v1/kv/default:batch", &[JSON], body.as_bytes());
+    let detail = refused.expect(400).json()["detail"].to_string();
+    assert!(detail.contains("at most 1000 items, not 1002"), "{detail}");
+}

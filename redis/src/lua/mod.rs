@@ -4,10 +4,11 @@
 //! reach. `values.rs` converts between Lua's values and replies.
 
 mod cache;
+mod queue;
 mod sandbox;
 mod values;
 
-use std::sync::{Arc, Mutex, mpsc};
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use dunlin_client::boxed;
@@ -15,14 +16,15 @@ use dunlin_front::Boxed;
 use tokio::sync::oneshot;
 
 use self::cache::Cache;
+use self::queue::Queue;
 use self::sandbox::Sandbox;
 use crate::command::{Context, State};
 use crate::lock;
 use crate::resp::Reply;
 use crate::script::{Call, Scripts};
 
-/// With two, one slow script does not stop all others.
-const THREADS: usize = 2;
+/// One more than an owner may use, so that its scripts do not stop those of others.
+const THREADS: usize = queue::MOST_RUNNING + 1;
 /// Lua nests up to 200 C calls, and some have buffers on the stack.
 const STACK_BYTES: usize = 16 << 20;
 /// How many owners' interpreters a thread keeps.
@@ -34,7 +36,6 @@ type Ran = Result<(State, Reply), Reply>;
 type Work = Box<dyn FnOnce(&mut Sandbox) -> Ran + Send>;
 
 struct Job {
-    owner: String,
     work: Work,
     answer: oneshot::Sender<Ran>,
 }
@@ -44,42 +45,43 @@ pub(crate) struct Interpreters {
     cache: Mutex<Cache>,
     /// The threads start with the first script, and end when this is dropped. The waves of all
     /// connections bound the queue.
-    jobs: Mutex<Option<mpsc::Sender<Job>>>,
+    jobs: Arc<Queue<Job>>,
+}
+
+impl Drop for Interpreters {
+    fn drop(&mut self) {
+        self.jobs.close();
+    }
 }
 
 impl Interpreters {
     async fn submit(&self, owner: String, work: Work) -> Ran {
-        let (answer, answered) = oneshot::channel();
-        {
-            let mut jobs = lock(&self.jobs);
-            if jobs
-                .get_or_insert_with(start_threads)
-                .send(Job {
-                    owner,
-                    work,
-                    answer,
-                })
-                .is_err()
-            {
-                *jobs = None;
+        // Each thread has a reference.
+        for _ in Arc::strong_count(&self.jobs)..=THREADS {
+            let (jobs, thread) = (self.jobs.clone(), std::thread::Builder::new());
+            let thread = thread.name("dunlin-lua".to_owned()).stack_size(STACK_BYTES);
+            if thread.spawn(move || serve(&jobs)).is_err() && Arc::strong_count(&self.jobs) == 1 {
+                return Err(NO_THREAD);
             }
         }
+        let (answer, answered) = oneshot::channel();
+        self.jobs.push(owner, Job { work, answer });
         answered.await.unwrap_or(Err(NO_THREAD))
     }
 }
 
 impl Scripts for Interpreters {
-    fn remember(&self, source: &[u8]) -> Result<String, Reply> {
+    fn remember(&self, owner: String, source: &[u8]) -> Result<String, Reply> {
         check_len(source)?;
-        Ok(lock(&self.cache).insert(source))
+        Ok(lock(&self.cache).insert(owner, source))
     }
 
     fn find(&self, name: &[u8]) -> Option<Bytes> {
         lock(&self.cache).find(name)
     }
 
-    fn forget_all(&self) {
-        *lock(&self.cache) = Cache::default();
+    fn forget(&self, owner: Option<&str>) {
+        lock(&self.cache).flush(owner);
     }
 
     fn check(&self, owner: String, source: Bytes) -> Boxed<'_, Result<(), Reply>> {
@@ -107,29 +109,11 @@ fn check_len(source: &[u8]) -> Result<(), Reply> {
         ))
 }
 
-fn start_threads() -> mpsc::Sender<Job> {
-    let (sender, jobs) = mpsc::channel();
-    let jobs = Arc::new(Mutex::new(jobs));
-    for _ in 0..THREADS {
-        let (jobs, thread) = (jobs.clone(), std::thread::Builder::new());
-        // Without any thread the channel closes, and the next script tries again.
-        let _ = thread
-            .name("dunlin-lua".to_owned())
-            .stack_size(STACK_BYTES)
-            .spawn(move || work(&jobs));
-    }
-    sender
-}
-
-fn work(jobs: &Mutex<mpsc::Receiver<Job>>) {
+fn serve(jobs: &Queue<Job>) {
     // The most recently used one comes first.
     let mut sandboxes: Vec<(String, Sandbox)> = Vec::new();
-    for Job {
-        owner,
-        work,
-        answer,
-    } in std::iter::from_fn(|| lock(jobs).recv().ok())
-    {
+    while let Some((turn, Job { work, answer })) = jobs.pop() {
+        let owner = turn.owner.clone();
         let sandbox = match sandboxes.iter().position(|it| it.0 == owner) {
             Some(at) => Ok(sandboxes.remove(at).1),
             None => Sandbox::new().map_err(Reply::err),

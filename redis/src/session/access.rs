@@ -25,9 +25,8 @@ impl Session {
         if begins_wave {
             self.refresh_rights();
         }
-        if self.rights.is_none()
-            && !matches!(command.form, Form::Control(Auth | Hello | Quit | Reset))
-        {
+        let is_for_strangers = matches!(command.form, Form::Control(Auth | Hello | Quit | Reset));
+        if self.rights.is_none() && !is_for_strangers {
             return Err(match self.chosen.token {
                 Some(_) => {
                     Reply::error("NOAUTH the token was revoked, has expired, or cannot be checked")
@@ -35,12 +34,27 @@ impl Session {
                 None => NO_AUTH,
             });
         }
+        if !is_for_strangers {
+            self.enter()?;
+        }
         if let Some(right) = command.right {
             self.check(right)?;
             if begins_wave {
                 self.refresh_target().await?;
             }
         }
+        Ok(())
+    }
+
+    /// Counts the connection and its memory for its tenant, unless that is done.
+    fn enter(&mut self) -> Result<(), Error> {
+        if !self.chosen.has_entered
+            && !self.host.is_open()
+            && let Some(budget) = self.host.enter(&self.identity())?
+        {
+            (self.socket.budget, self.basis) = (budget, None);
+        }
+        self.chosen.has_entered = true;
         Ok(())
     }
 
@@ -141,7 +155,8 @@ impl Session {
         }
         (self.chosen.consistency, self.basis) = (level, None);
         self.refresh_rights();
-        Ok(())
+        self.chosen.has_entered = false;
+        Ok(self.enter()?)
     }
 
     pub(super) fn level_named(&self, name: &[u8]) -> Result<Option<Consistency>, Reply> {

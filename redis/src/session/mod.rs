@@ -55,6 +55,8 @@ pub(crate) struct Session {
 struct Choices {
     dialect: Dialect,
     token: Option<String>,
+    /// Whether the connection counts for its token or certificate.
+    has_entered: bool,
     database: usize,
     consistency: Option<Consistency>,
     name: Option<Bytes>,
@@ -67,6 +69,7 @@ impl Choices {
         Self {
             dialect: Dialect::Resp2,
             token: None,
+            has_entered: false,
             database: 0,
             consistency: service.config.consistency,
             name: None,

@@ -54,7 +54,7 @@ impl Session {
                 "NOSCRIPT No matching script. Please use EVAL.",
             ))?
         } else {
-            scripts.remember(&words[1])?;
+            scripts.remember(self.identity(), &words[1])?;
             words[1].clone()
         };
         let read_only = Reply::error("ERR Write commands are not allowed from read-only scripts.");
@@ -78,6 +78,7 @@ impl Session {
         lease: &mut Lease,
     ) -> Result<Reply, Reply> {
         let target = self.target();
+        target.client.charge(1).await?;
         Ok(Snapshot::default()
             .apply(&Step::Script(call), target, lease)
             .await?)
@@ -87,8 +88,9 @@ impl Session {
         let scripts = self.scripts()?;
         match (Keyword::of(&words[1]).as_str(), &words[2..]) {
             ("load", [source]) => {
+                self.target().client.charge(1).await?;
                 scripts.check(self.identity(), source.clone()).await?;
-                scripts.remember(source).map(Reply::text)
+                scripts.remember(self.identity(), source).map(Reply::text)
             }
             ("exists", names @ [_, ..]) => Ok(Reply::Array(
                 names
@@ -99,7 +101,8 @@ impl Session {
             ("flush", mode) => {
                 check_flush_mode(mode)?;
                 self.check(Right::Admin)?;
-                scripts.forget_all();
+                let is_root = self.rights.as_ref().is_some_and(|it| it.are_all());
+                scripts.forget((!is_root).then(|| self.identity()).as_deref());
                 Ok(Reply::OK)
             }
             _ => Err(unknown_subcommand(words)),

@@ -46,6 +46,14 @@ impl Step {
         }
     }
 
+    /// Returns the number of commands.
+    pub(super) fn count(&self) -> usize {
+        match self {
+            Self::Transaction(steps, _) => steps.len().max(1),
+            _ => 1,
+        }
+    }
+
     /// Returns the kind of a sequence that this step continues.
     pub(super) fn kind_after(&self, earlier: Kind) -> Kind {
         match (earlier, self) {

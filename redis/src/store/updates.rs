@@ -87,7 +87,11 @@ impl Updates {
             if is_shared {
                 Mark::RedisUpdateShared.meet();
             }
-            let mut ended = update(&place.1, &waiters).await.map(Vec::into_iter);
+            let shared = async {
+                waiters[0].target.client.charge(waiters.len() - 1).await?;
+                update(&place.1, &waiters).await
+            };
+            let mut ended = shared.await.map(Vec::into_iter);
             for waiter in waiters {
                 let own = match &mut ended {
                     Ok(all) => Ok(all.next().expect("each waiter has replies")),

@@ -110,6 +110,13 @@ impl Wave {
 
     /// Carries out all writes, and the reads that fit into batches.
     pub(crate) async fn run(&mut self, target: &Target, updates: &Arc<Updates>) {
+        // The request of a group counts only one of its commands towards the quota.
+        let steps = self.groups.iter().flat_map(|it| it.steps.as_slice());
+        let merged = steps.map(Step::count).sum::<usize>() - self.groups.len();
+        if let Err(error) = target.client.charge(merged).await {
+            let groups = self.groups.iter_mut();
+            return groups.for_each(|it| it.progress = failed(error.clone()));
+        }
         // The client batches single requests across connections.
         if let [group] = &mut self.groups[..] {
             return group.run(target, updates).await;

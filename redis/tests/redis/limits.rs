@@ -126,3 +126,20 @@ fn a_client_that_never_reads_holds_bounded_memory_for_a_bounded_time() {
         Ok(())
     });
 }
+
+#[test]
+fn commands_that_share_a_request_each_count_towards_the_quota() {
+    simulate(1, async |net, client| {
+        let quota = [dunlin_client::Setting::MaxRequests(50)];
+        client.alter_keyspace("default", &quota).await?;
+        let mut caller = connect(&client, |_| ());
+        for (before, after) in [("", ""), ("MULTI\n", "EXEC")] {
+            let began = net.elapsed();
+            let pipeline = format!("{before}{}{after}", "INCR k\n".repeat(200));
+            let replies = caller.pipeline(pipeline.trim()).await?;
+            assert!(replies.iter().all(|it| !it.starts_with('-')), "{replies:?}");
+            assert!((2..6).contains(&(net.elapsed() - began).as_secs()));
+        }
+        Ok(())
+    });
+}

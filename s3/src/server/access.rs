@@ -18,6 +18,8 @@ use crate::wire::signature::{Chain, Signature, UNSIGNED};
 pub const OPEN_ACCESS_KEY: &str = "dunlin";
 /// The secret key of [`OPEN_ACCESS_KEY`].
 pub const OPEN_SECRET_KEY: &str = "dunlin-secret";
+/// The name of a caller without credentials.
+pub(super) const ANONYMOUS: &str = "anonymous";
 
 impl Server {
     pub(super) async fn authenticate(&self, head: &Head) -> Result<(Caller, Signing)> {
@@ -105,7 +107,7 @@ impl Server {
             return Err(Code::AccessDenied.because("web pages may not write without keys"));
         }
         Ok(Caller {
-            name: "anonymous".to_owned(),
+            name: ANONYMOUS.to_owned(),
             rights: Rights::all(),
             pass: Pass::default(),
         })

@@ -13,7 +13,7 @@ use axum::http::{HeaderValue, Method, Version};
 use axum::response::Response;
 use dunlin_client::{Consistency, boxed};
 use dunlin_front::web::{self, Failure, Source};
-use dunlin_front::{Cluster, Front, Listener, Protocol, Settings};
+use dunlin_front::{Cluster, Front, Listener, Protocol, Settings, Slot};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 
@@ -23,6 +23,7 @@ use crate::wire::head::Head;
 use crate::wire::operation::Operation;
 use crate::wire::xml::Xml;
 
+use access::ANONYMOUS;
 pub use access::{OPEN_ACCESS_KEY, OPEN_SECRET_KEY};
 
 const S3: Protocol = Protocol::new("S3", web::FULL, needs_tls)
@@ -89,7 +90,7 @@ impl Server {
             .await
             .unwrap_or_else(|error| {
                 tracing::debug!(id, call, %remote, error = error.to_string(), "an S3 request failed");
-let mut response = of_error(&error, Some(id));
+                let mut response = of_error(&error, Some(id));
                 // It is unclear whether the body still follows.
                 if awaits_continue {
                     response
@@ -114,13 +115,17 @@ let mut response = of_error(&error, Some(id));
         let (mut http, body) = request.into_parts();
         web::check_fields(&http.headers)
             .map_err(|why| Code::RequestHeaderSectionTooLarge.because(why))?;
-        let budget = http.extensions.remove().expect("the connection adds it");
+        let slot: Arc<Slot> = http.extensions.remove().expect("the connection adds it");
         let mut head = Head::parse(http, self.options.domain.as_deref())?;
         // A form has its signature in the body, so it would count as unsigned.
         if head.http.method == Method::POST && head.key.is_empty() && head.query.is_empty() {
             return Err(Error::unsupported("browser forms: use a presigned PUT"));
         }
         let (caller, signing) = self.authenticate(&head).await?;
+        let budget = match &*caller.name {
+            ANONYMOUS => slot.budget.clone(),
+            tenant => slot.enter(tenant)?,
+        };
         head.hoist_parameters()?;
         let operation = Operation::of(&head)?;
         *name = operation.name();

@@ -15,7 +15,8 @@ use dunlin_client::boxed;
 use dunlin_client::{Client, Consistency, OpId, Status};
 use dunlin_front::{Deadline, Pass, Reserved};
 use http_body_util::channel::Channel;
-use serde::Deserialize;
+use serde::de::{Error as _, IgnoredAny, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer};
 use utoipa::ToSchema;
 
 use self::run::Run;
@@ -39,7 +40,35 @@ const ID_STEP: u128 = 0x9e37_79b9_7f4b;
 pub(super) struct Batch {
     /// At most 1,000 items.
     #[schema(max_items = 1000)]
+    #[serde(deserialize_with = "read_items")]
     items: Vec<Item>,
+}
+
+/// Reads no more items than a batch may have. An item takes a hundred times the memory of `{}`.
+fn read_items<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<Item>, D::Error> {
+    struct Items;
+    impl<'de> Visitor<'de> for Items {
+        type Value = Vec<Item>;
+
+        fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            f.write_str("a sequence")
+        }
+
+        fn visit_seq<A: SeqAccess<'de>>(self, mut all: A) -> Result<Vec<Item>, A::Error> {
+            let items = std::iter::from_fn(|| all.next_element().transpose()).take(MAX_ITEMS);
+            let items = items.collect::<Result<Vec<_>, _>>()?;
+            let mut count = items.len();
+            while count >= MAX_ITEMS && all.next_element::<IgnoredAny>()?.is_some() {
+                count += 1;
+            }
+            if count > MAX_ITEMS {
+                let message = format!("a batch has at most {MAX_ITEMS} items, not {count}");
+                return Err(A::Error::custom(message));
+            }
+            Ok(items)
+        }
+    }
+    from.deserialize_seq(Items)
 }
 
 impl Batch {
@@ -47,7 +76,7 @@ impl Batch {
         self.items.iter().any(|item| item.op != Some(Op::Get))
     }
 
-    /// Returns how much memory the values take that are under way at the same time.
+    /// Returns how much memory the requests take that are in flight at the same time.
     pub(super) fn memory(&self) -> usize {
         let all: usize = self.items.iter().map(Item::memory).sum();
         all.min(MAX_IN_FLIGHT * VALUE_BYTES)
@@ -108,7 +137,8 @@ impl BatchItem {
             timeout: None,
             max_len: OWN_VALUE_BYTES,
         };
-        self.0.into_single(client).carry_out(bounds).await
+        let (status, line) = self.0.into_single(client).carry_out(bounds).await;
+        (status, Vec::from_iter(line).concat())
     }
 }
 
@@ -124,15 +154,8 @@ pub(super) fn answer(
     batch: Batch,
     terms: Terms,
     pass: Pass,
-    reserved: Reserved,
+    reserved: [Reserved; 2],
 ) -> Result<Response, Problem> {
-    if batch.items.len() > MAX_ITEMS {
-        let message = format!(
-            "a batch has at most {MAX_ITEMS} items, not {}",
-            batch.items.len()
-        );
-        return Err(Problem::invalid(message));
-    }
     // A mistake in one item is no reason to carry out the others.
     let mut next_ids = BTreeMap::new();
     let tasks = batch.items.into_iter().enumerate().map(|(at, item)| {

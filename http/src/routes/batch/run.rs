@@ -16,6 +16,7 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use super::{MAX_IN_FLIGHT, Terms};
+use crate::line::Line;
 use crate::problem::{Problem, json_line};
 use crate::routes::TIMEOUT;
 use crate::routes::item::{Bounds, ItemResult, Single, Task, VALUE_BYTES, refused};
@@ -24,7 +25,7 @@ use crate::routes::item::{Bounds, ItemResult, Single, Task, VALUE_BYTES, refused
 const FRAME_BYTES: usize = 32 << 10;
 
 /// The result of a single request, and whether it has failed for lack of time.
-type Ended = (Vec<u8>, bool);
+type Ended = (Line, bool);
 
 /// The result of a write that is being retried, and whether it has failed for lack of time.
 type Retry = Pin<Box<dyn Future<Output = (Result<Written, Error>, bool)> + Send>>;
@@ -191,7 +192,7 @@ impl Run {
         }
         let line = match slot {
             Slot::Single { .. } => self.next_single(is_first).await?,
-            _ => Vec::new(),
+            _ => Line::default(),
         };
         let buffer = &mut self.buffer;
         if !is_first {
@@ -203,7 +204,14 @@ impl Run {
                 append(buffer, denial)
             }
             (Slot::Resumed(_), _) => unreachable!("it was awaited"),
-            (Slot::Single { .. }, _) => buffer.extend(line),
+            (Slot::Single { .. }, _) => {
+                for piece in line {
+                    if self.buffer.len() >= FRAME_BYTES {
+                        self.flush().await?;
+                    }
+                    self.buffer.extend_from_slice(&piece);
+                }
+            }
             (Slot::Read(Ok(Some(it))), _) => append(
                 buffer,
                 &ItemResult::of_read(&it.value, &it.attributes, it.version, it.expires_at),
@@ -217,7 +225,7 @@ impl Run {
                 append(buffer, &Problem::from(error))
             }
         }
-        if buffer.len() >= FRAME_BYTES {
+        if self.buffer.len() >= FRAME_BYTES {
             self.flush().await?;
         }
         Ok(())
@@ -235,7 +243,7 @@ impl Run {
     }
 
     /// Waits for the oldest single request.
-    async fn next_single(&mut self, is_first: bool) -> Result<Vec<u8>, SendError> {
+    async fn next_single(&mut self, is_first: bool) -> Result<Line, SendError> {
         self.start_singles();
         let oldest = self.in_flight.pop_front().expect("the item was queued");
         if !is_first && !oldest.is_finished() {
@@ -275,12 +283,12 @@ async fn send(
     timeout: Duration,
 ) -> Ended {
     if let Err(problem) = pass.check().map_err(Problem::from) {
-        return (json_line(&problem), false);
+        return (json_line(&problem).into(), false);
     }
     if timeout.is_zero() {
         let message = "the batch timed out before this item began";
         let problem = Problem::not_sent(Status::ReadTimeout, op_id, message);
-        return (json_line(&problem), true);
+        return (json_line(&problem).into(), true);
     }
     let bounds = Bounds {
         level: terms.level,
