@@ -9,7 +9,7 @@ IN_DOUBT = ("TIMEOUT", "OUTCOME_UNKNOWN")
 def measure(plan: Plan) -> Figures:
     seconds = plan.sizes.seconds
     work = ["bench", "put", "--level", "serial", "--keys", 50_000_000, "--timeout", "250ms"]
-    rows = [row("Offered load", "Successes", "p99, ms", "In doubt"), "|---:|---:|---:|---:|"]
+    rows = [row("Offered load / capacity", "Successes / capacity", "p99, ms", "In doubt"), "|---:|---:|---:|---:|"]
     shares, tails = [], []
     with plan.cluster(keys=0) as (cluster, _):
         for load in LOADS:
