@@ -126,7 +126,16 @@ impl Core {
     pub(crate) fn consult_keepers(self: &Arc<Self>, timeout: Duration) -> Boxed<'_, ()> {
         Box::pin(async move {
             let timeout = (timeout / 2).min(ANSWER_TIMEOUT + 4 * self.distance());
-            let agreed = async { while !self.keepers_agree().await {} };
+            let called = self.ticks.now();
+            let agreed = async {
+                let mut last = self.consulted.lock().await;
+                // A consultation that began after this call answers it, too.
+                if *last <= called {
+                    let began = self.ticks.now();
+                    while !self.keepers_agree().await {}
+                    *last = began;
+                }
+            };
             let _ = tokio::time::timeout(timeout, agreed).await;
         })
     }

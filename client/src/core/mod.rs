@@ -83,6 +83,8 @@ pub(crate) struct Core {
     heard: AtomicU64,
     /// The pool's number of reconnects when the topology was last compared with a node's.
     compared_at: AtomicU64,
+    /// Locked while the keepers are consulted. Holds when that last began.
+    consulted: tokio::sync::Mutex<dunlin_protocol::Tick>,
     /// Locked during a refresh. Holds the number of the last one that found nothing newer.
     fetching: tokio::sync::Mutex<u64>,
     /// The number of refreshes that have begun.
@@ -178,6 +180,7 @@ impl Core {
             names: Mutex::new(Arc::new(names)),
             heard: AtomicU64::new(0),
             compared_at: AtomicU64::new(0),
+            consulted: tokio::sync::Mutex::default(),
             fetching: tokio::sync::Mutex::default(),
             refreshes: AtomicU64::new(0),
             following: AtomicBool::new(false),
