@@ -1,8 +1,8 @@
 //! `Pool`: a limited amount, of which no owner can take all.
 //!
 //! The shares are dynamic thresholds (Choudhury, Hahne 1998): an owner may have its percentage of
-//! what the others leave. So those that want more end up with equal parts, and some is left for the
-//! next one. Each owner waits in a queue of its own.
+//! what the others leave. So those that want more end up with equal parts. A first request may take
+//! all that is free. Each owner waits in its own queue.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -112,7 +112,7 @@ impl Pool {
         (&mut waiting.1).await.expect("the pool keeps its queues")
     }
 
-    /// Serves the queues as far as possible, first that of the owner who has least.
+    /// Serves the queues as far as possible, starting with the owner who has least.
     fn serve(self: &Arc<Self>, mut state: MutexGuard<'_, State>) {
         let mut served = Vec::new();
         loop {

@@ -121,8 +121,8 @@ impl Core {
         })
     }
 
-    /// Asks the keepers for a newer topology, until a majority has none. The word of one node is
-    /// not enough, since it may be cut off. If too few answer in time, their word has to do.
+    /// Asks the keepers for a newer topology, until a majority has none. One node is not enough,
+    /// since it may be partitioned. If too few answer in time, the known topology stands.
     pub(crate) fn consult_keepers(self: &Arc<Self>, timeout: Duration) -> Boxed<'_, ()> {
         Box::pin(async move {
             let timeout = (timeout / 2).min(ANSWER_TIMEOUT + 4 * self.distance());

@@ -420,7 +420,7 @@ impl Core {
 
     /// Returns whether a node has recently served another keyspace. Asks again if that is due.
     pub(crate) fn has_neighbors(&self, keyspace: KeyspaceId) -> bool {
-        // One of them is `system`.
+        // Beside `system`, a single keyspace has no neighbors.
         if self.topology().keyspaces.len() <= 2 {
             return false;
         }

@@ -407,7 +407,7 @@ impl Core {
         let (mut flights, mut has_tried) = (Flights::default(), false);
         let (mut has_sent, mut is_parked) = (false, false);
         loop {
-            // An outage is no overload, but all that waited for its end may cause one.
+            // Requests that waited out an outage queue again, so they cause no overload.
             if is_parked && !has_sent && self.is_connected_to_any(attempts.nodes()) {
                 drop(room);
                 is_parked = false;

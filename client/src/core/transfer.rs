@@ -26,8 +26,8 @@ const NEAR: Duration = Duration::from_millis(1);
 /// its speed, and lost packets cost some more.
 const CHUNK_TRIPS: u32 = 24;
 
-/// Uploads that yield have in flight what this rate, or the higher rate of background work, sends
-/// during a round trip and this time. Near the nodes, that is at least one chunk.
+/// The window of uploads that yield is a bandwidth-delay product: this rate, or the background rate
+/// if higher, times a round trip plus `CHUNK_TIME`. That is at least one chunk.
 const MIN_UPLOAD_RATE: u64 = 64 << 20;
 const CHUNK_TIME: Duration = Duration::from_millis(16);
 

@@ -71,7 +71,7 @@ impl Statuses {
         self.is_alive(node) && self.report_of(node).is_none_or(|it| !it.is_stuck())
     }
 
-    /// Returns whether its disk is not full either.
+    /// Returns whether `node` is working, and its disk is not full.
     pub fn takes_writes(&self, node: NodeId) -> bool {
         self.is_alive(node) && self.report_of(node).is_none_or(|it| it.takes_writes())
     }

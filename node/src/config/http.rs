@@ -31,7 +31,7 @@ pub struct HttpSection {
     )]
     pub max_connections: usize,
     /// Maximum number of connections from one address, from 1. Each token or certificate there has
-    /// this limit to itself, and leaves a sixteenth of `max_connections` to others. Default: 512.
+    /// this limit to itself, but cannot take all of `max_connections`. Default: 512.
     #[serde(
         default = "default_connections_per_address",
         deserialize_with = "field::integer::<_, usize, _>"

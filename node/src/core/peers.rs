@@ -170,7 +170,7 @@ impl Peers {
         self.is_alive(node) && self.notice_of(node).is_none_or(|it| !it.is_stuck)
     }
 
-    /// Whether its disk is not full either.
+    /// Whether a node is working, and its disk is not full.
     pub(crate) fn takes_writes(&self, node: NodeId) -> bool {
         self.is_working(node) && self.notice_of(node).is_none_or(|it| !it.is_full)
     }

@@ -23,7 +23,7 @@ use crate::lock;
 use crate::resp::Reply;
 use crate::script::{Call, Scripts};
 
-/// One more than an owner may use, so that its scripts do not stop those of others.
+/// One more than an owner may use, so that it cannot block other owners.
 const THREADS: usize = queue::MOST_RUNNING + 1;
 /// Lua nests up to 200 C calls, and some have buffers on the stack.
 const STACK_BYTES: usize = 16 << 20;

@@ -70,7 +70,7 @@ async fn watch(
         if look % LOOKS == 0 {
             let statuses = ask_all(common, client).await?;
             let obstacles = Obstacles::of(&topology, |node| statuses.is_working(node)).lasting();
-            // A disk that hangs may come back by itself.
+            // A hung disk may recover.
             let is_blocked = is_blocked(&topology, &moves, &obstacles)
                 && !obstacles.nodes().any(|it| statuses.is_alive(it));
             if is_blocked && was_hopeless {

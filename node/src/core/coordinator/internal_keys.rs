@@ -13,8 +13,8 @@ use dunlin_protocol::{Key, Keyspace, KeyspaceId, PartitionId, PartitionSet, Size
 use super::{Context, Coordinator};
 use crate::core::dispatch::{Owner, Reply, RequestId};
 
-/// A keyspace is near its quota with room for fewer keys than two uploads can have parts. A node
-/// also exempts at most this many internal keys beyond the quota, since any client can write them.
+/// Counting starts this many keys below the quota: the parts of two uploads. It also caps the
+/// exempt internal keys beyond the quota, since any client can write them.
 pub(super) const NEAR: u64 = 20_000;
 /// How long a count may take, and how long one stands in for a newer one.
 const TIMEOUT: Duration = Duration::from_secs(3);

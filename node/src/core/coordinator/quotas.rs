@@ -31,8 +31,7 @@ pub(super) struct Quotas {
     full_at: BTreeMap<KeyspaceId, Tick>,
     /// The requests of this round, including those that were refused.
     demand: BTreeMap<KeyspaceId, u64>,
-    /// For the keyspaces that want more than an equal share of their quota here: by how much the
-    /// shares that other nodes leave unused multiply it.
+    /// The factor by which each busy keyspace may exceed this node's equal share of its quota.
     boosts: BTreeMap<KeyspaceId, f64>,
     /// The writes to full keyspaces that wait for a read of their key.
     pub(super) overwrites: BTreeMap<u64, Overwrite>,

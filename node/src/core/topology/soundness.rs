@@ -227,7 +227,7 @@ impl Soundness {
     }
 
     /// Returns the chore that gives partitions a quorum again which lack it only because members
-    /// that leave are down or stuck, if there are any. Where regions confirm writes by themselves,
+    /// that leave are down or stuck, if there are any. Where regions confirm writes locally,
     /// half of the replicas may lack some, and only an operator can give members up.
     pub(super) fn do_without(&self, topology: &Topology, now: Tick) -> Option<Chore> {
         let leaving = topology.members.iter().filter(|member| member.is_leaving);
