@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use dunlin_protocol::message::{ClientRequest, Hello, ReplyBody};
 use dunlin_protocol::{Canary, Epoch, Level, Member, NodeId, Status, Tick, Topology};
+use tokio::sync::OwnedMutexGuard;
 use tokio::task::JoinSet;
 
 use super::{ANSWER_TIMEOUT, Core, Names, Purpose, decode_topology};
@@ -74,8 +75,8 @@ impl Core {
         Box::pin(async move {
             let deadline = self.ticks.now() + timeout;
             let earlier = self.refreshes.load(Ordering::SeqCst);
-            let Ok(mut confirmed) = tokio::time::timeout(timeout, self.fetching.lock()).await
-            else {
+            let turn = self.fetching.clone().lock_owned();
+            let Ok(confirmed) = tokio::time::timeout(timeout, turn).await else {
                 return Ok(self.topology());
             };
             let present = self.topology();
@@ -83,42 +84,53 @@ impl Core {
             if present.epoch > epoch || *confirmed > earlier {
                 return Ok(present);
             }
-            let number = self.refreshes.fetch_add(1, Ordering::SeqCst) + 1;
-            let request = ClientRequest::Topology {
-                epoch: present.epoch,
-            };
-            let members = present.members.iter().map(|m| m.id).collect();
-            let asked = self
-                .ask(&request, members, deadline.since(self.ticks.now()) / 2)
-                .await;
-            let body = match asked {
-                Ok(reply) => reply.body,
-                Err(error) => self
-                    .ask_contact_points(&present, deadline)
-                    .await
-                    .ok_or(error)?,
-            };
-            match body {
-                ReplyBody::Topology(bytes) if bytes.is_empty() => {
-                    let left = deadline.since(self.ticks.now());
-                    let left = left.min(ANSWER_TIMEOUT + 4 * self.distance());
-                    // It needs a majority if the node lags. The next refresh tries again.
-                    let _ = self.compare_after_reconnect(None, left).await;
-                    *confirmed = number;
-                    Ok(self.topology())
-                }
-                ReplyBody::Topology(bytes) => {
-                    let bad =
-                        |error: ProtocolError| Error::refused(Status::BadFrame, error.to_string());
-                    Ok(self.adopt(decode_topology(&bytes).map_err(bad)?))
-                }
-                ReplyBody::Outcome(outcome) => Err(Error::of(outcome)),
-                _ => Err(Error::refused(
-                    Status::BadFrame,
-                    ProtocolError::Unexpected.to_string(),
-                )),
+            let left = deadline.since(self.ticks.now());
+            if left >= timeout / 2 {
+                return self.clone().fetch_newer(confirmed, deadline).await;
             }
+            // In a steady queue, each caller has little time left. So this fetch outlives it.
+            let until = self.ticks.now() + timeout;
+            let task = tokio::spawn(boxed(self.clone().fetch_newer(confirmed, until)));
+            let fetched = tokio::time::timeout(left, task).await.ok();
+            (fetched.and_then(Result::ok)).unwrap_or_else(|| Ok(self.topology()))
         })
+    }
+
+    async fn fetch_newer(
+        self: Arc<Self>,
+        mut confirmed: OwnedMutexGuard<u64>,
+        deadline: Tick,
+    ) -> Result<Arc<Topology>, Error> {
+        let present = self.topology();
+        let number = self.refreshes.fetch_add(1, Ordering::SeqCst) + 1;
+        let request = ClientRequest::Topology {
+            epoch: present.epoch,
+        };
+        let members = present.members.iter().map(|m| m.id).collect();
+        let asked = self
+            .ask(&request, members, deadline.since(self.ticks.now()) / 2)
+            .await;
+        let body = match asked {
+            Ok(reply) => reply.body,
+            Err(error) => self
+                .ask_contact_points(&present, deadline)
+                .await
+                .ok_or(error)?,
+        };
+        let bad = |error: ProtocolError| Error::refused(Status::BadFrame, error.to_string());
+        match body {
+            ReplyBody::Topology(bytes) if bytes.is_empty() => {
+                let left = deadline.since(self.ticks.now());
+                let left = left.min(ANSWER_TIMEOUT + 4 * self.distance());
+                // It needs a majority if the node lags. The next refresh tries again.
+                let _ = self.compare_after_reconnect(None, left).await;
+                *confirmed = number;
+                Ok(self.topology())
+            }
+            ReplyBody::Topology(bytes) => Ok(self.adopt(decode_topology(&bytes).map_err(bad)?)),
+            ReplyBody::Outcome(outcome) => Err(Error::of(outcome)),
+            _ => Err(bad(ProtocolError::Unexpected)),
+        }
     }
 
     /// Asks the keepers for a newer topology, until a majority has none. One node is not enough,
@@ -128,12 +140,17 @@ impl Core {
             let timeout = (timeout / 2).min(ANSWER_TIMEOUT + 4 * self.distance());
             let called = self.ticks.now();
             let agreed = async {
-                let mut last = self.consulted.lock().await;
+                let mut last = self.consulted.clone().lock_owned().await;
                 // A consultation that began after this call answers it, too.
                 if *last <= called {
-                    let began = self.ticks.now();
-                    while !self.keepers_agree().await {}
-                    *last = began;
+                    // It outlives this caller, who may have little time left.
+                    let core = self.clone();
+                    let consulting = tokio::time::timeout(timeout, async move {
+                        let began = core.ticks.now();
+                        while !core.keepers_agree().await {}
+                        *last = began;
+                    });
+                    let _ = tokio::spawn(boxed(consulting)).await;
                 }
             };
             let _ = tokio::time::timeout(timeout, agreed).await;

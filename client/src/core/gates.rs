@@ -15,6 +15,7 @@ use tokio::sync::{SemaphorePermit, oneshot};
 use tokio::time::Timeout;
 
 use super::auto_batching::lock;
+use super::flights::Flights;
 use super::{ANSWER_TIMEOUT, Core, Ended, OPERATION_BYTES};
 use crate::attempts::Attempts;
 use crate::net::connection::PendingReply;
@@ -261,6 +262,21 @@ impl Slot {
             }
         } else if self.is_late {
             lock(&self.gate).heard_at = self.ticks.now();
+        }
+    }
+
+    /// Like `note`. The attempts of a request that has timed out still load the link and the
+    /// cluster, so they keep the slot until one is answered, for a bounded time.
+    pub(super) fn end(mut self, status: Status, timeout: Duration, flights: &mut Flights) {
+        self.note(status, timeout);
+        if matches!(status, Status::Timeout | Status::ReadTimeout) && !flights.sent.is_empty() {
+            let mut late = Flights::default();
+            late.sent = Vec::from_iter(flights.sent.drain(..).map(|it| (it.0, it.1, None)));
+            let until = self.ticks.instant(self.ticks.now() + timeout.min(2 * ANSWER_TIMEOUT));
+            tokio::spawn(boxed(async move {
+                late.next(until).await;
+                drop(self);
+            }));
         }
     }
 

@@ -84,9 +84,9 @@ pub(crate) struct Core {
     /// The pool's number of reconnects when the topology was last compared with a node's.
     compared_at: AtomicU64,
     /// Locked while the keepers are consulted. Holds when that last began.
-    consulted: tokio::sync::Mutex<dunlin_protocol::Tick>,
+    consulted: Arc<tokio::sync::Mutex<dunlin_protocol::Tick>>,
     /// Locked during a refresh. Holds the number of the last one that found nothing newer.
-    fetching: tokio::sync::Mutex<u64>,
+    fetching: Arc<tokio::sync::Mutex<u64>>,
     /// The number of refreshes that have begun.
     refreshes: AtomicU64,
     /// Whether a task is fetching a newer topology.
@@ -180,8 +180,8 @@ impl Core {
             names: Mutex::new(Arc::new(names)),
             heard: AtomicU64::new(0),
             compared_at: AtomicU64::new(0),
-            consulted: tokio::sync::Mutex::default(),
-            fetching: tokio::sync::Mutex::default(),
+            consulted: Arc::default(),
+            fetching: Arc::default(),
             refreshes: AtomicU64::new(0),
             following: AtomicBool::new(false),
             searching: AtomicBool::new(false),
@@ -420,8 +420,8 @@ impl Core {
             let step = attempts.poll(now, &mut self.session());
             match step {
                 Step::Done(mut outcome) => {
-                    if let Some(slot) = &mut slot {
-                        slot.note(outcome.status, timeout);
+                    if let Some(slot) = slot {
+                        slot.end(outcome.status, timeout, &mut flights);
                     }
                     if outcome.status == Status::Connect && !has_tried && now >= deadline {
                         outcome = asking::unsent(timeout);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use dunlin_client::{Client, NodeId, Status};
 use dunlin_protocol::Canary;
 use dunlin_protocol::availability::Report;
-use dunlin_sim::{Cluster, Net, Result};
+use dunlin_sim::{Cluster, Fault, Net, Result};
 use tokio::task::JoinSet;
 
 const MILLI: Duration = Duration::from_millis(1);
@@ -81,6 +81,25 @@ fn nodes_shed_the_load_of_many_light_clients() {
     cluster().run(async |net| {
         let (_, [done, in_doubt]) = overload(&net, 40).await?;
         assert!(done > 7_500 && in_doubt < 360, "{done}, {in_doubt}");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_stream_of_requests_does_not_starve_the_fetch_of_a_topology() {
+    cluster().run(async |net| {
+        let client = net.client().await?.in_keyspace("new");
+        net.client().await?.create_keyspace("new", &[]).await?;
+        // A queue forms during the pause, and a round trip is longer than the gaps in it.
+        net.inject(Fault::slow_network(50 * MILLI).lasting(20_000 * MILLI));
+        (1..=3).for_each(|it| net.inject(Fault::pause(it).lasting(1_500 * MILLI)));
+        let mut reads = Vec::new();
+        for _ in 0..500 {
+            let get = client.get("k").timeout(1_000 * MILLI);
+            reads.push(tokio::task::spawn_local(get.into_future()));
+            net.sleep(10 * MILLI).await;
+        }
+        reads.swap_remove(350).await??;
         Ok(())
     });
 }

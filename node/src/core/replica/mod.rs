@@ -397,9 +397,10 @@ impl Replica {
     }
 }
 
-/// Returns whether `bytes` more fit. Anything fits if nothing else is held.
+/// Returns whether `bytes` more fit. The last request may exceed the limit, or a trickle of small
+/// ones would starve a large one.
 fn fits(held: usize, bytes: usize, most: usize) -> bool {
-    held == 0 || bytes == 0 || held + bytes <= most
+    bytes == 0 || held < most.max(1)
 }
 
 /// Builds a refusal.
