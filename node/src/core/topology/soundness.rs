@@ -131,18 +131,28 @@ impl Soundness {
         let Some(replicas) = topology.replicas_at(moving) else {
             return Prospect::Heals;
         };
-        let is_sound = |other| other != node && !self.is_damaged(other, moving, replicas);
-        let is_enough = match moving.assignment {
-            // They have to decide the renewal themselves.
-            Moving::KEEPERS => replicas.has_quorum(is_sound),
-            _ => can_renew(topology, moving, node, is_sound),
+        let is_enough_without = |absent: &BTreeSet<NodeId>| {
+            let is_sound = |other| {
+                other != node
+                    && !absent.contains(&other)
+                    && !self.is_damaged(other, moving, replicas)
+            };
+            match moving.assignment {
+                // They have to decide the renewal themselves.
+                Moving::KEEPERS => replicas.has_quorum(is_sound),
+                _ => can_renew(topology, moving, node, is_sound),
+            }
         };
         let holders = replicas.voters().chain(replicas.target());
-        let down = holders.map(|holder| holder.node).filter(|n| !is_alive(*n));
-        match down.collect::<BTreeSet<_>>() {
-            _ if !is_enough => Prospect::Stuck,
-            down if down.is_empty() => Prospect::Heals,
-            down => Prospect::Waits(down),
+        let down = BTreeSet::from_iter(holders.map(|it| it.node).filter(|n| !is_alive(*n)));
+        // A member that is being replaced may never return, and may be waiting for this replica.
+        let is_leaving = |it: &NodeId| topology.member(*it).is_some_and(|it| it.is_leaving);
+        if !is_enough_without(&BTreeSet::new()) {
+            Prospect::Stuck
+        } else if down.iter().all(is_leaving) && is_enough_without(&down) {
+            Prospect::Heals
+        } else {
+            Prospect::Waits(down)
         }
     }
 

@@ -95,6 +95,30 @@ fn one_of_two_replicas_heals_from_the_other() {
     }
 }
 
+/// The move needs the damaged replica for its quorum, so the healing must not wait for the move.
+#[test]
+fn one_of_four_replicas_heals_while_a_lost_one_leaves() {
+    let mut net = Net::new(5);
+    let wide = net.create_keyspace("wide", 4);
+    let keys = fill(&mut net, wide);
+    let (_, partition) = key_of(&net, wide, 2);
+    let topology = net.nodes[0].placement().topology().clone();
+    let replicas = topology.replicas(wide, partition).expect("it exists");
+    let lost = replicas
+        .nodes()
+        .find(|it| it.0 > 2)
+        .expect("there are four");
+    net.lose(lost.0 as usize - 1);
+    net.engines[1].mark_suspect(partition).expect("marked");
+    net.decide(0, Change::Leave(lost));
+    net.pass_seconds(60);
+    let (_, reason) = net.health(1);
+    assert!(!reason.contains("`wide`"), "{reason}");
+    for key in &keys {
+        assert_eq!(status_of(&mut net, wide, key, Level::All), Status::Ok);
+    }
+}
+
 /// A member of 2bbb64f reports its damage only to the keeper whose turn it is.
 #[test]
 fn damaged_replica_is_not_taken_for_sound_when_a_turn_begins() {
