@@ -193,6 +193,18 @@ impl Client {
         self.core.names().levels(keyspace)
     }
 
+    /// Returns when a keyspace was created, if the client's topology says so.
+    #[doc(hidden)]
+    pub fn created_at(&self, keyspace: KeyspaceId) -> Option<dunlin_protocol::Millis> {
+        self.core.names().created_at(keyspace)
+    }
+
+    /// Returns the nodes' limit on the length of a value.
+    #[doc(hidden)]
+    pub fn max_value_len(&self) -> u64 {
+        self.core.max_value_len()
+    }
+
     /// Returns the cluster's version in the client's topology.
     #[doc(hidden)]
     pub fn cluster_version(&self) -> Version {

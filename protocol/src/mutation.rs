@@ -106,6 +106,24 @@ impl Mutation {
         }
     }
 
+    /// See [`Attributes::drop_stale_digests`].
+    #[doc(hidden)]
+    pub fn drop_stale_digests(&mut self) {
+        match self {
+            Self::Put {
+                value, attributes, ..
+            } => attributes.drop_stale_digests(|| blake3::hash(value)),
+            Self::PutChunked {
+                manifest,
+                attributes,
+                ..
+            } => {
+                attributes.drop_stale_digests(|| manifest.hash().into());
+            }
+            Self::Delete | Self::Edit { .. } => {}
+        }
+    }
+
     /// Returns what a put stores, and when it expires. Returns `None` for other mutations.
     pub fn stored(&self, op_id: OpId) -> Option<(Content, Millis)> {
         let (content, ttl_millis) = match self {

@@ -26,6 +26,19 @@ impl Attributes {
     pub const MAX_LEN: usize = 4096;
     /// The attribute that names the acquisition which holds a lock.
     pub const LOCK_HOLDER: &str = "lock-holder";
+    /// The attribute with the digests of an S3 object: `ETAG LENGTH HASH`, and more. The hash is
+    /// the start of the value's BLAKE3, in hexadecimal.
+    #[doc(hidden)]
+    pub const S3_DIGESTS: &str = "s3-etag";
+
+    /// Removes S3 digests that belong to another value. Lists, which see no values, trust them.
+    #[doc(hidden)]
+    pub fn drop_stale_digests(&mut self, hash: impl Fn() -> blake3::Hash) {
+        let is_current = |it: &str| hash().to_hex().starts_with(it);
+        (self.0).retain(|(name, value)| {
+            name != Self::S3_DIGESTS || value.split(' ').nth(2).is_none_or(is_current)
+        });
+    }
 
     /// Whether the value is a lock. Its key does not tell: applications may use `lock:`, too.
     pub fn is_lock(&self) -> bool {

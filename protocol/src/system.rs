@@ -22,9 +22,11 @@ pub const RESTORES: &[u8] = b"restores";
 /// The seed of all S3 secret keys. Backups leave it out.
 pub const S3_SEED: &[u8] = b"s3-seed";
 
-/// Whether clients may write the record with this key.
+/// Whether clients may write the record with this key. Internal keys hold Redis scripts.
 pub fn is_writable(key: &[u8]) -> bool {
-    WRITABLE.contains(&key) || [Backups::KEY, RESTORES, S3_SEED].contains(&key)
+    WRITABLE.contains(&key)
+        || [Backups::KEY, RESTORES, S3_SEED].contains(&key)
+        || key.starts_with(crate::Key::INTERNAL)
 }
 
 /// The record that has the last backup of each keyspace.

@@ -71,6 +71,9 @@ impl Version {
     /// The version that brought [`Notice`](crate::message::Notice), and the requests that report an
     /// overload, charge a quota, and ask for other tenants.
     pub const OVERLOAD: Self = Self(4);
+    /// The version that brought the creation times of keyspaces, conditions on tombstones, shared
+    /// Redis scripts, and S3's CORS rules and completion markers.
+    pub const FRONT_ENDS: Self = Self(4);
 
     /// Returns the newest version that both sides support, or `None` if there is none. Each pair
     /// has the oldest and the newest version of one side.

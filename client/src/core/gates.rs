@@ -272,7 +272,9 @@ impl Slot {
         if matches!(status, Status::Timeout | Status::ReadTimeout) && !flights.sent.is_empty() {
             let mut late = Flights::default();
             late.sent = Vec::from_iter(flights.sent.drain(..).map(|it| (it.0, it.1, None)));
-            let until = self.ticks.instant(self.ticks.now() + timeout.min(2 * ANSWER_TIMEOUT));
+            let until = self
+                .ticks
+                .instant(self.ticks.now() + timeout.min(2 * ANSWER_TIMEOUT));
             tokio::spawn(boxed(async move {
                 late.next(until).await;
                 drop(self);

@@ -27,6 +27,7 @@ struct Extension {
     levels: BTreeMap<KeyspaceId, DefaultLevels>,
     keep_deleted: BTreeMap<KeyspaceId, u64>,
     auto_remove: AutoRemove,
+    created: BTreeMap<KeyspaceId, dunlin_protocol::Millis>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -47,6 +48,10 @@ impl Names {
     pub(crate) fn levels(&self, keyspace: KeyspaceId) -> DefaultLevels {
         let levels = self.extension.levels.get(&keyspace);
         levels.copied().unwrap_or_default()
+    }
+
+    pub(crate) fn created_at(&self, keyspace: KeyspaceId) -> Option<dunlin_protocol::Millis> {
+        self.extension.created.get(&keyspace).copied()
     }
 
     pub(crate) fn keep_deleted_millis(&self) -> &BTreeMap<KeyspaceId, u64> {

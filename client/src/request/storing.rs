@@ -64,7 +64,7 @@ impl Write {
             (Condition::Absent, found) => found.is_none(),
             // Only the write itself compares values.
             (Condition::Below(_) | Condition::Above(_), _) => true,
-            (_, None) => false,
+            (_, None) => self.conditions[0] == Condition::Absent,
             (Condition::Present, Some(_)) => true,
             (Condition::Version(version), Some(found)) => found.version == *version,
             (Condition::Value(value), Some(found)) => {
@@ -271,6 +271,7 @@ impl Write {
             let message = format!("the operation id is {ahead} s ahead of the cluster's time");
             return Err(Error::refused(Status::ClockSkew, message));
         }
+        self.mutation.drop_stale_digests();
         let action = Action::Write {
             conditions: self.conditions,
             mutation: self.mutation,

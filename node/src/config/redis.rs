@@ -39,6 +39,10 @@ pub struct RedisSection {
     /// Whether clients may run Lua scripts in the node's process. Default: false.
     #[serde(default, deserialize_with = "field::boolean")]
     pub scripts: bool,
+    /// Whether `INCR` and its relatives refuse stored numbers such as `007`, as Redis does. Each
+    /// then takes a read and a compare-and-set. Default: false.
+    #[serde(default, deserialize_with = "field::boolean")]
+    pub strict_integers: bool,
     /// Maximum length of a string, up to 512 MiB and a quarter of the memory. Default: 16 MiB, or
     /// that quarter if it is less.
     #[serde(default, deserialize_with = "field::size::<_, usize, _>")]
@@ -90,6 +94,7 @@ impl RedisSection {
             databases: default_databases(),
             cross_key: CrossKey::Refuse,
             scripts: false,
+            strict_integers: false,
             max_value_bytes: None,
             max_connections: None,
             max_connections_per_address: None,

@@ -33,6 +33,10 @@ pub struct S3Section {
     /// such as `BUCKET.s3.example.org`. Default: only path-style addresses.
     #[serde(default, deserialize_with = "field::text")]
     pub domain: Option<String>,
+    /// Whether presigned URLs may use SigV2, as boto3 and s3cmd do by default. It uses SHA-1, and
+    /// signs less of a request than SigV4. Default: false.
+    #[serde(default, deserialize_with = "field::boolean")]
+    pub presigned_sigv2: bool,
     /// Maximum number of connections. Default: as in `[http]`.
     #[serde(default, deserialize_with = "field::integer::<_, usize, _>")]
     pub max_connections: Option<usize>,
@@ -59,6 +63,7 @@ impl S3Section {
             open_to_everybody: None,
             consistency: None,
             domain: None,
+            presigned_sigv2: false,
             max_connections: None,
             max_connections_per_address: None,
             memory_bytes: None,

@@ -93,6 +93,7 @@ fn listen(
             options.databases.clone_from(&redis.databases);
             (options.consistency, options.has_scripts) = (redis.consistency, redis.scripts);
             options.splits = redis.cross_key == CrossKey::Split;
+            options.has_strict_integers = redis.strict_integers;
             let fitting = options.max_value_len.min(settings.memory / 4);
             options.max_value_len = redis.max_value_bytes.unwrap_or(fitting);
             dunlin_redis::start(settings, &options, cluster)
@@ -101,6 +102,7 @@ fn listen(
             let s3 = config.s3.as_ref().expect("it is listed");
             let mut options = dunlin_s3::Options::default();
             (options.consistency, options.domain) = (s3.consistency, s3.domain.clone());
+            options.accepts_sigv2 = s3.presigned_sigv2;
             dunlin_s3::start(settings, &options, cluster)
         }
     };

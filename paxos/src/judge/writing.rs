@@ -33,7 +33,12 @@ impl Case<'_> {
         conditions: &[Condition],
         mutation: &Mutation,
     ) -> Result<Change, Stop> {
-        conditions.iter().try_for_each(|c| self.check(c))?;
+        match conditions {
+            // Together, these name a tombstone, or with zero a key that has no record.
+            [Condition::Absent, Condition::Version(version)]
+                if !self.is_live() && self.head().version == *version => {}
+            _ => conditions.iter().try_for_each(|c| self.check(c))?,
+        }
         let (edit, expiry) = match mutation {
             Mutation::Put { .. } | Mutation::PutChunked { .. } | Mutation::Delete => {
                 let stored = mutation.stored(self.op_id);
@@ -61,9 +66,9 @@ impl Case<'_> {
                 if min.is_some_and(|min| sum < min) || max.is_some_and(|max| sum > max) {
                     return Err(Stop::Fails);
                 }
-                let value = sum.to_string().into();
-                let content = Content::Value(value, attributes().unwrap_or_default());
-                (content, Some(sum))
+                let (value, mut attributes) = (sum.to_string(), attributes().unwrap_or_default());
+                attributes.drop_stale_digests(|| blake3::hash(value.as_bytes()));
+                (Content::Value(value.into(), attributes), Some(sum))
             }
             Edit::Append { bytes, max_len } => {
                 let len = present.map_or(0, Content::full_len) + bytes.len() as u64;

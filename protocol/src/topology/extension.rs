@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{AutoRemove, DefaultLevels, FormerName, Topology};
 use crate::id::{Epoch, KeyspaceId, NodeId};
+use crate::time::Millis;
 use crate::version::Version;
 
 /// What versions after the first add to a [`Topology`], which programs build with literals and
@@ -43,6 +44,9 @@ pub struct Extension {
     /// The automatic removal of dead nodes.
     #[serde(default, skip_serializing_if = "AutoRemove::is_unused")]
     pub auto_remove: AutoRemove,
+    /// When each keyspace was created. Older ones have the time of the first change in version 4.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub created: BTreeMap<KeyspaceId, Millis>,
 }
 
 /// A whole topology.
@@ -104,6 +108,7 @@ impl Extension {
             former_names: Vec::new(),
             levels: BTreeMap::new(),
             auto_remove: AutoRemove::default(),
+            created: BTreeMap::new(),
         }
     }
 
@@ -137,6 +142,9 @@ impl Extension {
         if !self.auto_remove.is_unused() {
             self.require(Version::AUTO_REMOVE, "auto-remove")?;
         }
+        if !self.created.is_empty() {
+            self.require(Version::FRONT_ENDS, "the creation time of a keyspace")?;
+        }
         let mut needed = self.clients.values();
         needed.try_for_each(|needed| self.require(*needed, "a rule of a keyspace"))
     }
@@ -167,6 +175,7 @@ impl Extension {
                 .is_ok()
         };
         extension.renamed.retain(|id, _| is_listed(id));
+        extension.created.retain(|id, _| exists(id));
         extension.levels.retain(|id, _| exists(id));
         extension.keep_deleted.retain(|id, _| exists(id));
         let drained = &mut extension.auto_remove.drained;

@@ -189,7 +189,9 @@ impl Write {
 
     /// Returns a plain write as an item, in a keyspace with this default time to live.
     fn item(&self, default_ttl: u64) -> BatchItem {
-        let mut action = BatchItem::action_of(self.mutation.clone());
+        let mut mutation = self.mutation.clone();
+        mutation.drop_stale_digests();
+        let mut action = BatchItem::action_of(mutation);
         if let BatchAction::Write {
             value: Some(_),
             ttl_millis,

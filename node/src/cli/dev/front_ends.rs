@@ -53,7 +53,9 @@ impl FrontEnds {
     }
 
     pub(super) fn s3_section(&self, node: u64) -> Option<S3Section> {
-        Some(S3Section::new(self.s3(node)?))
+        let mut section = S3Section::new(self.s3(node)?);
+        section.presigned_sigv2 = true;
+        Some(section)
     }
 
     pub(super) fn redis_section(&self, node: u64, splits: bool) -> Option<RedisSection> {

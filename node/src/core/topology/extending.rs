@@ -4,7 +4,7 @@ use bytes::Bytes;
 use dunlin_membership::{ChangeError, MAX_TOPOLOGY_BYTES, Placement, encode_extended};
 use dunlin_membership::{KeyspaceError, rename_keyspace};
 use dunlin_protocol::phrase::STOP_NODE;
-use dunlin_protocol::{Change, ExtendedSettings, KeyspaceId};
+use dunlin_protocol::{Change, ExtendedSettings, KeyspaceId, Millis};
 use dunlin_protocol::{Epoch, Extended, Extension, Outcome, Status, Topology, Version};
 
 /// Returns the extension of the node's own topology. A node that does not know it decides nothing.
@@ -90,6 +90,15 @@ pub(super) fn configure(
         topology,
         extension,
     }))
+}
+
+/// Dates the keyspaces that have no creation time yet.
+pub(super) fn note_creations(next: &mut Extended, now: Millis) {
+    if next.extension.version >= Version::FRONT_ENDS {
+        for keyspace in next.topology.live_keyspaces() {
+            next.extension.created.entry(keyspace.id).or_insert(now);
+        }
+    }
 }
 
 pub(super) fn in_next_epoch(topology: &Topology) -> Topology {

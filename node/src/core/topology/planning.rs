@@ -73,6 +73,7 @@ impl Plan {
             return Err(Outcome::because(Status::Unavailable, message));
         }
         let mut next = renames::record(present, next, self.now);
+        extending::note_creations(&mut next, self.now);
         lost::note_losses(present, &mut next, is_alive);
         auto_remove::note_replacements(present, &mut next);
         let encoded = extending::encode(&next)?;
