@@ -12,6 +12,9 @@
 #[cfg(feature = "server")]
 mod calls;
 mod error;
+#[cfg(feature = "server")]
+#[doc(hidden)]
+pub mod fuzzing;
 mod hex;
 #[cfg(feature = "server")]
 mod server;

@@ -2,11 +2,11 @@
 
 use axum::http::StatusCode;
 use axum::response::Response;
-use dunlin_client::{Millis, Status, boxed};
+use dunlin_client::{Status, boxed};
 use dunlin_front::{AuditEntry, Boxed, authorize};
 use dunlin_protocol::Right;
 
-use super::response::{empty, set};
+use super::response::{detached, empty, set};
 use super::{Body, Call};
 use crate::error::{Code, Error, Result};
 use crate::store::Bucket;
@@ -22,6 +22,12 @@ pub(super) async fn describe(bucket: Bucket, operation: Operation) -> Result<Res
     let mut response = match operation {
         Operation::GetBucketLocation => Xml::new("LocationConstraint").into_response(),
         Operation::GetBucketVersioning => Xml::new("VersioningConfiguration").into_response(),
+        Operation::GetBucketAcl => {
+            let mut xml = Xml::new("AccessControlPolicy");
+            xml.owner("Owner").begin("AccessControlList").begin("Grant");
+            xml.grantee().field("Permission", &"FULL_CONTROL");
+            xml.into_response()
+        }
         _ => Response::default(),
     };
     set(&mut response, "x-amz-bucket-region", "us-east-1");
@@ -31,7 +37,8 @@ pub(super) async fn describe(bucket: Bucket, operation: Operation) -> Result<Res
 impl Call {
     pub(super) async fn list_buckets(&self) -> Result<Response> {
         let limit = self.head.limit("max-buckets", MAX_BUCKETS)?.max(1);
-        let topology = self.front.link.client()?.refresh_topology().await?;
+        let client = self.front.link.client()?;
+        let topology = client.refresh_topology().await?;
         let mut names = Vec::from_iter(topology.live_keyspaces().map(|it| &*it.name).filter(
             |name| {
                 authorize(&self.caller.rights, name, Right::Read).is_ok()
@@ -49,10 +56,13 @@ impl Call {
         );
         xml.begin("Buckets");
         for name in names.iter().take(limit) {
-            // Keyspaces do not record their creation.
+            let created = topology
+                .keyspace_named(name)
+                .and_then(|it| client.created_at(it.id));
+            let created = created.or(client.cluster_time()).unwrap_or_default();
             xml.begin("Bucket")
                 .field("Name", name)
-                .field("CreationDate", &dates::iso(Millis(0)))
+                .field("CreationDate", &dates::iso(created))
                 .end();
         }
         Ok(xml.into_response())
@@ -107,20 +117,19 @@ impl Call {
             "keyspace.drop",
             boxed(async {
                 let bucket = self.bucket(name, Operation::DeleteBucket.right()).await?;
-                // This fixes the keyspace that is both checked and dropped.
-                bucket.client.resolve_keyspace().await?;
-                if !bucket.is_empty().await? {
-                    return Err(Code::BucketNotEmpty
-                        .because("delete its objects first, or use `dunlin keyspace drop`"));
-                }
-                Ok(bucket.client.drop_keyspace(name).await?)
+                // A disconnect must not leave the bucket without its name.
+                detached(boxed(async move { bucket.delete_if_empty().await })).await
             }),
         )
         .await?;
         Ok(empty(StatusCode::NO_CONTENT))
     }
 
-    async fn audited(&self, action: &'static str, change: Boxed<'_, Result<()>>) -> Result<()> {
+    pub(super) async fn audited(
+        &self,
+        action: &'static str,
+        change: Boxed<'_, Result<()>>,
+    ) -> Result<()> {
         let entry = AuditEntry::begin(
             "s3",
             action,

@@ -60,17 +60,20 @@ impl Call {
         let (key, len) = (self.head.key.clone(), object.value.len);
         let mut content = Content::of_value(object.value, 0..len);
         content.algorithm = algorithm.or(object.digests.checksum.map(|it| it.algorithm));
-        keeping_alive(boxed(async move {
-            let _reserved = reserved;
-            let digests = bucket.put(&key, content, metadata, &conditions).await;
-            let digests = digests.map_err(|error| match error.code {
-                Code::PreconditionFailed if is_guarded => {
-                    Code::SlowDown.because("the object changed during the copy: try again")
-                }
-                _ => error,
-            })?;
-            Ok(result("CopyObjectResult", &bucket, &digests))
-        }))
+        keeping_alive(
+            boxed(async move {
+                let _reserved = reserved;
+                let digests = bucket.put(&key, content, metadata, &conditions).await;
+                let digests = digests.map_err(|error| match error.code {
+                    Code::PreconditionFailed if is_guarded => {
+                        Code::SlowDown.because("the object changed during the copy: try again")
+                    }
+                    _ => error,
+                })?;
+                Ok(result("CopyObjectResult", &bucket, &digests))
+            }),
+            None,
+        )
         .await
     }
 
@@ -91,14 +94,17 @@ impl Call {
             return Err(Code::InvalidRange.because(format!("the source has only {len} bytes")));
         }
         let content = Content::of_value(object.value, range);
-        keeping_alive(boxed(async move {
-            let _reserved = reserved;
-            Ok(result(
-                "CopyPartResult",
-                &bucket,
-                &upload.put_part(number, content).await?,
-            ))
-        }))
+        keeping_alive(
+            boxed(async move {
+                let _reserved = reserved;
+                Ok(result(
+                    "CopyPartResult",
+                    &bucket,
+                    &upload.put_part(number, content).await?,
+                ))
+            }),
+            None,
+        )
         .await
     }
 
@@ -106,7 +112,8 @@ impl Call {
         let source = self.head.header("x-amz-copy-source").unwrap_or_default();
         let (path, version) = source.split_once("?versionId=").unwrap_or((source, ""));
         check_version(Some(version))?;
-        let path = decode(path)?;
+        // Go's SDK users encode it like a query, and Amazon reads it so.
+        let path = decode(&path.replace('+', " "))?;
         let parts = path.strip_prefix('/').unwrap_or(&path).split_once('/');
         let (name, key) = parts
             .filter(|(_, key)| !key.is_empty())

@@ -2,6 +2,7 @@
 
 mod buckets;
 mod copying;
+mod cors;
 mod lists;
 mod multipart;
 mod reading;
@@ -57,11 +58,10 @@ impl Call {
             Operation::DeleteBucket => return boxed(self.delete_bucket()).await,
             _ => {}
         }
-        let bucket = self.bucket(&self.head.bucket, operation.right()).await?;
-        self.caller
-            .pass
-            .clone()
-            .bound_to(&bucket.client, operation.right());
+        let mut bucket = self.bucket(&self.head.bucket, operation.right()).await?;
+        let pass = self.caller.pass.clone();
+        let pass = pass.bound_to(&bucket.client, operation.right());
+        bucket.guard_with(move || Ok(pass.check()?));
         let handling = match operation {
             Operation::GetObject | Operation::HeadObject => boxed(self.get_object(bucket)),
             Operation::GetObjectTagging => boxed(self.get_tagging(bucket)),
@@ -79,7 +79,11 @@ impl Call {
             Operation::CompleteMultipartUpload => boxed(self.complete_upload(bucket, body)),
             Operation::AbortMultipartUpload => boxed(self.abort_upload(bucket)),
             Operation::ListParts => boxed(self.list_parts(bucket)),
+            Operation::GetBucketCors => boxed(cors::get(bucket)),
+            Operation::PutBucketCors => boxed(self.put_cors(bucket, body)),
+            Operation::DeleteBucketCors => boxed(self.delete_cors(bucket)),
             Operation::HeadBucket
+            | Operation::GetBucketAcl
             | Operation::GetBucketLocation
             | Operation::GetBucketVersioning => boxed(buckets::describe(bucket, operation)),
             Operation::ListBuckets | Operation::CreateBucket | Operation::DeleteBucket => {

@@ -1,29 +1,38 @@
 //! The operations of a multipart upload.
 
+use std::time::Duration;
+
 use axum::http::StatusCode;
 use axum::response::Response;
 use dunlin_client::boxed;
-use percent_encoding::utf8_percent_encode;
+use dunlin_front::web::STREAM_BYTES;
 
 use super::lists::{LIST_BYTES, MAX_ITEMS};
-use super::response::{checksum_type, empty, held, keeping_alive, set, stored};
+use super::response::{checksum_type, detached, empty, held, keeping_alive, set, stored};
 use super::{Body, Call};
 use crate::error::{Code, Result};
 use crate::store::{
     Algorithm, Bucket, Checksum, ChecksumPlan, Completion, Digests, ListedPart, MAX_PARTS, Upload,
 };
 use crate::wire::dates;
-use crate::wire::head::{PATH, number};
+use crate::wire::head::number;
 use crate::wire::xml::{Element, Xml};
 
 /// Memory for deleting the parts after a completion.
 const DISCARD_BYTES: usize = 256 << 10;
+/// A completion waits this long for that, because its upload is listed until then.
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Call {
     pub(super) async fn create_upload(&self, bucket: Bucket) -> Result<Response> {
         let plan = self.checksum_plan()?;
         let upload = bucket
-            .create_upload(&self.head.key, self.head.metadata()?, plan)
+            .create_upload(
+                &self.head.key,
+                self.head.metadata()?,
+                plan,
+                self.head.conditions(),
+            )
             .await?;
         let mut xml = self.about_object("InitiateMultipartUploadResult");
         xml.field("UploadId", &upload.id);
@@ -78,25 +87,43 @@ impl Call {
                 self.head.header("x-amz-mp-object-size"),
             )?,
         };
-        drop((document, reserved));
-        let mut reserved = self.reserve(u64::MAX, 2).await?;
+        drop(document);
         let mut xml = self.about_object("CompleteMultipartUploadResult");
-        let key = utf8_percent_encode(&self.head.key, PATH);
-        xml.field("Location", &format!("/{}/{key}", self.head.bucket));
-        keeping_alive(boxed(async move {
-            let digests = upload.complete(&completion).await?;
-            reserved.shrink(DISCARD_BYTES);
-            tokio::spawn(async move {
-                let _reserved = reserved;
-                if let Err(error) = upload.clean_up(&completion).await {
-                    tracing::debug!(%error, "the parts of a completed upload stay until they expire");
-                }
-            });
-            let checksum = digests.checksum.as_ref();
-            xml.etag(&digests.etag).checksum(checksum);
-            xml.optional("ChecksumType", checksum.map(|it| checksum_type(it.is_composite())));
-            Ok(xml)
-        })).await
+        let is_secure =
+            self.front.settings.tls || self.head.header("x-forwarded-proto") == Some("https");
+        let scheme = if is_secure { "https" } else { "http" };
+        let (host, path) = (self.head.host(), self.head.http.uri.path());
+        xml.field("Location", &format!("{scheme}://{host}{path}"));
+        let budget = self.budget.clone();
+        keeping_alive(
+            boxed(async move {
+                upload.await_copy().await?;
+                drop(reserved);
+                let mut reserved = budget.reserve_for_transfer(2 * STREAM_BYTES).await?;
+                let digests = detached(boxed(async move {
+                let digests = upload.complete(&completion).await?;
+                reserved.shrink(DISCARD_BYTES);
+                let cleaning = tokio::spawn(async move {
+                    let _reserved = reserved;
+                    if let Err(error) = upload.clean_up(&completion).await {
+                        tracing::debug!(%error, "a completed upload stays listed with its parts");
+                    }
+                });
+                let _ = tokio::time::timeout(DISCARD_TIMEOUT, cleaning).await;
+                Ok(digests)
+            }))
+            .await?;
+                let checksum = digests.checksum.as_ref();
+                xml.etag(&digests.etag).checksum(checksum);
+                xml.optional(
+                    "ChecksumType",
+                    checksum.map(|it| checksum_type(it.is_composite())),
+                );
+                Ok(xml)
+            }),
+            None,
+        )
+        .await
     }
 
     pub(super) async fn abort_upload(&self, bucket: Bucket) -> Result<Response> {

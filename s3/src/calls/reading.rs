@@ -8,7 +8,7 @@ use dunlin_front::Budget;
 use dunlin_front::web::{Selected, body_of, isolate, select};
 
 use super::Call;
-use super::response::{of_error, set, set_checksum, set_etag};
+use super::response::{set, set_checksum, set_etag, with_status_of};
 use crate::error::{Code, Error, Result};
 use crate::store::{Bucket, Object, attribute_of, header_of, matches_etag};
 use crate::wire::dates;
@@ -53,6 +53,11 @@ impl Call {
         );
         if !is_wanted(&self.head, CONDITIONS, &object)? {
             *response.status_mut() = StatusCode::NOT_MODIFIED;
+            for (name, value) in &object.value.attributes.0 {
+                if ["cache-control", "expires"].contains(&&**name) {
+                    set(&mut response, name, value);
+                }
+            }
             return Ok(response);
         }
         let len = object.value.len;
@@ -69,16 +74,29 @@ impl Call {
             }
             Selected::Nothing => {
                 let message = format!("the range starts after the object's {len} bytes");
-                let mut response = of_error(&Code::InvalidRange.because(message), None);
+                let error = Code::InvalidRange.because(message);
+                let mut xml = Xml::of_error(&error);
+                // The CRT needs the size to read an empty object.
+                xml.optional("RangeRequested", self.head.header("range"))
+                    .field("ActualObjectSize", &len);
+                let mut response = with_status_of(&error, xml);
                 set(&mut response, "content-range", &format!("bytes */{len}"));
                 return Ok(response);
             }
         };
         if range == (0..len) && self.head.header("x-amz-checksum-mode") == Some("ENABLED") {
-            set_checksum(&mut response, object.digests.checksum.as_ref());
+            // That of a part would have to match its bytes.
+            let is_part = self.head.parameter("partNumber").is_some();
+            let checksum = object.digests.checksum.as_ref();
+            set_checksum(
+                &mut response,
+                checksum.filter(|it| !is_part || !it.is_composite()),
+            );
         }
-        if object.upload_id().is_some() && self.head.parameter("partNumber").is_some() {
-            set(&mut response, "x-amz-mp-parts-count", "1");
+        if let Some(part_len) = object.part_len()
+            && self.head.parameter("partNumber").is_some()
+        {
+            (response.headers_mut()).insert("x-amz-mp-parts-count", len.div_ceil(part_len).into());
         }
         self.set_metadata(&mut response, &object)?;
         response
@@ -94,13 +112,18 @@ impl Call {
     fn range(&self, object: &Object) -> Result<Selected> {
         let etag = &object.digests.etag;
         if let Some(part) = number::<u16>("partNumber", self.head.parameter("partNumber"))? {
-            if etag.contains('-') && !etag.ends_with("-1") {
-                return Err(Error::unsupported(
-                    "reading a single part of an object: use Range",
-                ));
-            } else if part != 1 {
-                return Err(Code::InvalidPart.because("the object has only one part"));
+            if self.head.header("range").is_some() || part == 0 {
+                return Err(Code::InvalidRequest.because("send a partNumber from 1, or a Range"));
             }
+            // An object whose parts are unknown is served as one.
+            let len = object.value.len;
+            let part_len = object.part_len().unwrap_or(len).min(len);
+            let start = u64::from(part - 1) * part_len;
+            return match part {
+                1 if len == 0 => Ok(Selected::All),
+                _ if start < len => Ok(Selected::Part(start..len.min(start + part_len))),
+                _ => Err(Code::InvalidPartNumber.because("the object has fewer parts")),
+            };
         }
         let is_current = self
             .head

@@ -7,7 +7,7 @@ use axum::response::Response;
 use dunlin_client::{boxed, join_all};
 use dunlin_front::{Budget, Deadline, Reserved};
 
-use super::response::{empty, held, stored};
+use super::response::{empty, keeping_alive, stored};
 use super::{Body, Call};
 use crate::error::{Code, Error, Result};
 use crate::store::{Bucket, Conditions};
@@ -34,7 +34,7 @@ impl Call {
 
     pub(super) async fn delete_object(&self, bucket: Bucket) -> Result<Response> {
         let conditions = self.head.conditions();
-        let _reserved = self.reserve_for(&conditions).await?;
+        let _reserved = reserve_for(&self.budget, &conditions).await?;
         bucket.delete(&self.head.key, &conditions).await?;
         Ok(empty(StatusCode::NO_CONTENT))
     }
@@ -59,54 +59,56 @@ impl Call {
             }
         }
         boxed(bucket.client.resolve_keyspace()).await?;
-        let is_quiet = matches!(document.get("Quiet").map(str::trim), Some("true" | "1"));
-        let (mut xml, deadline) = (Xml::new("DeleteResult"), Deadline::after(DELETES_TIMEOUT));
-        for batch in objects.chunks(CONCURRENT_DELETES) {
-            let deletes = batch
-                .iter()
-                .map(|it| boxed(self.delete_listed(&bucket, it, deadline)))
-                .collect();
-            for (object, result) in batch.iter().zip(join_all(deletes).await) {
-                match result {
-                    Ok(()) if is_quiet => continue,
-                    Ok(()) => xml.begin("Deleted"),
-                    Err(error) => xml.begin("Error").error(&error),
-                };
-                xml.optional("Key", object.get("Key"))
-                    .optional("VersionId", object.get("VersionId"))
-                    .end();
-            }
-        }
-        Ok(held(xml, reserved))
+        let budget = self.budget.clone();
+        let deleting = boxed(async move { Ok(delete_all(&bucket, &document, &budget).await) });
+        keeping_alive(deleting, Some(reserved)).await
     }
+}
 
-    async fn delete_listed(
-        &self,
-        bucket: &Bucket,
-        object: &Element,
-        deadline: Deadline,
-    ) -> Result<()> {
-        if deadline.left().is_zero() {
-            return Err(Code::SlowDown.because("the keys before this one took too long: try again"));
+async fn delete_all(bucket: &Bucket, document: &Element, budget: &Budget) -> Xml {
+    let is_quiet = matches!(document.get("Quiet").map(str::trim), Some("true" | "1"));
+    let (mut xml, deadline) = (Xml::new("DeleteResult"), Deadline::after(DELETES_TIMEOUT));
+    for batch in Vec::from_iter(document.all("Object")).chunks(CONCURRENT_DELETES) {
+        let deletes = batch.iter();
+        let deletes = deletes.map(|it| boxed(delete_listed(bucket, it, budget, deadline)));
+        for (object, result) in batch.iter().zip(join_all(deletes.collect()).await) {
+            match result {
+                Ok(()) if is_quiet => continue,
+                Ok(()) => xml.begin("Deleted"),
+                Err(error) => xml.begin("Error").error(&error),
+            };
+            xml.optional("Key", object.get("Key"))
+                .optional("VersionId", object.get("VersionId"))
+                .end();
         }
-        check_version(object.get("VersionId"))?;
-        let conditions = Conditions {
-            if_match: object.get("ETag").map(Into::into),
-            if_none_match: None,
-        };
-        let _reserved = self.reserve_for(&conditions).await?;
-        bucket.delete(object.require("Key")?, &conditions).await
     }
+    xml
+}
 
-    /// Reserves memory for the value that a condition reads.
-    async fn reserve_for(&self, conditions: &Conditions) -> Result<Reserved> {
-        Ok(self
-            .budget
-            .reserve(if conditions.is_empty() {
-                1
-            } else {
-                Budget::LITTLE
-            })
-            .await?)
+async fn delete_listed(
+    bucket: &Bucket,
+    object: &Element,
+    budget: &Budget,
+    deadline: Deadline,
+) -> Result<()> {
+    if deadline.left().is_zero() {
+        return Err(Code::SlowDown.because("the keys before this one took too long: try again"));
     }
+    check_version(object.get("VersionId"))?;
+    let conditions = Conditions {
+        if_match: object.get("ETag").map(Into::into),
+        if_none_match: None,
+    };
+    let _reserved = reserve_for(budget, &conditions).await?;
+    bucket.delete(object.require("Key")?, &conditions).await
+}
+
+/// Reserves memory for the value that a condition reads.
+async fn reserve_for(budget: &Budget, conditions: &Conditions) -> Result<Reserved> {
+    let bytes = if conditions.is_empty() {
+        1
+    } else {
+        Budget::LITTLE
+    };
+    Ok(budget.reserve(bytes).await?)
 }

@@ -3,16 +3,18 @@
 //! A listener that is open to everybody still verifies the keys that it knows, and applies their
 //! rights. So a development cluster treats a token as production will.
 
-use dunlin_client::boxed;
+use dunlin_client::{Millis, boxed};
 use dunlin_front::{Certified, Credential, Pass, web};
 use dunlin_protocol::{AccessKey, Rights};
 
 use super::Server;
+use super::cors::Allowed;
 use crate::calls::Caller;
 use crate::error::{Code, Result};
 use crate::wire::head::{Head, bucket_in};
 use crate::wire::payload::Signing;
 use crate::wire::signature::{Chain, Signature, UNSIGNED};
+use crate::wire::signature_v2::SignatureV2;
 
 /// The access key that `dunlin dev` prints. Only listeners that are open to everybody accept it.
 pub const OPEN_ACCESS_KEY: &str = "dunlin";
@@ -22,64 +24,60 @@ pub const OPEN_SECRET_KEY: &str = "dunlin-secret";
 pub(super) const ANONYMOUS: &str = "anonymous";
 
 impl Server {
-    pub(super) async fn authenticate(&self, head: &Head) -> Result<(Caller, Signing)> {
-        let Some(signature) = Signature::of(head)? else {
-            let method = head
-                .header("x-amz-content-sha256")
-                .unwrap_or(UNSIGNED)
-                .to_owned();
-            return Ok((
-                self.without_key(head)?,
-                Signing {
-                    method,
-                    chain: None,
-                },
-            ));
+    pub(super) async fn authenticate(&self, head: &mut Head) -> Result<(Caller, Signing)> {
+        let old = SignatureV2::take(head, self.options.accepts_sigv2)?;
+        let head = &*head;
+        let mut method = head.header("x-amz-content-sha256").unwrap_or(UNSIGNED);
+        let (caller, chain) = if let Some(signature) = old {
+            self.check_time(&|now| signature.check_time(now)).await?;
+            let verify = |secret: &str| signature.verify(head, secret).map(|()| None);
+            self.with_key(head, &signature.access_key, &verify).await?
+        } else if let Some(signature) = Signature::of(head)? {
+            self.check_time(&|now| signature.check_time(now)).await?;
+            method = signature.payload;
+            let verify = |secret: &str| signature.verify(head, secret).map(Some);
+            self.with_key(head, signature.access_key, &verify).await?
+        } else {
+            (self.without_key(head)?, None)
         };
+        let method = method.to_owned();
+        Ok((caller, Signing { method, chain }))
+    }
+
+    async fn check_time(&self, check: &(dyn Fn(Millis) -> Result<()> + Sync)) -> Result<()> {
         let link = &self.front.link;
-        let check_time = || {
-            let now = link.client()?.cluster_time();
-            signature.check_time(now.ok_or_else(|| {
-                Code::ServiceUnavailable.because("the cluster's time is not known yet")
-            })?)
+        let check = || {
+            let unknown =
+                || Code::ServiceUnavailable.because("the cluster's time is not known yet");
+            check(link.client()?.cluster_time().ok_or_else(unknown)?)
         };
-        if check_time().is_err() {
+        if check().is_err() {
             // The estimate stands still while the machine is suspended.
             boxed(link.refresh_time()).await;
-            check_time()?;
+            check()?;
         }
-        let (caller, chain) = self.with_key(head, &signature).await?;
-        Ok((
-            caller,
-            Signing {
-                method: signature.payload.to_owned(),
-                chain,
-            },
-        ))
+        Ok(())
     }
 
     async fn with_key(
         &self,
         head: &Head,
-        signature: &Signature<'_>,
+        access_key: &str,
+        verify: &(dyn Fn(&str) -> Result<Option<Chain>> + Sync),
     ) -> Result<(Caller, Option<Chain>)> {
         let tokens = &self.front.tokens;
-        let key = match AccessKey::parse(signature.access_key) {
+        let key = match AccessKey::parse(access_key) {
             Some(key) => tokens.s3_key(key).await?,
             None if self.front.settings.is_open => {
-                let chain = (signature.access_key == OPEN_ACCESS_KEY)
-                    .then(|| signature.verify(head, OPEN_SECRET_KEY));
-                return Ok((self.without_key(head)?, chain.transpose()?));
+                let chain = (access_key == OPEN_ACCESS_KEY).then(|| verify(OPEN_SECRET_KEY));
+                return Ok((self.without_key(head)?, chain.transpose()?.flatten()));
             }
             None => None,
         };
         let key = key.ok_or_else(|| Code::InvalidAccessKeyId.because("the access key is unknown, expired or revoked: `dunlin token create --s3` makes one"))?;
-        let chain = signature.verify(head, &key.secret_key)?;
+        let chain = verify(&key.secret_key)?;
         let credential = Credential::AccessKey(tokens.clone(), key.access_key);
-        Ok((
-            caller(format!("token:{}", key.name), credential)?,
-            Some(chain),
-        ))
+        Ok((caller(format!("token:{}", key.name), credential)?, chain))
     }
 
     fn without_key(&self, head: &Head) -> Result<Caller> {
@@ -103,8 +101,10 @@ impl Server {
         checked.map_err(|why| {
             Code::AccessDenied.because(format!("{why}, unless `s3.domain` is set"))
         })?;
-        if is_from_page(head) {
-            return Err(Code::AccessDenied.because("web pages may not write without keys"));
+        // The secret of an open listener is public, so a signature does not help.
+        if is_from_page(head) && head.http.extensions.get::<Allowed>().is_none() {
+            let why = "web pages may write only with a token's keys, or a CORS rule for them";
+            return Err(Code::AccessDenied.because(why));
         }
         Ok(Caller {
             name: ANONYMOUS.to_owned(),

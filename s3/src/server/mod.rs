@@ -1,24 +1,28 @@
 //! The listener, and what every request passes before and after its handler.
 
 mod access;
+mod cors;
 
 use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
+use axum::body::HttpBody;
 use axum::extract::Request;
 use axum::http::header::{CONNECTION, EXPECT};
-use axum::http::{HeaderValue, Method, Version};
+use axum::http::{HeaderMap, HeaderValue, Method, Version};
 use axum::response::Response;
 use dunlin_client::{Consistency, boxed};
 use dunlin_front::web::{self, Failure, Source};
-use dunlin_front::{Cluster, Front, Listener, Protocol, Settings, Slot};
+use dunlin_front::{Cluster, Front, Link, Listener, Protocol, Settings, Slot};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 
 use crate::calls::{Body, Call, of_error};
 use crate::error::{Code, Error, Result};
+use crate::store::Bucket;
 use crate::wire::head::Head;
 use crate::wire::operation::Operation;
 use crate::wire::xml::Xml;
@@ -38,6 +42,8 @@ pub struct Options {
     pub consistency: Option<Consistency>,
     /// The host name under which buckets have virtual-hosted addresses.
     pub domain: Option<String>,
+    /// Whether presigned URLs may use SigV2.
+    pub accepts_sigv2: bool,
 }
 
 /// The operation and the status of a request.
@@ -49,6 +55,7 @@ struct Server {
     requests: Family<Labels, Counter>,
     /// Numbers the requests, so that a failure can be found in the debug log.
     next_id: AtomicU64,
+    cors: cors::Cache,
 }
 
 /// Serves S3 on a thread of its own, until the listener is dropped.
@@ -71,7 +78,9 @@ pub fn start(settings: Settings, options: &Options, cluster: Cluster) -> io::Res
             options: options.clone(),
             requests,
             next_id: AtomicU64::new(1),
+            cors: cors::Cache::default(),
         });
+        tokio::spawn(boxed(resume_deletions(server.front.link.clone())));
         web::handler(
             settings,
             Arc::new(move |request, remote| boxed(server.clone().respond(request, remote))),
@@ -83,23 +92,25 @@ impl Server {
     async fn respond(self: Arc<Self>, request: Request, remote: IpAddr) -> Response {
         let awaits_continue =
             request.version() < Version::HTTP_2 && request.headers().contains_key(EXPECT);
-        let mut call = "other";
+        let is_empty = request.body().is_end_stream();
+        let (mut call, mut cors) = ("other", HeaderMap::new());
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
-        let mut response = self
-            .handle(request, remote, &mut call)
-            .await
-            .unwrap_or_else(|error| {
-                tracing::debug!(id, call, %remote, error = error.to_string(), "an S3 request failed");
-                let mut response = of_error(&error, Some(id));
-                // It is unclear whether the body still follows.
-                if awaits_continue {
-                    response
-                        .headers_mut()
-                        .insert(CONNECTION, HeaderValue::from_static("close"));
-                }
-                response
-            });
-        response.headers_mut().insert("x-amz-request-id", id.into());
+        let handled = self.handle(request, remote, &mut call, &mut cors).await;
+        // After an error, it is unclear whether the body still follows. An empty body gets no
+        // status 100, and botocore would then misread the next response.
+        let closes = awaits_continue && (is_empty || handled.is_err());
+        let mut response = handled.unwrap_or_else(|error| {
+            tracing::debug!(id, call, %remote, error = error.to_string(), "an S3 request failed");
+            of_error(&error, Some(id))
+        });
+        let headers = response.headers_mut();
+        if closes {
+            headers.insert(CONNECTION, HeaderValue::from_static("close"));
+        }
+        // A response without CORS headers must not be cached for a page either.
+        headers.insert("vary", HeaderValue::from_static("origin"));
+        headers.extend(cors);
+        headers.insert("x-amz-request-id", id.into());
         self.requests
             .get_or_create(&([("call", call)], [("status", response.status().as_u16())]))
             .inc();
@@ -111,17 +122,26 @@ impl Server {
         request: Request,
         remote: IpAddr,
         name: &mut &'static str,
+        cors: &mut HeaderMap,
     ) -> Result<Response> {
         let (mut http, body) = request.into_parts();
         web::check_fields(&http.headers)
             .map_err(|why| Code::RequestHeaderSectionTooLarge.because(why))?;
         let slot: Arc<Slot> = http.extensions.remove().expect("the connection adds it");
         let mut head = Head::parse(http, self.options.domain.as_deref())?;
+        if head.http.method == Method::OPTIONS {
+            *name = "Preflight";
+            *cors = boxed(self.preflight(&head)).await?;
+            return Ok(Response::default());
+        }
+        if head.header("origin").is_some() {
+            *cors = boxed(self.allow(&mut head)).await;
+        }
         // A form has its signature in the body, so it would count as unsigned.
         if head.http.method == Method::POST && head.key.is_empty() && head.query.is_empty() {
             return Err(Error::unsupported("browser forms: use a presigned PUT"));
         }
-        let (caller, signing) = self.authenticate(&head).await?;
+        let (caller, signing) = self.authenticate(&mut head).await?;
         let budget = match &*caller.name {
             ANONYMOUS => slot.budget.clone(),
             tenant => slot.enter(tenant)?,
@@ -152,6 +172,16 @@ impl Server {
         let response = call.run(operation, Body { source, signing }).await;
         // If the key was revoked during an upload, the handler only knows that the body has failed.
         response.map_err(|error| call.caller.pass.abort().map_or(error, Into::into))
+    }
+}
+
+/// Finishes the deletions of buckets whose nodes have crashed.
+async fn resume_deletions(link: Link) {
+    loop {
+        tokio::time::sleep(Duration::from_secs(15)).await;
+        if let Ok(client) = link.client() {
+            Bucket::resume_deletions(&client).await;
+        }
     }
 }
 

@@ -11,20 +11,20 @@
 //! applied, or the query ensures that it never will be. So an upload creates its object at most
 //! once and never after an abort, and a crashed completion blocks nobody.
 //!
-//! Outcomes are forgotten after two minutes, and the key's version decides then. One case remains
-//! undetectable: a new object that was deleted again looks as if it had never appeared.
+//! Outcomes are forgotten after two minutes. Then the version of the key or its tombstone decides.
+//! If that leaves a doubt, the upload ends, because its object may have appeared and gone.
 
 use std::time::Duration;
 
-use dunlin_client::{Level, OpId, Refusal, Stamp, Status, Write, boxed, join_all};
+use dunlin_client::{Level, Millis, OpId, Refusal, Stamp, Status, Write, boxed, join_all};
 use dunlin_front::{Boxed, is_serial_off, refusal};
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use md5::{Digest, Md5};
 
 use super::conditions::conflict;
 use super::object::UPLOAD;
-use super::upload::{Commit, Record, no_such_upload};
-use super::writing::{MAX_ATTEMPTS, guarded, settle};
+use super::upload::{Commit, FORGOTTEN, Record, no_such_upload};
+use super::writing::{MAX_ATTEMPTS, guarded};
 use super::{Checksum, ChecksumPlan, Conditions, Content, Digests, Object, Upload};
 use crate::error::{Code, Error, Result};
 use crate::hex;
@@ -32,6 +32,8 @@ use crate::hex;
 /// Number of parts that are looked up at once.
 const LOOKUPS: usize = 32;
 const MAX_BACKOFF: Duration = Duration::from_secs(32);
+/// Tombstones stay for three hours, so one that is younger than this is still there.
+const TOMBSTONES_STAY: Duration = Duration::from_secs(3_600);
 
 /// A part as the client lists it.
 #[derive(Clone, Debug)]
@@ -104,16 +106,32 @@ impl Upload {
     pub fn complete<'a>(&'a self, request: &'a Completion) -> Boxed<'a, Result<Digests>> {
         boxed(async move {
             let etag = request.etag()?;
-            self.bucket.admit(&request.conditions).await?;
             let (record, _) = self.resolve().await?.ok_or_else(no_such_upload)?;
             if let Some(answer) = record.answer(&etag) {
                 return answer;
             }
-            let assembled = match boxed(self.assemble(request, &etag, record)).await {
-                Ok((write, digests)) => {
-                    boxed(self.commit(&write, digests, &request.conditions)).await
-                }
-                Err(error) => Err(error),
+            let [sent, stored] = [&request.conditions, &record.conditions].map(Clone::clone);
+            let differ =
+                |a: &Option<String>, b: &Option<String>| a.is_some() && b.is_some() && a != b;
+            if differ(&sent.if_match, &stored.if_match)
+                || differ(&sent.if_none_match, &stored.if_none_match)
+            {
+                return Err(Code::InvalidRequest.because("the upload began with another condition"));
+            }
+            let conditions = &Conditions {
+                if_match: stored.if_match.or(sent.if_match),
+                if_none_match: stored.if_none_match.or(sent.if_none_match),
+            };
+            self.bucket.admit(conditions).await?;
+            let work = boxed(async {
+                let (write, digests) =
+                    boxed(self.assemble(request, &etag, record, conditions)).await?;
+                boxed(self.commit(&write, digests, conditions)).await
+            });
+            let assembled = tokio::select! {
+                biased;
+                assembled = work => assembled,
+                never = boxed(self.hold_lease()) => match never {},
             };
             match assembled {
                 // A concurrent retry may have created the object, and discarded the parts.
@@ -161,7 +179,9 @@ impl Upload {
                 Some(true) => self.finish(&mut record, version).await,
                 Some(false) => {}
                 // The object may have appeared and been overwritten, so it must not appear again.
-                None if self.remove(version).await? => return Ok(None),
+                None if self.close(record.clone(), version, FORGOTTEN).await? => {
+                    return self.discard_parts().await.map(|()| None);
+                }
                 None => return Err(conflict()),
             }
             Ok(Some((record, version)))
@@ -177,13 +197,26 @@ impl Upload {
                 let object = self.bucket.read(&self.key, Level::Serial.into()).await?;
                 let is_own = object.as_ref().is_some_and(|it| self.has_created(it));
                 let version = object.map_or(Stamp::ZERO, |it| it.value.version);
-                Ok((is_own || before == Some(version)).then_some(is_own))
+                let is_untouched = before == Some(version)
+                    && (!version.is_zero() || boxed(self.is_missing_since(op_id)).await?);
+                Ok((is_own || is_untouched).then_some(is_own))
             }
             Err(error) => Err(error.into()),
         }
     }
 
-    fn has_created(&self, object: &Object) -> bool {
+    /// Returns whether the key has certainly had no value since an operation began.
+    async fn is_missing_since(&self, op_id: OpId) -> Result<bool> {
+        let client = &self.bucket.client;
+        let get = client.get(&self.key).head_only().consistency(Level::Serial);
+        let (found, receipt) = get.with_regional_receipt().await;
+        let is_recent = |now: Millis| now.since(op_id.wall()) < TOMBSTONES_STAY;
+        Ok(found?.is_none()
+            && receipt.is_none_or(|it| it.receipt.version < op_id)
+            && client.cluster_time().is_some_and(is_recent))
+    }
+
+    pub(super) fn has_created(&self, object: &Object) -> bool {
         object.upload_id() == Some(&self.id.to_string())
     }
 
@@ -201,6 +234,7 @@ impl Upload {
         request: &Completion,
         etag: &str,
         record: Record,
+        conditions: &Conditions,
     ) -> Result<(Write, Digests)> {
         let parts = self.find_parts(&request.parts).await?;
         let len = parts.iter().map(|it| it.len).sum();
@@ -225,7 +259,11 @@ impl Upload {
             .filter(|it| it.is_composite)
             .map(|plan| composite(plan, &parts, sent))
             .transpose()?;
-        self.bucket.evaluate(&self.key, &request.conditions).await?;
+        self.bucket.evaluate(&self.key, conditions).await?;
+        let part_len = parts.split_last().and_then(|(last, others)| {
+            let len = others.first()?.len;
+            (others.iter().all(|it| it.len == len) && (1..=len).contains(&last.len)).then_some(len)
+        });
 
         let upload = self.clone();
         let open = move |part: FoundPart| {
@@ -248,12 +286,12 @@ impl Upload {
             content.checksum = sent.map(|it| it.value.clone());
         }
         let (write, mut digests) = content
-            .stage(&self.bucket.client, self.key.clone().into(), self.level())
+            .stage(&self.bucket, self.key.clone().into(), self.level())
             .await?;
         digests.checksum = composite.or(digests.checksum);
         Ok((
             digests
-                .attach(write, record.metadata)
+                .attach(write, record.metadata, part_len)
                 .attribute(UPLOAD, self.id.to_string()),
             digests,
         ))
@@ -321,6 +359,7 @@ impl Upload {
                 .head_only()
                 .consistency(Level::Quorum)
                 .await?;
+            self.bucket.check_rights()?;
             let op_id = client.draw_op_id();
             record.commit = Some(Commit {
                 replaces: present.map_or(Stamp::ZERO, |it| it.version),
@@ -328,7 +367,7 @@ impl Upload {
                 digests: digests.clone(),
             });
             if is_serial_off(client) && condition.is_none() {
-                settle(write.clone()).await?;
+                boxed(self.publish_plainly(write.clone())).await?;
                 // If this fails, a retry needs the parts again.
                 record.is_done = true;
                 let marked = self.replace(self.put_of(&record), version).await;

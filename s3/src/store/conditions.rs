@@ -2,12 +2,13 @@
 
 use dunlin_client::{Condition, Level};
 use dunlin_front::is_serial_off;
+use serde::{Deserialize, Serialize};
 
 use super::Bucket;
 use crate::error::{Code, Error, Result};
 
 /// The conditions of a write. Each is `*` or a list of ETags.
-#[derive(Clone, Default, Debug)]
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct Conditions {
     pub if_match: Option<String>,
     pub if_none_match: Option<String>,

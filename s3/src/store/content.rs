@@ -10,7 +10,7 @@ use md5::{Digest, Md5};
 use tokio_util::io::StreamReader;
 
 use super::checksum::Hasher;
-use super::{Algorithm, Checksum, Digests};
+use super::{Algorithm, Bucket, Checksum, Digests};
 use crate::error::{Code, Result};
 use crate::hex;
 
@@ -91,18 +91,19 @@ impl Content {
     /// Uploads and verifies the bytes. Returns the write that makes them visible.
     pub(super) async fn stage(
         mut self,
-        client: &dunlin_client::Client,
+        bucket: &Bucket,
         key: Bytes,
         level: Option<dunlin_client::Consistency>,
     ) -> Result<(Write, Digests)> {
         let (mut sums, mut failure) = (self.sums(), None);
         let pieces = self.pieces.as_mut().map(|piece| {
+            let piece = bucket.check_rights().and(piece);
             piece.map(|it| sums.add(it)).map_err(|error| {
                 failure = Some(error);
                 io::Error::from(io::ErrorKind::InvalidData)
             })
         });
-        let mut put = client
+        let mut put = (bucket.client)
             .put_stream(key, StreamReader::new(pieces))
             .consistency(level);
         if let Some(len) = self.len {

@@ -5,16 +5,16 @@
 
 use std::time::Duration;
 
-use dunlin_client::{Consistency, Entry, Key, Level, boxed};
-use dunlin_front::{Boxed, is_serial_off};
+use dunlin_client::{Consistency, Entry, Key, boxed};
+use dunlin_front::Boxed;
 use dunlin_protocol::message::Direction;
 use tokio::time::Instant;
 
 use super::{Bucket, Digests};
 use crate::error::{Code, Result};
 
-/// After this time, a list returns what it has.
-const SOFT_LIMIT: Duration = Duration::from_secs(3);
+/// After this time, a list returns what it has. The C++ SDK waits for 3 s.
+const SOFT_LIMIT: Duration = Duration::from_secs(2);
 /// After this time, a list that must not be empty fails.
 const HARD_LIMIT: Duration = Duration::from_secs(50);
 /// Keys in the smallest and largest scan pages.
@@ -110,25 +110,6 @@ impl Bucket {
         boxed(self.fold(&[], listing, self.levels.read(&self.client), Summary::of))
     }
 
-    /// Returns whether the keyspace has no key of any kind, apart from multipart uploads.
-    pub async fn is_empty(&self) -> Result<bool> {
-        // With `--serial off`, a write may be acknowledged by a single region.
-        let level = if is_serial_off(&self.client) {
-            Consistency::EachQuorum
-        } else {
-            Level::Quorum.into()
-        };
-        let mut scan = self
-            .client
-            .scan()
-            .sorted()
-            .keys_only()
-            .limit(1)
-            .consistency(level)
-            .before_writes();
-        Ok(scan.next().await.transpose()?.is_none())
-    }
-
     /// Lists the keys that begin with `namespace`. `item_of` gets the rest of each key, and returns
     /// its name in the list, or `None` to skip it.
     pub(super) async fn fold<T>(
@@ -207,7 +188,7 @@ impl Bucket {
                 });
             }
             if began.elapsed() > HARD_LIMIT {
-                let message = "the list has found only deleted keys so far: use ListObjectsV2, or a longer prefix";
+                let message = "the list has found only deleted keys so far: use ListObjectsV2 with a higher max-keys, or a longer prefix";
                 return Err(Code::SlowDown.because(message));
             }
         }

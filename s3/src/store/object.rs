@@ -9,9 +9,10 @@ use super::{Algorithm, Bucket, Checksum};
 use crate::error::Result;
 use crate::hex;
 
-/// Holds `ETAG LENGTH HASH`, optionally followed by `ALGORITHM CHECKSUM`. Increments and appends
-/// keep attributes, so the length and the start of the BLAKE3 tie the digests to their value.
-const DIGESTS: &str = "s3-etag";
+/// Holds `ETAG LENGTH HASH`, optionally followed by `ALGORITHM CHECKSUM` and by `PART LENGTH`. The
+/// length and the start of the BLAKE3 tie the digests to their value.
+const DIGESTS: &str = Attributes::S3_DIGESTS;
+const PART: &str = " PART ";
 /// Holds the id of the multipart upload that created the object.
 pub(super) const UPLOAD: &str = "s3-upload";
 /// Headers that are stored under their own names.
@@ -40,7 +41,7 @@ pub struct Object {
 }
 
 impl Digests {
-    /// Reads the digests of a listed key. A list has no hashes, so only the length is checked.
+    /// Reads the digests of a listed key. A list has no hashes, but writes drop stale digests.
     pub fn of_entry(entry: &Entry) -> Self {
         Self::stored(&entry.attributes, entry.value_len, None)
             .unwrap_or_else(|| Self::of_version(entry.version))
@@ -71,13 +72,19 @@ impl Digests {
         is_valid.then_some(Self { etag, checksum })
     }
 
-    /// Adds the digests and `metadata` to the put of their value.
-    pub(super) fn attach(&self, write: Write, metadata: Attributes) -> Write {
+    /// Adds the digests and `metadata` to the put of their value, and the length of its parts.
+    pub(super) fn attach(
+        &self,
+        write: Write,
+        metadata: Attributes,
+        part_len: Option<u64>,
+    ) -> Write {
         let (len, hash) = write.value_digest().expect("it is a put");
         let mut text = format!("{} {len} {}", self.etag, hex::encode(&hash[..12]));
         if let Some(Checksum { algorithm, value }) = &self.checksum {
             text = format!("{text} {} {value}", algorithm.name());
         }
+        text.extend(part_len.map(|it| format!("{PART}{it}")));
         let write = metadata
             .0
             .into_iter()
@@ -90,6 +97,13 @@ impl Object {
     /// Returns the id of the multipart upload that created it.
     pub fn upload_id(&self) -> Option<&str> {
         attribute(&self.value.attributes, UPLOAD)
+    }
+
+    /// Returns the length of all parts but the last, if it was uploaded in such parts.
+    pub fn part_len(&self) -> Option<u64> {
+        let text = attribute(&self.value.attributes, DIGESTS)?;
+        let (_, len) = text.strip_prefix(&self.digests.etag)?.split_once(PART)?;
+        len.parse().ok().filter(|it| *it > 0)
     }
 
     /// Returns the attributes that a copy inherits.

@@ -4,13 +4,16 @@
 //! |---|---|
 //! | `u`, the object's key, a zero byte, the id | The [`Record`] |
 //! | `p`, a hash of the record's key, five digits | A part |
+//! | `p`, that hash, `+` and a name | A marker (`markers.rs`) |
+//!
+//! An upload is listed until its parts are deleted, so after any crash an abort can remove them.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use dunlin_client::{
-    Attributes, Condition, Consistency, Entry, Key, Level, Millis, OpId, Stamp, Write, boxed,
-    join_all,
+    Attributes, Condition, Consistency, Entry, Key, Level, Millis, OpId, Stamp, Status, Write,
+    boxed, join_all,
 };
 use dunlin_front::{Boxed, is_serial_off};
 use dunlin_protocol::Version;
@@ -19,7 +22,7 @@ use serde::{Deserialize, Serialize};
 use super::conditions::conflict;
 use super::object::attribute;
 use super::writing::{MAX_ATTEMPTS, guarded, settle, try_write};
-use super::{Algorithm, Bucket, Content, Digests, Listing, Page, Summary};
+use super::{Algorithm, Bucket, Conditions, Content, Digests, Listing, Page, Summary};
 use crate::error::{Code, Error, Result};
 
 /// The highest part number.
@@ -30,7 +33,7 @@ const LIFETIME: Duration = Duration::from_secs(7 * 86_400);
 const AFTERLIFE: Duration = Duration::from_secs(86_400);
 /// Number of parts that are deleted at once.
 const DELETES: usize = 64;
-/// The attribute that marks the record of a completed upload, since lists bring no values.
+/// The attribute that marks the record of an upload without parts, since lists bring no values.
 const DONE: &str = "done";
 
 /// The checksum that an upload's object gets.
@@ -41,15 +44,29 @@ pub struct ChecksumPlan {
     pub is_composite: bool,
 }
 
-/// The stored state of an upload. An aborted upload has none.
+/// The stored state of an upload.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(super) struct Record {
     pub(super) metadata: Attributes,
     pub(super) checksum: Option<ChecksumPlan>,
     /// The latest attempt to make the object visible. All earlier ones have failed for good.
     pub(super) commit: Option<Commit>,
-    /// Whether that attempt is known to have succeeded.
+    /// Whether that attempt is known to have succeeded. Without a real ETag, it has only ended
+    /// the upload.
     pub(super) is_done: bool,
+    /// The conditions that were sent with the creation.
+    #[serde(default, skip_serializing_if = "Conditions::is_empty")]
+    pub(super) conditions: Conditions,
+}
+
+/// What stands for the ETag of an upload that was aborted, or whose outcome is unknown.
+const ABORTED: &str = "aborted";
+pub(super) const FORGOTTEN: &str = "forgotten";
+
+impl Record {
+    fn is_aborted(&self) -> bool {
+        (self.commit.as_ref()).is_some_and(|it| it.digests.etag == ABORTED)
+    }
 }
 
 /// An attempt to make the object visible.
@@ -85,6 +102,7 @@ impl Bucket {
         key: &'a str,
         metadata: Attributes,
         checksum: Option<ChecksumPlan>,
+        conditions: Conditions,
     ) -> Boxed<'a, Result<Upload>> {
         boxed(async move {
             // This also updates the client's time and version.
@@ -94,6 +112,14 @@ impl Bucket {
                     "multipart uploads before `dunlin upgrade finish`",
                 ));
             }
+            if !conditions.is_empty() && self.client.cluster_version() < Version::FRONT_ENDS {
+                return Err(Error::unsupported(
+                    "conditions in CreateMultipartUpload before `dunlin upgrade finish`",
+                ));
+            }
+            self.admit(&conditions).await?;
+            // This saves a futile upload.
+            self.evaluate(key, &conditions).await?;
             let upload = Upload {
                 bucket: self.clone(),
                 key: key.to_owned(),
@@ -110,6 +136,7 @@ impl Bucket {
                 checksum,
                 commit: None,
                 is_done: false,
+                conditions,
             };
             settle(upload.put_of(&record).consistency(upload.level())).await?;
             Ok(upload)
@@ -163,10 +190,21 @@ impl Upload {
                 )));
             }
             let (client, key) = (&self.bucket.client, self.part_key(number));
-            let (write, digests) = content.stage(client, key.clone(), self.level()).await?;
+            let announced = content.len;
+            if let Some(len) = announced {
+                boxed(self.check_total(number, len)).await?;
+            }
+            let (write, digests) = content
+                .stage(&self.bucket, key.clone(), self.level())
+                .await?;
+            if announced.is_none()
+                && let Some((len, _)) = write.value_digest()
+            {
+                boxed(self.check_total(number, len)).await?;
+            }
             settle(
                 digests
-                    .attach(write, Attributes::default())
+                    .attach(write, Attributes::default(), None)
                     .expires_at(self.expiry()),
             )
             .await?;
@@ -179,6 +217,43 @@ impl Upload {
             }
             Ok(digests)
         })
+    }
+
+    /// Refuses a part with which the upload could not be completed. It adds up the others only if
+    /// equally long ones would be too much.
+    async fn check_total(&self, number: u16, len: u64) -> Result<()> {
+        let client = &self.bucket.client;
+        let check = |total: u64| {
+            let topology = client.topology();
+            let keyspace = client.keyspace_id().and_then(|it| topology.keyspace(it));
+            let (most, quota) = keyspace.map_or((0, 0), |it| (it.max_value_len, it.max_bytes));
+            let most = client
+                .max_value_len()
+                .min(if most > 0 { most } else { u64::MAX });
+            if total > most {
+                let why = format!("the parts have {total} bytes, and an object at most {most}");
+                return Err(Code::EntityTooLarge.because(why));
+            } else if (1..total.saturating_mul(2)).contains(&quota) {
+                return Err(Code::QuotaExceeded.because(format!(
+                    "the parts have {total} bytes, and their completion needs as much again, but \
+                     the quota is {quota}"
+                )));
+            }
+            Ok(())
+        };
+        if check(len.saturating_mul(number.into())).is_ok() {
+            return Ok(());
+        }
+        // The limits may have been raised.
+        client.refresh_topology().await?;
+        let (own, mut total) = (self.part_key(number), len);
+        let scan = client.scan().prefix(self.parts_prefix()).sorted();
+        let mut pages = scan.attributes_only().consistency(Level::Quorum).pages();
+        while let Some(page) = pages.next().await? {
+            let others = page.iter().filter(|it| it.key.as_bytes() != own);
+            total = others.fold(total, |sum, it| sum.saturating_add(it.value_len));
+        }
+        check(total)
     }
 
     /// Lists the parts after a number. Their keys are their numbers in five digits.
@@ -208,31 +283,59 @@ impl Upload {
     pub fn abort(&self) -> Boxed<'_, Result<()>> {
         boxed(async move {
             for _ in 0..MAX_ATTEMPTS {
-                let Some((_, version)) = self.resolve().await?.filter(|(it, _)| !it.is_done) else {
-                    // An earlier request may have been interrupted before this step.
-                    self.discard_parts().await?;
-                    return Err(no_such_upload());
-                };
-                if self.remove(version).await? {
-                    return Ok(());
+                match self.resolve().await? {
+                    Some((record, _)) if record.is_aborted() => {}
+                    Some((record, version)) if !record.is_done => {
+                        if !self.close(record, version, ABORTED).await? {
+                            continue;
+                        }
+                    }
+                    _ => {
+                        // An earlier request may have been interrupted before this step.
+                        self.discard_parts().await?;
+                        return Err(no_such_upload());
+                    }
                 }
+                let checked = if is_serial_off(&self.bucket.client) {
+                    self.check_unclaimed().await
+                } else {
+                    Ok(())
+                };
+                if !(checked.as_ref()).is_err_and(|it| it.code != Code::NoSuchUpload) {
+                    self.discard_parts().await?;
+                }
+                return checked;
             }
             Err(conflict())
         })
     }
 
-    /// Deletes the record and the parts. Returns `false` if the record has another version.
-    pub(super) async fn remove(&self, version: Stamp) -> Result<bool> {
-        match self
-            .replace(self.bucket.client.delete(self.record_key()), version)
-            .await?
-        {
-            Some(_) => self.discard_parts().await.map(|()| true),
-            None => Ok(false),
-        }
+    /// Ends the upload without an object. Returns `false` if the record has another version.
+    pub(super) async fn close(
+        &self,
+        mut record: Record,
+        version: Stamp,
+        etag: &str,
+    ) -> Result<bool> {
+        let (etag, checksum) = (etag.to_owned(), None);
+        record.commit = Some(Commit {
+            op_id: OpId::ZERO,
+            replaces: Stamp::ZERO,
+            digests: Digests { etag, checksum },
+        });
+        record.is_done = true;
+        let replaced = match self.replace(self.put_of(&record), version).await {
+            // A full keyspace or disk still takes deletes.
+            Err(error) if matches!(error.status, Status::KeyspaceFull | Status::DiskFull) => {
+                let delete = self.bucket.client.delete(self.record_key());
+                self.replace(delete, version).await
+            }
+            replaced => replaced,
+        };
+        Ok(replaced?.is_some())
     }
 
-    /// Deletes the parts of an upload that has ended.
+    /// Deletes the parts of an upload that has ended, and then takes it off the list.
     pub fn discard_parts(&self) -> Boxed<'_, Result<()>> {
         boxed(async move {
             let client = &self.bucket.client;
@@ -245,6 +348,14 @@ impl Upload {
             while let Some(page) = pages.next().await? {
                 self.delete_parts(&Vec::from_iter(page.iter().map(|it| it.key.to_bytes())))
                     .await?;
+            }
+            if let Some((record, version)) = self.record().await?.filter(|it| it.0.is_done) {
+                let write = if record.is_aborted() {
+                    client.delete(self.record_key())
+                } else {
+                    self.write_of(&record).attribute(DONE, "").ttl(AFTERLIFE)
+                };
+                self.replace(write, version).await?;
             }
             Ok(())
         })
@@ -274,7 +385,7 @@ impl Upload {
             .into()
     }
 
-    fn parts_prefix(&self) -> Vec<u8> {
+    pub(super) fn parts_prefix(&self) -> Vec<u8> {
         [
             Key::INTERNAL,
             b"p",
@@ -291,14 +402,8 @@ impl Upload {
         self.id.wall() + LIFETIME
     }
 
-    /// The level of writes. Each request of an upload may go through another node or region.
     pub(super) fn level(&self) -> Option<Consistency> {
-        if is_serial_off(&self.bucket.client) {
-            Level::Quorum
-        } else {
-            Level::Serial
-        }
-        .into()
+        self.bucket.internal_level()
     }
 
     /// Returns the record and its version.
@@ -320,19 +425,18 @@ impl Upload {
         )))
     }
 
-    async fn open_record(&self) -> Result<Record> {
+    pub(super) async fn open_record(&self) -> Result<Record> {
         let record = self.record().await?.map(|(it, _)| it);
         record.filter(|it| !it.is_done).ok_or_else(no_such_upload)
     }
 
-    pub(super) fn put_of(&self, record: &Record) -> Write {
+    fn write_of(&self, record: &Record) -> Write {
         let value = rmp_serde::to_vec(record).expect("writing to memory cannot fail");
-        let put = self.bucket.client.put(self.record_key(), value);
-        if record.is_done {
-            put.attribute(DONE, "").ttl(AFTERLIFE)
-        } else {
-            put.expires_at(self.expiry())
-        }
+        self.bucket.client.put(self.record_key(), value)
+    }
+
+    pub(super) fn put_of(&self, record: &Record) -> Write {
+        self.write_of(record).expires_at(self.expiry())
     }
 
     /// Changes the record if it has this version, and returns the new one. With `--serial off`, the
@@ -374,6 +478,7 @@ mod tests {
                 digests,
             }),
             is_done: false,
+            conditions: Conditions::default(),
         };
         let bytes = rmp_serde::to_vec(&record).unwrap();
         assert_eq!(

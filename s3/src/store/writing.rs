@@ -33,9 +33,9 @@ impl Bucket {
                 Level::Serial.into()
             };
             let (write, digests) = content
-                .stage(&self.client, Bytes::from(key.to_owned()), level)
+                .stage(self, Bytes::from(key.to_owned()), level)
                 .await?;
-            self.write(key, digests.attach(write, metadata), conditions)
+            self.write(key, digests.attach(write, metadata, None), conditions)
                 .await?;
             Ok(digests)
         })
@@ -54,6 +54,7 @@ impl Bucket {
     }
 
     async fn write(&self, key: &str, write: Write, conditions: &Conditions) -> Result<()> {
+        self.check_rights()?;
         if conditions.is_empty() {
             return settle(write).await.map(drop);
         }
@@ -64,6 +65,7 @@ impl Bucket {
         // Another version may have the same ETag.
         for _ in 0..MAX_ATTEMPTS {
             let condition = self.evaluate(key, conditions).await?;
+            self.check_rights()?;
             if try_write(guarded(write.clone(), condition))
                 .await?
                 .is_some()

@@ -37,6 +37,10 @@ operations! {
     DeleteBucket: Admin "",
     GetBucketLocation: Read "location",
     GetBucketVersioning: Read "versioning",
+    GetBucketAcl: Read "acl",
+    GetBucketCors: Read "cors",
+    PutBucketCors: Admin "cors",
+    DeleteBucketCors: Admin "cors",
     ListObjects: Read "prefix delimiter max-keys encoding-type marker",
     ListObjectsV2: Read "list-type prefix delimiter max-keys encoding-type continuation-token \
         start-after fetch-owner",
@@ -64,14 +68,14 @@ const UNSUPPORTED: &[(&str, &[&str])] = &[
     ("acl", &["private", "bucket-owner-full-control"]),
     ("bucket-object-lock-", &["false", "False"]),
     ("copy-source-server-side-encryption", &[]),
-    ("expected-bucket-owner", &[]),
+    ("expected-bucket-owner", &["dunlin"]),
     ("grant-", &[]),
     ("if-match-", &[]),
     ("mfa", &[]),
     ("object-lock-", &["OFF"]),
     ("object-ownership", &["BucketOwnerEnforced"]),
     ("server-side-encryption", &["false"]),
-    ("source-expected-bucket-owner", &[]),
+    ("source-expected-bucket-owner", &["dunlin"]),
     ("storage-class", &["STANDARD"]),
     ("tagging-directive", &["COPY", "REPLACE"]),
     ("tagging", &[]),
@@ -98,6 +102,10 @@ impl Operation {
             return Some(match method {
                 "GET" if has("location") => Self::GetBucketLocation,
                 "GET" if has("versioning") => Self::GetBucketVersioning,
+                "GET" if has("acl") => Self::GetBucketAcl,
+                "GET" if has("cors") => Self::GetBucketCors,
+                "PUT" if has("cors") => Self::PutBucketCors,
+                "DELETE" if has("cors") => Self::DeleteBucketCors,
                 "GET" if has("versions") => Self::ListObjectVersions,
                 "GET" if has("uploads") => Self::ListMultipartUploads,
                 "GET" if head.text("list-type") == "2" => Self::ListObjectsV2,
@@ -127,7 +135,7 @@ impl Operation {
         })
     }
 
-    /// An unknown parameter may name another call: `DELETE /bucket?cors` must not drop the bucket.
+    /// An unknown parameter may name another call: `DELETE /bucket?policy` must not drop the bucket.
     /// Reads tolerate those with a value, such as cache busters.
     fn check_parameters(self, head: &Head) -> Result<()> {
         for (name, value) in &head.query {
@@ -148,10 +156,15 @@ impl Operation {
     }
 
     fn check_headers(self, head: &Head) -> Result<()> {
-        let is_conditional = matches!(
-            self,
-            Self::PutObject | Self::CopyObject | Self::DeleteObject | Self::CompleteMultipartUpload
-        );
+        // The CRT repeats an upload's condition in all its calls. The completion enforces it.
+        let is_conditional = head.parameter("uploadId").is_some()
+            || matches!(
+                self,
+                Self::PutObject
+                    | Self::CopyObject
+                    | Self::DeleteObject
+                    | Self::CreateMultipartUpload
+            );
         for (name, value) in &head.http.headers {
             let is_refused = match name.as_str() {
                 "if-match" | "if-none-match" => !(is_conditional || head.http.method.is_safe()),

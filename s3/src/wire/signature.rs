@@ -16,8 +16,8 @@ const ALGORITHM: &str = "AWS4-HMAC-SHA256";
 pub(crate) const UNSIGNED: &str = "UNSIGNED-PAYLOAD";
 /// The SHA-256 of no bytes.
 const EMPTY: &str = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
-const MAX_SKEW: Duration = Duration::from_secs(15 * 60);
-const MAX_EXPIRY_SECONDS: u64 = 7 * 86_400;
+pub(super) const MAX_SKEW: Duration = Duration::from_secs(15 * 60);
+pub(super) const MAX_EXPIRY_SECONDS: u64 = 7 * 86_400;
 
 /// The signature that a request claims to have.
 pub(crate) struct Signature<'a> {
@@ -41,7 +41,7 @@ pub(crate) struct Chain {
     previous: String,
 }
 
-fn mismatch() -> Error {
+pub(super) fn mismatch() -> Error {
     Code::SignatureDoesNotMatch.because(
         "the signature is wrong: check the secret key, and that no proxy changes the request",
     )
@@ -54,11 +54,9 @@ impl<'a> Signature<'a> {
         let is_presigned = ["X-Amz-Algorithm", "X-Amz-Signature"]
             .iter()
             .any(|it| head.parameter(it).is_some());
-        if header.is_some_and(|it| !it.starts_with(ALGORITHM))
-            || head.parameter("AWSAccessKeyId").is_some()
-        {
+        if header.is_some_and(|it| !it.starts_with(ALGORITHM)) {
             return Err(Code::InvalidRequest.because(format!(
-                "sign with {ALGORITHM}. In boto3, use Config(signature_version='s3v4')"
+                "sign with {ALGORITHM}: SigV2 is only for presigned URLs (s3.presigned_sigv2)"
             )));
         }
         let signature = match (header, is_presigned) {
@@ -121,7 +119,7 @@ impl<'a> Signature<'a> {
         )
     }
 
-    /// Refuses unsigned `x-amz-` headers, which could turn a presigned put into a copy.
+    /// Refuses unsigned headers that could turn a presigned put into a copy, or weaken its level.
     fn check_coverage(&self, head: &Head) -> Result<()> {
         // Repeated names would multiply the size of the canonical request.
         if !self.headers.split(';').is_sorted_by(|a, b| a < b)
@@ -133,7 +131,10 @@ impl<'a> Signature<'a> {
         let names = head.http.headers.keys().map(|it| it.as_str());
         // The hash of the payload is always signed.
         let mut needed = names
-            .filter(|it| it.starts_with("x-amz-") && *it != "x-amz-content-sha256")
+            .filter(|it| {
+                it.starts_with("x-amz-") && *it != "x-amz-content-sha256"
+                    || it.starts_with("x-dunlin-") && self.expiry.is_some()
+            })
             .chain(["host"]);
         match needed.find(|name| !self.headers.split(';').any(|it| it == *name)) {
             Some(name) => {

@@ -63,6 +63,10 @@ fn a_presigned_url_allows_only_what_was_signed() {
             Code::AccessDenied,
         ),
         (
+            check("GET", &url, "x-dunlin-consistency", now),
+            Code::AccessDenied,
+        ),
+        (
             check("GET", &url, "accept", "20130525T000001Z"),
             Code::AccessDenied,
         ),

@@ -184,6 +184,16 @@ impl Xml {
             .end()
     }
 
+    /// Adds the owner as the `Grantee` of an ACL.
+    pub(crate) fn grantee(&mut self) -> &mut Self {
+        self.text += "<Grantee xmlns:xsi=\"http://www.w3.org/2001/XMLSchema-instance\" \
+                      xsi:type=\"CanonicalUser\">";
+        self.open.push("Grantee");
+        self.field("ID", &"dunlin")
+            .field("DisplayName", &"dunlin")
+            .end()
+    }
+
     pub(crate) fn finish(mut self) -> String {
         while !self.open.is_empty() {
             self.end();

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use dunlin_client::{Attributes, Consistency, KeyspaceSettings, RegionSettings, Serial};
-use dunlin_s3::store::{Bucket, Conditions, Content};
+use dunlin_s3::store::{Bucket, Conditions, Content, Listing};
 use dunlin_s3::{Code, Error};
 use dunlin_sim::Cluster;
 
@@ -74,7 +74,48 @@ fn an_etag_does_not_outlive_its_value() {
         );
         let etag = bucket.get("n").await?.unwrap().digests.etag;
         assert!(etag.ends_with("-1"));
-        put(&bucket, "n", "x", Some(&etag)).await?;
+        let listing = Listing {
+            limit: 1,
+            ..Listing::default()
+        };
+        let listed = async || {
+            bucket
+                .list(&listing)
+                .await
+                .unwrap()
+                .items
+                .remove(0)
+                .1
+                .digests
+                .etag
+        };
+        assert_eq!(listed().await, etag);
+        // Editors keep the attributes, in single writes, batches and uploads.
+        for (len, is_batch) in [(1, false), (1, true), (300_000, false)] {
+            let etag = put(&bucket, "n", &"x".repeat(len), None).await?;
+            let (name, digests) = bucket
+                .client
+                .get("n")
+                .await?
+                .unwrap()
+                .attributes
+                .0
+                .remove(0);
+            for (text, is_kept) in [("x", true), ("y", false)] {
+                let write = bucket
+                    .client
+                    .put("n", text.repeat(len))
+                    .attribute(&name, &digests);
+                if is_batch {
+                    let other = bucket.client.put("other", "");
+                    bucket.client.write_many([write, other]).await.remove(0)?;
+                } else {
+                    write.await?;
+                }
+                assert_eq!(listed().await == etag, is_kept, "{len} {is_batch}");
+                assert_eq!(listed().await, bucket.get("n").await?.unwrap().digests.etag);
+            }
+        }
         Ok(())
     });
 }

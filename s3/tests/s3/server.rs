@@ -165,6 +165,83 @@ async fn bad_and_unsupported_requests_change_nothing() {
     s3.expect("GET /default?list-type=2", "", "<KeyCount>0<");
 }
 
+#[tokio::test]
+async fn answers_have_what_sdks_need() {
+    let s3 = Setup::new(true);
+    s3.expect("PUT /default/a%20b", "space", "200 OK");
+    s3.expect("PUT /default/a+b", "", "200 OK");
+    s3.expect("PUT /default/c|x-amz-copy-source:default/a+b", "", "200 OK");
+    for (head, expected) in [
+        ("GET /default/c", "space"),
+        ("GET /default/c?partNumber=1", "content-range: bytes 0-4/5"),
+        ("GET /default/c?partNumber=2", "InvalidPartNumber"),
+        ("GET /default/a+b?partNumber=1", "200 OK"),
+        ("GET /default/a+b|range:bytes=0-9", "<ActualObjectSize>0<"),
+        (
+            "GET /default?prefix=a%253A/&encoding-type=url",
+            "<Prefix>a%253A/<",
+        ),
+        ("GET /default?acl", "FULL_CONTROL"),
+        ("GET /missing?acl", "NoSuchBucket"),
+        ("GET /default/c?AWSAccessKeyId=k", "s3.presigned_sigv2"),
+        ("PUT /new", "200 OK"),
+        ("GET /?prefix=new", "<CreationDate>2"),
+        ("DELETE /new", "204"),
+    ] {
+        s3.expect(head, "", expected);
+    }
+    let mut stream = TcpStream::connect(s3.listener.local_addr()).unwrap();
+    let empty =
+        "PUT /default/e HTTP/1.1\r\nhost:localhost\r\ncontent-length:0\r\nexpect:100-continue";
+    write!(stream, "{empty}\r\n\r\n").unwrap();
+    assert!(response_of(stream).contains("connection: close"));
+}
+
+#[tokio::test]
+async fn only_pages_with_a_cors_rule_get_in() {
+    let s3 = Setup::new(true);
+    let asks = |origin: &str, method: &str, headers: &str| {
+        format!(
+            "OPTIONS /default/k|origin:{origin}|access-control-request-method:{method}\
+             |access-control-request-headers:{headers}"
+        )
+    };
+    let (page, rule) = (
+        "https://app.example",
+        "<CORSRule><AllowedOrigin>https://*.example</AllowedOrigin><AllowedMethod>PUT</AllowedMethod>\
+         <AllowedHeader>content-*</AllowedHeader><ExposeHeader>ETag</ExposeHeader></CORSRule>",
+    );
+    let document = |rule: &str| format!("<CORSConfiguration>{rule}</CORSConfiguration>");
+    s3.expect(&asks(page, "PUT", ""), "", "AccessForbidden");
+    s3.expect(
+        "PUT /default?cors",
+        &document(&rule.replace("PUT", "PATCH")),
+        "InvalidRequest",
+    );
+    s3.expect("PUT /default?cors", &document(rule), "200 OK");
+    s3.expect("GET /default?cors", "", rule);
+    s3.expect(
+        &asks(page, "PUT", "Content-Type"),
+        "",
+        "allow-origin: https://app.example",
+    );
+    s3.expect(
+        &format!("PUT /default/k|origin:{page}"),
+        "",
+        "expose-headers: ETag",
+    );
+    for refused in [
+        asks("https://app.example.evil", "PUT", ""),
+        asks(page, "DELETE", ""),
+        asks(page, "PUT", "content-type, x-amz-acl"),
+        format!("DELETE /default/k|origin:{page}"),
+    ] {
+        assert!(!s3.expect(&refused, "", "403").contains("allow-origin"));
+    }
+    s3.expect("DELETE /default?cors", "", "204");
+    s3.expect(&format!("PUT /default/k|origin:{page}"), "", "AccessDenied");
+}
+
 /// Signs a request without a query. `header` is empty, or sorts between `host` and `x-amz-date`.
 fn signed(line: &str, header: &str, access_key: &str, secret: &str) -> String {
     let hex = |bytes: &[u8]| String::from_iter(bytes.iter().map(|it| format!("{it:02x}")));

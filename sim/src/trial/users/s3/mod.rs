@@ -118,7 +118,7 @@ impl Creators {
         let began = self.journal.now();
         let upload = self
             .bucket(front)
-            .create_upload(key, Attributes::default(), None)
+            .create_upload(key, Attributes::default(), None, Conditions::default())
             .await?;
         let mut request = Completion {
             conditions: self.conditions(key),
@@ -142,6 +142,9 @@ impl Creators {
             let _ = Box::pin(self.read(1 - front, key)).await;
             let upload = self.bucket(1 - front).upload(key, &upload.id.to_string())?;
             if random.chance(0.6) {
+                if random.chance(0.5) {
+                    upload.await_copy().await?;
+                }
                 return self.complete(&upload, key, value, &request).await;
             }
             let invoked = self.journal.stamp();
