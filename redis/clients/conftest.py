@@ -1,10 +1,13 @@
 """Starts the clusters for the tests of real Redis clients. `.ci/redis` runs them."""
 
+import socket
+import subprocess
 import threading
 import tomllib
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from typing import Any
 
 import pytest
 from dunlin.testing import Cluster
@@ -36,6 +39,40 @@ def urls(cluster: Cluster) -> list[str]:
     urls = [f"redis://{HOST}:{port_of(cluster, node)}" for node in range(2)]
     redis.from_url(urls[0]).flushdb()
     return urls
+
+
+class Connection:
+    def __init__(self, port: int) -> None:
+        self.file = socket.create_connection((HOST, port), timeout=60).makefile("rwb")
+
+    def send(self, commands: list[list[str]]) -> list[Any]:
+        for words in commands:
+            bulks = "".join(f"${len(it)}\r\n{it}\r\n" for it in words)
+            self.file.write(f"*{len(words)}\r\n{bulks}".encode("latin-1"))
+        self.file.flush()
+        return [self.reply() for _ in commands]
+
+    def reply(self) -> tuple[str, Any]:
+        line = self.file.readline().decode("latin-1")
+        kind, rest = line[0], line[1:-2]
+        if kind in "$=" and rest != "-1":
+            return kind, self.file.read(int(rest) + 2)[:-2]
+        if kind in "*%~" and rest != "-1":
+            return kind, [self.reply() for _ in range(int(rest) * (2 if kind == "%" else 1))]
+        return kind, rest
+
+
+@pytest.fixture(scope="session")
+def valkey(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
+    with socket.create_server((HOST, 0)) as probe:
+        port = probe.getsockname()[1]
+    words = ["valkey-server", "--bind", HOST, "--port", str(port), "--save", ""]
+    with subprocess.Popen(words, cwd=tmp_path_factory.mktemp("v"), stdout=subprocess.PIPE) as server:
+        try:
+            assert server.stdout and any(b"Ready to accept" in it for it in server.stdout)
+            yield port
+        finally:
+            server.terminate()
 
 
 @contextmanager

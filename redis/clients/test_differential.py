@@ -6,15 +6,12 @@ DUNLIN_REDIS_SEEDS sets the number of seeds.
 
 import os
 import re
-import socket
-import subprocess
 import time
-from collections.abc import Iterator
 from random import Random
 from typing import Any
 
 import pytest
-from conftest import HOST, port_of
+from conftest import Connection, port_of
 from dunlin.testing import Cluster
 
 # A word in lower case stands for one of its choices.
@@ -40,40 +37,6 @@ CHOICES = {
 }
 TEMPLATES = ["GET key", " SET key value", " SET key value guard", " SET key value guard guard", "\nSET key value EX seconds", " SET key value guard PX millis", " SET key value EXAT date guard", "\nSET key value PXAT instant", " SET key value IFEQ value", " SET key value IFEQ value guard", "\nSETNX key value", " SETEX key seconds value", " PSETEX key millis value", " GETSET key value", " GETDEL key", "\nGETEX key", " GETEX key guard", " GETEX key EX 10000", " GETEX key PXAT 1", " DELIFEQ key value", " STRLEN key", "\nAPPEND key Z", " SETRANGE key integer Z", " GETRANGE key integer integer", " GETRANGE key huge huge", "\nINCR key", " DECR key", " INCRBY key integer", " DECRBY key integer", " INCRBY N huge", " DECRBY N huge", "\nINCRBYFLOAT key float", " DEL key", " DEL key", " UNLINK key key", " EXISTS key key", " TOUCH key", " TYPE key", "\nMGET key key key", " MSET key value key value", " MSET key value key", " MSETNX key value", " TTL key", " PTTL key", "\nEXPIRETIME key", " PEXPIRETIME key", " PERSIST key", " EXPIRE key seconds", " PEXPIRE key millis", "\nEXPIRE key seconds NX", " EXPIREAT key date when", " PEXPIREAT key instant when when", "\nHSET key field value", " HSET key field value field value", " HSET key field value field", "\nHMSET key field value", " HSETNX key field value", " HGET key field", " HMGET key field field", " HGETALL key", "\nHKEYS key", " HVALS key", " HLEN key", " HEXISTS key field", " HSTRLEN key field", " HDEL key field field", "\nHINCRBY key field integer", " HINCRBY H F huge", " HINCRBYFLOAT key field float", "\nHSCAN key 0 MATCH pattern", " EVAL script 1 key value", " EVAL script 1 key value", " PING", " ECHO value", "\nGET", " NOSUCH key"]
 OUTSIDE_TRANSACTIONS = ["KEYS pattern", " DBSIZE", " RENAME key key", " RENAMENX key key", " EXEC"]
-
-
-class Connection:
-    def __init__(self, port: int) -> None:
-        self.file = socket.create_connection((HOST, port), timeout=60).makefile("rwb")
-
-    def send(self, commands: list[list[str]]) -> list[Any]:
-        for words in commands:
-            bulks = "".join(f"${len(it)}\r\n{it}\r\n" for it in words)
-            self.file.write(f"*{len(words)}\r\n{bulks}".encode("latin-1"))
-        self.file.flush()
-        return [self.reply() for _ in commands]
-
-    def reply(self) -> tuple[str, Any]:
-        line = self.file.readline().decode("latin-1")
-        kind, rest = line[0], line[1:-2]
-        if kind in "$=" and rest != "-1":
-            return kind, self.file.read(int(rest) + 2)[:-2]
-        if kind in "*%" and rest != "-1":
-            return kind, [self.reply() for _ in range(int(rest) * (2 if kind == "%" else 1))]
-        return kind, rest
-
-
-@pytest.fixture(scope="module")
-def valkey(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
-    with socket.create_server((HOST, 0)) as probe:
-        port = probe.getsockname()[1]
-    words = ["valkey-server", "--bind", HOST, "--port", str(port), "--save", ""]
-    with subprocess.Popen(words, cwd=tmp_path_factory.mktemp("v"), stdout=subprocess.PIPE) as server:
-        try:
-            assert server.stdout and any(b"Ready to accept" in it for it in server.stdout)
-            yield port
-        finally:
-            server.terminate()
 
 
 def pipeline(random: Random) -> list[list[str]]:

@@ -14,6 +14,8 @@ pub struct Config {
     pub splits: bool,
     /// Whether a listener runs Lua scripts.
     pub has_scripts: bool,
+    /// Whether increments refuse stored numbers that Redis refuses.
+    pub has_strict_integers: bool,
     /// Maximum length of a string, in bytes.
     pub max_value_len: usize,
 }
@@ -25,6 +27,7 @@ impl Default for Config {
             consistency: None,
             splits: false,
             has_scripts: false,
+            has_strict_integers: false,
             max_value_len: 16 << 20,
         }
     }

@@ -14,6 +14,7 @@ const CONTEXT: Context = Context {
     now: 1_000_000,
     default_ttl: 0,
     max_value_len: 1_000,
+    has_strict_integers: false,
 };
 
 /// Checks that a stream has the same requests however it is cut, and applies them to one key.

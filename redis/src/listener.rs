@@ -73,6 +73,10 @@ pub fn start(settings: Settings, config: &Config, cluster: Cluster) -> io::Resul
 }
 
 fn handler(front: Front, service: Arc<Service>) -> Handler {
+    let (link, following) = (front.link.clone(), service.clone());
+    tokio::spawn(boxed(async move {
+        following.follow_flushes(|| link.client()).await
+    }));
     let (commands, errors) = (Counters::default(), Counters::default());
     front.metrics.register(
         "commands",

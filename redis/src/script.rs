@@ -15,6 +15,11 @@ pub(crate) trait Scripts: Send + Sync {
 
     fn find(&self, name: &[u8]) -> Option<Bytes>;
 
+    fn name_of(&self, source: &[u8]) -> String;
+
+    /// Returns how many scripts of an owner are cached.
+    fn count(&self, owner: &str) -> usize;
+
     /// Forgets the scripts of an owner, or all.
     fn forget(&self, owner: Option<&str>);
 
@@ -57,5 +62,7 @@ pub(crate) fn time(now: i64) -> Reply {
 
 /// After scripts have taken this long in one transaction or update, no further one starts.
 pub(crate) const MAX_TOTAL_TIME: std::time::Duration = std::time::Duration::from_secs(5);
+pub(crate) const READ_ONLY: Reply =
+    Reply::error("ERR Write commands are not allowed from read-only scripts.");
 pub(crate) const TOO_LATE: Reply =
     Reply::error("TRYAGAIN the scripts before this one took too long, so it did not run");

@@ -21,6 +21,11 @@ pub(crate) const PIECE: usize = 64 << 10;
 const MAX_DELAY: Duration = Duration::from_millis(5);
 /// A closing connection discards input until it has been silent this long, or for ten times that.
 const LINGER: Duration = Duration::from_millis(100);
+/// A client that is gone this soon after its pipeline began has not waited for the replies, so the
+/// pipeline is finished. One that leaves later has probably timed out, and may send it again.
+const IMPATIENT: Duration = Duration::from_secs(1);
+/// Input after such a pause begins a new pipeline.
+const PAUSE: Duration = Duration::from_millis(1);
 
 pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
@@ -38,6 +43,9 @@ pub(crate) struct Socket {
     pub(crate) is_trusted: bool,
     output: Vec<u8>,
     delayed_since: Option<Instant>,
+    pipeline_began: Instant,
+    /// Whether the client has left, so that replies are discarded.
+    is_abandoned: bool,
 }
 
 impl Socket {
@@ -51,6 +59,8 @@ impl Socket {
             is_trusted: false,
             output: Vec::new(),
             delayed_since: None,
+            pipeline_began: Instant::now(),
+            is_abandoned: false,
         }
     }
 
@@ -63,11 +73,15 @@ impl Socket {
             }
         }
         self.input.reserve(PIECE / 2);
-        match self
+        let began = Instant::now();
+        let read = self
             .stream
             .read_buf(&mut (&mut self.input).limit(PIECE))
-            .await?
-        {
+            .await;
+        if began.elapsed() >= PAUSE {
+            self.pipeline_began = Instant::now();
+        }
+        match read? {
             0 => Err(ErrorKind::UnexpectedEof.into()),
             len => Ok(len),
         }
@@ -132,6 +146,18 @@ impl Socket {
     }
 
     async fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
+        if !self.is_abandoned
+            && let Err(error) = self.deliver(bytes).await
+        {
+            if error.kind() == ErrorKind::TimedOut || self.pipeline_began.elapsed() > IMPATIENT {
+                return Err(error);
+            }
+            self.is_abandoned = true;
+        }
+        Ok(())
+    }
+
+    async fn deliver(&mut self, bytes: &[u8]) -> io::Result<()> {
         for mut piece in bytes.chunks(2 * PIECE) {
             let mut stall = None;
             poll_fn(|context| {

@@ -112,7 +112,7 @@ impl Op {
             }
             Self::SetRange(_, bytes) if bytes.is_empty() => Self::Length.try_apply(state, cx)?,
             Self::SetRange(offset, bytes) => strings::overlay(state, *offset, bytes, cx)?,
-            Self::Increment(by) => strings::increment(state, *by)?,
+            Self::Increment(by) => strings::increment(state, *by, cx)?,
             Self::IncrementFloat(by) => strings::increment_float(state, by)?,
             Self::Hash(op) => op.apply(state)?,
         })

@@ -27,6 +27,7 @@ pub(crate) struct Context {
     /// The keyspace's time to live. Zero means never.
     pub(crate) default_ttl: i64,
     pub(crate) max_value_len: usize,
+    pub(crate) has_strict_integers: bool,
 }
 
 /// When a value expires, in milliseconds.

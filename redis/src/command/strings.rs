@@ -204,9 +204,14 @@ pub(super) fn overlay(
     Ok(Reply::count(state.edit(new.into()).len()))
 }
 
-/// Reads the number as the cluster's own increment does, which accepts more than Redis.
-pub(super) fn increment(state: &mut State, by: i64) -> Result<Reply, Reply> {
-    let old = state.string()?.map_or(Some(0), |it| number_in(it));
+/// By default, reads the number as the cluster's own increment does, which accepts more than Redis.
+pub(super) fn increment(state: &mut State, by: i64, cx: &Context) -> Result<Reply, Reply> {
+    let parse = if cx.has_strict_integers {
+        crate::resp::integer
+    } else {
+        number_in
+    };
+    let old = state.string()?.map_or(Some(0), |it| parse(it));
     let sum = old.ok_or(NOT_AN_INTEGER)?.checked_add(by).ok_or(OVERFLOW)?;
     state.edit(sum.to_string().into());
     Ok(Reply::Integer(sum))

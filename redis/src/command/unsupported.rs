@@ -35,8 +35,8 @@ const REASONS: [(&str, &str); 11] = [
     ),
     ("Dunlin has no functions. Use EVAL", "function fcall*"),
     (
-        "cluster support disabled. Every Dunlin node serves all keys, so use a standalone client",
-        "cluster asking readonly readwrite sentinel",
+        "Every Dunlin node serves all keys, so use a standalone client",
+        "sentinel",
     ),
     (
         "Dunlin replicates and syncs a write before it replies, as DUNLIN.LEVEL says",
@@ -47,6 +47,10 @@ const REASONS: [(&str, &str); 11] = [
 /// Returns the error for a request that is not in the table. Clients look for its first words.
 pub(super) fn error(words: &[Bytes]) -> Reply {
     let name = Keyword::of(&words[0]);
+    if let "cluster" | "asking" | "readonly" | "readwrite" = name.as_str() {
+        // Clients compare the whole text to detect a standalone server.
+        return Reply::error("ERR This instance has cluster support disabled");
+    }
     let matches = |it: &str| match it.strip_suffix('*') {
         Some(start) => name.as_str().starts_with(start),
         None => name.as_str() == it,

@@ -66,6 +66,10 @@ impl Cache {
         Some(source.clone())
     }
 
+    pub(super) fn count(&self, owner: &str) -> usize {
+        self.owned.get(owner).map_or(0, |it| it.1.len())
+    }
+
     /// Removes the scripts of an owner, or all.
     pub(super) fn flush(&mut self, owner: Option<&str>) {
         let flushed = self

@@ -1,9 +1,13 @@
 //! Runs Lua scripts on threads of their own, against a copy of one key's state.
 //!
 //! `sandbox.rs` is one interpreter with its limits, and `sandbox.lua` is all that a script can
-//! reach. `values.rs` converts between Lua's values and replies.
+//! reach. `library.rs` has its helpers. `values.rs` converts between Lua's values and replies, `json.rs` is `cjson`, and
+//! `patterns.rs` bounds pattern matching.
 
 mod cache;
+mod json;
+mod library;
+mod patterns;
 mod queue;
 mod sandbox;
 mod values;
@@ -78,6 +82,14 @@ impl Scripts for Interpreters {
 
     fn find(&self, name: &[u8]) -> Option<Bytes> {
         lock(&self.cache).find(name)
+    }
+
+    fn name_of(&self, source: &[u8]) -> String {
+        cache::sha1_hex(source)
+    }
+
+    fn count(&self, owner: &str) -> usize {
+        lock(&self.cache).count(owner)
     }
 
     fn forget(&self, owner: Option<&str>) {

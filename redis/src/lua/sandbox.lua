@@ -2,54 +2,71 @@
 --
 -- `check()` raises an error if the script must end, and `check(limit)` ends it. The instruction
 -- hook does not run inside C functions, so those that can run long are bounded here.
-local command, check, sha1hex = ...
+local host = ...
+local command, check = host.command, host.check
 
-local MAX_PATTERN = 256 -- The matcher recurses once for each item.
-local MAX_STEPS = 5e8
+local MAX_COMPARED = 8e9
 local MAX_INDEX = 2 ^ 22
+local MAX_SOURCE = 2 ^ 18
 local find, gsub, sub, rep = string.find, string.gsub, string.sub, string.rep
-local insert, remove, sort = table.insert, table.remove, table.sort
+local match, gmatch, format = string.match, string.gmatch, string.format
+local insert, remove, sort, floor = table.insert, table.remove, table.sort, math.floor
 
 local function text(value)
   return (type(value) == "string" or type(value) == "number") and tostring(value) or ""
 end
 
--- Ends the script if a match could backtrack for too long.
-local function bound(subject, pattern, may_anchor, is_plain, replacement)
-  pattern = text(pattern)
-  local len, steps = #text(subject), #pattern + #text(replacement) + 1
-  if is_plain then
-    steps = steps * len / 16
-  elseif #pattern > MAX_PATTERN then
-    steps = math.huge
-  else
-    local _, scans = gsub(pattern, "%%[b1-9]", "")
-    -- The two characters after %b are no escapes.
-    local items = scans > 0 and pattern or gsub(pattern, "%%.", "x")
-    -- A set is one item, whatever it contains.
-    if scans == 0 then items = gsub(items, "%[%^?.[^%]]*%]", "x") end
-    local _, loops = gsub(items, "[*+-]", "")
-    local _, options = gsub(items, "%?", "")
-    local starts = may_anchor and sub(pattern, 1, 1) == "^" and 0 or 1
-    -- The loops can divide the subject in (len + n choose n) ways.
-    for n = 1, starts + loops + scans do steps = steps * (len + n) / n end
-    steps = steps * 2 ^ options
-  end
-  check(steps > MAX_STEPS and "the complexity of a pattern" or nil)
+-- Valkey has it, so the script is not at fault, and must not be applied in part.
+local function lacks(name) check("libraries, since Dunlin has no " .. sub(name, 1, 50)) end
+
+-- Returns a numeric argument, or raises Lua's usual error at the script's line.
+local function numeric(value, position, name)
+  return tonumber(value) or error(
+    format("bad argument #%d to '%s' (number expected, got %s)", position, name, type(value)), 3)
 end
 
-local match, gmatch = string.match, string.gmatch
-function string.find(s, p, at, plain) bound(s, p, true, plain) return find(s, p, at, plain) end
-function string.match(s, p, at) bound(s, p, true) return match(s, p, at) end
-function string.gsub(s, p, new, n) bound(s, p, true, false, new) return gsub(s, p, new, n) end
+local function whole(number) return (math.modf(number)) end
+
+-- Ends the script if the search for a first match would take too long.
+local function bound(subject, pattern, at, is_plain)
+  subject, pattern, at = text(subject), text(pattern), whole(tonumber(at) or 1)
+  if is_plain then
+    return check(#subject * #pattern > MAX_COMPARED and "the complexity of a pattern" or nil)
+  end
+  if not (math.abs(at) < 2 ^ 53) then check("the size of a position") end
+  if at < 0 then at = at + #subject + 1 end
+  host.bound(subject, pattern, math.min(math.max(at - 1, 0), #subject), -2)
+end
+
+function string.find(s, p, at, plain)
+  bound(s, p, at, plain or not find(match(text(p), "%Z*"), "[%^$*+?.(%[%%-]"))
+  return find(s, p, at, plain)
+end
+function string.match(s, p, at) bound(s, p, at) return match(s, p, at) end
+function string.gsub(s, p, new, n)
+  host.bound(text(s), text(p), 0, #text(new))
+  return gsub(s, p, new, n)
+end
 function string.gmatch(s, p)
-  bound(s, p, false)
+  host.bound(text(s), text(p), 0, -1)
   local step = gmatch(s, p)
   return function() check() return step() end
 end
 function string.rep(s, n) check() return s == "" and "" or rep(s, n) end
-string.dump, string.gfind, math.randomseed = nil, nil, nil
+function string.dump() lacks("string.dump") end
+string.gfind = string.gmatch
 getmetatable("").__metatable = false
+
+function math.randomseed(seed) host.seed(numeric(seed, 1, "randomseed")) end
+function math.random(...)
+  local count, low, high = select("#", ...), 1, nil
+  if count == 0 then return host.random() end
+  if count > 2 then error("wrong number of arguments", 2) end
+  if count == 2 then low = whole(numeric((...), 1, "random")) end
+  high = whole(numeric(select(count, ...), count, "random"))
+  if low > high then error(format("bad argument #%d to 'random' (interval is empty)", count), 2) end
+  return floor(host.random() * (high - low + 1)) + low
+end
 
 local frozen = {}
 local function refuse() error("Attempt to modify a readonly table", 2) end
@@ -58,6 +75,63 @@ local function freeze(index)
   frozen[proxy] = true
   return proxy
 end
+
+-- Freezes a library, of which Valkey has these further members.
+local function partial(name, members, missing)
+  return freeze(setmetatable(members, {
+    __index = function(_, key)
+      if find(" " .. missing .. " ", " " .. text(key) .. " ", 1, true) then
+        lacks(name .. "." .. key)
+      end
+    end,
+  }))
+end
+
+-- A frozen table looks empty, and has no visible metatable.
+local function inspected(t)
+  if frozen[t] then lacks("inspection of its libraries") end
+  return t
+end
+
+local bit = {}
+for name in gmatch("tobit bnot bswap", "%S+") do
+  bit[name] = function(a) return host.bits(name, numeric(a, 1, name), 0) end
+end
+for name in gmatch("lshift rshift arshift rol ror", "%S+") do
+  bit[name] = function(a, b) return host.bits(name, numeric(a, 1, name), numeric(b, 2, name)) end
+end
+for name in gmatch("band bor bxor", "%S+") do
+  bit[name] = function(...)
+    local all, result = { ... }, host.bits("tobit", numeric((...), 1, name), 0)
+    for n = 2, select("#", ...) do result = host.bits(name, result, numeric(all[n], n, name)) end
+    return result
+  end
+end
+function bit.tohex(value, digits)
+  value, digits = host.bits("tobit", numeric(value, 1, "tohex"), 0), bit.tobit(digits or 8)
+  local all = format(digits < 0 and "%08X" or "%08x", value % 2 ^ 32)
+  return sub(all, math.max(9 - math.abs(digits), 1))
+end
+
+local cjson = partial("cjson", {
+  null = host.null,
+  encode = function(...)
+    if select("#", ...) ~= 1 then error("bad argument #1 to 'encode' (expected 1 argument)", 2) end
+    check()
+    local json, why = host.encode((...))
+    return json or error(why, 2)
+  end,
+  decode = function(json)
+    if type(json) ~= "string" and type(json) ~= "number" then
+      error(format("bad argument #1 to 'decode' (string expected, got %s)", type(json)), 2)
+    end
+    check()
+    local value, why = host.decode(text(json))
+    if why then error(why, 2) end
+    return value
+  end,
+}, "new _NAME _VERSION encode_sparse_array encode_max_depth decode_max_depth encode_keep_buffer "
+  .. "encode_number_precision encode_invalid_numbers decode_invalid_numbers")
 
 -- Huge indexes make C loop for minutes, or overflow (CVE-2025-46817).
 local function index(value)
@@ -77,7 +151,8 @@ local function less(a, b) return a < b end
 local function caught(ok, ...)
   if not ok then
     -- Errors from Rust are userdata, and are either aborts or failed allocations.
-    check((... == "not enough memory" or type((...)) == "userdata") and "memory" or nil)
+    local is_abort = type((...)) == "userdata" and ... ~= host.null
+    check((... == "not enough memory" or is_abort) and "memory" or nil)
   end
   return ok, ...
 end
@@ -95,7 +170,7 @@ local function handled(handler, ok, ...)
   return false, (handler(...))
 end
 
-local redis = freeze(setmetatable({
+local redis = partial("redis", {
   call = function(...)
     local reply = command({ ... }, select("#", ...))
     if type(reply) == "table" and reply.err then error(reply) end
@@ -107,25 +182,71 @@ local redis = freeze(setmetatable({
     return { err = find(message, " ", 1, true) and message or "ERR " .. message }
   end,
   status_reply = function(message) return { ok = message } end,
-  sha1hex = function(value) check() return sha1hex(text(value)) end,
-  -- Only the effects of a script are ever replicated.
-  replicate_commands = function() return true end,
-}, {
-  -- Redis may have it, so the script must not be applied in part.
-  __index = function(_, name)
-    check("libraries, since Dunlin has no redis." .. sub(text(name), 1, 40))
+  sha1hex = function(value) check() return host.sha1hex(text(value)) end,
+  setresp = function(version)
+    version = tonumber(version)
+    if version ~= 2 and version ~= 3 then error({ err = "ERR RESP version must be 2 or 3." }) end
+    host.choose(version == 3)
   end,
-}))
+  -- Tenants do not write to the node's log.
+  log = function() end,
+  LOG_DEBUG = 0, LOG_VERBOSE = 1, LOG_NOTICE = 2, LOG_WARNING = 3,
+  -- Only the effects of a script are ever replicated, and always all of them.
+  replicate_commands = function() return true end,
+  set_repl = function(to) if to ~= 3 then lacks("unreplicated writes") end end,
+  REPL_NONE = 0, REPL_AOF = 1, REPL_SLAVE = 2, REPL_REPLICA = 2, REPL_ALL = 3,
+  REDIS_VERSION = "7.2.0", REDIS_VERSION_NUM = 0x070200, SERVER_NAME = "dunlin",
+}, "acl_check_cmd breakpoint debug VALKEY_VERSION VALKEY_VERSION_NUM")
+
+local environment
+
+-- Compiles text, never bytecode. The parser is not safe from the collector (CVE-2025-49844).
+local function compile(source, name)
+  check(#source > MAX_SOURCE and "the size of a script" or nil)
+  if sub(source, 1, 1) == "\27" then lacks("bytecode") end
+  collectgarbage("stop")
+  local body, why = loadstring(source, name and text(name))
+  collectgarbage("restart")
+  if body then return setfenv(body, environment) end
+  check(why == "not enough memory" and "memory" or nil)
+  return nil, why
+end
+
+local function resumed(ok, ...)
+  if not ok then error((...), 0) end
+  return ...
+end
 
 local globals = {
   redis = redis,
   server = redis,
   string = freeze(string),
   math = freeze(math),
+  bit = freeze(bit),
+  cjson = cjson,
+  os = freeze({ clock = host.clock }),
+  coroutine = freeze({
+    create = coroutine.create,
+    running = coroutine.running,
+    status = coroutine.status,
+    yield = coroutine.yield,
+    resume = function(...) return caught(coroutine.resume(...)) end,
+    wrap = function(body)
+      local thread = coroutine.create(body)
+      return function(...) return resumed(caught(coroutine.resume(thread, ...))) end
+    end,
+  }),
   table = freeze({
     concat = table.concat,
     getn = table.getn,
     maxn = table.maxn,
+    setn = table.setn,
+    foreach = function(t, visit)
+      return table.foreach(inspected(t), function(k, v) return visit(k, v) end)
+    end,
+    foreachi = function(t, visit)
+      return table.foreachi(t, function(k, v) return visit(k, v) end)
+    end,
     insert = function(t, ...)
       if select("#", ...) > 1 then index((...)) end
       return insert(list(t), ...)
@@ -138,25 +259,43 @@ local globals = {
   }),
   unpack = function(t, first, last) return unpack(t, index(first), index(last or #t)) end,
   rawset = function(t, key, value) return rawset(list(t), key, value) end,
+  pairs = function(t) return pairs(inspected(t)) end,
+  getmetatable = function(t)
+    if type(t) == "string" then lacks("metatable of strings") end
+    return getmetatable(inspected(t))
+  end,
+  loadstring = function(source, name) return compile(text(source), name) end,
+  load = function(read, name)
+    local pieces = {}
+    for piece in read do
+      if piece == "" then break end
+      pieces[#pieces + 1] = piece
+    end
+    return compile(table.concat(pieces), name or "=(load)")
+  end,
+  -- The settings of the collector would outlive the script.
+  collectgarbage = function(option)
+    check()
+    if option == "step" then return collectgarbage("step") end
+    return (option == nil or option == "collect" or option == "count") and collectgarbage(option) or 0
+  end,
   pcall = function(...) return plainly(caught(pcall(...))) end,
   -- Lua's own would run the handler inside the hook, where no limit applies.
   xpcall = function(body, handler) return handled(handler, caught(pcall(body))) end,
 }
-for name in gmatch([[_VERSION assert error getmetatable ipairs next pairs rawequal rawget select
+for name in gmatch([[_VERSION assert error gcinfo ipairs next rawequal rawget select
     setmetatable tonumber tostring type]], "%S+") do
   globals[name] = _G[name]
 end
 globals._G = freeze(setmetatable(globals, {
   __index = function(_, name)
-    -- Redis has these, so the script is not at fault, and must not be applied in part.
-    if name == "cjson" or name == "cmsgpack" or name == "struct" or name == "bit" then
-      check("libraries, since Dunlin has no " .. name)
-    end
+    if name == "cmsgpack" or name == "struct" then lacks(name) end
     error("Script attempted to access nonexistent global variable '" .. text(name) .. "'", 2)
   end,
 }))
+environment = globals._G
 
-return globals._G, function(script, keys, arguments)
+return environment, function(script, keys, arguments)
   globals.KEYS, globals.ARGV = keys, arguments
   local ok, result = caught(pcall(script))
   globals.KEYS, globals.ARGV = nil, nil

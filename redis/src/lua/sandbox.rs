@@ -12,11 +12,12 @@ use mlua::chunk::ChunkMode;
 use mlua::{Function, HookTriggers, Lua, LuaOptions, LuaString, StdLib, Table, Value, VmState};
 use tokio::time::Instant;
 
-use super::cache::sha1_hex;
-use super::values::{to_lua, to_reply, to_word};
+use super::library::{Random, functions};
+use super::patterns::{Search, is_quick};
+use super::values::{Returned, to_lua, to_word};
 use crate::command::{COMMANDS, Command, Context, Form, Local, State, is_over_limit};
-use crate::resp::Reply;
-use crate::script::{Call, time};
+use crate::resp::{Dialect, Reply};
+use crate::script::{Call, READ_ONLY, time};
 
 const MAX_MEMORY: usize = 64 << 20;
 const MAX_INSTRUCTIONS: u32 = 10_000_000;
@@ -37,6 +38,7 @@ pub(super) struct Sandbox {
     compiled: BTreeMap<Vec<u8>, Function>,
     source_bytes: usize,
     current: Current,
+    random: Random,
 }
 
 #[derive(Clone, Default)]
@@ -46,6 +48,9 @@ struct Run {
     call: Arc<Call>,
     state: State,
     cx: Context,
+    /// What `redis.setresp` has chosen.
+    dialect: Dialect,
+    is_read_only: bool,
     instructions: u32,
     deadline: Instant,
     /// Why the script must end without any effect. `pcall` cannot catch this.
@@ -65,22 +70,67 @@ impl Sandbox {
             LuaOptions::new(),
         )?;
         let current = Current::default();
-        let [for_commands, for_checks, for_hook] = [(); 3].map(|()| current.clone());
+        let [
+            for_commands,
+            for_checks,
+            for_hook,
+            for_patterns,
+            for_dialects,
+            for_clock,
+        ] = [(); 6].map(|()| current.clone());
+        let random = Random::default();
+        let host = functions(&lua, &random, MAX_MESSAGE_BYTES)?;
         // The words come in a table, because mlua can refer to only some thousand values at once.
-        let command = lua.create_function(move |lua, (words, count): (Table, usize)| {
+        let command = move |lua: &Lua, (words, count): (Table, usize)| {
             let words = words_in(&words, count);
-            let reply = for_commands.with(|run| run.command(words).unwrap_or_else(|it| it))?;
-            to_lua(lua, reply)
-        })?;
-        let check = lua.create_function(move |_, limit: Option<String>| {
-            for_checks.with(|run| run.abort = run.abort.take().or(limit.as_deref().map(exceeded)))
-        })?;
-        let sha1 = lua.create_function(|_, text: LuaString| Ok(sha1_hex(&text.as_bytes())))?;
-        let prelude = lua
-            .load(&include_bytes!("sandbox.lua")[..])
-            .set_name("=sandbox");
-        let (environment, enter) = prelude.call((command, check, sha1))?;
-        lua.set_hook(
+            let (reply, dialect) = for_commands
+                .with(|run| (run.command(words).unwrap_or_else(|it| it), run.dialect))?;
+            to_lua(lua, reply, dialect)
+        };
+        host.set("command", lua.create_function(command)?)?;
+        let check = move |_: &Lua, limit: Option<LuaString>| {
+            let abort = limit.map(|it| exceeded(&it.to_string_lossy()));
+            for_checks.with(|run| run.abort = abort)
+        };
+        host.set("check", lua.create_function(check)?)?;
+        let bound =
+            move |_: &Lua, (text, pattern, start, kind): (LuaString, LuaString, usize, i64)| {
+                let search = match kind {
+                    -2 => Search::First,
+                    -1 => Search::Each,
+                    len => Search::Replace(len as usize),
+                };
+                for_patterns.with(|run| {
+                    if !is_quick(
+                        &text.as_bytes(),
+                        &pattern.as_bytes(),
+                        start,
+                        search,
+                        run.deadline,
+                    ) {
+                        run.abort(exceeded("the complexity of a pattern"));
+                    }
+                })
+            };
+        host.set("bound", lua.create_function(bound)?)?;
+        let choose = move |_: &Lua, is_three: bool| {
+            for_dialects.with(|run| {
+                run.dialect = if is_three {
+                    Dialect::Resp3
+                } else {
+                    Dialect::Resp2
+                }
+            })
+        };
+        host.set("choose", lua.create_function(choose)?)?;
+        let clock = move |_: &Lua, ()| {
+            for_clock.with(|run| (Instant::now() + MAX_TIME - run.deadline).as_secs_f64())
+        };
+        host.set("clock", lua.create_function(clock)?)?;
+        let prelude = lua.load(&include_bytes!("sandbox.lua")[..]);
+        let (environment, enter) = prelude.set_name("=sandbox").call(host)?;
+        // Coroutines inherit only a global hook.
+        lua.set_global_hook(
             HookTriggers::new().every_nth_instruction(CHECK_EVERY),
             move |_, _| {
                 for_hook
@@ -96,6 +146,7 @@ impl Sandbox {
             compiled: BTreeMap::new(),
             source_bytes: 0,
             current,
+            random,
         })
     }
 
@@ -110,7 +161,7 @@ impl Sandbox {
         }
         let chunk = self
             .lua
-            .load(source)
+            .load(split_shebang(source)?.1)
             .set_name("@user_script")
             .set_mode(ChunkMode::Text);
         // Lua 5.1's parser does not protect the chunk's name from the collector (CVE-2025-49844).
@@ -140,11 +191,14 @@ impl Sandbox {
         let script = self.compile(&call.source)?;
         let list = |words: &[Bytes]| {
             let words = words.iter().cloned().map(Reply::Bulk).collect();
-            to_lua(&self.lua, Reply::Array(words)).map_err(|_| exceeded("memory"))
+            to_lua(&self.lua, Reply::Array(words), Dialect::Resp2).map_err(|_| exceeded("memory"))
         };
         let arguments = (script, list(&call.keys)?, list(&call.arguments)?);
         let deadline = Instant::now() + MAX_TIME;
+        self.random.forget_seed();
         self.current.0.replace(Some(Run {
+            dialect: Dialect::Resp2,
+            is_read_only: split_shebang(&call.source)?.0,
             call,
             state,
             cx,
@@ -157,9 +211,8 @@ impl Sandbox {
         if let Some(abort) = run.abort {
             return Err(abort);
         }
-        let reply = to_reply(&returned.map_err(|_| exceeded("memory"))?, 0, &mut {
-            MAX_MESSAGE_BYTES
-        });
+        let (dialect, room) = (run.dialect, MAX_MESSAGE_BYTES);
+        let reply = Returned { dialect, room }.reply(&returned.map_err(|_| exceeded("memory"))?, 0);
         Ok((
             run.state,
             reply.ok_or_else(|| exceeded("the size and depth of a reply"))?,
@@ -167,10 +220,33 @@ impl Sandbox {
     }
 }
 
+/// Returns whether a first line such as `#!lua flags=no-writes` forbids writes, and the rest.
+fn split_shebang(source: &[u8]) -> Result<(bool, &[u8]), Reply> {
+    if !source.starts_with(b"#!") {
+        return Ok((false, source));
+    }
+    let (line, rest) = source.split_at(source.iter().take_while(|it| **it != b'\n').count());
+    let line = String::from_utf8_lossy(line)
+        .replace("flags=", " ")
+        .replace(',', " ");
+    let known = "#!lua no-writes allow-oom allow-stale no-cluster allow-cross-slot-keys";
+    let mut words = line.split_whitespace();
+    match words.find(|word| known.split(' ').all(|it| it != *word)) {
+        Some(word) => Err(Reply::err(format_args!(
+            "Unexpected word in script shebang: {word:.40}"
+        ))),
+        None => Ok((line.contains("no-writes"), rest)),
+    }
+}
+
 /// Returns `None` if the words are too large.
 fn words_in(table: &Table, count: usize) -> Option<Result<Vec<Bytes>, Reply>> {
     let (mut words, mut room) = (Vec::new(), MAX_MESSAGE_BYTES);
-    for index in 1..=count.max(1) {
+    if count == 0 {
+        let why = "ERR Please specify at least one argument for this call";
+        return Some(Err(Reply::error(why)));
+    }
+    for index in 1..=count {
         let Some(word) = to_word(&table.raw_get(index).ok()?) else {
             return Some(Err(Reply::error(
                 "ERR Command arguments must be strings or integers",
@@ -227,9 +303,10 @@ impl Run {
             }
         };
         if command.right == Some(Right::Write)
-            && let Some(refusal) = &self.call.write_refusal
+            && let Some(refusal) =
+                (self.call.write_refusal.clone()).or(self.is_read_only.then_some(READ_ONLY))
         {
-            return Err(refusal.clone());
+            return Err(refusal);
         }
         let mut replies = Vec::new();
         for part in fold.parts(&words).map_err(|error| self.abort(error))? {

@@ -1,77 +1,164 @@
-//! Converts between Lua's values and replies, by Redis's rules for RESP2.
+//! Converts between Lua's values and replies, by Valkey's rules.
 
 use bytes::Bytes;
-use mlua::{Lua, Value};
+use mlua::{IntoLua, Lua, Table, Value};
 
-use crate::resp::Reply;
+use crate::resp::{Dialect, Reply};
 
 /// A table may contain itself.
-const MAX_DEPTH: usize = 32;
+const MAX_DEPTH: usize = 200;
 /// Maximum length of a status or an error.
 const MAX_LINE_LEN: usize = 4 << 10;
 
-pub(super) fn to_lua(lua: &Lua, reply: Reply) -> mlua::Result<Value> {
-    let tagged = |tag, text: &str| lua.create_table_from([(tag, text)]).map(Value::Table);
-    match reply {
-        Reply::Status(text) => tagged("ok", &text),
-        Reply::Error(text) => tagged("err", &text),
-        Reply::Integer(number) => Ok(Value::Number(number as f64)),
-        Reply::Bulk(bytes) => lua.create_string(bytes).map(Value::String),
-        Reply::Verbatim(text) => to_lua(lua, Reply::Bulk(text.into())),
-        Reply::Null | Reply::NullArray => Ok(Value::Boolean(false)),
-        Reply::Array(all) | Reply::Map(all) => {
+/// `dialect` is the one that the script has chosen.
+pub(super) fn to_lua(lua: &Lua, reply: Reply, dialect: Dialect) -> mlua::Result<Value> {
+    let tagged = |tag, value: Value| lua.create_table_from([(tag, value)]).map(Value::Table);
+    match (reply, dialect) {
+        (Reply::Status(text), _) => tagged("ok", text.into_lua(lua)?),
+        (Reply::Error(text), _) => tagged("err", text.into_lua(lua)?),
+        (Reply::Integer(number), _) => Ok(Value::Number(number as f64)),
+        (Reply::Bulk(bytes), _) => lua.create_string(bytes).map(Value::String),
+        (Reply::Map(all), Dialect::Resp3) => {
+            let (table, mut all) = (lua.create_table()?, all.into_iter());
+            while let Some((key, value)) = all.next().zip(all.next()) {
+                table.raw_set(to_lua(lua, key, dialect)?, to_lua(lua, value, dialect)?)?;
+            }
+            tagged("map", Value::Table(table))
+        }
+        (Reply::Array(all) | Reply::Map(all), _) => {
             let table = lua.create_table_with_capacity(all.len(), 0)?;
-            for element in all {
-                table.raw_push(to_lua(lua, element)?)?;
+            for (index, element) in (1..).zip(all) {
+                table.raw_set(index, to_lua(lua, element, dialect)?)?;
             }
             Ok(Value::Table(table))
         }
+        // The commands of scripts return no other type but null.
+        (_, Dialect::Resp2) => Ok(Value::Boolean(false)),
+        (_, Dialect::Resp3) => Ok(Value::Nil),
     }
 }
 
-/// Returns `None` if the reply is nested too deeply, or takes more than `room` bytes.
-pub(super) fn to_reply(value: &Value, depth: usize, room: &mut usize) -> Option<Reply> {
-    let reply = match value {
-        Value::Boolean(true) => Reply::Integer(1),
-        Value::Integer(number) => Reply::Integer(*number),
-        Value::Number(number) => Reply::Integer(*number as i64),
-        Value::String(_) => Reply::Bulk(to_word(value)?),
-        Value::Table(_) if depth == MAX_DEPTH => return None,
-        Value::Table(table) => {
-            let line = |tag| {
-                let bytes = table.raw_get::<Value>(tag).ok()?.as_string()?.as_bytes();
-                Some(
-                    String::from_utf8_lossy(&bytes[..bytes.len().min(MAX_LINE_LEN)])
-                        .into_owned()
-                        .into(),
-                )
-            };
-            match line("err")
-                .map(Reply::Error)
-                .or_else(|| line("ok").map(Reply::Status))
-            {
+/// Converts the result of a script.
+pub(super) struct Returned {
+    pub(super) dialect: Dialect,
+    /// How many bytes the reply may still take.
+    pub(super) room: usize,
+}
+
+impl Returned {
+    /// Returns `None` if the reply is nested too deeply, or too large.
+    pub(super) fn reply(&mut self, value: &Value, depth: usize) -> Option<Reply> {
+        let reply = match value {
+            Value::Boolean(it) if self.dialect == Dialect::Resp3 => Reply::Boolean(*it),
+            Value::Boolean(true) => Reply::Integer(1),
+            Value::String(_) => Reply::Bulk(to_word(value)?),
+            Value::Table(_) if depth == MAX_DEPTH => return None,
+            Value::Table(table) => match scalar(table) {
                 Some(reply) => reply,
-                None => {
-                    *room = room.checked_sub(4 * size_of::<Reply>())?;
-                    let elements = table
-                        .sequence_values()
-                        .map(|it| to_reply(&it.ok()?, depth + 1, room));
-                    return elements.collect::<Option<_>>().map(Reply::Array);
-                }
+                None => return self.aggregate(table, depth + 1),
+            },
+            _ => number(value).map_or(Reply::Null, |it| {
+                // This is what C's cast gives on x86.
+                Reply::Integer(if it.abs() < 2_f64.powi(63) {
+                    it as i64
+                } else {
+                    i64::MIN
+                })
+            }),
+        };
+        self.room = self.room.checked_sub(reply.weight(usize::MAX))?;
+        Some(reply)
+    }
+
+    fn aggregate(&mut self, table: &Table, depth: usize) -> Option<Reply> {
+        self.room = self.room.checked_sub(4 * size_of::<Reply>())?;
+        let (map, set) = (field(table, "map"), field(table, "set"));
+        let Some(pairs) = map.as_table().or(set.as_table()) else {
+            let elements = table
+                .sequence_values()
+                .map(|it| self.reply(&it.ok()?, depth));
+            return elements.collect::<Option<_>>().map(Reply::Array);
+        };
+        let mut all = Vec::new();
+        for pair in pairs.pairs::<Value, Value>() {
+            let (key, value) = pair.ok()?;
+            all.push(self.reply(&key, depth)?);
+            if map.is_table() {
+                all.push(self.reply(&value, depth)?);
             }
         }
-        _ => Reply::Null,
+        Some(if map.is_table() {
+            Reply::Map(all)
+        } else {
+            Reply::Set(all)
+        })
+    }
+}
+
+fn field(table: &Table, name: &str) -> Value {
+    table.raw_get(name).unwrap_or(Value::Nil)
+}
+
+/// Returns the reply of a table that stands for a single value.
+fn scalar(table: &Table) -> Option<Reply> {
+    let text = |table, name| to_word(&Some(field(table, name)).filter(Value::is_string)?);
+    let line = |name| {
+        let bytes = text(table, name)?;
+        let line = bytes[..bytes.len().min(MAX_LINE_LEN)]
+            .split(|it| *it == 0)
+            .next()?;
+        Some(String::from_utf8_lossy(line).into_owned())
     };
-    *room = room.checked_sub(reply.weight(usize::MAX))?;
-    Some(reply)
+    if let Some(error) = line("err") {
+        return Some(Reply::Error(
+            error.trim_matches(['\r', '\n']).to_owned().into(),
+        ));
+    } else if let Some(status) = line("ok") {
+        return Some(Reply::Status(status.into()));
+    } else if let Some(double) = number(&field(table, "double")) {
+        return Some(Reply::Typed(b',', shortest(double).into()));
+    } else if let Some(digits) = line("big_number") {
+        return Some(Reply::Typed(b'(', digits.replace(['\r', '\n'], " ").into()));
+    }
+    let verbatim = field(table, "verbatim_string");
+    let verbatim = verbatim.as_table()?;
+    let format = [&text(verbatim, "format")?, &b"   "[..]].concat();
+    let whole = [&format[..3], b":", &text(verbatim, "string")?].concat();
+    Some(Reply::Typed(b'=', whole.into()))
+}
+
+pub(super) fn number(value: &Value) -> Option<f64> {
+    match value {
+        Value::Integer(it) => Some(*it as f64),
+        Value::Number(it) => Some(*it),
+        _ => None,
+    }
 }
 
 /// Converts an argument of `redis.call`.
 pub(super) fn to_word(value: &Value) -> Option<Bytes> {
     match value {
         Value::String(text) => Some(Bytes::copy_from_slice(&text.as_bytes())),
-        Value::Integer(number) => Some(number.to_string().into()),
-        Value::Number(number) => Some(number.to_string().into()),
-        _ => None,
+        // The sum turns -0 into 0.
+        _ => number(value).map(|it| shortest(it + 0.0).into()),
+    }
+}
+
+/// Formats a number with the fewest digits, and with an exponent where Valkey has one.
+fn shortest(number: f64) -> String {
+    if number.fract() == 0.0 && number != 0.0 && number.abs() <= 2_f64.powi(62) {
+        return (number as i64).to_string();
+    }
+    let scientific = format!("{number:e}").to_lowercase();
+    let Some((digits, exponent)) = scientific.split_once('e') else {
+        return scientific;
+    };
+    let exponent: i32 = exponent.parse().unwrap_or(0);
+    let count = digits.bytes().filter(u8::is_ascii_digit).count() as i32;
+    let last_place = exponent - count + 1;
+    if (-6..=7).contains(&last_place) || last_place < 0 && exponent.abs() < 4 {
+        number.to_string()
+    } else {
+        format!("{digits}e{exponent:+}")
     }
 }

@@ -14,6 +14,10 @@ pub(crate) enum Dialect {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[cfg_attr(
+    not(feature = "listener"),
+    expect(dead_code, reason = "Lua makes some types")
+)]
 pub(crate) enum Reply {
     Status(Cow<'static, str>),
     /// The first word is the code.
@@ -28,6 +32,11 @@ pub(crate) enum Reply {
     Array(Vec<Reply>),
     /// Keys and values in turn.
     Map(Vec<Reply>),
+    /// Only scripts return the other types of RESP3.
+    Set(Vec<Reply>),
+    Boolean(bool),
+    /// A double, a big number or a verbatim string, by its marker. RESP2 has it as a string.
+    Typed(u8, Bytes),
 }
 
 /// What has to follow the encoded start of a reply.
@@ -72,10 +81,21 @@ impl Reply {
             + match self {
                 Self::Status(text) | Self::Error(text) => text.len(),
                 Self::Verbatim(text) => text.len(),
-                Self::Bulk(bytes) => bytes.len().min(longest),
-                Self::Array(all) | Self::Map(all) => all.iter().map(|it| it.weight(longest)).sum(),
-                Self::Integer(_) | Self::Null | Self::NullArray => 0,
+                Self::Bulk(bytes) | Self::Typed(_, bytes) => bytes.len().min(longest),
+                Self::Array(all) | Self::Map(all) | Self::Set(all) => {
+                    all.iter().map(|it| it.weight(longest)).sum()
+                }
+                Self::Integer(_) | Self::Null | Self::NullArray | Self::Boolean(_) => 0,
             }
+    }
+
+    /// Copies its strings out of the buffers that they are slices of.
+    pub(crate) fn detach(&mut self) {
+        match self {
+            Self::Bulk(bytes) => *bytes = Bytes::copy_from_slice(bytes),
+            Self::Array(all) | Self::Map(all) => all.iter_mut().for_each(Self::detach),
+            _ => {}
+        }
     }
 
     /// Appends the start of the reply, so that a large one can be written piece by piece.
@@ -94,7 +114,17 @@ impl Reply {
                 number(b'%', all.len() as i64 / 2, out);
                 return Rest::Elements(all);
             }
-            (Self::Array(all) | Self::Map(all), _) => {
+            (Self::Boolean(it), Dialect::Resp2) => number(b':', it.into(), out),
+            (Self::Boolean(it), _) => line(b'#', if it { "t" } else { "f" }, out),
+            (Self::Typed(b'=', text), Dialect::Resp2) => return string(b'$', text.slice(4..), out),
+            (Self::Typed(_, text), Dialect::Resp2) => return string(b'$', text, out),
+            (Self::Typed(b'=', text), _) => return string(b'=', text, out),
+            (Self::Typed(marker, text), _) => line(marker, &String::from_utf8_lossy(&text), out),
+            (Self::Set(all), Dialect::Resp3) => {
+                number(b'~', all.len() as i64, out);
+                return Rest::Elements(all);
+            }
+            (Self::Array(all) | Self::Map(all) | Self::Set(all), _) => {
                 number(b'*', all.len() as i64, out);
                 return Rest::Elements(all);
             }

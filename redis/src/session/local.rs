@@ -34,7 +34,7 @@ impl Session {
                     .cluster_time()
                     .map_or(0, |it| it.0 as i64),
             ),
-            (Local::Info, sections) => self.info(sections),
+            (Local::Info, sections) => dunlin_client::boxed(self.info(sections)).await,
             (Local::Unwatch, _) => {
                 self.end_transaction();
                 Reply::OK
@@ -104,36 +104,6 @@ impl Session {
             .into_iter()
             .filter(|[name, _]| patterns.iter().any(|it| it.matches(name.as_bytes())));
         Ok(Reply::Map(asked.flatten().map(Reply::text).collect()))
-    }
-
-    fn info(&self, asked: &[Bytes]) -> Reply {
-        let server = format!(
-            "redis_version:{REDIS_VERSION} server_name:dunlin dunlin_version:{} \
-             redis_mode:standalone arch_bits:{} uptime_in_seconds:{}",
-            env!("CARGO_PKG_VERSION"),
-            usize::BITS,
-            self.service.started.elapsed().as_secs()
-        );
-        let sections = [
-            ("Server", &*server),
-            ("Memory", "maxmemory:0 maxmemory_policy:noeviction"),
-            ("Persistence", "loading:0"),
-            ("Replication", "role:master connected_slaves:0"),
-            ("Cluster", "cluster_enabled:0"),
-        ];
-        let is_asked = |name: &str| {
-            asked
-                .iter()
-                .any(|it| it.eq_ignore_ascii_case(name.as_bytes()))
-        };
-        let wants_all =
-            asked.is_empty() || ["all", "default", "everything"].into_iter().any(is_asked);
-        let shown = sections
-            .iter()
-            .filter(|(name, _)| wants_all || is_asked(name));
-        let shown =
-            shown.map(|(name, lines)| format!("# {name}\r\n{}\r\n", lines.replace(' ', "\r\n")));
-        Reply::Verbatim(Vec::from_iter(shown).join("\r\n"))
     }
 }
 

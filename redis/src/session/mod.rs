@@ -6,13 +6,16 @@
 
 mod access;
 mod control;
+mod info;
 mod local;
 mod scripting;
 mod service;
 mod several;
+mod sharing;
 mod transaction;
 
 use std::io;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
@@ -33,8 +36,9 @@ const STRANGER_LIMITS: Limits = Limits {
     argument_len: 16 << 10,
     request_bytes: 32 << 10,
 };
-/// A request with many arguments may have this size, however short values must be.
-const LEAST_REQUEST_BYTES: usize = 16 << 20;
+/// A request with many arguments may have this size, however short values must be. That is enough
+/// to delete what `KEYS` can return with the default memory.
+const LEAST_REQUEST_BYTES: usize = 128 << 20;
 
 pub(crate) struct Session {
     service: Arc<Service>,
@@ -62,6 +66,8 @@ struct Choices {
     name: Option<Bytes>,
     queue: Option<Queue>,
     watch: Option<Watch>,
+    /// Redis never refuses a `WATCH`, so some clients ignore its reply.
+    is_watch_refused: bool,
 }
 
 impl Choices {
@@ -75,7 +81,14 @@ impl Choices {
             name: None,
             queue: None,
             watch: None,
+            is_watch_refused: false,
         }
+    }
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        self.service.closed.fetch_add(1, Ordering::Relaxed);
     }
 }
 
@@ -121,10 +134,14 @@ impl Session {
         let command = match Command::index_of(words) {
             Ok(index) => {
                 self.host.count_command(index);
+                self.service.commands.fetch_add(1, Ordering::Relaxed);
                 &COMMANDS[index]
             }
             Err(error) => return self.refuse(error).await,
         };
+        if let Form::Script { is_named, .. } = command.form {
+            boxed(self.prepare_script(is_named, &words[1])).await;
+        }
         let joins_wave = self.chosen.queue.is_none()
             && match command.form {
                 Form::Keyed(fold, _) => {
@@ -168,10 +185,12 @@ impl Session {
         use Control::{Discard, Exec, Quit, Reset};
         self.finish_wave().await?;
         self.socket.flush_if_late().await?;
+        let is_watch = matches!(command.form, Form::Control(Control::Watch));
         if let Err(error) = self.admit(command).await {
             if let Form::Control(Exec | Discard) = command.form {
                 self.end_transaction();
             }
+            self.chosen.is_watch_refused |= is_watch;
             return self.refuse(error).await;
         }
         if self.chosen.queue.is_some()
@@ -193,6 +212,7 @@ impl Session {
             Form::Control(which) => boxed(self.control(which, words, lease)).await,
             Form::Whole(which) => boxed(self.whole(which, words, lease)).await,
         };
+        self.chosen.is_watch_refused |= is_watch && reply.is_err();
         self.reply(reply.unwrap_or_else(|error| error)).await
     }
 

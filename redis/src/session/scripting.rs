@@ -4,14 +4,16 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use dunlin_protocol::Right;
+use tokio::time::Instant;
 
 use super::Session;
 use super::local::unknown_subcommand;
 use super::several::check_flush_mode;
+use super::sharing::Shared;
 use crate::command::{Command, Form, Keyword, integer};
 use crate::memory::Lease;
 use crate::resp::Reply;
-use crate::script::{Call, Scripts};
+use crate::script::{Call, MAX_TOTAL_TIME, READ_ONLY, Scripts};
 use crate::store::{Snapshot, Step};
 
 /// Returns the keys that an `EVAL` declares, and its other arguments.
@@ -57,7 +59,6 @@ impl Session {
             scripts.remember(self.identity(), &words[1])?;
             words[1].clone()
         };
-        let read_only = Reply::error("ERR Write commands are not allowed from read-only scripts.");
         Ok(Arc::new(Call {
             scripts: scripts.clone(),
             owner: self.identity(),
@@ -67,7 +68,7 @@ impl Session {
             write_refusal: if may_write {
                 self.check(Right::Write).err()
             } else {
-                Some(read_only)
+                Some(READ_ONLY)
             },
         }))
     }
@@ -85,24 +86,38 @@ impl Session {
     }
 
     pub(super) async fn script(&mut self, words: &[Bytes]) -> Result<Reply, Reply> {
-        let scripts = self.scripts()?;
+        let (scripts, shared) = (self.scripts()?.clone(), Shared::of(self.host.client()));
+        let owner = self.identity();
         match (Keyword::of(&words[1]).as_str(), &words[2..]) {
             ("load", [source]) => {
                 self.target().client.charge(1).await?;
-                scripts.check(self.identity(), source.clone()).await?;
-                scripts.remember(self.identity(), source).map(Reply::text)
+                scripts.check(owner.clone(), source.clone()).await?;
+                let name = scripts.remember(owner.clone(), source)?;
+                if let Some(shared) = shared {
+                    shared.add(&owner, &name, source, true).await;
+                }
+                Ok(Reply::text(name))
             }
-            ("exists", names @ [_, ..]) => Ok(Reply::Array(
-                names
-                    .iter()
-                    .map(|it| Reply::flag(scripts.find(it).is_some()))
-                    .collect(),
-            )),
+            ("exists", names @ [_, ..]) => {
+                let (mut flags, began) = (Vec::new(), Instant::now());
+                for name in names {
+                    if began.elapsed() < MAX_TOTAL_TIME {
+                        self.prepare_script(true, name).await;
+                    }
+                    flags.push(Reply::flag(scripts.find(name).is_some()));
+                }
+                Ok(Reply::Array(flags))
+            }
             ("flush", mode) => {
                 check_flush_mode(mode)?;
                 self.check(Right::Admin)?;
+                self.target().client.charge(1).await?;
                 let is_root = self.rights.as_ref().is_some_and(|it| it.are_all());
-                scripts.forget((!is_root).then(|| self.identity()).as_deref());
+                let owner = Some(&*owner).filter(|_| !is_root);
+                if let Some(shared) = shared {
+                    shared.flush(owner).await?;
+                }
+                scripts.forget(owner);
                 Ok(Reply::OK)
             }
             _ => Err(unknown_subcommand(words)),

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 
 use tokio::time::Instant;
 
+use super::info::Sizes;
 use crate::config::Config;
 use crate::script::Scripts;
 use crate::store::{Cursors, Updates};
@@ -16,7 +17,11 @@ pub struct Service {
     pub(super) updates: Arc<Updates>,
     pub(super) cursors: Cursors,
     pub(super) started: Instant,
-    last_id: AtomicI64,
+    /// The numbers of connections so far, of those that have closed, and of commands.
+    pub(super) last_id: AtomicI64,
+    pub(super) closed: AtomicI64,
+    pub(super) commands: AtomicI64,
+    pub(super) sizes: Sizes,
 }
 
 impl Service {
@@ -40,6 +45,9 @@ impl Service {
             cursors: Cursors::default(),
             started: Instant::now(),
             last_id: AtomicI64::new(0),
+            closed: AtomicI64::new(0),
+            commands: AtomicI64::new(0),
+            sizes: Sizes::default(),
         })
     }
 

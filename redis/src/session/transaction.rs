@@ -84,7 +84,7 @@ impl Session {
     }
 
     pub(super) fn end_transaction(&mut self) {
-        self.chosen.queue = None;
+        (self.chosen.queue, self.chosen.is_watch_refused) = (None, false);
         if self.chosen.watch.take().is_some() {
             self.basis = None;
         }
@@ -135,6 +135,10 @@ impl Session {
         let reply = if queue.is_doomed {
             Err(Reply::error(
                 "EXECABORT Transaction discarded because of previous errors.",
+            ))
+        } else if self.chosen.is_watch_refused {
+            Err(Reply::error(
+                "EXECABORT Transaction discarded because its WATCH was refused.",
             ))
         } else {
             boxed(self.run_queued(&queue.requests, lease)).await

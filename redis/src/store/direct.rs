@@ -16,7 +16,9 @@ impl Target {
     ) -> Result<Option<Reply>, Error> {
         let client = &self.client;
         let write = match op {
-            Op::Increment(by) => return self.increment(key, *by).await,
+            Op::Increment(by) if !self.context.has_strict_integers => {
+                return self.increment(key, *by).await;
+            }
             Op::Delete if !self.has_conditions => return self.delete_plainly(key).await.map(Some),
             Op::Delete => client.delete(key.clone()).if_present(),
             Op::Expire(Expire {

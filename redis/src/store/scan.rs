@@ -27,9 +27,10 @@ const KEYSPACE_BITS: u32 = 8;
 /// With keys of at most 4 KiB, these take at most 16 MiB.
 const REMEMBERED: usize = 4_096;
 const PAGE: u32 = 1_000;
-/// The limits of `KEYS`. The time also bounds the search for a cursor's key.
-const MAX_KEYS: usize = 100_000;
+/// The longest search for a cursor's key.
 const MAX_TIME: Duration = Duration::from_secs(10);
+/// `KEYS` ends after this time, because its client has probably left.
+const KEYS_TIME: Duration = Duration::from_secs(120);
 
 type CursorId = (KeyspaceId, u64);
 
@@ -167,12 +168,15 @@ impl Target {
 
     pub(crate) async fn keys(&self, pattern: &Glob, lease: &mut Lease) -> Result<Reply, Reply> {
         let mut pages = self.pinned().scan_for(pattern).keys_only().pages();
-        let (mut keys, deadline) = (Vec::new(), Instant::now() + MAX_TIME);
+        let (mut keys, deadline) = (Vec::new(), Instant::now() + KEYS_TIME);
         while let Some(entries) = pages.advance().await? {
-            keys.extend(self.matching(&entries, pattern, lease).await?);
-            if keys.len() > MAX_KEYS || Instant::now() > deadline && !pages.is_over() {
+            let matching = self.matching(&entries, pattern, lease).await;
+            keys.extend(matching.map_err(|_| {
+                Reply::error("OOM the keys do not fit into redis.memory_bytes now. Use SCAN")
+            })?);
+            if Instant::now() > deadline && !pages.is_over() {
                 return Err(Reply::err(format_args!(
-                    "KEYS is limited to {MAX_KEYS} keys and {MAX_TIME:?}. Use SCAN"
+                    "KEYS is limited to {KEYS_TIME:?}. Use SCAN"
                 )));
             }
         }

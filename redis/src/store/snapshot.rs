@@ -17,6 +17,9 @@ pub(crate) struct Snapshot {
     pub(super) version: Stamp,
     /// The time that scripts have taken on this copy.
     pub(super) script_time: std::time::Duration,
+    /// The tombstone that a transaction has watched, and whether a write has changed the key since.
+    pub(super) tombstone: Option<Stamp>,
+    pub(super) is_disturbed: bool,
     /// A large value, which is fetched only if a command needs it.
     download: Option<Box<Download>>,
 }
@@ -28,7 +31,7 @@ pub(crate) struct Revision {
     /// Zero if the key had no value.
     pub(super) version: Stamp,
     /// The version of the value or of its tombstone.
-    record: Option<Stamp>,
+    pub(super) record: Option<Stamp>,
 }
 
 impl Snapshot {
@@ -143,8 +146,8 @@ impl Revision {
         })
     }
 
-    /// Returns whether a missing key has been written since. A condition would not notice a value
-    /// that came and went.
+    /// Returns whether a missing key has been written since. A transaction that only reads, or
+    /// runs before cluster version 4, would not notice a value that came and went.
     pub(crate) async fn was_interrupted(self, key: &Bytes, target: &Target) -> Result<bool, Error> {
         Ok(self.version.is_zero() && Self::read(key, target).await? != self)
     }

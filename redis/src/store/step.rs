@@ -101,9 +101,18 @@ impl Snapshot {
             boxed(self.complete(target)).await?;
         }
         let (cx, before) = (self.context(target), self.address());
-        let reply = op.apply(&mut self.state, &cx);
-        // Its strings are slices of values, which have their own reservations.
-        lease.add(&target.budget, reply.weight(0))?;
+        let len = self.state.entry.as_ref().map_or(0, |it| it.value.len());
+        let mut reply = op.apply(&mut self.state, &cx);
+        // Its strings are slices of values, which have their own reservations. But a small part
+        // must not pin a value, since a transaction can make any number of these.
+        let is_small = len > FREE_LEN && reply.weight(usize::MAX) < len / 2;
+        if is_small {
+            reply.detach();
+        }
+        lease.add(
+            &target.budget,
+            reply.weight(if is_small { usize::MAX } else { 0 }),
+        )?;
         if !matches!(op, Op::Get | Op::GetIfString | Op::Set(_)) {
             self.hold_if_new(before, target)?;
             if self
@@ -175,6 +184,12 @@ impl Snapshot {
             let current = (target.client.keyspace_id(), self.version, self.state.change);
             if watched.is_some_and(|it| (it.keyspace, it.version, Change::Nothing) != current) {
                 return Ok(Reply::NullArray);
+            }
+            if let Some(missing) = watched.filter(|it| it.version.is_zero()) {
+                if self.is_disturbed {
+                    return Ok(Reply::NullArray);
+                }
+                self.tombstone = Some(missing.record.unwrap_or_default());
             }
             if steps
                 .iter()

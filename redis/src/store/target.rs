@@ -51,6 +51,7 @@ impl Target {
                 now: 0,
                 default_ttl: keyspace.map_or(0, |it| signed(it.ttl_millis)),
                 max_value_len: config.max_value_len,
+                has_strict_integers: config.has_strict_integers,
             },
             client,
             budget,

@@ -8,9 +8,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use dunlin_client::{Consistency, Error, Status, Write, boxed};
+use dunlin_client::{Condition, Consistency, Error, Status, Write, boxed};
 use dunlin_front::refusal;
-use dunlin_protocol::{Canary, Mark, WHOLE_LEN};
+use dunlin_protocol::{Canary, Mark, Version, WHOLE_LEN};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -124,12 +124,22 @@ async fn update_alone(key: &Bytes, waiter: &Waiter) -> Result<Replies, Error> {
 async fn update(key: &Bytes, waiters: &[Waiter]) -> Result<Vec<Replies>, Error> {
     let deadline = Instant::now() + RETRY_FOR;
     let (mut target, mut known) = (waiters[0].target.pinned(), None);
+    let mut is_disturbed = false;
     while Instant::now() < deadline {
-        match boxed(attempt(key, waiters, &mut target, known.take())).await {
+        match boxed(attempt(
+            key,
+            waiters,
+            &mut target,
+            known.take(),
+            is_disturbed,
+        ))
+        .await
+        {
             // The cluster paces rivals by when it answers them (docs/protocol.md 1.12), so a
             // backoff would forfeit the turn.
             Err(Error::Precondition { found, .. }) => {
                 Mark::RedisUpdateRepeated.meet();
+                is_disturbed = true;
                 known = found
                     .map(|it| Snapshot::of(Some(it), &target))
                     .transpose()?;
@@ -152,11 +162,13 @@ async fn attempt(
     waiters: &[Waiter],
     target: &mut Target,
     known: Option<Snapshot>,
+    is_disturbed: bool,
 ) -> Result<Vec<Replies>, Error> {
     let mut snapshot = match known {
         Some(known) => known,
         None => Snapshot::read_serially(key, target).await?,
     };
+    snapshot.is_disturbed = is_disturbed;
     target.tick();
     let mut replies = Vec::with_capacity(waiters.len());
     for waiter in waiters {
@@ -171,6 +183,8 @@ async fn attempt(
 
 fn write_back(key: &Bytes, snapshot: Snapshot, target: &Target) -> Option<Write> {
     let (cx, version) = (snapshot.context(target), snapshot.version);
+    let has_tombstones = target.client.cluster_version() >= Version::FRONT_ENDS;
+    let tombstone = snapshot.tombstone.filter(|_| has_tombstones);
     let write = match (snapshot.state.change, snapshot.state.entry) {
         (Change::Nothing, _) => return None,
         // Only a put can set an exact time, which is not worth the upload of a large value.
@@ -184,7 +198,8 @@ fn write_back(key: &Bytes, snapshot: Snapshot, target: &Target) -> Option<Write>
     };
     Some(match version {
         _ if Canary::RedisIgnoresVersion.is_planted() => write,
-        _ if version.is_zero() => write.if_absent(),
+        _ if version.is_zero() => (tombstone.map(Condition::Version).into_iter())
+            .fold(write.if_absent(), Write::condition),
         _ => write.if_version(version),
     })
 }

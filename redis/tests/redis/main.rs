@@ -4,6 +4,7 @@ mod commands;
 mod faults;
 mod limits;
 mod listener;
+mod order;
 mod scripts;
 
 use dunlin_client::Client;

@@ -1,11 +1,12 @@
 //! Lua scripts, and their limits.
 
+use dunlin_client::Key;
 use dunlin_sim::Local;
 
-use crate::check;
 use crate::listener::{dial, listen};
+use crate::{array, ask, check};
 
-const SCRIPTS: &str = r#"
+const SCRIPTS: &str = r##"
     EVAL "return {1, 2.9, 'a', true, false, {ok='b'}, ARGV, nil, 3}" 0 x => [:1 :2 a :1 nil +b [x]]
     EVAL "redis.call('set', KEYS[1], 5, 'ex', 1e6) return redis.call('incr', KEYS[1])" 1 k => :6
     EVAL "redis.call('incr', KEYS[1]) error('no')" 1 k => -ERR user_script:1: no
@@ -13,7 +14,7 @@ const SCRIPTS: &str = r#"
     EVAL "return redis.pcall('hget', KEYS[1], 'f').err" 1 k => WRONGTYPE..
     EVAL "redis.call('del', KEYS[1]) pcall(redis.call, 'get', 'other')" 1 k => -CROSSSLOT..
     EVAL "redis.call('del', KEYS[1]) redis.pcall('lpush', KEYS[1], 1)" 1 k => -ERR unknown..
-    EVAL "redis.call('del', KEYS[1]) redis.log(1, 'a')" 1 k => -ERR the script exceeded..
+    EVAL "redis.call('del', KEYS[1]) redis.debug('a')" 1 k => -ERR the script exceeded..
     EVAL "redis.call('del', 'k') redis.call('hset', 'k', 1, ('a'):rep(3e5))" 1 k => -ERR hash..
     MULTI => +OK
     DEL k => +QUEUED
@@ -21,7 +22,7 @@ const SCRIPTS: &str = r#"
     EXEC => -ERR string exceeds..
     MULTI => +OK
     DEL k => +QUEUED
-    EVAL "return cjson" 1 k => +QUEUED
+    EVAL "return cmsgpack" 1 k => +QUEUED
     EXEC => -ERR the script exceeded..
     EVAL "return #('a'):rep(999):match('^[a-zA-Z0-9_-]+$')" 0 => :999
     EVAL_RO "redis.call('del', KEYS[1])" 1 k => -ERR Write commands..
@@ -30,12 +31,19 @@ const SCRIPTS: &str = r#"
     EVAL "return {ARGV[1]:match('^(%d+):(%a+)$')}" 0 12:ab => [12 ab]
     EVAL "local t = {3, 1} table.insert(t, 2) table.sort(t) return {unpack(t)}" 0 => [:1 :2 :3]
     EVAL "return redis.error_reply('MY a\\r\\n+b')" 0 => -MY a  +b
+    EVAL "return cjson.encode(cjson.decode(ARGV[1]))" 0 '[1.5,null,{"a":"/"}]' => [1.5,null,{"a":"\/"}]
+    EVAL "return {pcall(cjson.decode, '[1,')}" 0 => [nil Expected value but found T_END..
+    EVAL "math.randomseed(1) return {math.random(1000), bit.tohex(bit.bxor(5, -1))}" 0 => [:42 fffffffa]
+    EVAL "return {redis.call('echo', 1e21), redis.call('echo', 0.1), 1e30, {double=2}}" 0 => [1e+21 0.1 :-9223372036854775808 2]
+    EVAL "return ARGV[1]:match(('(%d+)%p'):rep(6))" 0 2026-03-01:04:11:35.123 => 2026
+    EVAL "return loadstring('return io')()" 0 => -ERR..
+    EVAL "#!lua flags=no-writes\nreturn redis.call('del', KEYS[1])" 1 k => -ERR Write commands..
     SCRIPT LOAD "return 1" => e0e1f9fabfc9d4800c877a703b823ac0578ff8db
     EVALSHA E0E1F9FABFC9D4800C877A703B823AC0578FF8DB 0 => :1
     SCRIPT FLUSH => +OK
     EVALSHA e0e1f9fabfc9d4800c877a703b823ac0578ff8db 0 => -NOSCRIPT..
     SCRIPT LOAD "\x1bLua" => -ERR Error compiling..
-"#;
+"##;
 
 #[tokio::test]
 async fn scripts_change_one_key_within_limits() {
@@ -44,10 +52,7 @@ async fn scripts_change_one_key_within_limits() {
     let listener = listen(&local, true);
     let redis = &mut dial(&listener).await;
     check(redis, SCRIPTS).await;
-    for name in
-        "os io load loadstring dofile require debug getfenv setfenv newproxy coroutine print"
-            .split(' ')
-    {
+    for name in "io dofile require debug getfenv setfenv newproxy print".split(' ') {
         check(
             redis,
             &format!("EVAL 'return {name}' 0 => -ERR user_script:1: Script attempted.."),
@@ -71,6 +76,10 @@ async fn scripts_change_one_key_within_limits() {
         "string.find(('a'):rep(99), ('a*'):rep(20) .. 'b')",
         "table.insert({}, -2^31, 1)",
         "unpack({}, 0, 2^31 - 1)",
+        "pcall(coroutine.wrap(function() while true do end end))",
+        "loadstring(string.char(27) .. 'Lua')",
+        "string.dump(type)",
+        "local t = {} for _ = 1, 30 do t = {t, t, ('a'):rep(999)} end pcall(cjson.encode, t)",
     ] {
         let script = format!("redis.call('del', KEYS[1]) {endless}");
         check(
@@ -80,4 +89,51 @@ async fn scripts_change_one_key_within_limits() {
         .await;
     }
     check(redis, "GET k => 7\nPERSIST k => :1").await;
+}
+
+#[tokio::test]
+async fn scripts_are_shared_within_limits() {
+    dunlin_tidy::deadline();
+    let local = Local::start(1).expect("it starts");
+    let listeners = [(); 2].map(|()| listen(&local, true));
+    let (one, other) = (
+        &mut dial(&listeners[0]).await,
+        &mut dial(&listeners[1]).await,
+    );
+    let loaded = ask(one, "SCRIPT LOAD 'return math.random(2^30)'").await;
+    let run = format!("EVALSHA {loaded} 0");
+    assert_ne!(ask(one, &run).await, ask(other, &run).await);
+    check(one, "EVAL 'return 1' 0 => :1").await;
+    check(
+        other,
+        "SCRIPT EXISTS e0e1f9fabfc9d4800c877a703b823ac0578ff8db no => [:1 :0]",
+    )
+    .await;
+    for number in 0..20 {
+        let source = format!("return {number} --{}", "x".repeat(250_000));
+        one.send(&array(&["EVAL", &source, "0"]))
+            .await
+            .expect("it is open");
+        assert_eq!(one.reply().await.expect("it is open"), format!(":{number}"));
+    }
+    let system = local.client().await.expect("it runs").in_keyspace("system");
+    let count = async || {
+        system
+            .scan()
+            .prefix([Key::INTERNAL, b"script/"].concat())
+            .count_keys()
+            .await
+    };
+    assert_eq!(count().await, Ok(17));
+    let third = listen(&local, true);
+    assert!(ask(&mut dial(&third).await, &run).await.starts_with(':'));
+    check(one, "SCRIPT FLUSH => +OK").await;
+    assert_eq!(count().await, Ok(0));
+    for _ in 0..100 {
+        if ask(other, &run).await.starts_with("-NOSCRIPT") {
+            return;
+        }
+        tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+    }
+    panic!("the other node keeps a flushed script");
 }
