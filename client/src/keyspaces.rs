@@ -199,6 +199,12 @@ impl Client {
         self.core.names().created_at(keyspace)
     }
 
+    /// Returns the name that a keyspace had before its last rename, for about a day.
+    #[doc(hidden)]
+    pub fn former_name(&self, keyspace: KeyspaceId) -> Option<String> {
+        self.core.names().last_name(keyspace).map(Into::into)
+    }
+
     /// Returns the nodes' limit on the length of a value.
     #[doc(hidden)]
     pub fn max_value_len(&self) -> u64 {

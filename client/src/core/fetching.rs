@@ -76,8 +76,13 @@ impl Core {
             let deadline = self.ticks.now() + timeout;
             let earlier = self.refreshes.load(Ordering::SeqCst);
             let turn = self.fetching.clone().lock_owned();
+            let late = || {
+                let why = "the topology could not be fetched in time";
+                let newer = Some(self.topology()).filter(|it| it.epoch > epoch);
+                newer.ok_or_else(|| Error::refused(Status::ReadTimeout, why))
+            };
             let Ok(confirmed) = tokio::time::timeout(timeout, turn).await else {
-                return Ok(self.topology());
+                return late();
             };
             let present = self.topology();
             // A refresh that began after this call answers it, too.
@@ -92,7 +97,7 @@ impl Core {
             let until = self.ticks.now() + timeout;
             let task = tokio::spawn(boxed(self.clone().fetch_newer(confirmed, until)));
             let fetched = tokio::time::timeout(left, task).await.ok();
-            (fetched.and_then(Result::ok)).unwrap_or_else(|| Ok(self.topology()))
+            (fetched.and_then(Result::ok)).unwrap_or_else(late)
         })
     }
 

@@ -276,7 +276,10 @@ impl Slot {
                 .ticks
                 .instant(self.ticks.now() + timeout.min(2 * ANSWER_TIMEOUT));
             tokio::spawn(boxed(async move {
+                let ended = self.ticks.now();
                 late.next(until).await;
+                // The latency ends with the timeout.
+                self.since = self.since.map(|it| it + self.ticks.now().since(ended));
                 drop(self);
             }));
         }

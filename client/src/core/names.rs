@@ -69,6 +69,12 @@ impl Names {
         all.filter(move |it| it.name == name)
     }
 
+    /// Returns the name that a keyspace has lost last.
+    pub(crate) fn last_name(&self, keyspace: KeyspaceId) -> Option<&str> {
+        let mut all = self.extension.former_names.iter();
+        all.rfind(|it| it.keyspace == keyspace).map(|it| &*it.name)
+    }
+
     /// Returns the record that a keyspace had a name.
     pub(crate) fn former(&self, name: &str, keyspace: KeyspaceId) -> Option<&FormerName> {
         self.former_holders(name).find(|it| it.keyspace == keyspace)

@@ -64,7 +64,8 @@ impl Write {
             (Condition::Absent, found) => found.is_none(),
             // Only the write itself compares values.
             (Condition::Below(_) | Condition::Above(_), _) => true,
-            (_, None) => self.conditions[0] == Condition::Absent,
+            (Condition::Version(_), None) => self.conditions.contains(&Condition::Absent),
+            (_, None) => false,
             (Condition::Present, Some(_)) => true,
             (Condition::Version(version), Some(found)) => found.version == *version,
             (Condition::Value(value), Some(found)) => {

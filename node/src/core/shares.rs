@@ -188,6 +188,12 @@ impl fmt::Display for Exceeded {
     }
 }
 
+/// Returns whether `bytes` more fit. The last request may exceed the limit, or a trickle of small
+/// ones would starve a large one.
+pub(crate) fn fits(held: usize, bytes: usize, most: usize) -> bool {
+    bytes == 0 || held < most.max(1)
+}
+
 fn add<K: Ord>(held: &mut BTreeMap<K, Amount>, by: K, amount: Amount) {
     if amount != Amount::default() {
         let held = held.entry(by).or_default();

@@ -36,6 +36,7 @@ impl Case<'_> {
         match conditions {
             // Together, these name a tombstone, or with zero a key that has no record.
             [Condition::Absent, Condition::Version(version)]
+            | [Condition::Version(version), Condition::Absent]
                 if !self.is_live() && self.head().version == *version => {}
             _ => conditions.iter().try_for_each(|c| self.check(c))?,
         }

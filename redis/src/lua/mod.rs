@@ -1,8 +1,8 @@
 //! Runs Lua scripts on threads of their own, against a copy of one key's state.
 //!
 //! `sandbox.rs` is one interpreter with its limits, and `sandbox.lua` is all that a script can
-//! reach. `library.rs` has its helpers. `values.rs` converts between Lua's values and replies, `json.rs` is `cjson`, and
-//! `patterns.rs` bounds pattern matching.
+//! reach. `library.rs` has its helpers. `values.rs` converts between Lua's values and replies,
+//! `json.rs` is `cjson`, and `patterns.rs` bounds pattern matching.
 
 mod cache;
 mod json;

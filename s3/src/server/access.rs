@@ -22,11 +22,12 @@ pub const OPEN_ACCESS_KEY: &str = "dunlin";
 pub const OPEN_SECRET_KEY: &str = "dunlin-secret";
 /// The name of a caller without credentials.
 pub(super) const ANONYMOUS: &str = "anonymous";
+pub(super) const LEVEL: &str = "x-dunlin-consistency";
 
 impl Server {
     pub(super) async fn authenticate(&self, head: &mut Head) -> Result<(Caller, Signing)> {
         let old = SignatureV2::take(head, self.options.accepts_sigv2)?;
-        let head = &*head;
+        let mut is_level_unsigned = false;
         let mut method = head.header("x-amz-content-sha256").unwrap_or(UNSIGNED);
         let (caller, chain) = if let Some(signature) = old {
             self.check_time(&|now| signature.check_time(now)).await?;
@@ -34,13 +35,17 @@ impl Server {
             self.with_key(head, &signature.access_key, &verify).await?
         } else if let Some(signature) = Signature::of(head)? {
             self.check_time(&|now| signature.check_time(now)).await?;
-            method = signature.payload;
+            (method, is_level_unsigned) = (signature.payload, signature.leaves_open(LEVEL));
             let verify = |secret: &str| signature.verify(head, secret).map(Some);
             self.with_key(head, signature.access_key, &verify).await?
         } else {
             (self.without_key(head)?, None)
         };
         let method = method.to_owned();
+        if is_level_unsigned {
+            // A refusal would break programs that were written for 0.1.1.
+            head.http.headers.remove(LEVEL);
+        }
         Ok((caller, Signing { method, chain }))
     }
 

@@ -27,7 +27,7 @@ use crate::wire::head::Head;
 use crate::wire::operation::Operation;
 use crate::wire::xml::Xml;
 
-use access::ANONYMOUS;
+use access::{ANONYMOUS, LEVEL};
 pub use access::{OPEN_ACCESS_KEY, OPEN_SECRET_KEY};
 
 const S3: Protocol = Protocol::new("S3", web::FULL, needs_tls)
@@ -150,7 +150,7 @@ impl Server {
         let operation = Operation::of(&head)?;
         *name = operation.name();
         let chosen = head
-            .header("x-dunlin-consistency")
+            .header(LEVEL)
             .map(str::parse::<Consistency>)
             .transpose();
         let chosen = chosen.map_err(|error| {

@@ -1,30 +1,24 @@
 //! The deletion of an empty bucket.
 //!
 //! A write could be acknowledged between a check and the drop. So the keyspace is first renamed,
-//! which fences all writers. Then it is checked again, and either dropped or renamed back. Any node
-//! can finish that: the temporary name is unique, and an internal key holds the former one.
+//! which fences quorums. Then it is checked again, and either dropped or renamed back. Any node
+//! can finish that: the temporary name is unique, and the topology remembers the former one.
 
 use std::time::Duration;
 
-use dunlin_client::{Client, Consistency, Key, Level, OpId, boxed};
+use dunlin_client::{Client, Consistency, Level, OpId, boxed};
 use dunlin_front::{Boxed, is_serial_off};
 use dunlin_protocol::Version;
 
 use super::Bucket;
-use super::writing::settle;
 use crate::error::{Code, Error, Result};
 
 const PREFIX: &str = "deleting-";
 /// After this time, other nodes help with a deletion.
 const ABANDONED_AFTER: Duration = Duration::from_secs(30);
-const NAME_KEPT_FOR: Duration = Duration::from_secs(365 * 86_400);
 
 fn not_empty() -> Error {
     Code::BucketNotEmpty.because("delete its objects first, or use `dunlin keyspace drop`")
-}
-
-fn key_of(temporary: &str) -> Vec<u8> {
-    [Key::INTERNAL, temporary.as_bytes()].concat()
 }
 
 impl Bucket {
@@ -41,8 +35,6 @@ impl Bucket {
                 return Ok(client.drop_keyspace(name).await?);
             }
             let temporary = format!("{PREFIX}{:032x}", client.draw_op_id().to_bits());
-            let marker = client.put(key_of(&temporary), "").attribute("name", name);
-            settle(marker.ttl(NAME_KEPT_FOR).consistency(self.internal_level())).await?;
             client.rename_keyspace(name, &temporary).await?;
             let fenced = Self::new(&client.in_keyspace(&temporary).pinned_to(id), None);
             // The bucket has lost its name, so no failure is definite any more.
@@ -79,8 +71,7 @@ impl Bucket {
 
     async fn resume(self) -> Result<()> {
         let (client, temporary) = (&self.client, self.client.keyspace());
-        let marker = client.get(key_of(temporary)).consistency(Level::Quorum);
-        let Some((_, name)) = marker.await?.and_then(|mut it| it.attributes.0.pop()) else {
+        let Some(name) = client.keyspace_id().and_then(|it| client.former_name(it)) else {
             return Ok(());
         };
         // This waits until the fence stands.
@@ -90,7 +81,7 @@ impl Bucket {
 
     async fn conclude(&self, name: &str) -> Result<()> {
         let (client, temporary) = (&self.client, self.client.keyspace());
-        // Only all replicas together know of the writes below a quorum.
+        // A single request may have chosen a level below a quorum, too.
         let is_empty = match self.has_no_key(Level::All.into()).await {
             Err(_) => self.is_empty().await?,
             checked => checked?,
@@ -98,24 +89,23 @@ impl Bucket {
         if is_empty {
             return Ok(client.drop_keyspace(temporary).await?);
         }
-        let id = client.rename_keyspace(temporary, name).await?.id;
-        let marker = client
-            .in_keyspace(name)
-            .pinned_to(id)
-            .delete(key_of(temporary));
-        // Otherwise it expires.
-        let _ = marker.consistency(self.internal_level()).await;
+        client.rename_keyspace(temporary, name).await?;
         Err(not_empty())
     }
 
     /// Returns whether the keyspace has no key of any kind, apart from internal ones.
     pub async fn is_empty(&self) -> Result<bool> {
-        // With `--serial off`, a write may be acknowledged by a single region.
-        if is_serial_off(&self.client) {
-            self.has_no_key(Consistency::EachQuorum).await
+        let topology = self.client.topology();
+        let keyspace = topology.keyspace_named(self.client.keyspace());
+        let level = if keyspace.is_some_and(|it| it.write_level == Level::One) {
+            Level::All.into()
+        } else if is_serial_off(&self.client) {
+            // A write may be acknowledged by a single region.
+            Consistency::EachQuorum
         } else {
-            self.has_no_key(Level::Quorum.into()).await
-        }
+            Level::Quorum.into()
+        };
+        self.has_no_key(level).await
     }
 
     async fn has_no_key(&self, level: Consistency) -> Result<bool> {

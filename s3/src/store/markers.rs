@@ -9,7 +9,7 @@ use dunlin_protocol::Version;
 use tokio::time::{Instant, sleep};
 
 use super::Upload;
-use super::upload::no_such_upload;
+use super::upload::{LIFETIME, no_such_upload};
 use super::writing::settle;
 use crate::error::{Code, Result};
 
@@ -18,9 +18,9 @@ const LEASE: &str = "+copy";
 const CLAIM: &str = "+commit";
 const RENEW_EVERY: Duration = Duration::from_secs(1);
 const LEASE_TTL: Duration = Duration::from_secs(6);
-/// A write is sent this soon after its claim, and its operation id expires before the claim does.
+/// A write is sent this soon after its claim, so no replica takes it once the claim is old.
 const CLAIM_USED_WITHIN: Duration = Duration::from_secs(30);
-const CLAIM_TTL: Duration = Duration::from_secs(180);
+const CLAIM_IS_OLD: Duration = Duration::from_secs(180);
 
 impl Upload {
     fn marker(&self, name: &str) -> Bytes {
@@ -67,9 +67,14 @@ impl Upload {
             .then(|| self.marker(&format!("{CLAIM}{id}")));
         let published = async {
             if let Some(claim) = &claim {
-                self.mark(claim.clone(), CLAIM_TTL).await?;
+                self.mark(claim.clone(), LIFETIME).await?;
             }
             self.open_record().await?;
+            if self.claim_ages().await?.iter().any(|it| *it > CLAIM_IS_OLD) {
+                // That write may have been applied, and the object replaced or deleted since.
+                let is_there = self.is_published(Level::Quorum).await?;
+                return is_there.then_some(()).ok_or_else(no_such_upload);
+            }
             if began.elapsed() > CLAIM_USED_WITHIN {
                 return Err(Code::SlowDown.because("the completion has stalled: try again"));
             }
@@ -85,15 +90,39 @@ impl Upload {
     /// Fails if a completion has not noticed the abort: see
     /// [`publish_plainly`](Self::publish_plainly).
     pub(super) async fn check_unclaimed(&self) -> Result<()> {
-        let scan = self.bucket.client.scan().prefix(self.marker(CLAIM));
-        let mut scan = scan.sorted().keys_only().consistency(Level::Quorum);
-        if scan.next().await.transpose()?.is_some() {
+        let ages = self.claim_ages().await?;
+        if ages.iter().any(|it| *it <= CLAIM_IS_OLD) {
             return Err(Code::OperationAborted.because("a completion is running: try again"));
         }
-        // A completion deletes its claim after it has created the object.
-        match self.bucket.read(&self.key, Level::Quorum.into()).await? {
-            Some(object) if self.has_created(&object) => Err(no_such_upload()),
-            _ => Ok(()),
+        // A successful completion deletes its claim. Another may have reached a single replica.
+        let level = if ages.is_empty() {
+            Level::Quorum
+        } else {
+            Level::All
+        };
+        if self.is_published(level).await? {
+            return Err(no_such_upload());
         }
+        Ok(())
+    }
+
+    async fn claim_ages(&self) -> Result<Vec<Duration>> {
+        let (client, mut ages) = (&self.bucket.client, Vec::new());
+        let scan = client.scan().prefix(self.marker(CLAIM)).sorted();
+        let mut scan = scan.keys_only().consistency(Level::Quorum);
+        while let Some(claim) = scan.next().await.transpose()? {
+            ages.push(
+                client
+                    .cluster_time()
+                    .unwrap_or_default()
+                    .since(claim.version.wall()),
+            );
+        }
+        Ok(ages)
+    }
+
+    async fn is_published(&self, level: Level) -> Result<bool> {
+        let object = self.bucket.read(&self.key, level.into()).await?;
+        Ok(object.is_some_and(|it| self.has_created(&it)))
     }
 }

@@ -28,7 +28,7 @@ use crate::error::{Code, Error, Result};
 /// The highest part number.
 pub const MAX_PARTS: u16 = 10_000;
 /// An unfinished upload expires after this time, with its parts.
-const LIFETIME: Duration = Duration::from_secs(7 * 86_400);
+pub(super) const LIFETIME: Duration = Duration::from_secs(7 * 86_400);
 /// How long a completed upload answers repeated completions.
 const AFTERLIFE: Duration = Duration::from_secs(86_400);
 /// Number of parts that are deleted at once.

@@ -135,7 +135,7 @@ impl Operation {
         })
     }
 
-    /// An unknown parameter may name another call: `DELETE /bucket?policy` must not drop the bucket.
+    /// An unknown parameter may name another call: `DELETE /b?policy` must not drop the bucket.
     /// Reads tolerate those with a value, such as cache busters.
     fn check_parameters(self, head: &Head) -> Result<()> {
         for (name, value) in &head.query {

@@ -119,7 +119,12 @@ impl<'a> Signature<'a> {
         )
     }
 
-    /// Refuses unsigned headers that could turn a presigned put into a copy, or weaken its level.
+    /// Returns whether the holder of a presigned URL could have added this header.
+    pub(crate) fn leaves_open(&self, name: &str) -> bool {
+        self.expiry.is_some() && self.headers.split(';').all(|it| it != name)
+    }
+
+    /// Refuses unsigned `x-amz-` headers, which could turn a presigned put into a copy.
     fn check_coverage(&self, head: &Head) -> Result<()> {
         // Repeated names would multiply the size of the canonical request.
         if !self.headers.split(';').is_sorted_by(|a, b| a < b)
@@ -131,10 +136,7 @@ impl<'a> Signature<'a> {
         let names = head.http.headers.keys().map(|it| it.as_str());
         // The hash of the payload is always signed.
         let mut needed = names
-            .filter(|it| {
-                it.starts_with("x-amz-") && *it != "x-amz-content-sha256"
-                    || it.starts_with("x-dunlin-") && self.expiry.is_some()
-            })
+            .filter(|it| it.starts_with("x-amz-") && *it != "x-amz-content-sha256")
             .chain(["host"]);
         match needed.find(|name| !self.headers.split(';').any(|it| it == *name)) {
             Some(name) => {

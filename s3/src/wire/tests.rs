@@ -63,10 +63,6 @@ fn a_presigned_url_allows_only_what_was_signed() {
             Code::AccessDenied,
         ),
         (
-            check("GET", &url, "x-dunlin-consistency", now),
-            Code::AccessDenied,
-        ),
-        (
             check("GET", &url, "accept", "20130525T000001Z"),
             Code::AccessDenied,
         ),

@@ -122,4 +122,13 @@ def test_a_header_picks_the_level(store, s3, bucket):
     s3.put_object(Bucket=bucket, Key="k")
     url = s3.generate_presigned_url("get_object", {"Bucket": bucket, "Key": "k"})
     assert httpx.get(url).status_code == 200
-    assert httpx.get(url, headers={"x-dunlin-consistency": "all"}, timeout=30).status_code == 503
+    level = {"x-dunlin-consistency": "all"}
+    assert httpx.get(url, headers=level).status_code == 200, "it is not signed"
+
+    def choose(request, **_):
+        request.headers.add_header(*next(iter(level.items())))
+
+    s3.meta.events.register("before-sign.s3.GetObject", choose)
+    url = s3.generate_presigned_url("get_object", {"Bucket": bucket, "Key": "k"})
+    s3.meta.events.unregister("before-sign.s3.GetObject", choose)
+    assert httpx.get(url, headers=level, timeout=30).status_code == 503

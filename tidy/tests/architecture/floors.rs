@@ -119,7 +119,7 @@ const FLOORS: &[(&str, &[&str])] = &[
             "deadline",
         ],
     ),
-    ("s3/src", &["server", "calls", "wire", "store"]),
+    ("s3/src", &["fuzzing server", "calls", "wire", "store"]),
     (
         "redis/src",
         &[

@@ -359,10 +359,10 @@ reachable from other hosts. To run several nodes, make `id` a list and put
              max_connections_per_address, max_watches, memory_bytes,
              stall_timeout_millis, idle_timeout_millis
   [s3]       listen, tls, open_to_everybody, consistency, domain,
-             max_connections, max_connections_per_address, memory_bytes,
-             stall_timeout_millis, idle_timeout_millis
+             presigned_sigv2, max_connections, max_connections_per_address,
+             memory_bytes, stall_timeout_millis, idle_timeout_millis
   [redis]    listen, tls, open_to_everybody, consistency, databases, cross_key,
-             scripts, max_value_bytes, max_connections,
+             scripts, strict_integers, max_value_bytes, max_connections,
              max_connections_per_address, memory_bytes, stall_timeout_millis
   [tracing]  endpoint, sample, follow_callers, show_keys, queue_bytes,
              slow_request_millis, slow_disk_millis

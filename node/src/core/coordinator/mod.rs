@@ -44,6 +44,7 @@ use crate::core::dispatch::{Owner, Reply, RequestId};
 use crate::core::hot::HotKeys;
 use crate::core::numbered::Numbered;
 use crate::core::shares::Shares;
+use crate::core::shares::fits;
 use batch::BatchFlight;
 use flight::Flight;
 use quotas::Quotas;
@@ -256,9 +257,8 @@ impl Coordinator {
         }
     }
 
-    /// Returns whether this many more bytes fit. Anything fits if nothing else is held.
     fn has_capacity_for(&self, bytes: usize) -> bool {
-        self.in_flight_bytes == 0 || self.in_flight_bytes + bytes <= self.config.max_in_flight_bytes
+        fits(self.in_flight_bytes, bytes, self.config.max_in_flight_bytes)
     }
 
     /// Draws a seed for the random choices of one operation.

@@ -60,6 +60,7 @@ use dunlin_storage::{Engine, Found, Position};
 
 use crate::core::holdings::Holdings;
 use crate::core::reply_to::ReplyTo;
+use crate::core::shares::fits;
 use carry_out::Stop;
 use commits::DeferredCommits;
 use cuts::Cuts;
@@ -395,12 +396,6 @@ impl Replica {
     pub(crate) fn release(&mut self) -> Option<(Answered, Tick)> {
         self.replies.pop(&self.store.engine)
     }
-}
-
-/// Returns whether `bytes` more fit. The last request may exceed the limit, or a trickle of small
-/// ones would starve a large one.
-fn fits(held: usize, bytes: usize, most: usize) -> bool {
-    bytes == 0 || held < most.max(1)
 }
 
 /// Builds a refusal.

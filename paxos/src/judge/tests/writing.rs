@@ -214,6 +214,35 @@ fn limits_are_checked_before_anything_changes() {
 }
 
 #[test]
+fn absent_and_a_version_name_a_tombstone() {
+    let deleted = with("", |r| {
+        (r.head.tombstone, r.content) = (true, Some(Content::Tombstone))
+    });
+    let (own, other) = (
+        Condition::Version(deleted.head.version),
+        Condition::Version(at(1)),
+    );
+    check_conditions(&[Condition::Absent, own.clone()], &deleted, Ok(()));
+    check_conditions(&[own.clone(), Condition::Absent], &deleted, Ok(()));
+    check_conditions(
+        &[Condition::Absent, other],
+        &deleted,
+        Err(failed(Stamp::ZERO)),
+    );
+    check_conditions(
+        std::slice::from_ref(&own),
+        &deleted,
+        Err(failed(Stamp::ZERO)),
+    );
+    let live = record("a");
+    check_conditions(
+        &[Condition::Absent, own],
+        &live,
+        Err(failed(live.head.version)),
+    );
+}
+
+#[test]
 fn p3_another_operation_under_the_same_id_is_seen_whatever_its_kind() {
     let reused = || settle(Ending::Reused, true);
     let absent = || cas(Condition::Absent);

@@ -78,7 +78,9 @@ pub(crate) fn demand(
     }
 }
 
-/// Whether a key holds the topology or belongs to the keyspace `system`.
+/// Whether a key holds the topology or belongs to the keyspace `system`. The internal keys there
+/// hold tenants' scripts, which must not use up the reserve.
 pub(super) fn is_clusters_own(key: KeyRef<'_>) -> bool {
     [KeyspaceId::SYSTEM, KeyspaceId::TOPOLOGY].contains(&key.keyspace.without_generation())
+        && !key.key.starts_with(dunlin_protocol::Key::INTERNAL)
 }
