@@ -3,6 +3,7 @@
 //! A general JSON library would not do: strings here are bytes, and numbers are C's.
 
 use mlua::{Lua, Table, Value};
+use tokio::time::Instant;
 
 use super::values::number;
 
@@ -28,6 +29,8 @@ pub(super) struct Encoder<'a> {
     pub(super) lua: &'a Lua,
     pub(super) text: Vec<u8>,
     pub(super) max_len: usize,
+    /// A table that was emptied still takes long to walk.
+    pub(super) deadline: Instant,
 }
 
 impl Encoder<'_> {
@@ -81,6 +84,9 @@ impl Encoder<'_> {
     }
 
     fn add_table(&mut self, table: &Table, depth: usize) -> Result<(), Failure> {
+        if Instant::now() > self.deadline {
+            return Err(mlua::Error::runtime("aborted").into());
+        }
         let (mut len, mut count) = (0.0_f64, 0.0);
         for pair in table.pairs::<Value, Value>() {
             let Some(index) = number(&pair?.0).filter(|it| it.fract() == 0.0 && *it >= 1.0) else {

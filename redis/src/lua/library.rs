@@ -5,6 +5,7 @@ use std::rc::Rc;
 
 use mlua::{Lua, LuaString, Table, Value};
 use ring::rand::{SystemRandom, generate};
+use tokio::time::Instant;
 
 use super::cache::sha1_hex;
 use super::json::{Encoder, Failure, decode};
@@ -28,7 +29,12 @@ impl Random {
     }
 }
 
-pub(super) fn functions(lua: &Lua, random: &Random, max_len: usize) -> mlua::Result<Table> {
+pub(super) fn functions(
+    lua: &Lua,
+    random: &Random,
+    max_len: usize,
+    deadline: impl Fn() -> mlua::Result<Instant> + 'static,
+) -> mlua::Result<Table> {
     let (all, drawn, seeded) = (lua.create_table()?, random.clone(), random.clone());
     let sha1 = |_: &Lua, text: LuaString| Ok(sha1_hex(&text.as_bytes()));
     all.set("sha1hex", lua.create_function(sha1)?)?;
@@ -50,6 +56,7 @@ pub(super) fn functions(lua: &Lua, random: &Random, max_len: usize) -> mlua::Res
             lua,
             text: Vec::new(),
             max_len,
+            deadline: deadline()?,
         };
         let added = encoder.add(&value, 0);
         outcome(added.and_then(|()| Ok(Value::String(lua.create_string(encoder.text)?))))

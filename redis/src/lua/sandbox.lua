@@ -8,6 +8,7 @@ local command, check = host.command, host.check
 local MAX_COMPARED = 8e9
 local MAX_INDEX = 2 ^ 22
 local MAX_SOURCE = 2 ^ 18
+local WRONG_TYPE = "ERR wrong number or type of arguments"
 local find, gsub, sub, rep = string.find, string.gsub, string.sub, string.rep
 local match, gmatch, format = string.match, string.gmatch, string.format
 local insert, remove, sort, floor = table.insert, table.remove, table.sort, math.floor
@@ -72,7 +73,7 @@ local frozen = {}
 local function refuse() error("Attempt to modify a readonly table", 2) end
 local function freeze(index)
   local proxy = setmetatable({}, { __index = index, __newindex = refuse, __metatable = false })
-  frozen[proxy] = true
+  frozen[proxy] = index
   return proxy
 end
 
@@ -87,11 +88,8 @@ local function partial(name, members, missing)
   }))
 end
 
--- A frozen table looks empty, and has no visible metatable.
-local function inspected(t)
-  if frozen[t] then lacks("inspection of its libraries") end
-  return t
-end
+local function following(t, key) return next(frozen[t] or t, key) end
+local string_metatable = freeze({ __index = freeze(string) })
 
 local bit = {}
 for name in gmatch("tobit bnot bswap", "%S+") do
@@ -178,10 +176,13 @@ local redis = partial("redis", {
   end,
   pcall = function(...) return command({ ... }, select("#", ...)) end,
   error_reply = function(message)
+    if type(message) ~= "string" then return { err = WRONG_TYPE } end
     message = gsub(message, "^%-", "")
     return { err = find(message, " ", 1, true) and message or "ERR " .. message }
   end,
-  status_reply = function(message) return { ok = message } end,
+  status_reply = function(message)
+    return type(message) == "string" and { ok = message } or { err = WRONG_TYPE }
+  end,
   sha1hex = function(value) check() return host.sha1hex(text(value)) end,
   setresp = function(version)
     version = tonumber(version)
@@ -220,7 +221,7 @@ end
 local globals = {
   redis = redis,
   server = redis,
-  string = freeze(string),
+  string = string_metatable.__index,
   math = freeze(math),
   bit = freeze(bit),
   cjson = cjson,
@@ -230,10 +231,11 @@ local globals = {
     running = coroutine.running,
     status = coroutine.status,
     yield = coroutine.yield,
-    resume = function(...) return caught(coroutine.resume(...)) end,
+    -- Each coroutine counts its own instructions, so short ones never reach the hook.
+    resume = function(...) check() return caught(coroutine.resume(...)) end,
     wrap = function(body)
       local thread = coroutine.create(body)
-      return function(...) return resumed(caught(coroutine.resume(thread, ...))) end
+      return function(...) check() return resumed(caught(coroutine.resume(thread, ...))) end
     end,
   }),
   table = freeze({
@@ -242,7 +244,7 @@ local globals = {
     maxn = table.maxn,
     setn = table.setn,
     foreach = function(t, visit)
-      return table.foreach(inspected(t), function(k, v) return visit(k, v) end)
+      return table.foreach(frozen[t] or t, function(k, v) return visit(k, v) end)
     end,
     foreachi = function(t, visit)
       return table.foreachi(t, function(k, v) return visit(k, v) end)
@@ -259,16 +261,20 @@ local globals = {
   }),
   unpack = function(t, first, last) return unpack(t, index(first), index(last or #t)) end,
   rawset = function(t, key, value) return rawset(list(t), key, value) end,
-  pairs = function(t) return pairs(inspected(t)) end,
+  next = following,
+  pairs = function(t) if frozen[t] then return following, t, nil end return pairs(t) end,
+  rawget = function(t, key) return rawget(frozen[t] or t, key) end,
   getmetatable = function(t)
-    if type(t) == "string" then lacks("metatable of strings") end
-    return getmetatable(inspected(t))
+    if type(t) == "string" then return string_metatable end
+    return getmetatable(t)
   end,
   loadstring = function(source, name) return compile(text(source), name) end,
   load = function(read, name)
     local pieces = {}
-    for piece in read do
-      if piece == "" then break end
+    while true do
+      local ok, piece = caught(pcall(read))
+      if not ok then return nil, piece end
+      if piece == nil or piece == "" then break end
       pieces[#pieces + 1] = piece
     end
     return compile(table.concat(pieces), name or "=(load)")
@@ -283,7 +289,7 @@ local globals = {
   -- Lua's own would run the handler inside the hook, where no limit applies.
   xpcall = function(body, handler) return handled(handler, caught(pcall(body))) end,
 }
-for name in gmatch([[_VERSION assert error gcinfo ipairs next rawequal rawget select
+for name in gmatch([[_VERSION assert error gcinfo ipairs rawequal select
     setmetatable tonumber tostring type]], "%S+") do
   globals[name] = _G[name]
 end

@@ -79,7 +79,9 @@ impl Sandbox {
             for_clock,
         ] = [(); 6].map(|()| current.clone());
         let random = Random::default();
-        let host = functions(&lua, &random, MAX_MESSAGE_BYTES)?;
+        let for_json = current.clone();
+        let deadline = move || for_json.with(|run| run.deadline);
+        let host = functions(&lua, &random, MAX_MESSAGE_BYTES, deadline)?;
         // The words come in a table, because mlua can refer to only some thousand values at once.
         let command = move |lua: &Lua, (words, count): (Table, usize)| {
             let words = words_in(&words, count);
@@ -196,6 +198,8 @@ impl Sandbox {
         let arguments = (script, list(&call.keys)?, list(&call.arguments)?);
         let deadline = Instant::now() + MAX_TIME;
         self.random.forget_seed();
+        // An abort may have interrupted `loadstring`.
+        self.lua.gc_restart();
         self.current.0.replace(Some(Run {
             dialect: Dialect::Resp2,
             is_read_only: split_shebang(&call.source)?.0,
@@ -212,7 +216,12 @@ impl Sandbox {
             return Err(abort);
         }
         let (dialect, room) = (run.dialect, MAX_MESSAGE_BYTES);
-        let reply = Returned { dialect, room }.reply(&returned.map_err(|_| exceeded("memory"))?, 0);
+        let reply = Returned {
+            dialect,
+            room,
+            deadline,
+        }
+        .reply(&returned.map_err(|_| exceeded("memory"))?, 0);
         Ok((
             run.state,
             reply.ok_or_else(|| exceeded("the size and depth of a reply"))?,

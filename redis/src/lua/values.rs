@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use mlua::{IntoLua, Lua, Table, Value};
+use tokio::time::Instant;
 
 use crate::resp::{Dialect, Reply};
 
@@ -43,6 +44,8 @@ pub(super) struct Returned {
     pub(super) dialect: Dialect,
     /// How many bytes the reply may still take.
     pub(super) room: usize,
+    /// A table that was emptied still takes long to walk.
+    pub(super) deadline: Instant,
 }
 
 impl Returned {
@@ -79,7 +82,7 @@ impl Returned {
                 .map(|it| self.reply(&it.ok()?, depth));
             return elements.collect::<Option<_>>().map(Reply::Array);
         };
-        let mut all = Vec::new();
+        let mut all = (Instant::now() <= self.deadline).then(Vec::new)?;
         for pair in pairs.pairs::<Value, Value>() {
             let (key, value) = pair.ok()?;
             all.push(self.reply(&key, depth)?);

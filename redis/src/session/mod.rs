@@ -23,7 +23,7 @@ use dunlin_client::{Consistency, Topology, boxed};
 use dunlin_protocol::{Key, Rights};
 
 pub use self::service::Service;
-use self::transaction::{Queue, Watch};
+use self::transaction::{Queue, RefusedWatch, Watch};
 use crate::command::{COMMANDS, Command, Control, Fold, Form};
 use crate::host::Host;
 use crate::memory::Lease;
@@ -66,8 +66,7 @@ struct Choices {
     name: Option<Bytes>,
     queue: Option<Queue>,
     watch: Option<Watch>,
-    /// Redis never refuses a `WATCH`, so some clients ignore its reply.
-    is_watch_refused: bool,
+    refused_watch: RefusedWatch,
 }
 
 impl Choices {
@@ -81,7 +80,7 @@ impl Choices {
             name: None,
             queue: None,
             watch: None,
-            is_watch_refused: false,
+            refused_watch: RefusedWatch::default(),
         }
     }
 }
@@ -139,6 +138,9 @@ impl Session {
             }
             Err(error) => return self.refuse(error).await,
         };
+        if command.name != "watch" {
+            self.chosen.refused_watch.note_use(&words[1..]);
+        }
         if let Form::Script { is_named, .. } = command.form {
             boxed(self.prepare_script(is_named, &words[1])).await;
         }
@@ -190,7 +192,9 @@ impl Session {
             if let Form::Control(Exec | Discard) = command.form {
                 self.end_transaction();
             }
-            self.chosen.is_watch_refused |= is_watch;
+            if is_watch {
+                self.chosen.refused_watch.add(&words[1..]);
+            }
             return self.refuse(error).await;
         }
         if self.chosen.queue.is_some()
@@ -212,7 +216,9 @@ impl Session {
             Form::Control(which) => boxed(self.control(which, words, lease)).await,
             Form::Whole(which) => boxed(self.whole(which, words, lease)).await,
         };
-        self.chosen.is_watch_refused |= is_watch && reply.is_err();
+        if is_watch && reply.is_err() {
+            self.chosen.refused_watch.add(&words[1..]);
+        }
         self.reply(reply.unwrap_or_else(|error| error)).await
     }
 

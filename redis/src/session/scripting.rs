@@ -93,9 +93,7 @@ impl Session {
                 self.target().client.charge(1).await?;
                 scripts.check(owner.clone(), source.clone()).await?;
                 let name = scripts.remember(owner.clone(), source)?;
-                if let Some(shared) = shared {
-                    shared.add(&owner, &name, source, true).await;
-                }
+                self.share(name.clone(), source, true).await;
                 Ok(Reply::text(name))
             }
             ("exists", names @ [_, ..]) => {

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use tokio::time::Instant;
 
 use super::info::Sizes;
+use super::sharing::Unshared;
 use crate::config::Config;
 use crate::script::Scripts;
 use crate::store::{Cursors, Updates};
@@ -22,6 +23,7 @@ pub struct Service {
     pub(super) closed: AtomicI64,
     pub(super) commands: AtomicI64,
     pub(super) sizes: Sizes,
+    pub(super) unshared: Arc<Unshared>,
 }
 
 impl Service {
@@ -48,6 +50,7 @@ impl Service {
             closed: AtomicI64::new(0),
             commands: AtomicI64::new(0),
             sizes: Sizes::default(),
+            unshared: Arc::default(),
         })
     }
 

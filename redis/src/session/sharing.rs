@@ -4,18 +4,23 @@
 //! |---|---|
 //! | `script/`, a SHA-1 | The source. An attribute names the identity that it counts for |
 //! | `scripts/`, an identity | A line for each of its scripts: the SHA-1, the length, and the origin |
-//! | `flushed` | Nothing. A new version makes all nodes empty their caches |
+//! | `flushed` | A line for each recent flush, by which all nodes empty their caches |
 //!
-//! Sharing may fail, as in an isolated region. Clients then get `NOSCRIPT`, and load again.
+//! One task for each identity stores its new scripts, and retries during an outage. Until then,
+//! clients of other nodes get `NOSCRIPT`, and load again.
 
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
 use dunlin_client::{Client, Error, Found, Key, Level, boxed};
 use dunlin_protocol::Version;
+use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
 use super::{Service, Session};
+use crate::lock;
 
 /// The limits for each identity. Beyond them, its oldest scripts go, first those from `EVAL`.
 const MAX_SCRIPTS: usize = 512;
@@ -25,9 +30,25 @@ const MAX_EVALUATED: usize = 128;
 /// This removes the scripts of identities that no longer exist.
 const LIFETIME: Duration = Duration::from_secs(30 * 86_400);
 const TIMEOUT: Duration = Duration::from_secs(2);
+/// How long `EVAL` waits for that. It suffices within a region.
+const BRIEFLY: Duration = Duration::from_millis(50);
+const MAX_ATTEMPTS: usize = 200;
+const KEPT_FLUSHES: usize = 64;
 const POLL: Duration = Duration::from_millis(500);
 const OWNER: &str = "owner";
 const LOADED: &str = "load";
+
+/// The scripts that wait to be stored, for each identity whose task runs.
+#[derive(Default)]
+pub(super) struct Unshared(Mutex<BTreeMap<String, Vec<Script>>>);
+
+pub(super) struct Script {
+    name: String,
+    source: Bytes,
+    is_loaded: bool,
+    /// Dropping it wakes the connection that waits.
+    _waiter: oneshot::Sender<()>,
+}
 
 /// A client for the shared scripts.
 pub(super) struct Shared(Client);
@@ -62,39 +83,67 @@ impl Shared {
         Ok(self.read(key("script/", &name)).await?.map(|it| it.value))
     }
 
-    pub(super) async fn add(&self, owner: &str, name: &str, source: &Bytes, is_loaded: bool) {
-        let own = format!(
-            "{name} {} {}",
-            source.len(),
-            if is_loaded { LOADED } else { "eval" }
-        );
+    async fn add(&self, owner: &str, scripts: &[Script]) -> Result<(), Error> {
+        let puts = scripts.iter().map(|it| {
+            let put = self.0.put(key("script/", &it.name), it.source.clone());
+            put.if_absent().attribute(OWNER, owner).ttl(LIFETIME)
+        });
+        let results = self.0.write_many(Vec::from_iter(puts)).await;
+        let mut errors = results.into_iter().filter_map(Result::err);
+        let failure = errors.find(|it| !matches!(it, Error::Precondition { .. }));
         let mut evicted = Vec::new();
         let change = |old: Option<String>| {
-            let mut lines = Vec::from_iter(old.iter().flat_map(|it| it.lines()));
-            lines.retain(|it| name_in(it) != name || !is_loaded || *it == own);
+            let mut lines = Vec::from_iter(old.iter().flat_map(|it| it.lines()).map(String::from));
+            for Script {
+                name,
+                source,
+                is_loaded,
+                ..
+            } in scripts
+            {
+                let known = lines.iter().position(|it| name_in(it) == name);
+                let was_loaded = known.is_some_and(|at| lines.remove(at).ends_with(LOADED));
+                let origin = if was_loaded || *is_loaded {
+                    LOADED
+                } else {
+                    "eval"
+                };
+                lines.push(format!("{name} {} {origin}", source.len()));
+            }
+            let len = |it: &String| it.split(' ').nth(1)?.parse::<usize>().ok();
             evicted.clear();
-            if lines.iter().all(|it| name_in(it) != name) {
-                let len = |it: &&str| it.split(' ').nth(1)?.parse::<usize>().ok();
-                while lines.len() >= MAX_SCRIPTS
-                    || lines.iter().filter_map(len).sum::<usize>() + source.len() > MAX_BYTES
-                {
-                    let at = lines.iter().position(|it| !it.ends_with(LOADED));
-                    evicted.push(name_in(lines.remove(at.unwrap_or(0))).to_owned());
-                }
-                lines.push(&own);
+            while lines.len() > MAX_SCRIPTS
+                || lines.iter().filter_map(len).sum::<usize>() > MAX_BYTES
+            {
+                let at = lines.iter().position(|it| !it.ends_with(LOADED));
+                evicted.push(name_in(&lines.remove(at.unwrap_or(0))).to_owned());
             }
             Some(lines.join("\n"))
         };
-        // The list comes first, so that a crash leaves no source that nothing counts.
-        let listed = self.0.update(key("scripts/", owner), change).ttl(LIFETIME);
-        if listed.timeout(TIMEOUT).await.is_ok() {
-            let put = self.0.put(key("script/", name), source.clone()).if_absent();
-            let _ = put
-                .attribute(OWNER, owner)
-                .ttl(LIFETIME)
-                .timeout(TIMEOUT)
-                .await;
-            let _ = self.remove(owner, evicted.iter().map(String::as_str)).await;
+        self.0
+            .update(key("scripts/", owner), change)
+            .ttl(LIFETIME)
+            .await?;
+        self.remove(owner, evicted.iter().map(String::as_str))
+            .await?;
+        failure.map_or(Ok(()), Err)
+    }
+
+    async fn drain(self, unshared: Arc<Unshared>, owner: String) {
+        let take = || {
+            let mut all = lock(&unshared.0);
+            let scripts = all.get_mut(&owner).map(std::mem::take);
+            scripts
+                .filter(|it| !it.is_empty())
+                .or_else(|| all.remove(&owner).and(None))
+        };
+        while let Some(scripts) = take() {
+            for _ in 0..MAX_ATTEMPTS {
+                if self.add(&owner, &scripts).await.is_ok() {
+                    break;
+                }
+                sleep(TIMEOUT).await;
+            }
         }
     }
 
@@ -146,17 +195,49 @@ impl Shared {
                 while results.next().await.transpose()?.is_some() {}
             }
         }
-        (self
-            .0
-            .put(key("flushed", ""), "")
-            .consistency(Level::Serial))
-        .await?;
+        let own = format!("{} {}", self.0.draw_op_id(), owner.unwrap_or_default());
+        let add = |old: Option<String>| {
+            let old = old.iter().flat_map(|it| it.lines()).take(KEPT_FLUSHES);
+            Some(Vec::from_iter([&*own].into_iter().chain(old)).join("\n"))
+        };
+        self.0.update(key("flushed", ""), add).await?;
         sleep(POLL + POLL / 5).await;
         Ok(())
     }
 }
 
 impl Session {
+    /// Queues a script, unless its identity has too many waiting, and waits for a limited time.
+    pub(super) fn share(
+        &self,
+        name: String,
+        source: &Bytes,
+        is_loaded: bool,
+    ) -> impl Future<Output = ()> + use<> {
+        let (_waiter, stored) = oneshot::channel();
+        if let Some(shared) = Shared::of(self.host.client()) {
+            let unshared = &self.service.unshared;
+            let mut all = lock(&unshared.0);
+            let waiting = all.entry(self.identity()).or_insert_with_key(|owner| {
+                tokio::spawn(boxed(shared.drain(unshared.clone(), owner.clone())));
+                Vec::new()
+            });
+            if waiting.len() < MAX_SCRIPTS
+                && waiting.iter().map(|it| it.source.len()).sum::<usize>() < MAX_BYTES
+            {
+                // A slice would pin its request.
+                let source = Bytes::copy_from_slice(source);
+                waiting.push(Script {
+                    name,
+                    source,
+                    is_loaded,
+                    _waiter,
+                });
+            }
+        }
+        async move { drop(timeout(if is_loaded { 2 * TIMEOUT } else { BRIEFLY }, stored).await) }
+    }
+
     /// Gets an unknown script from the cluster, or shares a new one. Errors come later.
     pub(super) async fn prepare_script(&mut self, is_named: bool, word: &Bytes) {
         let Ok(scripts) = self.scripts().cloned() else {
@@ -179,11 +260,11 @@ impl Session {
             return;
         };
         let charged = self.host.client().map(|it| it.in_keyspace(self.keyspace()));
-        let prepare = async {
+        let prepare = async move {
             charged.ok()?.charge(1).await.ok()?;
             if let Some(name) = name {
                 scripts.check(owner.clone(), word.clone()).await.ok()?;
-                shared.add(&owner, &name, word, false).await;
+                self.share(name, word, false).await;
             } else {
                 scripts
                     .remember(owner, &shared.find(word).await.ok()??)
@@ -196,20 +277,27 @@ impl Session {
 }
 
 impl Service {
-    /// Empties the cache of scripts after each `SCRIPT FLUSH` at any node.
+    /// Applies each `SCRIPT FLUSH` at any node to the cache of this one.
     #[cfg_attr(
         not(feature = "listener"),
         expect(dead_code, reason = "only it has scripts")
     )]
     pub(crate) async fn follow_flushes(&self, client: impl Fn() -> Result<Client, Error>) {
-        let mut last = None;
+        let mut last = String::new();
         while let Some(scripts) = &self.scripts {
             if let Some(shared) = Shared::of(client())
                 && let Ok(found) = shared.read(key("flushed", "")).await
-                && let version = found.map(|it| it.version)
-                && std::mem::replace(&mut last, version) != version
             {
-                scripts.forget(None);
+                let all = String::from_utf8_lossy(&found.map(|it| it.value).unwrap_or_default())
+                    .into_owned();
+                for new in all.lines().filter(|it| !last.contains(it)) {
+                    scripts.forget(
+                        new.split_once(' ')
+                            .map(|it| it.1)
+                            .filter(|it| !it.is_empty()),
+                    );
+                }
+                last = all;
             }
             sleep(POLL).await;
         }

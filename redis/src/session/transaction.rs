@@ -6,10 +6,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use dunlin_client::{Error, boxed};
 use dunlin_protocol::{Key, Right};
+use twox_hash::XxHash3_64;
 
 use super::Session;
 use super::scripting::{check_one_key, split_keys};
-use crate::command::{Command, Fold, Form, Kind, Local};
+use crate::command::{COMMANDS, Command, Fold, Form, Kind, Local};
 use crate::memory::Lease;
 use crate::resp::{ARGUMENT_BYTES, Reply};
 use crate::script::{Call, MAX_TOTAL_TIME, TOO_LATE};
@@ -31,6 +32,35 @@ pub(super) struct Watch {
     database: usize,
     key: Bytes,
     revision: Revision,
+}
+
+/// Redis never refuses a `WATCH`, so some clients ignore its reply. Others return the connection to
+/// their pool without `UNWATCH`. So it dooms the next transaction only once one of its keys is used.
+#[derive(Default)]
+pub(super) struct RefusedWatch {
+    hashes: Vec<u64>,
+    is_relied_on: bool,
+}
+
+impl RefusedWatch {
+    const MAX_KEYS: usize = 64;
+
+    pub(super) fn add(&mut self, keys: &[Bytes]) {
+        self.is_relied_on |= self.hashes.len() + keys.len() > Self::MAX_KEYS;
+        let hashes = keys.iter().map(|it| XxHash3_64::oneshot(it));
+        self.hashes
+            .extend(hashes.take(Self::MAX_KEYS - self.hashes.len()));
+    }
+
+    /// Forgets a key that is watched after all.
+    fn remove(&mut self, key: &[u8]) {
+        self.hashes.retain(|it| *it != XxHash3_64::oneshot(key));
+    }
+
+    pub(super) fn note_use(&mut self, words: &[Bytes]) {
+        let is_watched = |it: &Bytes| self.hashes.contains(&XxHash3_64::oneshot(it));
+        self.is_relied_on |= !self.hashes.is_empty() && words.iter().any(is_watched);
+    }
 }
 
 /// Where the reply to a queued command comes from.
@@ -70,6 +100,7 @@ impl Session {
         }
         if self.chosen.watch.is_none() {
             let revision = Revision::read(&keys[0], self.target()).await?;
+            self.chosen.refused_watch.remove(&keys[0]);
             let key = Bytes::copy_from_slice(&keys[0]);
             (self.chosen.watch, self.basis) = (
                 Some(Watch {
@@ -84,7 +115,7 @@ impl Session {
     }
 
     pub(super) fn end_transaction(&mut self) {
-        (self.chosen.queue, self.chosen.is_watch_refused) = (None, false);
+        (self.chosen.queue, self.chosen.refused_watch) = (None, RefusedWatch::default());
         if self.chosen.watch.take().is_some() {
             self.basis = None;
         }
@@ -97,6 +128,17 @@ impl Session {
         command: &'static Command,
         words: &[Bytes],
     ) -> Result<(), Reply> {
+        if let Form::Script {
+            is_named: true,
+            may_write,
+        } = command.form
+            && let Some(source) = self.scripts()?.find(&words[1])
+        {
+            // The cache may lose the script before `EXEC`.
+            let name = Bytes::from_static(if may_write { b"eval" } else { b"eval_ro" });
+            let words = [&[name, source], &words[2..]].concat();
+            return self.enqueue(&COMMANDS[Command::index_of(&words)?], &words);
+        }
         match command.form {
             Form::Control(_) | Form::Whole(_) => {
                 return Err(Reply::err(format_args!(
@@ -136,7 +178,7 @@ impl Session {
             Err(Reply::error(
                 "EXECABORT Transaction discarded because of previous errors.",
             ))
-        } else if self.chosen.is_watch_refused {
+        } else if self.chosen.refused_watch.is_relied_on {
             Err(Reply::error(
                 "EXECABORT Transaction discarded because its WATCH was refused.",
             ))

@@ -17,6 +17,10 @@ fn a_refused_watch_dooms_its_transaction() {
             SET a 1 => +QUEUED
             EXEC => -EXECABORT..
             WATCH a b => -CROSSSLOT..
+            MULTI => +OK
+            INCR unrelated => +QUEUED
+            EXEC => [:1]
+            WATCH a b => -CROSSSLOT..
             UNWATCH => +OK
             MULTI => +OK
             INCR a => +QUEUED

@@ -36,6 +36,7 @@ const SCRIPTS: &str = r##"
     EVAL "math.randomseed(1) return {math.random(1000), bit.tohex(bit.bxor(5, -1))}" 0 => [:42 fffffffa]
     EVAL "return {redis.call('echo', 1e21), redis.call('echo', 0.1), 1e30, {double=2}}" 0 => [1e+21 0.1 :-9223372036854775808 2]
     EVAL "return ARGV[1]:match(('(%d+)%p'):rep(6))" 0 2026-03-01:04:11:35.123 => 2026
+    EVAL "return {rawget(_G, 'redis') == redis, next(os), getmetatable('').__index.len('a')}" 0 => [:1 clock :1]
     EVAL "return loadstring('return io')()" 0 => -ERR..
     EVAL "#!lua flags=no-writes\nreturn redis.call('del', KEYS[1])" 1 k => -ERR Write commands..
     SCRIPT LOAD "return 1" => e0e1f9fabfc9d4800c877a703b823ac0578ff8db
@@ -79,6 +80,7 @@ async fn scripts_change_one_key_within_limits() {
         "pcall(coroutine.wrap(function() while true do end end))",
         "loadstring(string.char(27) .. 'Lua')",
         "string.dump(type)",
+        "local function f(n) if n > 0 then for _ = 1, 2 do coroutine.wrap(f)(n - 1) end end end f(40)",
         "local t = {} for _ = 1, 30 do t = {t, t, ('a'):rep(999)} end pcall(cjson.encode, t)",
     ] {
         let script = format!("redis.call('del', KEYS[1]) {endless}");
@@ -104,6 +106,9 @@ async fn scripts_are_shared_within_limits() {
     let run = format!("EVALSHA {loaded} 0");
     assert_ne!(ask(one, &run).await, ask(other, &run).await);
     check(one, "EVAL 'return 1' 0 => :1").await;
+    // This waits for the scripts before it.
+    let settle = "SCRIPT LOAD 'return math.random(2^30)'";
+    ask(one, settle).await;
     check(
         other,
         "SCRIPT EXISTS e0e1f9fabfc9d4800c877a703b823ac0578ff8db no => [:1 :0]",
@@ -115,6 +120,7 @@ async fn scripts_are_shared_within_limits() {
             .await
             .expect("it is open");
         assert_eq!(one.reply().await.expect("it is open"), format!(":{number}"));
+        ask(one, settle).await;
     }
     let system = local.client().await.expect("it runs").in_keyspace("system");
     let count = async || {

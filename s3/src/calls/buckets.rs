@@ -88,6 +88,9 @@ impl Call {
                 may_write?;
                 authorize(&self.caller.rights, "*", Right::Admin)?;
                 check_name(name)?;
+                if Bucket::is_being_deleted(&client, name) {
+                    return Err(Code::OperationAborted.because("it is being deleted: try again"));
+                }
                 let (document, _reserved) = self
                     .document(body, "CreateBucketConfiguration", self.head.checksum()?)
                     .await?;

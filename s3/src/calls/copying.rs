@@ -78,7 +78,7 @@ impl Call {
     }
 
     pub(super) async fn copy_part(&self, bucket: Bucket) -> Result<Response> {
-        let (upload, number) = (self.upload(&bucket)?, self.part_number()?);
+        let (upload, number) = (self.open_upload(&bucket).await?, self.part_number()?);
         let Original {
             object, reserved, ..
         } = self.original().await?;

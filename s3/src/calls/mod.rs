@@ -52,6 +52,16 @@ pub(crate) struct Body {
 
 impl Call {
     pub(crate) async fn run(&self, operation: Operation, body: Body) -> Result<Response> {
+        let response = self.dispatch(operation, body).await;
+        if (response.as_ref()).is_err_and(|it| it.code == Code::NoSuchBucket)
+            && Bucket::is_being_deleted(&self.front.link.client()?, &self.head.bucket)
+        {
+            return Err(Code::SlowDown.because("a deletion of the bucket is undecided: try again"));
+        }
+        response
+    }
+
+    async fn dispatch(&self, operation: Operation, body: Body) -> Result<Response> {
         match operation {
             Operation::ListBuckets => return boxed(self.list_buckets()).await,
             Operation::CreateBucket => return boxed(self.create_bucket(body)).await,

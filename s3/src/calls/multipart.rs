@@ -66,7 +66,7 @@ impl Call {
     }
 
     pub(super) async fn upload_part(&self, bucket: Bucket, body: Body) -> Result<Response> {
-        let (upload, number) = (self.upload(&bucket)?, self.part_number()?);
+        let (upload, number) = (self.open_upload(&bucket).await?, self.part_number()?);
         let (content, _reserved) = self.content(body).await?;
         Ok(stored(&upload.put_part(number, content).await?))
     }
@@ -128,7 +128,7 @@ impl Call {
 
     pub(super) async fn abort_upload(&self, bucket: Bucket) -> Result<Response> {
         let _reserved = self.budget.reserve(DISCARD_BYTES).await?;
-        self.upload(&bucket)?.abort().await?;
+        self.open_upload(&bucket).await?.abort().await?;
         Ok(empty(StatusCode::NO_CONTENT))
     }
 
@@ -173,7 +173,14 @@ impl Call {
         Ok(held(xml, reserved))
     }
 
-    pub(super) fn upload(&self, bucket: &Bucket) -> Result<Upload> {
+    /// Like [`upload`](Self::upload), for a call that cannot enforce a condition itself.
+    pub(super) async fn open_upload(&self, bucket: &Bucket) -> Result<Upload> {
+        let upload = self.upload(bucket)?;
+        boxed(upload.check_conditions(&self.head.conditions())).await?;
+        Ok(upload)
+    }
+
+    fn upload(&self, bucket: &Bucket) -> Result<Upload> {
         bucket.upload(&self.head.key, self.head.text("uploadId"))
     }
 

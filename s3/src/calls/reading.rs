@@ -93,10 +93,9 @@ impl Call {
                 checksum.filter(|it| !is_part || !it.is_composite()),
             );
         }
-        if let Some(part_len) = object.part_len()
-            && self.head.parameter("partNumber").is_some()
-        {
-            (response.headers_mut()).insert("x-amz-mp-parts-count", len.div_ceil(part_len).into());
+        if object.upload_id().is_some() && self.head.parameter("partNumber").is_some() {
+            let count = object.part_len().map_or(1, |it| len.div_ceil(it));
+            set(&mut response, "x-amz-mp-parts-count", &count.to_string());
         }
         self.set_metadata(&mut response, &object)?;
         response

@@ -5,7 +5,7 @@
 
 use dunlin_client::{Millis, boxed};
 use dunlin_front::{Certified, Credential, Pass, web};
-use dunlin_protocol::{AccessKey, Rights};
+use dunlin_protocol::{AccessKey, Right, Rights};
 
 use super::Server;
 use super::cors::Allowed;
@@ -111,9 +111,15 @@ impl Server {
             let why = "web pages may write only with a token's keys, or a CORS rule for them";
             return Err(Code::AccessDenied.because(why));
         }
+        // A rule lets a page write its bucket, but not copy from others or change the rules.
+        let rights = if is_from_page(head) {
+            Rights::default().with(&head.bucket, Right::Write)
+        } else {
+            Rights::all()
+        };
         Ok(Caller {
             name: ANONYMOUS.to_owned(),
-            rights: Rights::all(),
+            rights,
             pass: Pass::default(),
         })
     }

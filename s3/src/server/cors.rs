@@ -36,7 +36,7 @@ impl Server {
         let rule = rules.iter().find(allows).ok_or_else(|| {
             Code::AccessForbidden.because("no CORS rule allows this request: see PutBucketCors")
         })?;
-        let mut headers = headers_of(rule, origin, true);
+        let mut headers = headers_of(rule, origin);
         add(&mut headers, "access-control-allow-headers", names);
         let max_age = rule.max_age_seconds.map(|it| it.to_string());
         add(&mut headers, "access-control-max-age", max_age.as_deref());
@@ -61,7 +61,10 @@ impl Server {
             .is_some_and(|it| !it.is_empty())
             || (["X-Amz-Signature", "AWSAccessKeyId"].iter())
                 .any(|it| head.parameter(it).is_some());
-        let headers = headers_of(rule, origin, is_signed);
+        if !is_signed && !self.front.settings.is_open {
+            return HeaderMap::new();
+        }
+        let headers = headers_of(rule, origin);
         head.http.extensions.insert(Allowed);
         headers
     }
@@ -93,11 +96,11 @@ impl Server {
     }
 }
 
-fn headers_of(rule: &CorsRule, origin: &str, has_credentials: bool) -> HeaderMap {
+fn headers_of(rule: &CorsRule, origin: &str) -> HeaderMap {
     let (mut all, is_any) = (HeaderMap::new(), rule.origins.iter().any(|it| it == "*"));
     let allowed = if is_any { "*" } else { origin };
     add(&mut all, "access-control-allow-origin", Some(allowed));
-    let credentials = (has_credentials && !is_any).then_some("true");
+    let credentials = (!is_any).then_some("true");
     add(&mut all, "access-control-allow-credentials", credentials);
     for (name, list) in [
         ("access-control-allow-methods", &rule.methods),

@@ -50,6 +50,15 @@ impl Bucket {
         })
     }
 
+    /// Returns whether a bucket lacks its name only because its deletion is undecided.
+    pub fn is_being_deleted(client: &Client, name: &str) -> bool {
+        let topology = client.topology();
+        let mut renamed = topology
+            .live_keyspaces()
+            .filter(|it| it.name.starts_with(PREFIX));
+        renamed.any(|it| client.former_name(it.id).is_some_and(|it| it == name))
+    }
+
     /// Finishes the deletions that have stalled.
     pub async fn resume_deletions(client: &Client) {
         let topology = client.refresh_topology().await;

@@ -90,9 +90,13 @@ impl Upload {
     /// Fails if a completion has not noticed the abort: see
     /// [`publish_plainly`](Self::publish_plainly).
     pub(super) async fn check_unclaimed(&self) -> Result<()> {
-        let ages = self.claim_ages().await?;
-        if ages.iter().any(|it| *it <= CLAIM_IS_OLD) {
-            return Err(Code::OperationAborted.because("a completion is running: try again"));
+        let (began, mut ages) = (Instant::now(), self.claim_ages().await?);
+        while ages.iter().any(|it| *it <= CLAIM_IS_OLD) {
+            if began.elapsed() > 2 * RENEW_EVERY {
+                return Err(Code::OperationAborted.because("a completion is running: try again"));
+            }
+            sleep(RENEW_EVERY / 10).await;
+            ages = self.claim_ages().await?;
         }
         // A successful completion deletes its claim. Another may have reached a single replica.
         let level = if ages.is_empty() {

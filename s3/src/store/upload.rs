@@ -219,6 +219,16 @@ impl Upload {
         })
     }
 
+    /// Fails if a call brings a condition that the completion would not enforce.
+    pub async fn check_conditions(&self, sent: &Conditions) -> Result<()> {
+        if sent.is_empty() || self.open_record().await?.conditions == *sent {
+            return Ok(());
+        }
+        Err(Error::unsupported(
+            "a condition that the upload did not begin with",
+        ))
+    }
+
     /// Refuses a part with which the upload could not be completed. It adds up the others only if
     /// equally long ones would be too much.
     async fn check_total(&self, number: u16, len: u64) -> Result<()> {

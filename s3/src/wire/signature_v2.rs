@@ -61,6 +61,14 @@ impl SignatureV2 {
             expires: head.text("Expires").parse().map_err(|_| malformed())?,
             value: value.map_err(|_| malformed())?,
         };
+        // Decoded values are signed, so one could swallow the parameters after it.
+        let swallows = |value: &str| {
+            let mut rest = value.split('&').skip(1);
+            rest.any(|it| is_signed(it.split('=').next().unwrap_or_default()))
+        };
+        if (head.query.iter()).any(|(name, value)| is_signed(name) && swallows(value)) {
+            return Err(mismatch());
+        }
         for name in CONTENT {
             if let Some(value) = head.parameter(name) {
                 let value = HeaderValue::from_bytes(value.as_bytes()).map_err(|_| malformed())?;
@@ -124,9 +132,11 @@ fn signed_paths(head: &Head) -> [String; 2] {
     }
 }
 
+fn is_signed(name: &str) -> bool {
+    name.starts_with("response-") || SUBRESOURCES.split(' ').any(|it| it == name)
+}
+
 fn signed_query(head: &Head) -> String {
-    let is_signed =
-        |name: &str| name.starts_with("response-") || SUBRESOURCES.split(' ').any(|it| it == name);
     let mut pairs = Vec::from_iter(head.query.iter().filter(|it| is_signed(&it.0)));
     pairs.sort_by_key(|it| &it.0);
     let mut text = String::new();
@@ -161,6 +171,7 @@ mod tests {
         assert!(verify("PUT", "/lake/k?uploadId=u&partNumber=1", plain, part).is_ok());
         assert!(verify("PUT", "/k?uploadId=u&partNumber=1", own_host, part).is_ok());
         assert!(verify("GET", "/lake?", plain, "CrCHwoKV/cTAKYoWX4YCJm9rWZc=").is_ok());
+        assert!(verify("PUT", "/lake/k?partNumber=1%26uploadId%3Du", plain, part).is_err());
         let put = "/lake/k?content-type=text/plain&x-amz-meta-a=b%20c";
         assert!(verify("PUT", put, plain, "z8W3aacU7PoRfvhMCd7nbDxOs1w=").is_ok());
         for (more, header) in [

@@ -238,6 +238,9 @@ async fn only_pages_with_a_cors_rule_get_in() {
     ] {
         assert!(!s3.expect(&refused, "", "403").contains("allow-origin"));
     }
+    for beyond in ["/default/k|x-amz-copy-source:other/k", "/default?cors"] {
+        s3.expect(&format!("PUT {beyond}|origin:{page}"), "", "AccessDenied");
+    }
     s3.expect("DELETE /default?cors", "", "204");
     s3.expect(&format!("PUT /default/k|origin:{page}"), "", "AccessDenied");
 }
