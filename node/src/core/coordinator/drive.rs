@@ -268,7 +268,11 @@ impl Coordinator {
             return;
         }
         self.finished += 1;
-        if flight.in_doubt && !is_answer(outcome.status) {
+        let is_shed_late = flight.is_restarted
+            && flight.operation.is_foreign
+            && flight.operation.action.is_write()
+            && outcome.status == Status::Overloaded;
+        if flight.in_doubt && !is_answer(outcome.status) || is_shed_late {
             // A refusal says nothing about what was sent before.
             outcome = Outcome::because(reply::timeout(true), outcome.message);
         }

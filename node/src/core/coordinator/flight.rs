@@ -51,6 +51,8 @@ pub(super) struct Flight {
     /// Whether it was sent to replicas that its key no longer has, and may take effect there. The
     /// requester does not know of that.
     pub(super) in_doubt: bool,
+    /// Whether it has begun anew, so that an earlier part of this attempt may still take effect.
+    pub(super) is_restarted: bool,
     /// The backoff before its next attempt, if retries are up to this node.
     pub(super) backoff: Option<Duration>,
     /// The replicas whose nodes it was handed to.

@@ -133,6 +133,7 @@ impl Coordinator {
             timer: None,
             answered: false,
             in_doubt: false,
+            is_restarted: false,
             backoff: lacks_id.then_some(FIRST_BACKOFF),
             handed_to: ReplicaSet::EMPTY,
             serial_round_trips: 0,

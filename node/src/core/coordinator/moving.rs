@@ -128,6 +128,7 @@ impl Coordinator {
         flight.requests = flight.requests.moved_to(list);
         flight.handed_to = ReplicaSet::EMPTY;
         flight.serial.is_read_only = false;
+        flight.is_restarted = true;
         flight.in_doubt |= tried && !flight.operation.tried;
         self.in_flight_bytes += flight.byte_len();
         if let Machine::Checking { .. } = flight.machine {

@@ -195,3 +195,18 @@ fn an_id_from_a_fast_clock_does_not_end_a_lock_early() {
     let again = net.operate(node, lock(above, seen, false));
     assert_eq!(again.status, Status::PreconditionFailed);
 }
+
+#[test]
+fn a_full_queue_refuses_a_chosen_id_with_its_cause() {
+    let mut net = Net::with(3, |config| config.coordinator.max_queued = 1);
+    let [first, second, third] = net.replicas("k")[..] else {
+        panic!("it has three replicas");
+    };
+    net.stalled.fill(true);
+    net.ask(first, with_id(&net, 1, put("k", "1", Level::Serial)));
+    net.run();
+    for (number, node) in [(2, first), (3, second), (4, third)] {
+        let refused = net.operate(node, with_id(&net, number, put("k", "2", Level::Serial)));
+        assert_eq!(refused.status, Status::Overloaded, "{}", refused.message);
+    }
+}

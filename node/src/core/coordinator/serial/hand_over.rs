@@ -251,11 +251,12 @@ impl Coordinator {
     /// Goes on with an operation that another node may have decided.
     fn take_over(&mut self, number: u64, cx: &mut Context<'_>) {
         Mark::TakenOver.meet();
-        if let Some(flight) = self.flights.get_mut(&number)
-            && let Requester::Peer(_) = flight.requester
-        {
-            // The node that waits for this one does not know of that attempt.
-            flight.in_doubt |= flight.operation.action.is_write() && !flight.operation.tried;
+        if let Some(flight) = self.flights.get_mut(&number) {
+            flight.is_restarted = true;
+            // A node that waits for this one does not know of that attempt.
+            let is_untold =
+                matches!(flight.requester, Requester::Peer(_)) && !flight.operation.tried;
+            flight.in_doubt |= flight.operation.action.is_write() && is_untold;
         }
         self.note_take_over(number, cx);
         self.start_serial(number, true, cx);

@@ -186,6 +186,7 @@ impl Coordinator {
         self.drop_proposer(key, cx);
         for (number, tried, numbers) in left {
             if let Some(flight) = self.flights.get_mut(&number) {
+                flight.is_restarted = true;
                 flight.in_doubt |= tried && !flight.operation.tried;
                 flight.serial.numbers.extend(numbers);
             }

@@ -2,7 +2,7 @@
 
 use dunlin_paxos::{Attempt, Config, Effect, Ending, Proposer};
 use dunlin_protocol::register::RegisterRequest;
-use dunlin_protocol::{Answer, Level, Version};
+use dunlin_protocol::{Answer, Level, Operation, Version};
 use dunlin_quorum::Scope;
 
 use super::CommitBatches;
@@ -13,6 +13,7 @@ use crate::core::coordinator::machine::Machine;
 use crate::core::coordinator::requests::Requests;
 use crate::core::coordinator::{Context, Coordinator, Owner, reply};
 use crate::core::replica::has_successors;
+use crate::core::shares::fits;
 
 impl Coordinator {
     /// Gives an operation to this node's proposer of its key. Refuses it if too many wait there.
@@ -27,10 +28,9 @@ impl Coordinator {
         let operation = &flight.operation;
         let bytes = operation.byte_len();
         let is_full = serial.operations >= self.config.max_queued
-            || serial.operations > 0
-                && serial.operation_bytes + bytes > self.config.max_queued_bytes;
+            || !fits(serial.operation_bytes, bytes, self.config.max_queued_bytes);
         if is_full {
-            let in_doubt = tried && operation.action.is_write();
+            let in_doubt = tried && operation.action.is_write() && !is_told_why(operation, cx);
             let outcome = reply::queue_full(in_doubt);
             self.answer(number, outcome, cx);
             return self.set_timer(number, cx);
@@ -257,7 +257,8 @@ impl Coordinator {
         // whether it was tried, and goes on with another one.
         let continues =
             matches!(ending, Ending::Clock(_)) && matches!(flight.requester, Requester::Peer(_));
-        let in_doubt = in_doubt && !continues;
+        let is_shed = matches!(ending, Ending::Crowded) && is_told_why(&flight.operation, cx);
+        let in_doubt = in_doubt && !continues && !is_shed;
         let mut outcome = reply::of_serial(ending, &flight.operation, in_doubt);
         outcome.seen = outcome.seen.max(serial.proposer.highest_seen());
         if confirmed > 0 {
@@ -292,4 +293,10 @@ impl Coordinator {
             self.serial.rest(key, cx.now.tick, most);
         }
     }
+}
+
+/// Whether a write that a key's queue refuses gets `OVERLOADED` although it counts as tried. Its
+/// application chose the id, so its client knows that a refusal covers only this attempt.
+fn is_told_why(operation: &Operation, cx: &Context<'_>) -> bool {
+    operation.is_foreign && cx.has_version(Version::OVERLOAD)
 }
