@@ -198,7 +198,11 @@ fn an_id_from_a_fast_clock_does_not_end_a_lock_early() {
 
 #[test]
 fn a_full_queue_refuses_a_chosen_id_with_its_cause() {
-    let mut net = Net::with(3, |config| config.coordinator.max_queued = 1);
+    let mut net = Net::with(3, |config| {
+        config.coordinator.max_queued = 1;
+        config.standing.extension =
+            dunlin_protocol::Extension::of(dunlin_protocol::Version::NEWEST);
+    });
     let [first, second, third] = net.replicas("k")[..] else {
         panic!("it has three replicas");
     };
