@@ -270,8 +270,10 @@ impl Slot {
     pub(super) fn end(mut self, status: Status, timeout: Duration, flights: &mut Flights) {
         self.note(status, timeout);
         if matches!(status, Status::Timeout | Status::ReadTimeout) && !flights.sent.is_empty() {
-            let mut late = Flights::default();
-            late.sent = Vec::from_iter(flights.sent.drain(..).map(|it| (it.0, it.1, None)));
+            let mut late = Flights {
+                sent: Vec::from_iter(flights.sent.drain(..).map(|it| (it.0, it.1, None))),
+                ..Flights::default()
+            };
             let until = self
                 .ticks
                 .instant(self.ticks.now() + timeout.min(2 * ANSWER_TIMEOUT));

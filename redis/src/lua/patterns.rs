@@ -160,12 +160,14 @@ impl Trial<'_> {
         next: &[u8],
     ) -> Result<Option<usize>, Stop> {
         let mut last = at;
-        while mark == b'-' {
-            let end = self.end_of(last, next)?;
-            if end.is_some() || !self.has(last, item)? {
-                return Ok(end);
+        if mark == b'-' {
+            loop {
+                let end = self.end_of(last, next)?;
+                if end.is_some() || !self.has(last, item)? {
+                    return Ok(end);
+                }
+                last += 1;
             }
-            last += 1;
         }
         while (mark != b'?' || last == at) && self.has(last, item)? {
             last += 1;

@@ -35,7 +35,7 @@ pub(super) struct Watch {
 }
 
 /// Redis never refuses a `WATCH`, so some clients ignore its reply. Others return the connection to
-/// their pool without `UNWATCH`. So it dooms the next transaction only once one of its keys is used.
+/// their pool without `UNWATCH`. So it dooms the next transaction only if one of its keys is used.
 #[derive(Default)]
 pub(super) struct RefusedWatch {
     hashes: Vec<u64>,
