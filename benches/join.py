@@ -48,7 +48,7 @@ def requests(cluster: Cluster, rate: int) -> Callable[[], float]:
     return stop
 
 
-def join(cluster: Cluster, rest: float, rate: int) -> float:
+def join(cluster: Cluster, rest: float, rate: int = 0) -> float:
     """Lets a node join after a rest. Returns the bytes that it copied per second."""
     time.sleep(rest)
     stop = requests(cluster, rate)
