@@ -117,10 +117,12 @@ impl Core {
             .await;
         let body = match asked {
             Ok(reply) => reply.body,
-            Err(error) => self
-                .ask_contact_points(&present, deadline)
-                .await
-                .ok_or(error)?,
+            Err(error) => {
+                // From far away, a new connection can take longer than the caller has left.
+                self.search_in_background();
+                let body = self.ask_contact_points(&present, deadline).await;
+                body.ok_or(error)?
+            }
         };
         let bad = |error: ProtocolError| Error::refused(Status::BadFrame, error.to_string());
         match body {
