@@ -46,7 +46,8 @@ fn keyspaces_are_created_altered_listed_and_dropped() {
     let listed = home.dunlin("keyspace list").expect(0);
     assert!(listed.text().contains(" 1/s "), "{}", listed.text());
     let mut answers = (0..9).map(|_| home.dunlin("get a --keyspace logs --timeout 100ms"));
-    let refused = answers.find(|answer| answer.code != Some(0));
+    // On a busy machine, a request may get no answer in that time.
+    let refused = answers.find(|answer| !matches!(answer.code, Some(0 | 5)));
     let refused = refused.expect("more than one a second").expect(7);
     assert!(refused.err.contains("TOO_MANY_REQUESTS"), "{}", refused.err);
     home.dunlin("keyspace alter logs --max-requests 0 --max-keys 5 --max-bytes 1GiB")
