@@ -3,7 +3,7 @@
 //! | Key after the prefix | Value |
 //! |---|---|
 //! | `script/`, a SHA-1 | The source. An attribute names the identity that it counts for |
-//! | `scripts/`, an identity | A line for each of its scripts: the SHA-1, the length, and the origin |
+//! | `scripts/`, an identity | A line per script: its SHA-1, length and origin |
 //! | `flushed` | A line for each recent flush, by which all nodes empty their caches |
 //!
 //! One task for each identity stores its new scripts, and retries during an outage. Until then,

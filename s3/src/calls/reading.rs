@@ -85,7 +85,7 @@ impl Call {
             }
         };
         if range == (0..len) && self.head.header("x-amz-checksum-mode") == Some("ENABLED") {
-            // That of a part would have to match its bytes.
+            // A part's checksum would have to match the part's bytes.
             let is_part = self.head.parameter("partNumber").is_some();
             let checksum = object.digests.checksum.as_ref();
             set_checksum(
