@@ -24,7 +24,7 @@ from dunlin_dev import Cluster, Processes, folder_on_disk
 
 KEY_BYTES, VALUE_BYTES = 24, 100
 # A cluster of version 1, which has no catch-up.
-FIXTURE = Path(__file__).resolve().parent.parent / "compat/fixtures/2bbb64f.tar.gz"
+FIXTURE = Path(__file__).resolve().parent.parent / "checks/compat/fixtures/2bbb64f.tar.gz"
 
 
 class Loopback:

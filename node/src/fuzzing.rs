@@ -1,4 +1,4 @@
-//! Targets for `fuzz/`: the decoders of what comes from peers, clients and operators. Each takes
+//! Targets for `checks/fuzz/`: the decoders of what comes from peers, clients and operators. Each takes
 //! any bytes, and panics only if a decoder breaks its promise.
 
 use std::fmt::Debug;
@@ -84,7 +84,7 @@ mod tests {
     fn golden_frame(which: Index) -> Vec<u8> {
         let file = concat!(
             env!("CARGO_MANIFEST_DIR"),
-            "/../compat/snapshots/wire-1.txt"
+            "/../checks/compat/snapshots/wire-1.txt"
         );
         let text = std::fs::read_to_string(file).expect("there");
         let hex = *which.get(

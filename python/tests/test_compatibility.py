@@ -6,11 +6,11 @@ import tomllib
 from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
-API = runpy.run_path(str(ROOT / "compat/python_api.py"))
+API = runpy.run_path(str(ROOT / "checks/compat/python_api.py"))
 
 
 def test_the_interface_has_only_grown() -> None:
-    snapshots, present = list(ROOT.glob("compat/snapshots/python-*.jsonl")), API["describe"]()
+    snapshots, present = list(ROOT.glob("checks/compat/snapshots/python-*.jsonl")), API["describe"]()
     assert snapshots
     for snapshot in snapshots:
         released = dict(map(json.loads, snapshot.read_text().splitlines()))

@@ -1,4 +1,4 @@
-//! The fuzz targets of `fuzz/`. The ordinary tests call them, too, with inputs of their own.
+//! The fuzz targets of `checks/fuzz/`. The ordinary tests call them, too, with inputs of their own.
 //!
 //! Each target takes any bytes. It panics if a decoder panics, or if decoded contents change when
 //! they are encoded and decoded again. Many targets give the bytes correct checksums, because

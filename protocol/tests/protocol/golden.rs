@@ -1,5 +1,5 @@
 //! The bytes of wire version 1, as commit 2bbb64f wrote them. Programs of that release send and
-//! expect exactly these, so `compat/snapshots/wire-1.txt` never changes.
+//! expect exactly these, so `checks/compat/snapshots/wire-1.txt` never changes.
 //!
 //! Every variant is here, and neighbouring fields have different values.
 
@@ -32,7 +32,7 @@ use dunlin_protocol::register::{
 };
 use dunlin_protocol::*;
 
-const GOLDEN: &str = include_str!("../../../compat/snapshots/wire-1.txt");
+const GOLDEN: &str = include_str!("../../../checks/compat/snapshots/wire-1.txt");
 
 fn stamp(n: u16) -> Stamp {
     Stamp::new(Millis(1_700_000_000_000), n, 9)

@@ -12,7 +12,7 @@ from playwright.sync_api import Browser, ConsoleMessage, Page, Route, expect, sy
 
 import dunlin
 
-FILES = Path(__file__).parents[3] / "http" / "console"
+FILES = Path(__file__).parents[3] / "interfaces" / "http" / "console"
 FLAGS = ["--disable-gpu", "--disable-quic", "--disable-background-networking"]
 
 

@@ -204,7 +204,7 @@ fn json_fields_routes_and_metrics_stay() {
 
 #[test]
 fn settings_stay() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../compat/snapshots");
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../checks/compat/snapshots");
     let config = Config::load(&folder.join("node.toml"), None).expect("every setting is known");
     assert_eq!(config[0].storage.segment_bytes, 32 << 20);
     assert_eq!(config[0].network.patience.as_secs(), 20);

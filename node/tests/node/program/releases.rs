@@ -1,4 +1,4 @@
-//! What earlier releases stored opens whole. `compat/make_fixture.py` describes the fixtures.
+//! What earlier releases stored opens whole. `checks/compat/make_fixture.py` describes the fixtures.
 
 use std::fs;
 use std::path::Path;
@@ -19,7 +19,7 @@ use crate::transport::run;
 /// Returns a home that has the folder of this release as `d`.
 pub(super) fn unpack(release: &str) -> Home {
     let home = Home::new();
-    let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("../compat/fixtures");
+    let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("../checks/compat/fixtures");
     let archive = fixtures.join(format!("{release}.tar.gz"));
     let unpacked = home.command("tar").arg("-xzf").arg(archive).status();
     assert!(unpacked.expect("tar runs").success());

@@ -5,7 +5,7 @@ use dunlin_protocol::*;
 
 use super::check;
 
-const GOLDEN: &str = include_str!("../../../../compat/snapshots/wire-2.txt");
+const GOLDEN: &str = include_str!("../../../../checks/compat/snapshots/wire-2.txt");
 
 #[test]
 fn hot_keys_are_what_they_were() {

@@ -1,4 +1,4 @@
-//! The bytes of what wire version 2 adds, in `compat/snapshots/wire-2.txt`.
+//! The bytes of what wire version 2 adds, in `checks/compat/snapshots/wire-2.txt`.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use dunlin_protocol::*;
 
 use super::{check, key, record, stamp, value};
 
-const GOLDEN: &str = include_str!("../../../../compat/snapshots/wire-2.txt");
+const GOLDEN: &str = include_str!("../../../../checks/compat/snapshots/wire-2.txt");
 
 const UNIT: Unit = Unit {
     keyspace: KeyspaceId(1),

@@ -5,7 +5,7 @@ use dunlin_protocol::{Epoch, KeyspaceId, Millis};
 
 use super::{check, client_requests};
 
-const GOLDEN: &str = include_str!("../../../../compat/snapshots/wire-3-attributes.txt");
+const GOLDEN: &str = include_str!("../../../../checks/compat/snapshots/wire-3-attributes.txt");
 
 #[test]
 fn the_scan_is_what_it_was() {

@@ -8,7 +8,7 @@ use dunlin_protocol::{Epoch, KeyspaceId, Millis, NodeId, Right};
 
 use super::check;
 
-const GOLDEN: &str = include_str!("../../../../compat/snapshots/wire-3-auto-remove.txt");
+const GOLDEN: &str = include_str!("../../../../checks/compat/snapshots/wire-3-auto-remove.txt");
 
 #[test]
 fn client_requests_are_what_they_were() {

@@ -13,7 +13,7 @@ use dunlin_protocol::{
 
 use super::check;
 
-const GOLDEN: &str = include_str!("../../../../compat/snapshots/wire-3-batches.txt");
+const GOLDEN: &str = include_str!("../../../../checks/compat/snapshots/wire-3-batches.txt");
 
 fn stamp(counter: u16) -> Stamp {
     Stamp::new(Millis(1_700_000_000_000), counter, 9)

@@ -8,7 +8,7 @@ use dunlin_protocol::{Epoch, Key, KeyspaceId, Millis, PartitionId};
 
 use super::{check, key, record, stamp, value};
 
-const GOLDEN: &str = include_str!("../../../../compat/snapshots/wire-3-blocks.txt");
+const GOLDEN: &str = include_str!("../../../../checks/compat/snapshots/wire-3-blocks.txt");
 
 fn entry(number: usize) -> BlockEntry {
     let key = Key::new(format!("{number:03}")).expect("a key");

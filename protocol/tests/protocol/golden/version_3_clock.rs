@@ -4,7 +4,7 @@ use dunlin_protocol::message::ClientRequest;
 
 use super::check;
 
-const GOLDEN: &str = include_str!("../../../../compat/snapshots/wire-3-clock.txt");
+const GOLDEN: &str = include_str!("../../../../checks/compat/snapshots/wire-3-clock.txt");
 
 #[test]
 fn requests_are_what_they_were() {

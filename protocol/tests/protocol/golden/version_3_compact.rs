@@ -9,7 +9,7 @@ use dunlin_protocol::{Consistency, Level, RegionAnswers, RegionalReceipt, Terms,
 
 use super::{check, client_replies, operations, outcome, peer_replies, peer_requests};
 
-const GOLDEN: &str = include_str!("../../../../compat/snapshots/wire-3-compact.txt");
+const GOLDEN: &str = include_str!("../../../../checks/compat/snapshots/wire-3-compact.txt");
 
 macro_rules! check_compact {
     ($kind:ident, $messages:expr) => {

@@ -5,7 +5,7 @@ use dunlin_protocol::{Epoch, Millis};
 
 use super::check;
 
-const GOLDEN: &str = include_str!("../../../../compat/snapshots/wire-3-disk.txt");
+const GOLDEN: &str = include_str!("../../../../checks/compat/snapshots/wire-3-disk.txt");
 
 #[test]
 fn messages_are_what_they_were() {

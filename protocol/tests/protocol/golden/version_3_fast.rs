@@ -8,7 +8,7 @@ use dunlin_protocol::{
 
 use super::check;
 
-const GOLDEN: &str = include_str!("../../../../compat/snapshots/wire-3-fast.txt");
+const GOLDEN: &str = include_str!("../../../../checks/compat/snapshots/wire-3-fast.txt");
 
 #[test]
 fn messages_are_what_they_were() {

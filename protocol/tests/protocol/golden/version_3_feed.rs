@@ -5,7 +5,7 @@ use dunlin_protocol::*;
 
 use super::check;
 
-const GOLDEN: &str = include_str!("../../../../compat/snapshots/wire-3-feed.txt");
+const GOLDEN: &str = include_str!("../../../../checks/compat/snapshots/wire-3-feed.txt");
 const WITNESS: Witness = Witness {
     life: 5,
     position: 6,

@@ -8,7 +8,7 @@ use dunlin_protocol::{Epoch, KeyspaceEdit, KeyspaceId, Millis, PartitionId};
 
 use super::check;
 
-const GOLDEN: &str = include_str!("../../../../compat/snapshots/wire-3-groups.txt");
+const GOLDEN: &str = include_str!("../../../../checks/compat/snapshots/wire-3-groups.txt");
 
 #[test]
 fn requests_are_what_they_were() {

@@ -9,7 +9,7 @@ use dunlin_protocol::{
 
 use super::check;
 
-const GOLDEN: &str = include_str!("../../../../compat/snapshots/wire-3-levels.txt");
+const GOLDEN: &str = include_str!("../../../../checks/compat/snapshots/wire-3-levels.txt");
 const ID: KeyspaceId = KeyspaceId(2);
 
 fn local_reads() -> KeyspaceSettings {

@@ -7,11 +7,11 @@ use dunlin_protocol::{Epoch, Key, KeyspaceId, Millis, NodeId, PartitionId};
 
 use super::check;
 
-const GOLDEN: &str = include_str!("../../../../compat/snapshots/wire-4-recovery.txt");
+const GOLDEN: &str = include_str!("../../../../checks/compat/snapshots/wire-4-recovery.txt");
 
 #[test]
 fn the_messages_about_load_are_what_they_were() {
-    let golden = include_str!("../../../../compat/snapshots/wire-4-overload.txt");
+    let golden = include_str!("../../../../checks/compat/snapshots/wire-4-overload.txt");
     for (name, request) in [
         ("ClientOverloaded", ClientRequest::Overloaded),
         ("ClientCharge", ClientRequest::Charge(KeyspaceId(5), 6)),

@@ -142,13 +142,13 @@ fn the_page_has_the_real_limits() {
         ("Connections from one address, for each token or certificate", count(http.max_connections_per_address), "`http.max_connections_per_address`"),
         ("Watches", count(http.max_watches), "`http.max_watches`. A client gets the same share as of the memory. `OVERLOADED`"),
         ("Memory for the values of all requests", bytes(constant("node/src/config", "MAX_DEFAULT_MEMORY")), "`http.memory_bytes`. Less on small machines"),
-        ("Concurrent requests on an HTTP/2 connection", count(constant("front/src", "MAX_STREAMS")), ""),
-        ("Headers of a request", format!("{}, with {}", count(constant("front/src", "MAX_FIELDS")), bytes(constant("front/src", "MAX_HEADER_BYTES"))), ""),
+        ("Concurrent requests on an HTTP/2 connection", count(constant("interfaces/front/src", "MAX_STREAMS")), ""),
+        ("Headers of a request", format!("{}, with {}", count(constant("interfaces/front/src", "MAX_FIELDS")), bytes(constant("interfaces/front/src", "MAX_HEADER_BYTES"))), ""),
         ("The parameter `timeout`", time(longest_http), ""),
-        ("Items of a batch", count(constant("http/src", "MAX_ITEMS")), "`dunlin batch` takes any number"),
-        ("Keys in a page of a scan", count(constant("http/src", "MAX_LIMIT")), "Continue with the cursor"),
-        ("Keys that one request deletes by prefix", count(constant("http/src", "MAX_DELETED")), "Continue with the cursor"),
-        ("Attributes returned as response headers", count(constant("http/src/request", "MAX_COUNT")), "`X-Dunlin-Attrs-Omitted` counts the others"),
+        ("Items of a batch", count(constant("interfaces/http/src", "MAX_ITEMS")), "`dunlin batch` takes any number"),
+        ("Keys in a page of a scan", count(constant("interfaces/http/src", "MAX_LIMIT")), "Continue with the cursor"),
+        ("Keys that one request deletes by prefix", count(constant("interfaces/http/src", "MAX_DELETED")), "Continue with the cursor"),
+        ("Attributes returned as response headers", count(constant("interfaces/http/src/request", "MAX_COUNT")), "`X-Dunlin-Attrs-Omitted` counts the others"),
     ]);
     page.assert_is("docs/reference/limits.md");
 }

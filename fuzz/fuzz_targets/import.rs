@@ -1,6 +1,0 @@
-#![no_main]
-
-#[path = "../../exchange/tests/exchange/fuzzing.rs"]
-mod fuzzing;
-
-libfuzzer_sys::fuzz_target!(|bytes: &[u8]| fuzzing::read(bytes));
