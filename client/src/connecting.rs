@@ -18,7 +18,7 @@ use crate::net::tls::provider;
 use crate::options::Options;
 use crate::session::Session;
 use crate::task::boxed;
-use crate::ticks::{Ticks, end_of};
+use crate::time::ticks::{Ticks, end_of};
 
 /// Time between the starts of two dials to contact points.
 const STAGGER: Duration = Duration::from_millis(150);

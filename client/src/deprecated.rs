@@ -19,7 +19,7 @@ pub type CaError = CredentialsError;
 #[deprecated(
     note = "the client routes requests by itself, and `Topology::holders` names the replicas"
 )]
-pub type Route = crate::route::Route;
+pub type Route = crate::session::route::Route;
 
 impl Client {
     /// Creates a keyspace with replicas by region.

@@ -11,7 +11,7 @@ use dunlin_protocol::{
 
 #[cfg(feature = "context")]
 use crate::context::ContextError;
-use crate::found::Found;
+use crate::value::found::Found;
 use crate::net::tls::CredentialsError;
 use crate::value::ValueError;
 

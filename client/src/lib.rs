@@ -142,50 +142,28 @@
 //! | `load` | no | The load generator of `dunlin bench` |
 
 mod attempts;
-mod auto_remove;
-mod background;
-mod backoff;
+mod time;
+mod admin;
 mod changes;
 mod chunks;
 mod client;
-mod clock;
-mod comparison;
 mod connecting;
 #[cfg(feature = "context")]
 mod context;
 mod core;
-mod count;
-mod deletion;
 mod deprecated;
 mod error;
-mod found;
-mod history;
-mod hot;
-mod inspection;
-mod jitter;
-mod keyspaces;
-mod levels;
 #[cfg(feature = "load")]
 pub mod load;
 mod lock;
-mod moves;
 mod net;
 mod observer;
 mod options;
-mod pinning;
-mod read_ahead;
-mod regions;
-mod renewal;
-mod repair;
 mod request;
-mod retries;
-mod route;
 mod scan;
 mod session;
 mod task;
-mod ticks;
 mod trace;
-mod upgrade;
 mod value;
 
 pub use dunlin_protocol::message::{Activity, DiskSpace, RequestActivity, Timings};
@@ -206,31 +184,31 @@ pub use dunlin_protocol::{
 };
 pub use dunlin_protocol::{ParseTraceError, Retry, TraceParent};
 
-pub use backoff::Backoff;
+pub use time::backoff::Backoff;
 pub use changes::{ChangePage, ChangeToken, Changed, Changes, ParseTokenError};
 pub use changes::{Watch, WatchEvent, WatchRequest};
 pub use chunks::Download;
 pub use client::{Client, ClusterStatus};
-pub use comparison::{Comparison, Difference};
+pub use admin::comparison::{Comparison, Difference};
 #[cfg(feature = "context")]
 pub use context::{Context, ContextError, Pointer};
-pub use count::Count;
-pub use deletion::{DeleteError, DeletePrefix};
+pub use scan::count::Count;
+pub use scan::deletion::{DeleteError, DeletePrefix};
 #[allow(deprecated)]
 pub use deprecated::{CaError, Route};
 pub use error::{ConnectError, Error, InDoubt, ProtocolError};
-pub use found::{Entry, Found};
-pub use hot::{HotKey, HotKeys, HotKeyspace, HotPartition, Rates};
-pub use inspection::{Holding, KeyReplica, KeyReplicas};
-pub use keyspaces::KeyspaceStatus;
+pub use value::found::{Entry, Found};
+pub use admin::hot::{HotKey, HotKeys, HotKeyspace, HotPartition, Rates};
+pub use admin::inspection::{Holding, KeyReplica, KeyReplicas};
+pub use admin::keyspaces::KeyspaceStatus;
 pub use lock::{Election, Leader, Leaders, Lock, LockLost, LockRequest};
-pub use moves::Moves;
+pub use admin::moves::Moves;
 pub use net::tls::{Credentials, CredentialsError};
 pub use observer::Observer;
 pub use options::Options;
 #[doc(hidden)]
-pub use read_ahead::ReadAhead;
-pub use repair::RepairProgress;
+pub use chunks::read_ahead::ReadAhead;
+pub use admin::repair::RepairProgress;
 pub use request::{
     Get, GetMany, GetStream, OutcomeQuery, PutStream, Refusal, ResponseFuture, Settled, Update,
     Updated, UploadError, Uploaded, Write, WriteMany, Written,
@@ -239,7 +217,7 @@ pub use scan::{Pages, Scan};
 #[doc(hidden)]
 pub use task::{boxed, join_all};
 pub use trace::{current_trace, in_trace};
-pub use upgrade::{MemberVersion, UpgradeStatus};
+pub use admin::upgrade::{MemberVersion, UpgradeStatus};
 #[cfg(feature = "json")]
 pub use value::Json;
 pub use value::{FromBytes, IntoBytes, ValueError};
@@ -247,12 +225,12 @@ pub use value::{FromBytes, IntoBytes, ValueError};
 #[doc(hidden)]
 pub use attempts::{Attempts, Event, Step};
 #[doc(hidden)]
-pub use clock::ClusterClock;
+pub use time::clock::ClusterClock;
 #[cfg(feature = "context")]
 #[doc(hidden)]
 pub use context::named_file;
 #[doc(hidden)]
-pub use deletion::{DeleteHooks, DeleteReport};
+pub use scan::deletion::{DeleteHooks, DeleteReport};
 #[doc(hidden)]
 pub use net::{
     direct::{Call, Guest},
@@ -261,7 +239,7 @@ pub use net::{
 #[doc(hidden)]
 pub use request::{Batched, Started};
 #[doc(hidden)]
-pub use retries::{Retries, retry};
+pub use attempts::retries::{Retries, retry};
 #[doc(hidden)]
 pub use session::Session;
 

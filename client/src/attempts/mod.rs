@@ -1,6 +1,7 @@
 //! `Attempts`: sends one operation to as many nodes as it takes to learn its outcome
 //! (docs/protocol.md 1.2, 2.1).
 
+pub(crate) mod retries;
 mod judging;
 mod sending;
 #[cfg(test)]
@@ -17,7 +18,7 @@ use dunlin_protocol::{
     Outcome, RequestOptions, Stamp, Status, Tick,
 };
 
-use crate::backoff::Backoff;
+use crate::time::backoff::Backoff;
 use crate::session::Session;
 
 /// Backoff after all nodes have failed.

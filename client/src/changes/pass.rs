@@ -12,10 +12,10 @@ use tokio::time::{Instant, timeout_at};
 use super::feed::{Feed, FeedEvent, Mode};
 use super::groups::Origin;
 use super::token::ChangeToken;
-use crate::background::bytes_of;
+use crate::client::background::bytes_of;
 use crate::client::Client;
 use crate::error::Error;
-use crate::ticks::end_of;
+use crate::time::ticks::end_of;
 
 /// The size in bytes at which a page is full.
 const PAGE_BYTES: u32 = 1 << 20;

@@ -18,8 +18,8 @@ use super::groups::Origin;
 use super::token::ChangeToken;
 use crate::client::Client;
 use crate::error::Error;
-use crate::found::Entry;
-use crate::ticks::end_of;
+use crate::value::found::Entry;
+use crate::time::ticks::end_of;
 use crate::value::IntoBytes;
 
 /// The size in bytes at which a page is full.

@@ -23,7 +23,7 @@ use super::{MAX_WINDOW, MIN_WINDOW, operation_on, window_for};
 use crate::attempts::Attempts;
 use crate::core::{Core, IfUnavailable, Start};
 use crate::error::Error;
-use crate::found::Found;
+use crate::value::found::Found;
 use crate::task::{Task, boxed, join_all};
 use crate::trace::in_trace;
 

@@ -4,6 +4,7 @@
 //! them. The manifest is the content of the value's key. This part never writes a manifest: that is
 //! an ordinary write, and makes the value visible.
 
+pub(crate) mod read_ahead;
 mod download;
 mod source;
 mod upload;

@@ -17,7 +17,7 @@ use super::{Core, Purpose, Shape};
 use crate::Boxed;
 use crate::error::{ConnectError, Error};
 use crate::net::connection::Connection;
-use crate::route::Route;
+use crate::session::route::Route;
 
 /// The shortest time after which a second node is asked for a page.
 const LEAST_HEDGE: Duration = Duration::from_millis(200);

@@ -13,7 +13,7 @@ use dunlin_protocol::{
 use crate::attempts::Attempts;
 use crate::net::pool::Pool;
 use crate::task::boxed;
-use crate::ticks::Ticks;
+use crate::time::ticks::Ticks;
 
 /// How long a node has for a probe.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);

@@ -12,9 +12,9 @@ use tokio::time::{Instant, sleep};
 
 use super::Core;
 use super::ranking::Purpose;
-use crate::backoff::Backoff;
+use crate::time::backoff::Backoff;
 use crate::error::{ConnectError, Error};
-use crate::ticks::end_of;
+use crate::time::ticks::end_of;
 
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(200));
 /// Each attempt may carry a whole chunk, so chunks back off longer.

@@ -13,7 +13,7 @@ use super::{ANSWER_TIMEOUT, Core, Names, Purpose, decode_topology};
 use crate::Boxed;
 use crate::error::{Error, ProtocolError};
 use crate::net::pool::check_directory;
-use crate::route::Route;
+use crate::session::route::Route;
 use crate::task::boxed;
 
 /// Maximum number of members that a client without any connection dials at once.

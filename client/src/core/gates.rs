@@ -20,7 +20,7 @@ use super::{ANSWER_TIMEOUT, Core, Ended, OPERATION_BYTES};
 use crate::attempts::Attempts;
 use crate::net::connection::PendingReply;
 use crate::task::boxed;
-use crate::ticks::Ticks;
+use crate::time::ticks::Ticks;
 
 const INITIAL_LIMIT: usize = 128;
 /// The queueing delay that a client may cause in the cluster. Nodes tolerate more.

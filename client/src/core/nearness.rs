@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 
 use super::Core;
 use crate::error::Error;
-use crate::route::Route;
+use crate::session::route::Route;
 use crate::task::boxed;
 
 /// A node is in the client's region for certain if its round trip is shorter. And another region

@@ -3,7 +3,7 @@
 use dunlin_protocol::{Operation, Topology};
 
 use super::Core;
-use crate::route::Route;
+use crate::session::route::Route;
 
 /// One of so many operations takes turns among all replicas. A slow node shows only beside others.
 const COMPARED: usize = 32;

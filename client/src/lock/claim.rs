@@ -7,7 +7,7 @@ use dunlin_protocol::{Attributes, Condition, Millis, Stamp, UploadId};
 
 use crate::client::Client;
 use crate::error::Error;
-use crate::found::{Entry, Found};
+use crate::value::found::{Entry, Found};
 use crate::request::{HOLDER, TOKEN, Write};
 
 /// What stands before the name of a lock in its key.

@@ -16,7 +16,7 @@ use super::claim::{Claim, Terms};
 use crate::error::Error;
 use crate::task::Task;
 use crate::task::boxed;
-use crate::ticks::end_of;
+use crate::time::ticks::end_of;
 
 /// The holder gives up this part of each lease, because a waiter's monotonic clock may run faster
 /// than its own. NTP changes the rate of a clock by at most a part in 2,000.

@@ -12,7 +12,7 @@ use super::held::Lock;
 use crate::client::Client;
 use crate::error::Error;
 use crate::request::ResponseFuture;
-use crate::ticks::end_of;
+use crate::time::ticks::end_of;
 use crate::value::IntoBytes;
 
 const DEFAULT_LEASE: Duration = Duration::from_secs(15);

@@ -21,7 +21,7 @@ use super::identity::Identity;
 use super::race::race;
 use super::tls::{ANY_NODE, Credentials, CredentialsError};
 use crate::error::ConnectError;
-use crate::ticks::end_of;
+use crate::time::ticks::end_of;
 
 /// A connection is lost after this time without any packet.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(4);

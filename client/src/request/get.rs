@@ -10,7 +10,7 @@ use super::receipt::Detail;
 use super::{Draft, ResponseFuture};
 use crate::client::Client;
 use crate::error::Error;
-use crate::found::Found;
+use crate::value::found::Found;
 use crate::value::IntoBytes;
 
 /// How often a read begins again because a large value was replaced meanwhile.

@@ -29,8 +29,8 @@ use crate::chunks::{Download, Origin};
 use crate::client::Client;
 use crate::core::{Ended, FirstAttempt};
 use crate::error::{Error, InDoubt};
-use crate::found::Found;
-use crate::ticks::end_of;
+use crate::value::found::Found;
+use crate::time::ticks::end_of;
 use crate::value::IntoBytes;
 
 use self::call::Call;

@@ -9,7 +9,7 @@ use super::succession::MISPLACED;
 use super::{Answer, Call, Draft, ResponseFuture};
 use crate::client::Client;
 use crate::error::Error;
-use crate::ticks::end_of;
+use crate::time::ticks::end_of;
 use crate::value::IntoBytes;
 
 /// Asks whether a write was applied. Await it to get the version that the write made, or `None` if

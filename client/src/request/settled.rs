@@ -4,10 +4,10 @@ use dunlin_protocol::Status;
 use tokio::time::{Instant, sleep};
 
 use super::Written;
-use crate::backoff::Backoff;
+use crate::time::backoff::Backoff;
 use crate::client::Client;
 use crate::error::{Error, InDoubt};
-use crate::ticks::end_of;
+use crate::time::ticks::end_of;
 
 /// What became of a write, as [`Write::settle`](crate::Write::settle) finds out.
 #[derive(Clone, PartialEq, Eq, Debug)]

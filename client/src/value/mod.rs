@@ -1,5 +1,6 @@
 //! What can be sent as a key or a value, and what a value can be read as.
 
+pub(crate) mod found;
 mod from_bytes;
 mod into_bytes;
 #[cfg(feature = "json")]

@@ -86,14 +86,13 @@ const FLOORS: &[(&str, &[&str])] = &[
     (
         "client/src",
         &[
-            "auto_remove deletion deprecated inspection load lock",
-            "background changes client comparison count hot keyspaces levels pinning regions renewal repair request scan upgrade",
+            "admin deprecated load lock",
+            "changes client request scan",
             "chunks",
             "connecting",
             "core",
-            "attempts retries",
+            "attempts",
             "context error net observer options",
-            "backoff found read_ahead",
             "value",
         ],
     ),

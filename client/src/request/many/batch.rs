@@ -15,7 +15,7 @@ use crate::chunks::Upload;
 use crate::client::Client;
 use crate::core::{BatchItem, BatchTerms, FirstAttempt, ItemAttempt, Names};
 use crate::error::Error;
-use crate::found::Found;
+use crate::value::found::Found;
 use crate::request::{Answer, Draft, GetStream, Write, Written};
 use crate::task::{Task, boxed, join_all};
 use crate::trace::inherit;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use crate::backoff::Backoff;
+use crate::time::backoff::Backoff;
 use crate::error::Error;
 
 /// The retry budget of one idempotent request. The default is five attempts, with six seconds of

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use dunlin_protocol::SplitMix;
 
-use crate::jitter::Jitter;
+use crate::time::jitter::Jitter;
 
 /// Exponential backoff: each delay is twice the previous delay, up to a maximum.
 ///

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 use crate::client::Client;
 use crate::error::Error;
 use crate::task::boxed;
-use crate::ticks::end_of;
+use crate::time::ticks::end_of;
 
 /// Pause before the members are asked again.
 const PAUSE: Duration = Duration::from_millis(50);

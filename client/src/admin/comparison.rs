@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::client::Client;
 use crate::error::Error;
-use crate::repair::{away, chosen};
+use crate::admin::repair::{away, chosen};
 use crate::task::{boxed, join_all};
 
 /// Maximum number of keys in a page.

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use crate::client::Client;
 use crate::error::Error;
 use crate::request::{Batched, Started, Write};
-use crate::retries::Retries;
+use crate::attempts::retries::Retries;
 use crate::scan::{Pages, Scan};
 use crate::value::IntoBytes;
 use crate::{Boxed, boxed};

@@ -1,5 +1,7 @@
 //! `Scan`: lists the keys of a keyspace, one by one or page by page.
 
+pub(crate) mod count;
+pub(crate) mod deletion;
 mod fetching;
 
 use std::future::{Future, poll_fn};
@@ -13,13 +15,13 @@ use dunlin_protocol::{Consistency, KeyspaceId, Level, Stamp, Status, Version};
 use futures_core::Stream;
 use tokio::time::Instant;
 
-use crate::background::bytes_of;
+use crate::client::background::bytes_of;
 use crate::client::Client;
-use crate::count::Count;
+use crate::scan::count::Count;
 use crate::error::Error;
-use crate::found::Entry;
-use crate::retries::Retries;
-use crate::ticks::end_of;
+use crate::value::found::Entry;
+use crate::attempts::retries::Retries;
+use crate::time::ticks::end_of;
 use crate::value::IntoBytes;
 
 /// A scan of a keyspace. It is a `Stream` of entries, and has a [`next`](Self::next) of its own.

@@ -10,7 +10,7 @@ use tokio::task::JoinSet;
 
 use crate::client::Client;
 use crate::error::Error;
-use crate::repair::chosen;
+use crate::admin::repair::chosen;
 use crate::task::boxed;
 
 /// Where the load of a cluster is. All lists have the most requests first.

@@ -6,7 +6,7 @@ use dunlin_protocol::{Action, Consistency, KeyspaceId, Level, RequestOptions, St
 
 use crate::client::Client;
 use crate::error::Error;
-use crate::history::History;
+use crate::session::history::History;
 
 /// Regions and sessions. docs/regions.md says what each level promises.
 impl Client {

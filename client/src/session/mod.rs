@@ -1,5 +1,8 @@
 //! `Session`: what a client remembers from one operation to the next.
 
+pub(crate) mod history;
+pub(crate) mod route;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -7,7 +10,7 @@ use dunlin_protocol::message::ClientReply;
 use dunlin_protocol::message::{Health, ReplyBody};
 use dunlin_protocol::{Millis, NodeId, OpId, Stamp, Status, Tick, Times};
 
-use crate::clock::ClusterClock;
+use crate::time::clock::ClusterClock;
 
 /// How long a node that did not answer is avoided. Doubles each time, up to [`MAX_SHUNNED`].
 const SHUNNED: Duration = Duration::from_millis(500);

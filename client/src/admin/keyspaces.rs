@@ -16,7 +16,7 @@ use crate::client::{Client, ClusterStatus};
 use crate::core::{Names, decode_topology};
 use crate::error::Error;
 use crate::task::Task;
-use crate::ticks::end_of;
+use crate::time::ticks::end_of;
 
 /// Pause between two looks at the topology.
 const PAUSE: Duration = Duration::from_millis(20);

@@ -1,5 +1,11 @@
 //! `Client`: a connection to one cluster.
 
+pub(crate) mod background;
+pub(crate) mod levels;
+pub(crate) mod pinning;
+pub(crate) mod regions;
+pub(crate) mod renewal;
+
 use std::fmt;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -16,13 +22,13 @@ use crate::Boxed;
 use crate::connecting::connect;
 use crate::core::Core;
 use crate::error::{ConnectError, Error};
-use crate::history::History;
+use crate::session::history::History;
 use crate::net::door::Doors;
 use crate::options::Options;
-use crate::pinning::KeyspacePin;
+use crate::client::pinning::KeyspacePin;
 use crate::request::{Get, GetMany, GetStream, OutcomeQuery, PutStream, Update, Write, WriteMany};
 use crate::scan::Scan;
-use crate::ticks::end_of;
+use crate::time::ticks::end_of;
 use crate::value::{FromBytes, IntoBytes};
 
 /// Pause before a change is sent again in the same epoch.
