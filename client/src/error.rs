@@ -11,9 +11,9 @@ use dunlin_protocol::{
 
 #[cfg(feature = "context")]
 use crate::context::ContextError;
-use crate::value::found::Found;
 use crate::net::tls::CredentialsError;
 use crate::value::ValueError;
+use crate::value::found::Found;
 
 /// The error of a request.
 ///

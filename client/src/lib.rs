@@ -141,9 +141,8 @@
 //! | `json` | yes | [`Json`] and the methods named `json` |
 //! | `load` | no | The load generator of `dunlin bench` |
 
-mod attempts;
-mod time;
 mod admin;
+mod attempts;
 mod changes;
 mod chunks;
 mod client;
@@ -163,6 +162,7 @@ mod request;
 mod scan;
 mod session;
 mod task;
+mod time;
 mod trace;
 mod value;
 
@@ -184,53 +184,51 @@ pub use dunlin_protocol::{
 };
 pub use dunlin_protocol::{ParseTraceError, Retry, TraceParent};
 
-pub use time::backoff::Backoff;
-pub use changes::{ChangePage, ChangeToken, Changed, Changes, ParseTokenError};
-pub use changes::{Watch, WatchEvent, WatchRequest};
-pub use chunks::Download;
-pub use client::{Client, ClusterStatus};
 pub use admin::comparison::{Comparison, Difference};
-#[cfg(feature = "context")]
-pub use context::{Context, ContextError, Pointer};
-pub use scan::count::Count;
-pub use scan::deletion::{DeleteError, DeletePrefix};
-#[allow(deprecated)]
-pub use deprecated::{CaError, Route};
-pub use error::{ConnectError, Error, InDoubt, ProtocolError};
-pub use value::found::{Entry, Found};
 pub use admin::hot::{HotKey, HotKeys, HotKeyspace, HotPartition, Rates};
 pub use admin::inspection::{Holding, KeyReplica, KeyReplicas};
 pub use admin::keyspaces::KeyspaceStatus;
-pub use lock::{Election, Leader, Leaders, Lock, LockLost, LockRequest};
 pub use admin::moves::Moves;
+pub use admin::repair::RepairProgress;
+pub use admin::upgrade::{MemberVersion, UpgradeStatus};
+pub use changes::{ChangePage, ChangeToken, Changed, Changes, ParseTokenError};
+pub use changes::{Watch, WatchEvent, WatchRequest};
+pub use chunks::Download;
+#[doc(hidden)]
+pub use chunks::read_ahead::ReadAhead;
+pub use client::{Client, ClusterStatus};
+#[cfg(feature = "context")]
+pub use context::{Context, ContextError, Pointer};
+#[allow(deprecated)]
+pub use deprecated::{CaError, Route};
+pub use error::{ConnectError, Error, InDoubt, ProtocolError};
+pub use lock::{Election, Leader, Leaders, Lock, LockLost, LockRequest};
 pub use net::tls::{Credentials, CredentialsError};
 pub use observer::Observer;
 pub use options::Options;
-#[doc(hidden)]
-pub use chunks::read_ahead::ReadAhead;
-pub use admin::repair::RepairProgress;
 pub use request::{
     Get, GetMany, GetStream, OutcomeQuery, PutStream, Refusal, ResponseFuture, Settled, Update,
     Updated, UploadError, Uploaded, Write, WriteMany, Written,
 };
+pub use scan::count::Count;
+pub use scan::deletion::{DeleteError, DeletePrefix};
 pub use scan::{Pages, Scan};
 #[doc(hidden)]
 pub use task::{boxed, join_all};
+pub use time::backoff::Backoff;
 pub use trace::{current_trace, in_trace};
-pub use admin::upgrade::{MemberVersion, UpgradeStatus};
 #[cfg(feature = "json")]
 pub use value::Json;
+pub use value::found::{Entry, Found};
 pub use value::{FromBytes, IntoBytes, ValueError};
 
 #[doc(hidden)]
-pub use attempts::{Attempts, Event, Step};
+pub use attempts::retries::{Retries, retry};
 #[doc(hidden)]
-pub use time::clock::ClusterClock;
+pub use attempts::{Attempts, Event, Step};
 #[cfg(feature = "context")]
 #[doc(hidden)]
 pub use context::named_file;
-#[doc(hidden)]
-pub use scan::deletion::{DeleteHooks, DeleteReport};
 #[doc(hidden)]
 pub use net::{
     direct::{Call, Guest},
@@ -239,9 +237,11 @@ pub use net::{
 #[doc(hidden)]
 pub use request::{Batched, Started};
 #[doc(hidden)]
-pub use attempts::retries::{Retries, retry};
+pub use scan::deletion::{DeleteHooks, DeleteReport};
 #[doc(hidden)]
 pub use session::Session;
+#[doc(hidden)]
+pub use time::clock::ClusterClock;
 
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]

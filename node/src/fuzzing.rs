@@ -13,7 +13,7 @@ use dunlin_protocol::message::{
 };
 use dunlin_protocol::{Outgoing, TraceParent, Version};
 
-use crate::core::Standing;
+use crate::Standing;
 
 /// Reads a stream of frames in every version. Each message that is accepted can be sent on.
 pub fn wire(bytes: &[u8]) {

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use dunlin_client::{Client, ConnectError, Options};
 use dunlin_membership::Founders;
-use dunlin_node::transport::Socket;
-use dunlin_node::transport::tls::TlsError;
-use dunlin_node::{Environment, Probe, ServeError, Server, WriterPlace, system_time};
+use dunlin_node_core::transport::Socket;
+use dunlin_node_core::transport::tls::TlsError;
+use dunlin_node_core::{Environment, Probe, ServeError, Server, WriterPlace, system_time};
 use dunlin_protocol::{DataId, NodeId};
 use dunlin_storage::MemoryDisk;
 use rand::Rng;
@@ -178,7 +178,7 @@ fn serve(
                 socket: Socket::Std(founder.socket),
                 tls: certificates.of_node(id, founder.address.ip())?.tls,
                 wall: Box::new(system_time),
-                suspended: dunlin_node::time_suspended,
+                suspended: dunlin_node_core::time_suspended,
                 seed: random.next_u64(),
                 data: DataId(u128::from(random.next_u64()) << 1 | 1),
                 writer: WriterPlace::Thread,

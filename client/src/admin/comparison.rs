@@ -16,9 +16,9 @@ use dunlin_protocol::{
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use crate::admin::repair::{away, chosen};
 use crate::client::Client;
 use crate::error::Error;
-use crate::admin::repair::{away, chosen};
 use crate::task::{boxed, join_all};
 
 /// Maximum number of keys in a page.

@@ -8,9 +8,9 @@ use dunlin_protocol::message::{AskHot, ClientRequest, HotReport, KeyName, ReplyB
 use dunlin_protocol::{KeyspaceId, NodeId, PartitionId, Status, Topology};
 use tokio::task::JoinSet;
 
+use crate::admin::repair::chosen;
 use crate::client::Client;
 use crate::error::Error;
-use crate::admin::repair::chosen;
 use crate::task::boxed;
 
 /// Where the load of a cluster is. All lists have the most requests first.

@@ -7,8 +7,8 @@ use dunlin_protocol::register::View;
 use dunlin_protocol::{Key, Millis, NodeId, PartitionId, Replicas, Stamp, Status};
 use tokio::task::JoinSet;
 
-use crate::client::Client;
 use crate::admin::comparison::{lacks, scan_of};
+use crate::client::Client;
 use crate::error::Error;
 use crate::task::boxed;
 use crate::value::IntoBytes;

@@ -1,8 +1,8 @@
 //! `Attempts`: sends one operation to as many nodes as it takes to learn its outcome
 //! (docs/protocol.md 1.2, 2.1).
 
-pub(crate) mod retries;
 mod judging;
+pub(crate) mod retries;
 mod sending;
 #[cfg(test)]
 mod tests;
@@ -18,8 +18,8 @@ use dunlin_protocol::{
     Outcome, RequestOptions, Stamp, Status, Tick,
 };
 
-use crate::time::backoff::Backoff;
 use crate::session::Session;
+use crate::time::backoff::Backoff;
 
 /// Backoff after all nodes have failed.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(25), Duration::from_millis(500));

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use crate::time::backoff::Backoff;
 use crate::error::Error;
+use crate::time::backoff::Backoff;
 
 /// The retry budget of one idempotent request. The default is five attempts, with six seconds of
 /// backoff in total.

@@ -12,8 +12,8 @@ use tokio::time::{Instant, timeout_at};
 use super::feed::{Feed, FeedEvent, Mode};
 use super::groups::Origin;
 use super::token::ChangeToken;
-use crate::client::background::bytes_of;
 use crate::client::Client;
+use crate::client::background::bytes_of;
 use crate::error::Error;
 use crate::time::ticks::end_of;
 

@@ -18,9 +18,9 @@ use super::groups::Origin;
 use super::token::ChangeToken;
 use crate::client::Client;
 use crate::error::Error;
-use crate::value::found::Entry;
 use crate::time::ticks::end_of;
 use crate::value::IntoBytes;
+use crate::value::found::Entry;
 
 /// The size in bytes at which a page is full.
 const PAGE_BYTES: u32 = 128 << 10;

@@ -23,9 +23,9 @@ use super::{MAX_WINDOW, MIN_WINDOW, operation_on, window_for};
 use crate::attempts::Attempts;
 use crate::core::{Core, IfUnavailable, Start};
 use crate::error::Error;
-use crate::value::found::Found;
 use crate::task::{Task, boxed, join_all};
 use crate::trace::in_trace;
+use crate::value::found::Found;
 
 /// Time between two heartbeats of a download.
 const HEARTBEAT: Duration = Duration::from_secs(5);

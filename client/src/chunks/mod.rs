@@ -4,8 +4,8 @@
 //! them. The manifest is the content of the value's key. This part never writes a manifest: that is
 //! an ordinary write, and makes the value visible.
 
-pub(crate) mod read_ahead;
 mod download;
+pub(crate) mod read_ahead;
 mod source;
 mod upload;
 

@@ -19,15 +19,15 @@ use tokio::io::AsyncRead;
 use tokio::time::{Instant, sleep};
 
 use crate::Boxed;
+use crate::client::pinning::KeyspacePin;
 use crate::connecting::connect;
 use crate::core::Core;
 use crate::error::{ConnectError, Error};
-use crate::session::history::History;
 use crate::net::door::Doors;
 use crate::options::Options;
-use crate::client::pinning::KeyspacePin;
 use crate::request::{Get, GetMany, GetStream, OutcomeQuery, PutStream, Update, Write, WriteMany};
 use crate::scan::Scan;
+use crate::session::history::History;
 use crate::time::ticks::end_of;
 use crate::value::{FromBytes, IntoBytes};
 

@@ -12,8 +12,8 @@ use tokio::time::{Instant, sleep};
 
 use super::Core;
 use super::ranking::Purpose;
-use crate::time::backoff::Backoff;
 use crate::error::{ConnectError, Error};
+use crate::time::backoff::Backoff;
 use crate::time::ticks::end_of;
 
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(200));

@@ -42,16 +42,16 @@ use self::avoiding::{Avoidance, Shape};
 use self::flights::Flights;
 use self::ranking::Purpose;
 use crate::attempts::{Attempts, Event, Step};
-use crate::time::backoff::Backoff;
-use crate::session::history::History;
-use crate::time::jitter::Jitter;
 use crate::net::connection::{Closed, Connection};
 use crate::net::dial::Dialer;
 use crate::net::dialing::Dialed;
 use crate::net::pool::Pool;
 use crate::options::Options;
-use crate::session::route::Route;
 use crate::session::Session;
+use crate::session::history::History;
+use crate::session::route::Route;
+use crate::time::backoff::Backoff;
+use crate::time::jitter::Jitter;
 use crate::time::ticks::Ticks;
 
 /// How long a node may take for a cheap answer before the next node is asked.

@@ -7,8 +7,8 @@ use dunlin_protocol::{Attributes, Condition, Millis, Stamp, UploadId};
 
 use crate::client::Client;
 use crate::error::Error;
-use crate::value::found::{Entry, Found};
 use crate::request::{HOLDER, TOKEN, Write};
+use crate::value::found::{Entry, Found};
 
 /// What stands before the name of a lock in its key.
 pub(super) const PREFIX: &[u8] = dunlin_protocol::Key::LOCK;

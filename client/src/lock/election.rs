@@ -9,9 +9,9 @@ use tokio::time::sleep;
 use super::claim::Claim;
 use super::follower::Follower;
 use super::request::{LockRequest, key_named};
-use crate::time::backoff::Backoff;
 use crate::client::Client;
 use crate::error::Error;
+use crate::time::backoff::Backoff;
 use crate::time::ticks::end_of;
 use crate::value::{IntoBytes, ValueError};
 

@@ -8,9 +8,9 @@ use dunlin_protocol::{Millis, Stamp};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::claim::Claim;
-use crate::time::backoff::Backoff;
 use crate::changes::{Watch, WatchEvent};
 use crate::client::Client;
+use crate::time::backoff::Backoff;
 use crate::time::ticks::end_of;
 
 /// How long to go without a watch after the cluster has refused one.

@@ -10,8 +10,8 @@ use super::receipt::Detail;
 use super::{Draft, ResponseFuture};
 use crate::client::Client;
 use crate::error::Error;
-use crate::value::found::Found;
 use crate::value::IntoBytes;
+use crate::value::found::Found;
 
 /// How often a read begins again because a large value was replaced meanwhile.
 const MAX_RESTARTS: u32 = 3;

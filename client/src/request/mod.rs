@@ -29,9 +29,9 @@ use crate::chunks::{Download, Origin};
 use crate::client::Client;
 use crate::core::{Ended, FirstAttempt};
 use crate::error::{Error, InDoubt};
-use crate::value::found::Found;
 use crate::time::ticks::end_of;
 use crate::value::IntoBytes;
+use crate::value::found::Found;
 
 use self::call::Call;
 use self::receipt::{Detail, Slot};

@@ -4,9 +4,9 @@ use dunlin_protocol::Status;
 use tokio::time::{Instant, sleep};
 
 use super::Written;
-use crate::time::backoff::Backoff;
 use crate::client::Client;
 use crate::error::{Error, InDoubt};
+use crate::time::backoff::Backoff;
 use crate::time::ticks::end_of;
 
 /// What became of a write, as [`Write::settle`](crate::Write::settle) finds out.

@@ -9,11 +9,11 @@ use dunlin_protocol::{Level, Status};
 use tokio::time::{Instant, sleep};
 
 use super::{Settled, Write, Written};
-use crate::time::backoff::Backoff;
 use crate::client::Client;
 use crate::error::Error;
-use crate::value::found::Found;
+use crate::time::backoff::Backoff;
 use crate::time::ticks::end_of;
+use crate::value::found::Found;
 use crate::value::{FromBytes, IntoBytes, ValueError};
 
 /// Backoff after a conflict that returned no value. Rivals spread out with full jitter.

@@ -8,10 +8,10 @@ use dunlin_protocol::{Consistency, Key, Status};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
+use crate::attempts::retries::Retries;
 use crate::client::Client;
 use crate::error::Error;
 use crate::request::{Batched, Started, Write};
-use crate::attempts::retries::Retries;
 use crate::scan::{Pages, Scan};
 use crate::value::IntoBytes;
 use crate::{Boxed, boxed};

@@ -15,14 +15,14 @@ use dunlin_protocol::{Consistency, KeyspaceId, Level, Stamp, Status, Version};
 use futures_core::Stream;
 use tokio::time::Instant;
 
-use crate::client::background::bytes_of;
-use crate::client::Client;
-use crate::scan::count::Count;
-use crate::error::Error;
-use crate::value::found::Entry;
 use crate::attempts::retries::Retries;
+use crate::client::Client;
+use crate::client::background::bytes_of;
+use crate::error::Error;
+use crate::scan::count::Count;
 use crate::time::ticks::end_of;
 use crate::value::IntoBytes;
+use crate::value::found::Entry;
 
 /// A scan of a keyspace. It is a `Stream` of entries, and has a [`next`](Self::next) of its own.
 ///

@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 
 use dunlin_protocol::Status;
 
+use crate::ServeError;
 use crate::admin::AdminError;
 use crate::config::FrontEnd;
-use crate::shell::ServeError;
 
 /// Why the process cannot serve, or one of its tasks failed. The message has all causes.
 #[derive(Debug, thiserror::Error)]

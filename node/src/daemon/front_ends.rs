@@ -105,6 +105,7 @@ fn listen(
             options.accepts_sigv2 = s3.presigned_sigv2;
             dunlin_s3::start(settings, &options, cluster)
         }
+        _ => unreachable!("the core has the version of this crate, and no other front end"),
     };
     let listener =
         started.map_err(|source| DaemonError::listen(front_end, section.listen, source))?;

@@ -12,10 +12,10 @@ use dunlin_protocol::message::{Admission, Joining};
 use dunlin_protocol::{ClusterId, Outcome};
 
 use super::{DaemonError, on_disk, own};
+use crate::Admissions;
 use crate::admin::AdminError;
 use crate::admin::enrolment::enrol;
 use crate::config::{Config, ConfigFile};
-use crate::shell::Admissions;
 
 /// Maximum number of characters that are logged of a refused machine's address, and of the reason.
 const MAX_LOGGED: usize = 300;

@@ -9,7 +9,7 @@ use dunlin_protocol::ClusterId;
 use super::{DaemonError, on_disk, own};
 use crate::admin::{AdminError, issuer};
 use crate::config::Config;
-use crate::shell::{Reminder, install_certificate};
+use crate::{Reminder, install_certificate};
 
 /// Looks each time that `wake` returns whether the certificate has to be renewed. `address` is the
 /// one on which the node listens. The node reads the new files by itself.

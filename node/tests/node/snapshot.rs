@@ -8,7 +8,8 @@ use std::path::Path;
 /// adds the new lines to the snapshot.
 #[track_caller]
 pub(crate) fn assert_kept(name: &str, present: &BTreeSet<String>) {
-    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../checks/compat/snapshots/{name}"));
+    let file =
+        Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../checks/compat/snapshots/{name}"));
     let text = fs::read_to_string(&file).expect("the snapshot is there");
     let lost: Vec<_> = text.lines().filter(|l| !present.contains(*l)).collect();
     assert!(

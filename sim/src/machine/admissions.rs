@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 
 use dunlin_client::{ConnectError, Options};
-use dunlin_node::Admissions;
-use dunlin_node::admin::{AdminError, enrolment};
+use dunlin_node_core::Admissions;
+use dunlin_node_core::admin::{AdminError, enrolment};
 use dunlin_protocol::Outcome;
 use dunlin_protocol::message::{Admission, Joining};
 

@@ -9,7 +9,7 @@
 use std::net::IpAddr;
 
 use dunlin_client::Credentials;
-use dunlin_node::transport::tls::{
+use dunlin_node_core::transport::tls::{
     ANY_NODE, CertifiedKey, ClusterCa, NodeTls, TlsError, node_name,
 };
 use dunlin_protocol::NodeId;

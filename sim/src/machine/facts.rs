@@ -4,7 +4,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use dunlin_membership::Placement;
-use dunlin_node::{Node, Server};
+use dunlin_node_core::{Node, Server};
 use dunlin_protocol::{Key, KeyspaceId, Mark, Millis, NodeId, RecordHead, Tick, Topology};
 
 use super::Machine;

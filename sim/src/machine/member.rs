@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use dunlin_node::prepare_member;
+use dunlin_node_core::prepare_member;
 use dunlin_protocol::{Change, NodeId, Topology, Version};
 use dunlin_storage::{Disk, MemoryDisk};
 

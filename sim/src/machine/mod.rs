@@ -26,9 +26,9 @@ use std::task::Poll;
 use std::time::Duration;
 
 use dunlin_membership::Founders;
-use dunlin_node::config::{Config, TransportSettings};
-use dunlin_node::transport::Socket;
-use dunlin_node::{Environment, Probe, Server, WriterPlace};
+use dunlin_node_core::config::{Config, TransportSettings};
+use dunlin_node_core::transport::Socket;
+use dunlin_node_core::{Environment, Probe, Server, WriterPlace};
 use dunlin_protocol::message::{Health, ReplyBody};
 use dunlin_protocol::phrase::{SECOND_BOOTSTRAP, START_DIVERGES};
 use dunlin_protocol::{DataId, Mark, Status, Tick, Version};
@@ -139,7 +139,7 @@ pub(crate) fn sees_all(node: &Probe) -> bool {
     };
     // A wrong time that was adopted outlasts its fault, and the node serves by it.
     let has_offset =
-        health == Health::Lagging && reason.starts_with(dunlin_node::Node::CLOCK_DIFFERS);
+        health == Health::Lagging && reason.starts_with(dunlin_node_core::Node::CLOCK_DIFFERS);
     (has_offset || matches!(health, Health::Ready | Health::Suspect))
         && members.iter().all(|m| m.alive)
 }

@@ -1,6 +1,6 @@
 //! Checks and damages the records and chunks on a machine's disk, without telling its node.
 
-use dunlin_node::{Node, Probe};
+use dunlin_node_core::{Node, Probe};
 use dunlin_protocol::{ChunkKey, Key, KeyspaceId, NodeId, PartitionId};
 use dunlin_storage::{Entry, KeyRef, ReadError, ScanRange, Stored};
 

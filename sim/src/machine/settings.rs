@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use dunlin_membership::Founders;
-use dunlin_node::config::{Config, TlsSection, TransportSettings};
-use dunlin_node::{CoordinatorConfig, ReplicaConfig, ScrubSettings};
+use dunlin_node_core::config::{Config, TlsSection, TransportSettings};
+use dunlin_node_core::{CoordinatorConfig, ReplicaConfig, ScrubSettings};
 use dunlin_protocol::{NodeId, Times, Version};
 use dunlin_storage::Options;
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use dunlin_client::{Client, Difference};
-use dunlin_node::admin::chunks;
+use dunlin_node_core::admin::chunks;
 use dunlin_protocol::{NodeId, RecordHead, Tick};
 
 use super::invariant::Invariant;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use dunlin_client::{Change, NodeId, Setting, Status};
-use dunlin_node::admin::{Plan, Statuses, drain, members};
+use dunlin_node_core::admin::{Plan, Statuses, drain, members};
 
 use crate::Fault;
 use crate::cluster::Cluster;

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use dunlin_client::{Client, KeyspaceId, NodeId};
-use dunlin_node::admin::Statuses;
-use dunlin_node::admin::recovery;
+use dunlin_node_core::admin::Statuses;
+use dunlin_node_core::admin::recovery;
 use dunlin_protocol::{Change, Version};
 
 use crate::Fault;

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dunlin_client::Client;
-use dunlin_node::admin::invitations::{Purpose, create_with_key};
-use dunlin_node::admin::{AdminError, JoinToken, Site, issuer};
-use dunlin_node::transport::tls::CertifiedKey;
+use dunlin_node_core::admin::invitations::{Purpose, create_with_key};
+use dunlin_node_core::admin::{AdminError, JoinToken, Site, issuer};
+use dunlin_node_core::transport::tls::CertifiedKey;
 use dunlin_protocol::message::{Admission, Joining};
 use dunlin_protocol::{NodeId, Status};
 use rcgen::KeyPair;

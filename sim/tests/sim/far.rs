@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use dunlin_client::{KeyspaceSettings, Level, NodeId, RegionSettings};
-use dunlin_node::admin::region_loss::RegionLoss;
+use dunlin_node_core::admin::region_loss::RegionLoss;
 use dunlin_sim::{Cluster, Fault, Noise};
 
 #[test]

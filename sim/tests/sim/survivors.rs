@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use dunlin_client::{Client, Level, NodeId};
-use dunlin_node::admin::recovery::{self, Damage};
-use dunlin_node::admin::{AdminError, Statuses};
+use dunlin_node_core::admin::recovery::{self, Damage};
+use dunlin_node_core::admin::{AdminError, Statuses};
 use dunlin_protocol::Canary;
 use dunlin_sim::{Cluster, Fault, Net, Result};
 

@@ -38,19 +38,13 @@ const FLOORS: &[(&str, &[&str])] = &[
         &["gathering tally", "read scan write", "candidates repair"],
     ),
     ("paxos/src", &["proposer", "judge"]),
+    ("node/src", &["cli fuzzing", "daemon"]),
     (
-        "node/src",
-        &[
-            "cli fuzzing",
-            "daemon",
-            "admin",
-            "shell",
-            "config data_directory",
-            "core",
-        ],
+        "node/core/src",
+        &["admin", "shell", "config data_directory", "core"],
     ),
     (
-        "node/src/core",
+        "node/core/src/core",
         &[
             "node",
             "repair scheduler topology",
@@ -118,7 +112,10 @@ const FLOORS: &[(&str, &[&str])] = &[
             "deadline",
         ],
     ),
-    ("interfaces/s3/src", &["fuzzing server", "calls", "wire", "store"]),
+    (
+        "interfaces/s3/src",
+        &["fuzzing server", "calls", "wire", "store"],
+    ),
     (
         "interfaces/redis/src",
         &[

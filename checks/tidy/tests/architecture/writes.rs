@@ -20,7 +20,7 @@ const EXCEPTIONS: &[(&str, &str)] = &[
     // The only rename over a file of the data directory. It goes through `change_name`.
     ("storage/src/disk/blob.rs", "disk.rename("),
     // Renames to an unused name.
-    ("node/src/data_directory/clock_file.rs", "disk.rename("),
+    ("node/core/src/data_directory/clock_file.rs", "disk.rename("),
     ("storage/src/recovery/leftovers.rs", "disk.rename("),
     // The library syncs files and folders, and `Store::put` holds the file that it replaces.
     ("interfaces/backup/src/target/mod.rs", "LocalFileSystem"),

@@ -15,10 +15,10 @@ use crate::chunks::Upload;
 use crate::client::Client;
 use crate::core::{BatchItem, BatchTerms, FirstAttempt, ItemAttempt, Names};
 use crate::error::Error;
-use crate::value::found::Found;
 use crate::request::{Answer, Draft, GetStream, Write, Written};
 use crate::task::{Task, boxed, join_all};
 use crate::trace::inherit;
+use crate::value::found::Found;
 
 /// What a batch has made of a request.
 #[derive(Debug)]

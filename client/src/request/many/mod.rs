@@ -21,8 +21,8 @@ use self::window::{Ended, SINGLE_WEIGHT, Window};
 use super::{GetStream, ResponseFuture, Write, Written};
 use crate::client::Client;
 use crate::error::Error;
-use crate::value::found::Found;
 use crate::task::boxed;
+use crate::value::found::Found;
 use crate::value::{IntoBytes, ValueError};
 
 impl Client {

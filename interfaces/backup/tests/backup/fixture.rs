@@ -22,7 +22,8 @@ const DAY: Duration = Duration::from_secs(86_400);
 const EXPIRY: Millis = Millis(4_102_444_800_000);
 
 fn folder(format: u8) -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join(format!("../../checks/compat/fixtures/backup-{format}"))
+    PathBuf::from(env!("CARGO_MANIFEST_DIR"))
+        .join(format!("../../checks/compat/fixtures/backup-{format}"))
 }
 
 /// Returns the X25519 and the post-quantum identity of the encrypted fixture.

@@ -188,7 +188,13 @@ fn the_page_has_every_command_and_option() {
 
 #[test]
 fn the_variables_are_those_that_the_code_reads() {
-    let folders = ["node/src", "client/src", "interfaces/http/src", "sim/src"];
+    let folders = [
+        "node/src",
+        "node/core/src",
+        "client/src",
+        "interfaces/http/src",
+        "sim/src",
+    ];
     let files = folders.into_iter().flat_map(|it| sources(Path::new(it)));
     let mut read = BTreeSet::new();
     for file in files {

@@ -8,9 +8,9 @@ use rustix::fs::{Access, access};
 use rustls::CertificateError;
 
 use super::{Report, Verdict};
+use crate::Texts;
 use crate::config::{Config, HttpSection, host_of, ip_of};
 use crate::daemon::own;
-use crate::shell::Texts;
 use crate::transport::tls::{Expiry, TlsError, hosts_of};
 use crate::{ServeError, system_time};
 

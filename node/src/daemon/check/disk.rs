@@ -15,7 +15,7 @@ use super::{Report, Verdict};
 use crate::config::Config;
 use crate::daemon::marker;
 use crate::data_directory::own_files;
-use crate::shell::inspect;
+use crate::inspect;
 
 /// Number of syncs that are timed.
 const SYNCS: usize = 5;

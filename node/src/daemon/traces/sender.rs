@@ -19,7 +19,7 @@ use super::queue::{Queued, SpanQueue};
 use super::settings::Settings;
 use crate::Reminder;
 use crate::daemon::with_causes;
-use crate::shell::since_epoch;
+use crate::since_epoch;
 
 /// Without an export timeout, a batch is dropped at its first failure after this time.
 const RETRY_PERIOD: Duration = Duration::from_secs(30);

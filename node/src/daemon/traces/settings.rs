@@ -267,10 +267,8 @@ mod tests {
 
     /// Reads variables without their `OTEL_`, beside a configuration with this address.
     fn read(url: Option<&str>, variables: &[(&str, &str)]) -> Option<(Settings, TracerConfig)> {
-        let mut tracing = Tracing {
-            url: url.map(str::to_owned),
-            ..Tracing::default()
-        };
+        let mut tracing = Tracing::default();
+        tracing.url = url.map(str::to_owned);
         let settings = Settings::read(&mut tracing, &mut environment(variables)).expect("valid")?;
         Some((settings, tracing.tracer))
     }

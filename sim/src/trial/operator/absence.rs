@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dunlin_node::admin::{Statuses, recovery};
+use dunlin_node_core::admin::{Statuses, recovery};
 use dunlin_protocol::{NodeId, Version};
 use tokio::time::timeout;
 

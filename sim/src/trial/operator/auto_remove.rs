@@ -106,7 +106,7 @@ impl Operator {
     async fn drain(&self, node: usize) {
         let (id, machine) = (NodeId(node as u64), self.world().machine(node));
         self.say(format!("drains node {node}"));
-        let drain = dunlin_node::admin::drain::drain(&self.client, id, TIMEOUT);
+        let drain = dunlin_node_core::admin::drain::drain(&self.client, id, TIMEOUT);
         let is_drained = Box::pin(drain).await.is_ok();
         // Without a quorum of keepers the drain ends unrecorded. The command needs `--force` then.
         let record = machine
@@ -165,7 +165,7 @@ impl Operator {
         let others = self.world().members().into_iter().filter(|it| *it != node);
         let probes = others.filter_map(|it| self.world().machine(it).probe());
         let newest = probes.max_by_key(|it| it.topology().map(|it| it.epoch));
-        let status = newest.and_then(|it| it.inspect(dunlin_node::Node::auto_remove_status));
+        let status = newest.and_then(|it| it.inspect(dunlin_node_core::Node::auto_remove_status));
         status.unwrap_or_default()
     }
 

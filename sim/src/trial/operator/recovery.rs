@@ -6,11 +6,11 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use dunlin_client::Client;
-use dunlin_node::Node;
-use dunlin_node::admin::loss::{self, Doubt, KeyspaceLoss};
-use dunlin_node::admin::recovery::{Damage, Progress, Undecided};
-use dunlin_node::admin::region_loss::RegionLoss;
-use dunlin_node::admin::{AdminError, Statuses, recovery};
+use dunlin_node_core::Node;
+use dunlin_node_core::admin::loss::{self, Doubt, KeyspaceLoss};
+use dunlin_node_core::admin::recovery::{Damage, Progress, Undecided};
+use dunlin_node_core::admin::region_loss::RegionLoss;
+use dunlin_node_core::admin::{AdminError, Statuses, recovery};
 use dunlin_protocol::phrase::{STOP_NODE, STRANGERS};
 use dunlin_protocol::{
     Holder, KeyspaceId, Member, NodeId, PartitionId, Replicas, Serial, Stamp, Tick, Version,

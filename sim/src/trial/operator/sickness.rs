@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use dunlin_client::{Client, Setting};
-use dunlin_node::admin::{Statuses, drain};
+use dunlin_node_core::admin::{Statuses, drain};
 use dunlin_protocol::{NodeId, Status, Version};
 use tokio::time::timeout;
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dunlin_node::Probe;
+use dunlin_node_core::Probe;
 
 use crate::cluster::Net;
 

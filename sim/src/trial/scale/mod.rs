@@ -7,7 +7,7 @@ mod data;
 use std::time::Duration;
 
 use dunlin_client::{Client, KeyspaceSettings, RegionSettings};
-use dunlin_node::Probe;
+use dunlin_node_core::Probe;
 use dunlin_protocol::{Member, NodeId, Partitioning, Replicas, Topology};
 
 pub use self::cost::Cost;

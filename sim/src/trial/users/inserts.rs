@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use dunlin_client::Client;
-use dunlin_node::config::LISTED_KEY_BYTES;
+use dunlin_node_core::config::LISTED_KEY_BYTES;
 use dunlin_protocol::Level;
 
 use crate::trial::journal::{Journal, RETRY};

@@ -236,7 +236,7 @@ fn the_page_has_every_setting_with_its_real_default() {
         The environment variables are in [The command line](docs/reference/cli.md#environment).",
     );
     page.block("## A node");
-    let node = sections("node/src/config");
+    let node = sections("node/core/src/config");
     page.text(&node["ConfigFile"].doc);
     page.text("A minimal configuration:");
     page.block(&format!("```toml\n{MINIMAL}```"));

@@ -113,7 +113,7 @@ fn the_page_has_the_real_limits() {
     ]);
     section(page, "Time", &[
         ("Lifetime of an operation id", time(times.op_lifetime), "Retries are deduplicated within this time. `OP_EXPIRED`"),
-        ("Timeout of one attempt at a node", seconds("node/src/core", "LONGEST_TIMEOUT"), "Longer timeouts are capped"),
+        ("Timeout of one attempt at a node", seconds("node/core/src/core", "LONGEST_TIMEOUT"), "Longer timeouts are capped"),
         ("How far a timestamp may be ahead of a node's clock", time(times.max_clock_skew), "Run NTP. `CLOCK_SKEW`"),
         ("Validity of a certificate", format!("{} days", count(CERTIFICATE_DAYS)), "The default of `--days`"),
         ("Validity of a CA", format!("{} days", count(AUTHORITY_DAYS)), "The default of `--days`"),
@@ -134,14 +134,14 @@ fn the_page_has_the_real_limits() {
         ("Memory for one connection", bytes(network.connection_memory_bytes), "`network.connection_memory_bytes`. Further requests wait"),
         ("Operations in flight", count(node.max_in_flight), "`OVERLOADED`. Fewer under overload"),
         ("Keys and values in those operations", bytes(node.max_in_flight_bytes), "`OVERLOADED`"),
-        ("One keyspace's share of both limits", format!("{0}/{1}", constant("node/src/core", "SHARE_FACTOR"), constant("node/src/core", "SHARE_FACTOR") + 1), "One key can take half of that. `OVERLOADED`"),
+        ("One keyspace's share of both limits", format!("{0}/{1}", constant("node/core/src/core", "SHARE_FACTOR"), constant("node/core/src/core", "SHARE_FACTOR") + 1), "One key can take half of that. `OVERLOADED`"),
         ("Serial operations queued for one key", format!("{}, with {}", count(node.max_queued), bytes(node.max_queued_bytes)), "`OVERLOADED`"),
     ]);
     section(page, "HTTP", &[
         ("Connections", count(http.max_connections), "`http.max_connections`"),
         ("Connections from one address, for each token or certificate", count(http.max_connections_per_address), "`http.max_connections_per_address`"),
         ("Watches", count(http.max_watches), "`http.max_watches`. A client gets the same share as of the memory. `OVERLOADED`"),
-        ("Memory for the values of all requests", bytes(constant("node/src/config", "MAX_DEFAULT_MEMORY")), "`http.memory_bytes`. Less on small machines"),
+        ("Memory for the values of all requests", bytes(constant("node/core/src/config", "MAX_DEFAULT_MEMORY")), "`http.memory_bytes`. Less on small machines"),
         ("Concurrent requests on an HTTP/2 connection", count(constant("interfaces/front/src", "MAX_STREAMS")), ""),
         ("Headers of a request", format!("{}, with {}", count(constant("interfaces/front/src", "MAX_FIELDS")), bytes(constant("interfaces/front/src", "MAX_HEADER_BYTES"))), ""),
         ("The parameter `timeout`", time(longest_http), ""),

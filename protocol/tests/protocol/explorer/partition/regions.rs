@@ -1,5 +1,5 @@
 //! Replicas in regions (docs/protocol.md 2.10). They change by the real [`Replicas`]. Which
-//! replicas a level counts is a model of `node/src/core/coordinator/selection.rs`.
+//! replicas a level counts is a model of `node/core/src/core/coordinator/selection.rs`.
 
 use dunlin_protocol::{Consistency, Epoch, Level, NodeId, ReplicaSet, Replicas};
 use dunlin_quorum::Scope;
