@@ -28,6 +28,6 @@ pub use self::shell::{
 };
 pub use config::ScrubSettings;
 
-#[cfg(feature = "daemon")]
+// For the server process.
 #[doc(hidden)]
 pub use self::shell::{Texts, disk_space, inspect, since_epoch};

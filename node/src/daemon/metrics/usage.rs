@@ -10,7 +10,7 @@ use rustix::process::{Resource, getrlimit};
 use super::page::Page;
 use crate::daemon::nodes::Node;
 use crate::daemon::stat::ProcessStat;
-use crate::disk_use::disk_space;
+use crate::disk_space;
 
 const THREAD_CPU: &str = "dunlin_thread_cpu_seconds";
 const THREAD_CPU_HELP: &str =

@@ -18,7 +18,6 @@ pub use error::ServeError;
 pub use joining::Admissions;
 pub use liveness::{Liveness, Stuck};
 pub use meter::{Meter, Metrics};
-#[cfg(feature = "daemon")]
 pub use opened::inspect;
 pub use prepare::prepare_member;
 
@@ -26,6 +25,7 @@ use std::cell::{Cell, OnceCell, RefCell};
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
+use std::pin::Pin;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
@@ -248,6 +248,19 @@ impl Server {
     /// [`ServeError::Disowned`] or [`ServeError::AlreadyRunning`] if the node had to stop by
     /// itself. A node that has left its cluster stops without an error.
     pub async fn run(self, shutdown: impl Future<Output = ()>) -> Result<(), ServeError> {
+        self.boxed(std::pin::pin!(shutdown)).await
+    }
+
+    /// Compiles the server in this crate, which is optimized even where its caller is not.
+    #[inline(never)]
+    fn boxed<'a>(
+        self,
+        shutdown: Pin<&'a mut dyn Future<Output = ()>>,
+    ) -> Pin<Box<dyn Future<Output = Result<(), ServeError>> + 'a>> {
+        Box::pin(self.serve(shutdown))
+    }
+
+    async fn serve(self, shutdown: Pin<&mut dyn Future<Output = ()>>) -> Result<(), ServeError> {
         let Self {
             driver,
             shutdown: drain_timeout,
